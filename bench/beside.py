@@ -114,7 +114,7 @@ def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls
     with contextlib.ExitStack() as stack:
         for cluster in clusters.values():
             stack.enter_context(cluster).start()
-            cluster.wait_until_whole()
+            cluster.wait_until_healthy()
         found = {kind: {row: Row.new(row) for row in clusters} for kind in ("one thread", f"{tasks} tasks")}
         clients = {row: stack.enter_context(each.client()) for row, each in clusters.items()}
         for client in clients.values():
@@ -122,7 +122,7 @@ def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls
         for _ in range(rounds):
             for row in random.sample(list(clusters), len(clusters)):
                 cluster = clusters[row]
-                endpoint = cluster.nodes[cluster.wait_until_whole()].endpoint
+                endpoint = cluster.nodes[cluster.wait_until_healthy()].endpoint
                 found["one thread"][row].measure(cluster, partial(one_by_one, clients[row], calls))
                 found[f"{tasks} tasks"][row].measure(cluster, partial(by_tasks, endpoint, tasks, calls))
         return found

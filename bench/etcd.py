@@ -9,7 +9,7 @@ from typing import Any, Self
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import free_port
 from tests.support.eventually import eventually
 
@@ -69,7 +69,7 @@ class Etcd:
         folder.mkdir(parents=True)
         self.trust: grpc.ChannelCredentials | None = None
         if is_secured:
-            self._authority = Authority(folder, "etcd's")
+            self._authority = CertificateAuthority(folder, "etcd's")
             self._pair = self._authority.node(1)
             self.trust = grpc.ssl_channel_credentials(self._authority.ca.read_bytes())
 

@@ -95,7 +95,7 @@ def first_grant(client: LockdClient, number: int, began: float) -> float:
 
 
 def one_kill(cluster: Cluster, caller: Caller, number: int, results: Results) -> None:
-    leader = cluster.wait_until_whole()
+    leader = cluster.wait_until_healthy()
     others = cluster.others(leader)
     cluster.statuses(others)  # Connect now, so that the first poll is not slower.
     process = cluster.nodes[leader].process

@@ -38,7 +38,7 @@ async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object
 
 
 async def _of_lockd(cluster: Cluster) -> float:
-    leader = await asyncio.to_thread(cluster.wait_until_whole)
+    leader = await asyncio.to_thread(cluster.wait_until_healthy)
     process = cluster.nodes[leader].process
     assert process is not None
     async with Lockd(cluster, is_shared=True).client() as client:

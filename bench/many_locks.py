@@ -231,7 +231,7 @@ def start_up(cluster: Cluster, keep: int, *, has_disk: bool = True) -> float:
 
     eventually(holds_all, WITHIN_S)
     took = time.monotonic() - began
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     return took
 
 

@@ -260,12 +260,12 @@ def measured(folder: Path, rounds: int, calls: int) -> tuple[Rows, int]:
 def counted_rounds(
     cluster: Cluster, cases_for: Callable[[int], list[Case]], disk: Disk, rounds: int, calls: int
 ) -> tuple[Rows, int]:
-    in_one_round(cases_for(cluster.wait_until_whole()), disk, WARM_UP, Rows.new(), 0)
+    in_one_round(cases_for(cluster.wait_until_healthy()), disk, WARM_UP, Rows.new(), 0)
     rows, dropped = Rows.new(), 0
     while len(rows.series.get(LEVELDB, Series("")).rounds) < rounds:
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         in_one_round(cases_for(leader), disk, calls, rows, dropped + len(rows.series.get(LEVELDB, Series("")).rounds))
-        if cluster.wait_until_whole() != leader:
+        if cluster.wait_until_healthy() != leader:
             rows.drop_last()
             dropped += 1
             assert dropped <= rounds, "the cluster changes its leader all the time"

@@ -90,7 +90,7 @@ async def leaders_shares(folder: Path, seconds: float) -> str:
     found = {}
     with running(folder / "three", under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as cluster:
         for tasks in TASKS:
-            leader = cluster.wait_until_whole()
+            leader = cluster.wait_until_healthy()
             node, out = cluster.nodes[leader], outs[leader]
             out.unlink(missing_ok=True)
             node.send(signal.SIGUSR2)

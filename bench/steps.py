@@ -167,7 +167,7 @@ def measure(folder: Path, size: int, times: int) -> dict[str, Counts]:
 
     outs = {id: folder / f"calls{id}of{size}.json" for id in range(1, size + 1)}
     with running(folder / str(size), size, under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as up:
-        leader = up.wait_until_whole()
+        leader = up.wait_until_healthy()
         endpoint, found = up.nodes[leader].endpoint, {}
         trace, acquires = asyncio.run(trace_asyncio_client(endpoint, times))
         if size == 1:

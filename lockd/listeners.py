@@ -4,12 +4,12 @@ import asyncio
 from dataclasses import replace
 
 from lockd.config import address
-from lockd.gateway.calls import Services
-from lockd.gateway.listener import Door, Pem
+from lockd.gateway.calls import ServiceTable
+from lockd.gateway.listener import HttpListener, Pem
 from lockd.server.callers import Callers
 from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.listener import CONNECTIONS, ServerOptions, server
-from lockd.server.rpc import Edge, generic_handler
+from lockd.server.rpc import FrontEnd, generic_handler
 from lockd.server.tls import ServerTls
 
 
@@ -25,9 +25,9 @@ class Listeners:
 
     def __init__(
         self,
-        services: Services,
-        edge: Edge,
-        http: Door,
+        services: ServiceTable,
+        edge: FrontEnd,
+        http: HttpListener,
         tls: ServerTls | None,
         *,
         connections_max: int,

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from lockd_client._config.files import how_to_close, load_chain
+from lockd_client._config.files import load_chain, permission_hint
 
 __all__ = ["NewFile", "NotPrivate", "load_chain", "read_private", "replace", "write_new"]
 
@@ -35,7 +35,7 @@ def read_private(path: Path) -> tuple[bytes, tuple[str, ...]]:
     with path.open("rb") as file:
         mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
         if mode & _OTHERS:
-            raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {how_to_close(path)}")
+            raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {permission_hint(path)}")
         warnings = (f"{path} is accessible to its group (mode {mode:04o})",) if mode & _GROUP else ()
         return file.read(), warnings
 

@@ -6,7 +6,7 @@ from typing import Final
 import structlog
 
 
-class Complaints:
+class RateLimitedLog:
     """Logs each distinct warning at most once a minute, and at most KINDS_MAX distinct warnings a minute."""
 
     INTERVAL_S: Final = 60.0
@@ -16,7 +16,7 @@ class Complaints:
         self._log = log
         self._logged_at: dict[tuple[object, ...], float] = {}  # oldest first
 
-    def say(self, event: str, *, detail: str = "", **fields: object) -> None:
+    def warning(self, event: str, *, detail: str = "", **fields: object) -> None:
         """Logs a warning unless one with the same event and fields was logged recently. `detail` is not compared."""
         now = time.monotonic()
         key = (event, *fields.items())

@@ -14,7 +14,7 @@ from typing import TypeVar
 from msgspec import Struct
 
 from lockd.access import audit
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused, over_quota
 from lockd.access.idless_calls import IdlessCalls, has_generated_id, with_new_id
@@ -25,7 +25,7 @@ from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from lockd.raft.pending_calls import Patience, Told
+from lockd.raft.pending_calls import CallResult, Timeout
 from lockd.raft.proposals import weight
 from lockd.raft.replica import Replica
 
@@ -84,10 +84,10 @@ entry arrive in one call.
 class Admission:
     """Guards the Raft log: every command from a caller is checked and submitted through this class."""
 
-    def __init__(self, replica: Replica, limits: Limits, policy: Authority) -> None:
-        self.replica, self.limits, self.authority = replica, limits, policy
+    def __init__(self, replica: Replica, limits: Limits, policy: AccessPolicy) -> None:
+        self.replica, self.limits, self.policy = replica, limits, policy
         self.is_stopping = False
-        self.unrepeatable = IdlessCalls()
+        self.idless_calls = IdlessCalls()
         self.caller_limits = CallerLimits(replica, limits)
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
         """The commands submitted by commit() that are waiting for a lock, with the futures for their outcomes."""
@@ -97,21 +97,21 @@ class Admission:
     def clock_ms(self) -> int:
         return self.replica.state.scalars.clock_ms
 
-    def timeout(self, work_ms: int = 0) -> Patience:
+    def timeout(self, work_ms: int = 0) -> Timeout:
         """Returns the timeout for a command: `work_ms`, or the node's default if that is 0, plus any
         wait for the lock.
         """
-        return Patience((work_ms or self.limits.default_deadline_ms) / 1000, adds_wait=True)
+        return Timeout((work_ms or self.limits.default_deadline_ms) / 1000, adds_wait=True)
 
     # -- one command
 
-    async def commit(self, command: c.Command, caller: Caller, timeout: Patience | None = None) -> o.Outcome:
+    async def commit(self, command: c.Command, caller: Caller, timeout: Timeout | None = None) -> o.Outcome:
         """Submits one command to the log and returns its outcome, or raises Refused.
 
         The timeout defaults to the caller's own deadline. Cancelling the task is treated as a disconnect of the caller.
         """
-        timeout = timeout or (self.timeout() if caller.timeout_s is None else Patience(caller.timeout_s))
-        with self.unrepeatable.call() if has_generated_id(command) else nullcontext():
+        timeout = timeout or (self.timeout() if caller.timeout_s is None else Timeout(caller.timeout_s))
+        with self.idless_calls.call() if has_generated_id(command) else nullcontext():
             pending = Pending(command, weight(command), caller, time.monotonic())
             ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
             self.submit([pending], timeout, partial(self._resolve, ended))
@@ -137,12 +137,12 @@ class Admission:
 
     # -- a batch of commands
 
-    def submit(self, batch: Sequence[P], timeout: Patience, on_answers: OnAnswers[P]) -> None:
+    def submit(self, batch: Sequence[P], timeout: Timeout, on_answers: OnAnswers[P]) -> None:
         """Checks a batch of commands from one caller, and submits those that pass to the log together.
 
         The callback receives all answers. It is called immediately for the commands that are refused here.
         """
-        caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.authority, self.caller_limits
+        caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.policy, self.caller_limits
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
         for pending in batch:
@@ -166,14 +166,14 @@ class Admission:
         if refused:
             on_answers(refused)
 
-    def _send(self, admitted: dict[int, P], caller: Caller, timeout: Patience, on_answers: OnAnswers[P]) -> None:
+    def _send(self, admitted: dict[int, P], caller: Caller, timeout: Timeout, on_answers: OnAnswers[P]) -> None:
         """Hands admitted commands, keyed by call number, to the replica."""
         commands = [pending.command for pending in admitted.values()]
         on_outcomes = partial(self._on_outcomes, admitted, timeout, on_answers)
         self.replica.calls.submit_all(commands, timeout, on_outcomes, caller.credential, caller.key)
 
     def _on_outcomes(
-        self, admitted: dict[int, P], timeout: Patience, on_answers: OnAnswers[P], results: Sequence[Told]
+        self, admitted: dict[int, P], timeout: Timeout, on_answers: OnAnswers[P], results: Sequence[CallResult]
     ) -> None:
         """Turns the replica's outcomes into answers for the caller, or retries a command whose generated ID expired."""
         answers: list[tuple[P, Answer]] = []
@@ -206,7 +206,7 @@ class Admission:
             return _refused(pending, outcome)
         if type(outcome) is o.Opened:
             caller_limits.opened(outcome.session, caller)
-        return self.authority.redact_outcome(caller.credential, pending.command, outcome)
+        return self.policy.redact_outcome(caller.credential, pending.command, outcome)
 
     def abandon(self, pending: Pending) -> None:
         """Abandons a command whose caller has disconnected, at whatever stage the command is.
@@ -216,9 +216,9 @@ class Admission:
         if pending.outcome is None:
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
             pending.outcome, pending.is_parked = o.Withdrawn(), False
-            self.replica.calls.leave(pending.command.call, broke_off=True)
+            self.replica.calls.abandon(pending.command.call, disconnected=True)
         elif isinstance(pending.outcome, o.Granted):
-            self.replica.calls.take_back(pending.command)
+            self.replica.calls.abandon_answered(pending.command)
 
     # -- without the log
 
@@ -227,23 +227,23 @@ class Admission:
 
         Raises Refused if the command is unauthorized or invalid, or if the node is quarantined.
         """
-        self.authority.check(caller.credential, command)
+        self.policy.check(caller.credential, command)
         rule_of(command).check(command, self.limits)
         if self.replica.monitor.is_quarantined:
             raise Refused(Reason.NO_LEADER, "this node's state differs from its cluster's; run `lockd doctor`")
-        return self.authority.redact_outcome(caller.credential, command, self.replica.read_stale(command))
+        return self.policy.redact_outcome(caller.credential, command, self.replica.read_stale(command))
 
-    def end_unknown(self) -> None:
+    def end_revoked(self) -> None:
         """Ends the waits of callers whose access token was revoked or no longer grants anything.
 
         A caller that has another token for the same identity can resume its wait, as it could after a broken
         connection.
         """
         for pending, ended in list(self.parked.items()):
-            if not self.authority.is_valid(pending.caller.credential) and not ended.done():
+            if not self.policy.is_valid(pending.caller.credential) and not ended.done():
                 self.abandon(pending)
                 ended.set_exception(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
-        if not self.authority.is_open:
+        if not self.policy.is_open:
             self._revoked_waiters.cancel_all()
 
     def _has_recent_generated_id(self, pending: Pending) -> bool:

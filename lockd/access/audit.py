@@ -14,7 +14,7 @@ from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.errors import RaftError
-from lockd.rate_limited_log import Complaints
+from lockd.rate_limited_log import RateLimitedLog
 
 log = structlog.get_logger("lockd.audit")
 
@@ -44,9 +44,9 @@ class Refusals:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
         """The number of refusals, by the name of the limit that was reached, or else by reason."""
-        self._log = Complaints(log)
+        self._log = RateLimitedLog(log)
 
-    def note(self, refused: Refused, peer: str, identity: str = "") -> None:
+    def record(self, refused: Refused, peer: str, identity: str = "") -> None:
         """Counts one refusal, and logs it if access was denied. `peer` is the caller's address and port in gRPC's
         format.
         """
@@ -54,4 +54,4 @@ class Refusals:
         if refused.reason in _DENIED:
             host = peer.rpartition(":")[0]
             fields = {"reason": refused.reason.name, "identity": identity, "peer": host}
-            self._log.say("access denied", detail=str(refused), **fields)
+            self._log.warning("access denied", detail=str(refused), **fields)

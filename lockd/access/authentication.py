@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol
 
-from lockd.access.authorization import Authority, Identity
+from lockd.access.authorization import AccessPolicy, Identity
 from lockd.access.errors import Reason, Refused
 from lockd.pki.names import CLIENT
 
@@ -22,7 +22,7 @@ class Certificate(NamedTuple):
     """The subject alternative names: URIs, DNS names and IP addresses."""
 
 
-class KnowsCallers(Protocol):
+class Authenticator(Protocol):
     """Describes the interface through which a front end authenticates its callers."""
 
     async def identity(self, authorization: Sequence[str], certificate: Certificate | None) -> Identity:
@@ -40,7 +40,7 @@ def _is_never_node(_names: frozenset[str]) -> bool:
 class Authentication:
     """Authenticates callers against the access tokens and client certificates that the cluster accepts."""
 
-    def __init__(self, policy: Authority, catch_up: CatchUp, is_node: IsNode = _is_never_node) -> None:
+    def __init__(self, policy: AccessPolicy, catch_up: CatchUp, is_node: IsNode = _is_never_node) -> None:
         """Sets up authentication with two callbacks.
 
         `catch_up` waits until this node has applied everything committed so far, and returns whether that succeeded.

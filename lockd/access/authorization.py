@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from lockd.access.errors import Reason, Refused
 from lockd.access.rules import RULES, rule_of
-from lockd.config import NAME, NAME_IS, Auth, DeclaredToken, RoleName
+from lockd.config import NAME, NAME_RULE, Auth, DeclaredToken, RoleName
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import Role
@@ -70,7 +70,7 @@ class Grant:
 _HIDDEN_LINK = Link(owner="", session=0, agent="", name="")
 
 
-class Authority:
+class AccessPolicy:
     """Decides what each credential may do and see, according to cluster.yml and the replicated access tokens."""
 
     def __init__(self, auth: Auth | None, state: Callable[[], State]) -> None:
@@ -122,7 +122,7 @@ class Authority:
         """
         if not NAME.fullmatch(name):
             raise Refused(
-                Reason.UNAUTHENTICATED, f"the client certificate's name is not a valid identity: it must be {NAME_IS}"
+                Reason.UNAUTHENTICATED, f"the client certificate's name is not a valid identity: it must be {NAME_RULE}"
             )
         if not self.is_open and name not in self._certificates:
             raise Refused(
@@ -150,7 +150,7 @@ class Authority:
         found = _valid(self._state().credentials.get(_number(credential.removeprefix(_TOKEN))))
         return Grant(found.name, found.role, found.prefixes) if found else None
 
-    def is_bound(self, credential: str) -> bool:
+    def is_restricted(self, credential: str) -> bool:
         """Returns whether the credential is restricted to certain lock name prefixes."""
         grant = self.grant(credential)
         return grant is not None and bool(grant.prefixes)
@@ -184,7 +184,7 @@ class Authority:
         if not self.is_open:
             _check_covers(self._require_role(credential, Role.READ), prefix, repr(prefix))
 
-    def check_known(self, credential: str) -> None:
+    def check_valid(self, credential: str) -> None:
         """Raises Refused unless the credential is valid. Use it for calls that every role may make."""
         if not self.is_open:
             self._require_role(credential, Role.READ)
@@ -193,9 +193,9 @@ class Authority:
         """Raises Refused unless the credential is an unrestricted admin, as operations on the cluster
         itself require.
         """
-        self.check(credential, c.Barrier(call=c.Call(0, 0, 0)))
+        self.check(credential, c.Barrier(call=c.CallId(0, 0, 0)))
 
-    def judge(self, credential: str, command: c.Command | None) -> Refusal | None:
+    def authorize_proposal(self, credential: str, command: c.Command | None) -> Refusal | None:
         """Authorizes a proposal on the leader, and returns the refusal, or None if it is allowed.
 
         The commands that nodes propose for themselves need no credential. If `command` is None, only the credential is
@@ -219,7 +219,7 @@ class Authority:
         grant = self._grant(credential)
         return grant is not None and grant.covers(name)
 
-    def sight(self, credential: str) -> Callable[[str], bool]:
+    def name_filter(self, credential: str) -> Callable[[str], bool]:
         """Returns a function that tells whether a lock name may be revealed to this caller, using its current grant."""
         if self.is_open:
             return lambda _name: True
@@ -239,9 +239,9 @@ class Authority:
                 return o.NotHeld(self._visible_holders(credential, holders))
             case c.ListHolds(token=token), o.HoldPage(holders) if token:
                 return o.HoldPage(self._visible_holders(credential, holders))
-            case c.ListRegistered(kind=c.Kind.RESOURCE, name="", id=0), _ if self.is_bound(credential):
+            case c.ListRegistered(kind=c.RegistryKind.RESOURCE, name="", id=0), _ if self.is_restricted(credential):
                 return self._registered(credential, command)
-            case c.ListRegistered(kind=c.Kind.RESOURCE), o.Registered(kind, entries):
+            case c.ListRegistered(kind=c.RegistryKind.RESOURCE), o.Registered(kind, entries):
                 return o.Registered(kind, tuple(entry for entry in entries if self.may_see(credential, entry[1])))
             case _, o.Quotas(bounds):
                 return o.Quotas(self._visible_quotas(credential, bounds))
@@ -254,7 +254,7 @@ class Authority:
     def quotas(self, credential: str) -> tuple[o.QuotaUsage, ...]:
         """Returns the usage of the quotas that this caller may see, from this node's applied state."""
         state = self._state()
-        found = list_quotas(state, c.ListQuotas(call=c.Call(0, 0, 0))).bounds if state.quotas else ()
+        found = list_quotas(state, c.ListQuotas(call=c.CallId(0, 0, 0))).bounds if state.quotas else ()
         return found if self.is_open else self._visible_quotas(credential, found)
 
     def _visible_quotas(self, credential: str, bounds: tuple[o.QuotaUsage, ...]) -> tuple[o.QuotaUsage, ...]:
@@ -277,9 +277,9 @@ class Authority:
                 hold = state.holds.get(token)
                 if hold and not any(grant.covers(name) for name, _ in hold.wants):
                     return replace(command, force=False)
-            case c.Unregister(kind=c.Kind.RESOURCE, id=id):
+            case c.Unregister(kind=c.RegistryKind.RESOURCE, id=id):
                 entry = state.registry.get(id)
-                if entry and entry.kind is c.Kind.RESOURCE and not grant.covers(entry.name):
+                if entry and entry.kind is c.RegistryKind.RESOURCE and not grant.covers(entry.name):
                     return replace(command, id=0)
         return command
 
@@ -288,7 +288,7 @@ class Authority:
 
         Pages cover fixed ranges of IDs, so the end of a page reveals nothing about other resources.
         """
-        state, may_see, end = self._state(), self.sight(credential), command.after + IDS_PER_PAGE
+        state, may_see, end = self._state(), self.name_filter(credential), command.after + IDS_PER_PAGE
         ids, _ = state.registered_after(command.kind, command.after, IDS_PER_PAGE)
         entries = [state.registry[id] for id in ids if id <= end]
         found = tuple([(entry.id, entry.name) for entry in entries if may_see(entry.name)])
@@ -337,7 +337,7 @@ class Authority:
         match command:
             case c.Release(force=True, token=number):
                 last = scalars.last_token
-            case c.Unregister(kind=c.Kind.RESOURCE, id=number):
+            case c.Unregister(kind=c.RegistryKind.RESOURCE, id=number):
                 last = scalars.last_entry_id
             case _:
                 return

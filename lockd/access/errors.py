@@ -3,7 +3,7 @@
 import shlex
 from enum import Enum
 
-from lockd.machine.commands import Counted
+from lockd.machine.commands import QuotaResource
 from lockd.machine.outcomes import QuotaUsage
 
 
@@ -43,7 +43,7 @@ class Reason(Enum):
     INTERNAL = "internal error in lockd"
 
 
-FULL = (Reason.LIMIT_REACHED, Reason.QUOTA_REACHED)
+THROTTLED = (Reason.LIMIT_REACHED, Reason.QUOTA_REACHED)
 """Errors with these reasons are sent after a short pause, to slow down callers that retry immediately."""
 
 
@@ -59,9 +59,9 @@ class Refused(Exception):
 
 
 _QUOTA_WORDS = {
-    Counted.HOLDS: ("locks are held", "release some"),
-    Counted.WAITERS: ("queue positions are taken", "wait for fewer locks at once"),
-    Counted.SESSIONS: ("sessions are open", "close some"),
+    QuotaResource.HOLDS: ("locks are held", "release some"),
+    QuotaResource.WAITERS: ("queue positions are taken", "wait for fewer locks at once"),
+    QuotaResource.SESSIONS: ("sessions are open", "close some"),
 }
 """For each resource of a quota, this has the words that describe its usage and the advice for the caller."""
 

@@ -33,7 +33,7 @@ NOT_AFTER_MS = 240_000
 """A generated request ID expires this long after this node's current view of the cluster clock."""
 
 
-def generate_request(call: c.Call, caller: str, clock_ms: int) -> c.Request:
+def generate_request(call: c.CallId, caller: str, clock_ms: int) -> c.Request:
     """Generates a request ID for a call that has none. It cannot be guessed, because the node's
     incarnation is random.
     """
@@ -47,7 +47,7 @@ def has_generated_id(command: c.Command) -> bool:
     return request is not None and request.asked == GENERATED_DIGEST
 
 
-def with_new_id(command: c.Command, call: c.Call, clock_ms: int) -> c.Command:
+def with_new_id(command: c.Command, call: c.CallId, clock_ms: int) -> c.Command:
     """Returns a copy of the command with another call and a newly generated request ID."""
     request = c.request_of(command)
     assert request is not None

@@ -17,7 +17,7 @@ and may raise RaftError.
 """
 
 
-class Freshness:
+class ReadBarrier:
     """Shares one barrier command among concurrent callers. A caller never relies on a barrier that began before its
     call.
     """

@@ -2,11 +2,11 @@
 
 import asyncio
 
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.machine.commands import Cancel, Key
 from lockd.machine.outcomes import Outcome
 from lockd.raft.errors import RaftError
-from lockd.raft.proposals import NODES
+from lockd.raft.proposals import NODE_QUEUE
 from lockd.raft.replica import Replica
 
 SCANS, SCAN_INTERVAL_S = 20, 0.5
@@ -23,7 +23,7 @@ class RevokedWaiters:
     session.
     """
 
-    def __init__(self, replica: Replica, policy: Authority) -> None:
+    def __init__(self, replica: Replica, policy: AccessPolicy) -> None:
         self._replica, self._policy = replica, policy
         self._scans_left = 0
         self._next: asyncio.TimerHandle | None = None
@@ -49,7 +49,7 @@ class RevokedWaiters:
 
     def _cancel(self, key: Key) -> None:
         calls = self._replica.calls
-        calls.submit(Cancel(call=calls.new_call(), key=key), _ignore, SCANS * SCAN_INTERVAL_S, lane=NODES)
+        calls.submit(Cancel(call=calls.new_call(), key=key), _ignore, SCANS * SCAN_INTERVAL_S, queue_key=NODE_QUEUE)
 
 
 def _ignore(_: Outcome | RaftError) -> None:

@@ -19,13 +19,13 @@ from lockd.access.validation import (
     check_ttl,
     invalid,
 )
-from lockd.config import NAME, NAME_IS, Limits
+from lockd.config import NAME, NAME_RULE, Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import Role
-from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX
+from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX
 from lockd.machine.state import State
-from lockd.machine.tables import GONE
+from lockd.machine.tables import REMOVED
 
 AGENT_BYTES_MAX = 128
 PREFIXES_MAX = 64
@@ -65,8 +65,8 @@ def check_acquire(command: c.Acquire, limits: Limits) -> None:
 
 
 def _check_set(wants: tuple[c.Want, ...], limits: Limits) -> None:
-    if not 0 < len(wants) <= SET_MAX:
-        raise invalid("wants", f"has {len(wants)} names; it must have 1 to {SET_MAX}")
+    if not 0 < len(wants) <= NAMES_PER_REQUEST_MAX:
+        raise invalid("wants", f"has {len(wants)} names; it must have 1 to {NAMES_PER_REQUEST_MAX}")
     seen: set[str] = set()
     for index, (name, _) in enumerate(wants):
         check_name(name, limits, f"wants[{index}].name")
@@ -139,7 +139,7 @@ def check_token_of_name(command: c.CheckToken, limits: Limits) -> None:
 
 def check_create_credential(command: c.CreateCredential, limits: Limits) -> None:
     if not NAME.fullmatch(command.name):
-        raise invalid("name", f"is not a valid identity: it must be {NAME_IS}")
+        raise invalid("name", f"is not a valid identity: it must be {NAME_RULE}")
     if len(command.prefixes) > PREFIXES_MAX:
         raise invalid("prefixes", f"has {len(command.prefixes)}; the limit is {PREFIXES_MAX}")
     for index, prefix in enumerate(command.prefixes):
@@ -164,9 +164,9 @@ def check_set_quota(command: c.SetQuota, limits: Limits) -> None:
         problem = "are both set" if command.prefix else "are both empty"
         raise invalid("prefix and identity", f"{problem}; a quota requires exactly one of them")
     if command.identity and not NAME.fullmatch(command.identity):
-        raise invalid("identity", f"is not valid: it must be {NAME_IS}")
+        raise invalid("identity", f"is not valid: it must be {NAME_RULE}")
     check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
-    if command.prefix and any(bound.counts is c.Counted.SESSIONS for bound in command.bounds):
+    if command.prefix and any(bound.counts is c.QuotaResource.SESSIONS for bound in command.bounds):
         raise invalid("sessions", "cannot be combined with prefix; sessions are limited by identity")
     check_request(command.request)
 
@@ -176,7 +176,7 @@ def check_list_credentials(command: c.ListCredentials, limits: Limits) -> None:
 
 
 def check_register(command: c.Register, limits: Limits) -> None:
-    if command.kind is c.Kind.RESOURCE:
+    if command.kind is c.RegistryKind.RESOURCE:
         check_name(command.name, limits)
     elif not command.name:
         raise invalid("name", f"is empty; it must have 1 to {limits.owner_bytes} bytes")
@@ -224,7 +224,7 @@ def _audit_revoke_credential(command: c.RevokeCredential, outcome: object) -> Au
 
 
 def _audit_change_member(command: c.ChangeMember, outcome: object) -> AuditEntry:
-    event = "member removed" if command.part == GONE else "member added"
+    event = "member removed" if command.part == REMOVED else "member added"
     if isinstance(outcome, o.MemberChanged) and outcome.refused:
         return AuditEntry(event, False, {"outcome": "refused", "node": command.node, "why": outcome.refused})
     return AuditEntry(event, outcome == o.MemberChanged(), {"node": command.node})
@@ -288,12 +288,12 @@ def _of_entry(command: c.Register | c.ListRegistered, _state: State) -> Iterable
     """Returns the lock name of a resource entry. A client entry is only an owner label, so prefixes do
     not apply to it.
     """
-    return (command.name,) if command.name and command.kind is c.Kind.RESOURCE else ()
+    return (command.name,) if command.name and command.kind is c.RegistryKind.RESOURCE else ()
 
 
 def _to_unregister(command: c.Unregister, state: State) -> Iterable[str]:
     entry = state.registry.get(command.id)
-    return (entry.name,) if entry and entry.kind is command.kind is c.Kind.RESOURCE else ()
+    return (entry.name,) if entry and entry.kind is command.kind is c.RegistryKind.RESOURCE else ()
 
 
 RULES: Mapping[type, Rule] = {

@@ -17,7 +17,7 @@ from lockd.machine.outcomes import Event
 class Watcher:
     """Queues the events of one watch on a prefix, in order, until they are sent or the watch fails."""
 
-    def __init__(self, hub: "Feed", prefix: str, from_revision: int) -> None:
+    def __init__(self, hub: "WatchHub", prefix: str, from_revision: int) -> None:
         self.prefix = prefix
         self._hub, self._from = hub, from_revision
         self._waiting: list[Event] = []
@@ -84,7 +84,7 @@ class Watcher:
         self._hub.forget(self)
 
 
-class Feed:
+class WatchHub:
     """Retains the recent lock events of a node, and routes new ones to the watchers of matching prefixes."""
 
     def __init__(self, revision: int, retained_max: int, watchers_max: int) -> None:

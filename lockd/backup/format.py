@@ -53,7 +53,7 @@ class BadBackup(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Head:
+class BackupHeader:
     """Describes a backup in the second line of its file. Later releases may add fields."""
 
     lockd: str
@@ -84,11 +84,11 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    head: Head
+    header: BackupHeader
     state: State
 
 
-def measured(view: View) -> dict[str, Any]:
+def header_fields(view: View) -> dict[str, Any]:
     """Returns the header fields that are derived from the state. This blocks while it scans the view."""
     found = {name: sum(1 for _ in view.scan(STATE + table)) for name, table in _COUNTED.items()}
     scalars = _scalars(view)
@@ -128,7 +128,7 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
             yield key, value
 
 
-def written(header: Head, view: View) -> Iterator[tuple[bytes, int]]:
+def encode_backup(header: BackupHeader, view: View) -> Iterator[tuple[bytes, int]]:
     """Yields a backup file in chunks, each with the number of records so far. It blocks, and leaves the view open."""
     done = 0
 
@@ -147,12 +147,12 @@ def written(header: Head, view: View) -> Iterator[tuple[bytes, int]]:
     yield _END + digest.hexdigest().encode() + b"\n", done
 
 
-def read_head(data: bytes) -> Head:
+def read_header(data: bytes) -> BackupHeader:
     """Parses the first two lines of a backup. Raises BadBackup."""
     line, newline, _ = data[_after_first_line(data) :].partition(b"\n")
     if newline:
         with suppress(ValueError, RecursionError, msgspec.ValidationError):
-            return msgspec.convert(json.loads(line), Head)
+            return msgspec.convert(json.loads(line), BackupHeader)
     raise BadBackup("is damaged or cut short: its second line is not a valid header")
 
 
@@ -204,7 +204,7 @@ def read_file(file: IO[bytes]) -> Backup:
     first = file.readline(_FIRST_LINE_BYTES_MAX)
     _after_first_line(first)
     lines = first + file.readline(_HEADER_BYTES_MAX)
-    header = read_head(lines)
+    header = read_header(lines)
     if file.seekable():
         start = file.tell()
         _verify(lines, file)

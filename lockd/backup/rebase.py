@@ -51,7 +51,7 @@ class Rebased:
     """The longest TTL of any lease. A client may rely on a grant from the old cluster for this long."""
 
 
-def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Rebased:
+def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Rebased:
     """Turns a backup's state into that of a new cluster with a new ID. Raises ClockBehind if `age_ms` is negative.
 
     `age_ms` is the time since the backup was taken, and `now_ms` is the Unix time. Locks stay held with their fencing

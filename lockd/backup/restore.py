@@ -21,7 +21,7 @@ class NotEmpty(Exception):
     """The target directory contains files that may be a node's data."""
 
 
-def refuse_if_used(directory: Path) -> None:
+def require_empty(directory: Path) -> None:
     """Raises NotEmpty if the directory contains anything but lost+found or the remains of an interrupted restore."""
     found = sorted(each.name for each in directory.iterdir()) if directory.exists() else []
     if left := [name for name in found if name != _LOST_AND_FOUND and not name.startswith(_TEMP_PREFIX)]:
@@ -35,7 +35,7 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
     When root restores, the files get the owner of the directory or its nearest existing parent, so that the node's user
     can open them.
     """
-    refuse_if_used(directory)
+    require_empty(directory)
     owner = _owner(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for left in directory.glob(f"{_TEMP_PREFIX}*"):  # left by an interrupted restore
@@ -44,7 +44,7 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
     try:
         store = open_store(temp / STORE, node_id=node_id)
         try:
-            asyncio.run(store.write(seed_records(backup.state, MemoryStore(), backup.head.index, quiet_ms)))
+            asyncio.run(store.write(seed_records(backup.state, MemoryStore(), backup.header.index, quiet_ms)))
         finally:
             store.close()
         if os.geteuid() == 0:

@@ -93,7 +93,7 @@ class Connection:
                 )
             except _rpc_error() as error:
                 failure = self._failure(error)
-                is_transient = failure.code == "UNAVAILABLE" and failure.patience and failure.reason != "OUTAGE"
+                is_transient = failure.code == "UNAVAILABLE" and failure.give_up_after and failure.reason != "OUTAGE"
                 if not failure.sent:  # Nothing is listening, or not yet.
                     end = min(end, began + STARTUP_WAIT_S)
                 if not is_transient or time.monotonic() + RETRY_PAUSE_S > end:
@@ -120,7 +120,7 @@ class Connection:
                 failure = as_lost_connection(self._failure(error))
                 failing_since = failing_since or time.monotonic()
                 has_timed_out = time.monotonic() - failing_since > max(self.access.timeout, RESTART_WAIT_S)
-                if failure.code != "UNAVAILABLE" or not failure.patience or has_timed_out:
+                if failure.code != "UNAVAILABLE" or not failure.give_up_after or has_timed_out:
                     self._exit(failure)
                 time.sleep(RETRY_PAUSE_S)
             else:
@@ -177,14 +177,14 @@ def connected(access: Access) -> Iterator[Connection]:
     """Yields a connection to the workflow service that the options or the environment name."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     from lockd_client._config.credentials import Credentials
-    from lockd_client._config.settings import Given, resolve
+    from lockd_client._config.settings import ClientArguments, resolve
     from lockd_client._rpc.channels import grpc, make
     from lockd_client.errors import InvalidArgument
 
     service = access.service
     address = access.address or os.environ.get(service.variable) or service.default
     try:
-        given = Given(
+        given = ClientArguments(
             endpoints=[address if ":" in address else f"{address}:{service.port}"],
             cacert=access.cacert,
             token_file=access.token_file,

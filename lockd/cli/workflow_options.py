@@ -12,7 +12,7 @@ from lockd.cli import exits
 from lockd.cli.options import Command, Decorator, combined, log_options
 from lockd.cli.workflow_client import Service
 from lockd.escape import escaped
-from lockd.workflows.passwords import has_password, hidden
+from lockd.workflows.passwords import has_password, mask_passwords
 
 if TYPE_CHECKING:
     from lockd.logs import Format, Level
@@ -101,7 +101,7 @@ def run(
 def _configure_logging(level: "Level", format: "Format") -> None:
     from lockd import logs
 
-    logs.configure(level, format, redact=hidden)
+    logs.configure(level, format, redact=mask_passwords)
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 
@@ -109,7 +109,7 @@ def _parse_setting(text: str) -> tuple[str, str]:
     """Splits the argument of --set into a setting's name and its value."""
     name, equals, value = text.partition("=")
     if not equals or not name:
-        raise click.UsageError(f"--set requires NAME=VALUE, not {escaped(hidden(text))}")
+        raise click.UsageError(f"--set requires NAME=VALUE, not {escaped(mask_passwords(text))}")
     if has_password(value):
         exits.fail(
             f"--set {escaped(name)} contains a password, which other users could read in the process list. "

@@ -1,7 +1,7 @@
 """Combines cluster.yml, the environment and the command-line flags into one frozen, validated Config."""
 
 from lockd.config.load import load
-from lockd.config.security import NAME, NAME_IS, reread_tokens
+from lockd.config.security import NAME, NAME_RULE, reread_tokens
 from lockd.config.values import (
     Auth,
     CertificateGrant,
@@ -21,7 +21,7 @@ from lockd.config.values import (
 
 __all__ = [
     "NAME",
-    "NAME_IS",
+    "NAME_RULE",
     "Auth",
     "CertificateGrant",
     "Compaction",

@@ -13,7 +13,7 @@ from lockd.config.values import Auth, Compaction, ConfigError, Limits, NodeAddre
 from lockd.pki.names import is_ip
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile
-from lockd_client._config.strict_yaml import Plain, native, number, refuse_repeated, whole
+from lockd_client._config.strict_yaml import Plain, as_int, as_number, check_unique_keys, infer_types
 
 DEFAULT_PORT = 2080
 PEER_PORT_OFFSET = 2
@@ -79,7 +79,7 @@ def parse(text: str, source: str) -> ClusterFile:
 
 
 def _json_object(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    refuse_repeated([key for key, _ in pairs])
+    check_unique_keys([key for key, _ in pairs])
     return dict(pairs)
 
 
@@ -99,7 +99,7 @@ def _load(text: str, source: str) -> object:
 
 
 def _is_go_form(content: object) -> bool:
-    return isinstance(content, dict) and bool(content) and all(whole(key) is not None for key in content)
+    return isinstance(content, dict) and bool(content) and all(as_int(key) is not None for key in content)
 
 
 def _go_nodes(content: Any, source: str) -> tuple[NodeAddress, ...]:
@@ -107,8 +107,8 @@ def _go_nodes(content: Any, source: str) -> tuple[NodeAddress, ...]:
 
 
 def _go_node(id: int, value: object, source: str) -> NodeAddress:
-    if not isinstance(value, str) or whole(value) is not None:
-        raise ConfigError(f'"{id}"', f"must be host:port in the Go lockd's format, not {native(value)!r}", source)
+    if not isinstance(value, str) or as_int(value) is not None:
+        raise ConfigError(f'"{id}"', f"must be host:port in the Go lockd's format, not {infer_types(value)!r}", source)
     host, port = split_address(value, f'"{id}"', source)
     down = port > PORT_MAX - GO_PEER_PORT_OFFSET
     peer_port = port - GO_PEER_PORT_OFFSET if down else port + GO_PEER_PORT_OFFSET
@@ -165,7 +165,7 @@ class _Reader(Reader):
             raise self.error(
                 f"{prefix}.host", "is missing; give the address at which peers and clients reach this node"
             )
-        if number(host) is not None:
+        if as_number(host) is not None:
             raise self.error(f"{prefix}.host", f"must be a host name or an address, not {host}")
         port = numbers.get("port", DEFAULT_PORT)
         peer_port = numbers.get("peer_port", port + PEER_PORT_OFFSET)

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterable, Mapping
 
 from lockd.config.values import ConfigError
-from lockd_client._config.strict_yaml import native, truth, whole
+from lockd_client._config.strict_yaml import as_bool, as_int, infer_types
 
 
 class Reader:
@@ -35,18 +35,18 @@ class Reader:
             value = content.get(name)
             if value is None:
                 continue
-            number = whole(value)
+            number = as_int(value)
             if number is None:
-                raise self.error(f"{prefix}{name}", f"must be a decimal integer, not {native(value)!r}")
+                raise self.error(f"{prefix}{name}", f"must be a decimal integer, not {infer_types(value)!r}")
             values[name] = number
         return values
 
     def boolean(self, content: Mapping[str, object], name: str) -> bool:
         """Returns a boolean field, which defaults to False."""
         value = content.get(name)
-        result = False if value is None else truth(value)
+        result = False if value is None else as_bool(value)
         if result is None:
-            raise self.error(name, f"must be true or false, not {native(value)!r}")
+            raise self.error(name, f"must be true or false, not {infer_types(value)!r}")
         return result
 
     def string(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:

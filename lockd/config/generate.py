@@ -13,7 +13,7 @@ from lockd.config.secret import new_secret, read_secret
 from lockd.config.security import read_tokens
 from lockd.config.validate import HOST, is_loopback
 from lockd.config.values import ConfigError, Flags, NodeAddress
-from lockd.pki.issuing import Place, Written, issue_node, left_alone, make_authority
+from lockd.pki.issuing import FileResult, PairPaths, create_ca, issue_node, left_alone
 from lockd.pki.x509 import NODE_DAYS
 from lockd.private_files import NewFile, write_new
 
@@ -41,7 +41,7 @@ class ClusterCertificates:
             for node in self._cluster.nodes
         }
 
-    def authority(self) -> Place:
+    def ca_paths(self) -> PairPaths:
         """Returns the paths of the cluster's CA. Raises ConfigError unless all nodes share one, and may raise
         CannotIssue.
         """
@@ -50,9 +50,9 @@ class ClusterCertificates:
             raise ConfigError("tls", "is missing; it must name the certificate files", self._source)
         if len(ca_files) > 1:
             raise ConfigError("tls.ca", "differs between nodes; all nodes must share one CA", self._source)
-        return Place.of_authority(ca_files.pop())
+        return PairPaths.of_ca(ca_files.pop())
 
-    def node(self, id: int) -> tuple[Place, tuple[str, ...]]:
+    def node(self, id: int) -> tuple[PairPaths, tuple[str, ...]]:
         """Returns the paths of a node's certificate and key, and the host names that the certificate must include.
 
         Raises ConfigError if the node is not listed or TLS is not configured.
@@ -63,9 +63,9 @@ class ClusterCertificates:
             raise ConfigError("--id", f"{id} is not a listed node; the nodes are {known}", self._source)
         if config.tls is None:
             raise ConfigError("tls", "is missing; it must name the certificate files", self._source)
-        return Place(config.tls.cert, config.tls.key), _hosts(config.me)
+        return PairPaths(config.tls.cert, config.tls.key), _hosts(config.me)
 
-    def make_missing(self) -> Iterator[Written]:
+    def make_missing(self) -> Iterator[FileResult]:
         """Creates the missing files, and yields a result for every file, whether it was created or already existed.
 
         The configuration is checked before anything is created. Raises ConfigError, CannotIssue or OSError on failure.
@@ -85,7 +85,7 @@ class ClusterCertificates:
         for path in tokens:
             yield _secret(path, new_token)
 
-    def wrong(self) -> list[str]:
+    def errors(self) -> list[str]:
         """Returns the errors that `lockd serve` would report for the files, which may be a mix of old and new ones."""
         errors: list[str] = []
         checks: list[Callable[[], object]] = [
@@ -104,12 +104,12 @@ class ClusterCertificates:
                 errors.append(str(error))
         return errors
 
-    def _certificates(self) -> Iterator[Written]:
-        ca = self.authority()
+    def _certificates(self) -> Iterator[FileResult]:
+        ca = self.ca_paths()
         nodes = {id: self.node(id) for id in self._configs}
         missing = [id for id, (paths, _) in nodes.items() if not paths.exists()]
         if ca.cert.exists() and not ca.key.exists() and not missing:
-            yield Written(ca.cert, "left alone")  # its key is kept elsewhere, and not needed
+            yield FileResult(ca.cert, "left alone")  # its key is kept elsewhere, and not needed
         elif ca.cert.exists() and not ca.key.exists():
             ids = ", ".join(map(str, missing))
             raise ConfigError(
@@ -119,7 +119,7 @@ class ClusterCertificates:
                 self._source,
             )
         else:
-            yield from make_authority(ca)
+            yield from create_ca(ca)
         for id, (paths, hosts) in nodes.items():
             if id in missing:
                 yield from issue_node(ca, paths, id, hosts, days=NODE_DAYS)
@@ -135,7 +135,7 @@ class ClusterCertificates:
         uses: list[tuple[str, Path]] = []
         first = next(iter(self._configs.values()))
         if first.tls is not None:
-            ca = self.authority()
+            ca = self.ca_paths()
             uses += [("tls.ca", ca.cert), ("the key of tls.ca", ca.key)]
         for id, config in self._configs.items():
             if config.tls is not None:
@@ -162,11 +162,11 @@ def new_token() -> bytes:
     return f"{TOKEN_PREFIX}{secrets.token_urlsafe(_TOKEN_BYTES)}\n".encode()
 
 
-def _secret(path: Path, make: Callable[[], bytes]) -> Written:
+def _secret(path: Path, make: Callable[[], bytes]) -> FileResult:
     if path.exists():
-        return Written(path, "left alone")
+        return FileResult(path, "left alone")
     write_new(NewFile(path, make()))
-    return Written(path, "made")
+    return FileResult(path, "made")
 
 
 def _hosts(node: NodeAddress) -> tuple[str, ...]:

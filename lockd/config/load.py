@@ -91,7 +91,7 @@ def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]
     return replace(config, auth=auth, limits=limits, peer_secret=secret, warnings=config.warnings + warnings)
 
 
-def examined(
+def inspect_config(
     flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLookups | None = None
 ) -> tuple[Config, tuple[str, ...]]:
     """Returns the configuration without its secrets, and the warnings that load() would give.

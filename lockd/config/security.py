@@ -20,7 +20,7 @@ from lockd.config.values import (
     Tls,
 )
 from lockd_client._config import files
-from lockd_client._config.strict_yaml import native
+from lockd_client._config.strict_yaml import infer_types
 
 SECRET_CHARACTERS_MIN = 32
 SECRET_CHARACTERS_MAX = 512
@@ -29,7 +29,7 @@ PREFIX_BYTES_MAX = 512
 DECLARED_MAX = 1000
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@:-]{0,63}")
-NAME_IS = "1 to 64 letters, digits or . _ @ : -, starting with a letter or a digit"
+NAME_RULE = "1 to 64 letters, digits or . _ @ : -, starting with a letter or a digit"
 
 _TLS_FIELDS = ("ca", "cert", "key", "client_certificates")
 _AUTH_FIELDS = ("tokens", "certificates")
@@ -105,11 +105,11 @@ def _token(reader: Reader, entry: object, field: str) -> DeclaredToken:
 
 def _grant(reader: Reader, entry: object, field: str, known: tuple[str, ...]) -> dict[str, Any]:
     grant = reader.mapping(entry, field, known)
-    name = reader.string(grant, "name", NAME_IS, f"{field}.")
+    name = reader.string(grant, "name", NAME_RULE, f"{field}.")
     if name is None:
-        raise reader.error(f"{field}.name", f"is missing; it must be {NAME_IS}")
+        raise reader.error(f"{field}.name", f"is missing; it must be {NAME_RULE}")
     if not NAME.fullmatch(name):
-        raise reader.error(f"{field}.name", f"is {name!r}; it must be {NAME_IS}")
+        raise reader.error(f"{field}.name", f"is {name!r}; it must be {NAME_RULE}")
     role = _choice(reader, grant, "role", get_args(RoleName), f"{field}.")
     return {"name": name, "role": role, "prefixes": _prefixes(reader, grant, f"{field}.prefixes")}
 
@@ -153,7 +153,7 @@ def _choice(
         raise reader.error(f"{prefix}{name}", f"is missing; it must be {what}")
     value = content.get(name, default)
     if value not in known:
-        raise reader.error(f"{prefix}{name}", f"must be {what}, not {native(value)!r}")
+        raise reader.error(f"{prefix}{name}", f"must be {what}, not {infer_types(value)!r}")
     return str(value)
 
 

@@ -18,26 +18,26 @@ from pathlib import Path
 
 import structlog
 
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.clock import Clock, SystemClock
 from lockd.config import Auth, Config, ConfigError, NodeAddress, address
-from lockd.daemon.reload import Reloader, judged
+from lockd.daemon.reload import Reloader, client_cert_status
 from lockd.daemon.services import Services
 from lockd.daemon.systemd import SystemdNotifier
 from lockd.fd_limit import connection_limits
-from lockd.gateway.listener import Door
+from lockd.gateway.listener import HttpListener
 from lockd.listeners import CannotListen, Listeners
 from lockd.metrics.leaderless import LeaderlessWarning
 from lockd.persistence.errors import StoreCorrupt, StoreError
 from lockd.persistence.leveldb import LevelStore
-from lockd.persistence.memory import MemoryShelf, MemoryStore
+from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.persistence.open_store import open_store, set_aside
-from lockd.persistence.snapshot_files import DirectoryShelf
+from lockd.persistence.snapshot_files import SnapshotDirectory
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
-from lockd.pki.names import names_node
+from lockd.pki.names import identifies_node
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
-from lockd.raft.history.pruning import IN_MEMORY, Bounds
+from lockd.raft.history.pruning import IN_MEMORY, Retention
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
 from lockd.raft.transport import TcpLink
@@ -132,7 +132,7 @@ class Node:
         self,
         config: Config,
         store: LevelStore | MemoryStore,
-        snapshots: DirectoryShelf | MemoryShelf,
+        snapshots: SnapshotDirectory | MemorySnapshots,
         worker: ThreadPoolExecutor,
         reload: Callable[[], Config],
         *,
@@ -146,7 +146,7 @@ class Node:
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
         self._reloader = Reloader(config, self._renew_certificates, self._apply_auth)
-        self._policy = Authority(config.auth, lambda: self.replica.state)
+        self._policy = AccessPolicy(config.auth, lambda: self.replica.state)
         rng = random.Random()
         self._link = TcpLink(
             config.me.id,
@@ -163,26 +163,26 @@ class Node:
             config.me.id,
             frozenset(node.id for node in config.nodes),
             store=store,
-            shelf=snapshots,
+            snapshot_files=snapshots,
             link=self._link,
             clock=clock or SystemClock(),
             rng=rng,
             offload=offload,
             settings=_settings(config),
-            judge=self._policy.judge,
+            authorizer=self._policy.authorize_proposal,
         )
         self._tls = _server_tls(config, self._reloader.material)
-        guests = self._tls.guests if self._tls else None
+        guests = self._tls.client_certs if self._tls else None
         self.services = Services(config, self.replica, self._policy, self._is_node, self._reloader.expires, guests)
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.ready)
         self._reconnecting: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
-        http = Door(
+        http = HttpListener(
             self.services.web,
             config.http,
             self._reloader.material,
             connections_max=connections.http,
-            asks_clients=config.tls is not None and config.tls.client_certificates == "required",
+            requires_client_certs=config.tls is not None and config.tls.client_certificates == "required",
             is_optional=config.http_is_default,
         )
         self.listeners = Listeners(
@@ -255,7 +255,7 @@ class Node:
         config = self._config
         await self.listeners.start(config.listen_host, config.listen_port)
         if self._tls:
-            self._tls.guests.port = self.port
+            self._tls.client_certs.port = self.port
         if self._has_peers:
             try:
                 await self._link.start(self.replica)
@@ -288,14 +288,14 @@ class Node:
             raise CertificateError("tls", f"the certificates cannot be used between nodes: {error}") from error
 
         def names(id: int, uris: frozenset[str], names: frozenset[str]) -> bool:
-            return any(names_node(id, node.host, uris, names) for node in self._nodes if node.id == id)
+            return any(identifies_node(id, node.host, uris, names) for node in self._nodes if node.id == id)
 
         return Security(server=server, client=client, names=names)
 
     def _is_node(self, names: frozenset[str]) -> bool:
         """Returns whether a certificate with these subject alternative names belongs to a cluster member."""
         hosts = frozenset(name.lower() for name in names)
-        return any(names_node(node.id, node.host, names, hosts) for node in self._nodes)
+        return any(identifies_node(node.id, node.host, names, hosts) for node in self._nodes)
 
     # -- while running
 
@@ -315,9 +315,9 @@ class Node:
     def _update_nodes(self, nodes: tuple[NodeAddress, ...]) -> None:
         """Applies a changed list of nodes, or changed addresses, from cluster.yml."""
         self._nodes = nodes
-        self._link.meet({node.id: (node.host, node.peer_port) for node in nodes})
+        self._link.update_addresses({node.id: (node.host, node.peer_port) for node in nodes})
         self.services.update_addresses(nodes)
-        self.replica.members.read(frozenset(node.id for node in nodes))
+        self.replica.members.set_configured_nodes(frozenset(node.id for node in nodes))
         log.info("node list reloaded", nodes=[node.id for node in nodes])
 
     def _apply_auth(self, auth: Auth) -> None:
@@ -356,7 +356,7 @@ class Node:
             replica = self.replica
             if serving != replica.reaches_leader:
                 serving = not serving
-                self.listeners.health.tell(serving=serving)
+                self.listeners.health.set_status(serving=serving)
             self._end_revoked_streams()
             self._systemd.poll(loop.time())
             if loop.time() >= poll_at:
@@ -365,7 +365,7 @@ class Node:
                 self.services.disk.poll()
                 leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:
-                    self._tls.guests.look()
+                    self._tls.client_certs.sweep()
             leader = replica.engine.leader if serving else None
             if leader != logged_leader:
                 logged_leader = leader
@@ -373,9 +373,9 @@ class Node:
             if not replica.has_joined and loop.time() >= remind_at:
                 remind_at = loop.time() + JOIN_REMINDER_S
                 store = "comes from a backup" if replica.journal.restored else "is new"
-                if replica.entering.waits and replica.journal.last > 1:
+                if replica.joiner.awaits_admission and replica.journal.last > 1:
                     log.info("this node was added to the cluster and is catching up", applied=replica.journal.applied)
-                elif replica.entering.waits:
+                elif replica.joiner.awaits_admission:
                     log.info(
                         "this node is waiting to be added. A member that lost its disk is re-added automatically",
                         type=f"lockd member add {replica.me}",
@@ -383,7 +383,7 @@ class Node:
                 else:
                     log.info(
                         f"joining: this node's store {store}, so it waits to hear from every other member",
-                        missing=replica.entering.missing,
+                        missing=replica.joiner.missing,
                     )
             await asyncio.sleep(HEALTH_INTERVAL_S)
 
@@ -401,14 +401,14 @@ class Node:
         log.info("stopping")
         self._systemd.stopping()
         self.services.begin_shutdown()
-        self.listeners.health.tell(serving=False)
+        self.listeners.health.set_status(serving=False)
         deadline = asyncio.get_running_loop().time() + DRAIN_S
         while asyncio.get_running_loop().time() < deadline:
-            self.replica.hand_over()
-            self.replica.calls.send_away()
+            self.replica.transfer_leadership()
+            self.replica.calls.end_waiting_calls()
             self.replica.calls.withdrawals.flush()
             is_leading = self.replica.is_leader and self.replica.connected
-            if not is_leading and not self.replica.calls.in_work and self.services.admission.unrepeatable.is_quiet:
+            if not is_leading and not self.replica.calls.in_flight and self.services.admission.idless_calls.is_quiet:
                 return
             await asyncio.sleep(0.01)
 
@@ -416,8 +416,10 @@ class Node:
 def _server_tls(config: Config, material: Material | None) -> ServerTls | None:
     if config.tls is None or material is None:
         return None
-    asks_clients = config.tls.client_certificates == "required"
-    return ServerTls(material.cert, material.key, material.ca, judged, asks_clients=asks_clients)
+    requires_client_certs = config.tls.client_certificates == "required"
+    return ServerTls(
+        material.cert, material.key, material.ca, client_cert_status, requires_client_certs=requires_client_certs
+    )
 
 
 def _settings(config: Config) -> Settings:
@@ -430,14 +432,14 @@ def _settings(config: Config) -> Settings:
         ),
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
-        history=Bounds() if config.data_dir else IN_MEMORY,
+        history=Retention() if config.data_dir else IN_MEMORY,
     )
 
 
 @contextlib.contextmanager
-def _storage(config: Config) -> Iterator[tuple[LevelStore, DirectoryShelf] | tuple[MemoryStore, MemoryShelf]]:
+def _storage(config: Config) -> Iterator[tuple[LevelStore, SnapshotDirectory] | tuple[MemoryStore, MemorySnapshots]]:
     if config.data_dir is None:
-        yield MemoryStore(), MemoryShelf()
+        yield MemoryStore(), MemorySnapshots()
         return
     writer = ThreadPoolExecutor(1, "lockd-writer")  # the worker may be busy with a snapshot
     store = open_store(
@@ -446,7 +448,7 @@ def _storage(config: Config) -> Iterator[tuple[LevelStore, DirectoryShelf] | tup
         offload=lambda write: asyncio.wrap_future(writer.submit(write)),
     )
     try:
-        yield store, DirectoryShelf(Path(config.data_dir) / "snapshots")
+        yield store, SnapshotDirectory(Path(config.data_dir) / "snapshots")
     finally:
         writer.shutdown()
         store.close()

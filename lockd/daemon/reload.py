@@ -12,8 +12,8 @@ import structlog
 
 from lockd.config import Auth, Config, ConfigError, reread_tokens
 from lockd.pki.checks import CertificateError
-from lockd.pki.files import Material, Watched, client_validity, read
-from lockd.server.client_certs import Standing
+from lockd.pki.files import FileWatcher, Material, client_validity, read
+from lockd.server.client_certs import CertStatus
 
 log = structlog.get_logger("lockd")
 
@@ -24,10 +24,10 @@ def _now() -> datetime:
     return datetime.now(UTC)
 
 
-def judged(ca: bytes, certificate: bytes) -> Standing:
+def client_cert_status(ca: bytes, certificate: bytes) -> CertStatus:
     """Returns when a client certificate expires, and whether one of the CAs in `ca` issued it. Both are in PEM."""
     expires, is_issued = client_validity(ca, certificate)
-    return Standing(expires.timestamp(), is_issued)
+    return CertStatus(expires.timestamp(), is_issued)
 
 
 class Reloader:
@@ -136,7 +136,7 @@ class _FileGroup:
     """
 
     def __init__(self, paths: Sequence[Path]) -> None:
-        self._watcher = Watched(paths)
+        self._watcher = FileWatcher(paths)
         self._watcher.changed()
         self._failures = 0
 

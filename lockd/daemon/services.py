@@ -10,37 +10,37 @@ from lockd import __version__
 from lockd.access.admission import Admission
 from lockd.access.audit import Refusals
 from lockd.access.authentication import Authentication
-from lockd.access.authorization import Authority
-from lockd.access.limits.per_caller import Room, Unsent
-from lockd.access.read_barrier import Freshness
-from lockd.access.watch_hub import Feed
+from lockd.access.authorization import AccessPolicy
+from lockd.access.limits.per_caller import SendBuffers, SharedLimits
+from lockd.access.read_barrier import ReadBarrier
+from lockd.access.watch_hub import WatchHub
 from lockd.config import Config, NodeAddress, address
 from lockd.gateway.application import application
-from lockd.gateway.calls import Edge as HttpEdge
+from lockd.gateway.calls import HttpContext
 from lockd.machine.outcomes import Event
 from lockd.metrics import spans
-from lockd.metrics.calls import Calls
+from lockd.metrics.calls import CallMetrics
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth
 from lockd.metrics.locks import LockMetrics
 from lockd.metrics.prometheus import Exporter, Sources
-from lockd.metrics.writes import Writes
+from lockd.metrics.writes import WriteMetrics
 from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
 from lockd.server.callers import Callers
-from lockd.server.client_certs import Guests
-from lockd.server.rpc import Edge
-from lockd.server.services.backup import Backups
+from lockd.server.client_certs import ClientCertTracker
+from lockd.server.rpc import FrontEnd
+from lockd.server.services.backup import BackupService
 from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
-from lockd.server.services.history import Histories
+from lockd.server.services.history import HistoryService
 from lockd.server.services.lockapi import Locking
-from lockd.server.services.locks import Service
+from lockd.server.services.locks import UnaryService
 from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Pace, Streams
-from lockd.server.services.transfer import Leading
+from lockd.server.services.transfer import TransferService
 from lockd.server.services.watch import Watches
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 
@@ -57,10 +57,10 @@ class Services:
         self,
         config: Config,
         replica: Replica,
-        authority: Authority,
+        authority: AccessPolicy,
         is_node: Callable[[frozenset[str]], bool],
         expires: Callable[[], datetime | None],
-        client_certs: Guests | None,
+        client_certs: ClientCertTracker | None,
     ) -> None:
         """Creates all services of a node on top of its replica.
 
@@ -69,11 +69,11 @@ class Services:
         """
         limits = config.limits
         self.admission = Admission(replica, limits, authority)
-        self.feed = Feed(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
-        calls = self._calls = Calls(spans.if_configured())
-        self._locks, self._writes = LockMetrics(), Writes()
-        replica.news.publish, replica.news.count = self._publish, self._record_writes
-        refusals, room = Refusals(), Room(Unsent(limits.unsent_bytes_max))
+        self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
+        calls = self._calls = CallMetrics(spans.if_configured())
+        self._locks, self._writes = LockMetrics(), WriteMetrics()
+        replica.event_buffer.publish, replica.event_buffer.record_writes = self._publish, self._record_writes
+        refusals, room = Refusals(), SharedLimits(SendBuffers(limits.unsent_bytes_max))
         self._addresses: dict[int, str] = {}
         self._web_addresses: dict[int, str] = {}
         self.update_addresses(config.nodes)
@@ -91,27 +91,27 @@ class Services:
             disk=self.disk,
         )
         self.streams = Streams(self.admission, cluster, refusals, room, calls)
-        self.watches = Watches(self.feed, self.admission)
+        self.watches = Watches(self.watch_hub, self.admission)
         services: dict[ServiceDescriptor, tuple[object, ...]] = {
             _LOCKD["LockService"]: (
-                Service(self.admission),
+                UnaryService(self.admission),
                 self.streams,
                 self.watches,
                 Overview(self.admission),
-                Histories(self.admission),
+                HistoryService(self.admission),
             ),
-            _LOCKD["AccessService"]: (Service(self.admission, ACCESS_METHODS),),
+            _LOCKD["AccessService"]: (UnaryService(self.admission, ACCESS_METHODS),),
             _LOCKD["QuotaService"]: (QuotaService(self.admission),),
-            _LOCKD["RegistryService"]: (Service(self.admission, REGISTRY_METHODS),),
+            _LOCKD["RegistryService"]: (UnaryService(self.admission, REGISTRY_METHODS),),
             _LOCKD["ClusterService"]: (
                 cluster,
-                Leading(replica, authority),
-                Backups(replica, authority, self._addresses, __version__),
+                TransferService(replica, authority),
+                BackupService(replica, authority, self._addresses, __version__),
                 MemberService(self.admission),
             ),
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
-        authentication = Authentication(authority, Freshness(replica.calls.pass_barrier).catch_up, is_node)
+        authentication = Authentication(authority, ReadBarrier(replica.calls.pass_barrier).catch_up, is_node)
         self.health = NodeHealth(self.admission, expires)
         monitor = Exporter(
             Sources(
@@ -128,11 +128,11 @@ class Services:
                 disk=self.disk,
             )
         )
-        self.http_context = HttpEdge(services, authentication, refusals, room, limits.message_bytes, calls, monitor)
+        self.http_context = HttpContext(services, authentication, refusals, room, limits.message_bytes, calls, monitor)
         self.web = application(
-            self.http_context, _host_names(config), config.http_origins, asks_for_tokens=config.auth is not None
+            self.http_context, _host_names(config), config.http_origins, requires_tokens=config.auth is not None
         )
-        self.grpc_context = Edge(
+        self.grpc_context = FrontEnd(
             Callers(authentication, client_certs),
             refusals,
             lambda: cluster.leader_address,
@@ -144,7 +144,7 @@ class Services:
 
     def _publish(self, events: Sequence[Event], revision: int) -> None:
         """Passes the lock events of one log entry to the watchers and the metrics."""
-        self.feed.publish(events, revision)
+        self.watch_hub.publish(events, revision)
         self._locks.record(events)
 
     def _record_writes(self, writes: Sequence[Write]) -> None:
@@ -163,19 +163,19 @@ class Services:
 
     def end_revoked(self) -> None:
         """Ends the streams and watches whose access tokens are no longer valid."""
-        self.streams.end_unknown()
-        self.watches.end_unknown()
+        self.streams.end_revoked()
+        self.watches.end_revoked()
 
     async def reconnect_clients(self, pace: Pace) -> None:
         """Asks all streams and watches to reconnect, and awaits `pace` after each."""
-        await self.streams.move(pace)
-        await self.watches.move(pace)
+        await self.streams.ask_to_reconnect(pace)
+        await self.watches.ask_to_reconnect(pace)
 
     def begin_shutdown(self) -> None:
         """Begins shutdown by refusing new calls and ending the streams. Calls in flight are still answered."""
         self.admission.is_stopping = True
         self.streams.end()
-        self.feed.end()
+        self.watch_hub.end()
 
 
 def _host_names(config: Config) -> set[str]:

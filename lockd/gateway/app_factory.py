@@ -10,23 +10,23 @@ from starlette.routing import BaseRoute, Match, Route
 
 from lockd.gateway import problems
 from lockd.gateway.browser_guard import BrowserGuard
-from lockd.gateway.calls import Edge, UnaryEndpoint
+from lockd.gateway.calls import HttpContext, UnaryEndpoint
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd.gateway.routes import Route as ApiRoute
 from lockd.gateway.sse import StreamEndpoint
 
 
-def site(
-    routes: Iterable[BaseRoute], hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
+def create_app(
+    routes: Iterable[BaseRoute], hosts: Iterable[str], origins: Iterable[str], *, requires_tokens: bool, origins_in: str
 ) -> BrowserGuard:
     """Returns an application that serves the routes behind a BrowserGuard, which takes the other arguments."""
     app = Starlette(routes=list(routes), exception_handlers={HTTPException: _not_routed})
     app.router.redirect_slashes = False  # a slash at the end may be part of a lock's name
-    return BrowserGuard(app, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in=origins_in)
+    return BrowserGuard(app, hosts, origins, requires_tokens=requires_tokens, origins_in=origins_in)
 
 
-def calls(table: Iterable[ApiRoute], context: Edge) -> list[BaseRoute]:
+def api_routes(table: Iterable[ApiRoute], context: HttpContext) -> list[BaseRoute]:
     """Returns a Starlette route for each entry of a table of API routes."""
     routes: list[BaseRoute] = []
     for route in table:

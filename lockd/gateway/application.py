@@ -3,21 +3,23 @@
 from collections.abc import Iterable
 
 from lockd.gateway import compat, console, monitoring
-from lockd.gateway.app_factory import calls, site
+from lockd.gateway.app_factory import api_routes, create_app
 from lockd.gateway.browser_guard import BrowserGuard
-from lockd.gateway.calls import Edge
+from lockd.gateway.calls import HttpContext
 from lockd.gateway.openapi import lockd_v1
 from lockd.gateway.openapi import routes as openapi
 from lockd.gateway.routes import ROUTES
 
 
-def application(context: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> BrowserGuard:
+def application(
+    context: HttpContext, hosts: Iterable[str], origins: Iterable[str], *, requires_tokens: bool
+) -> BrowserGuard:
     """Returns the node's HTTP application. See BrowserGuard for the arguments after `context`."""
     routes = [
-        *calls(ROUTES, context),
+        *api_routes(ROUTES, context),
         *console.routes(console.LOCKD),
         *compat.routes(context),
         *openapi.routes(lockd_v1.API),
         *monitoring.routes(context),
     ]
-    return site(routes, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in="http_origins in cluster.yml")
+    return create_app(routes, hosts, origins, requires_tokens=requires_tokens, origins_in="http_origins in cluster.yml")

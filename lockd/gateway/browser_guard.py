@@ -46,13 +46,13 @@ class BrowserGuard:
     """Wraps an ASGI application to check the Host and Origin of requests, and to answer CORS preflights."""
 
     def __init__(
-        self, app: ASGIApp, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
+        self, app: ASGIApp, hosts: Iterable[str], origins: Iterable[str], *, requires_tokens: bool, origins_in: str
     ) -> None:
         """Wraps `app`. `hosts` are this node's names, and `origins` are the other sites whose pages may call it.
 
         `origins_in` names the setting that lists the origins, for use in error messages.
         """
-        self._app, self._asks_for_tokens, self._origins_in = app, asks_for_tokens, origins_in
+        self._app, self._requires_tokens, self._origins_in = app, requires_tokens, origins_in
         self.allow(hosts, origins)
 
     def allow(self, hosts: Iterable[str], origins: Iterable[str]) -> None:
@@ -100,7 +100,7 @@ class BrowserGuard:
     def _check(self, scope: Scope, headers: Headers, origin: str, *, is_listed: bool) -> None:
         """Rejects a request with a Problem if it names an unknown host or comes from another site's page."""
         has_certificate = bool(scope["state"].get(CERTIFICATE))
-        if is_listed or (self._asks_for_tokens and (HEADER in headers or not has_certificate)):
+        if is_listed or (self._requires_tokens and (HEADER in headers or not has_certificate)):
             return
         host = headers.get("host", "")
         if not self._is_known(host):

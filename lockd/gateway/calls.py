@@ -15,15 +15,15 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.audit import Refusals
-from lockd.access.authentication import HEADER, Certificate, KnowsCallers
+from lockd.access.authentication import HEADER, Authenticator, Certificate
 from lockd.access.caller import Caller
-from lockd.access.errors import FULL, Reason, Refused
-from lockd.access.limits.per_caller import Room
+from lockd.access.errors import THROTTLED, Reason, Refused
+from lockd.access.limits.per_caller import SharedLimits
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import ClientDisconnected
 from lockd.gateway.routes import Route
-from lockd.metrics.calls import HTTP, Calls, label
+from lockd.metrics.calls import HTTP, CallMetrics, label
 from lockd.metrics.health import Checks
 
 log = structlog.get_logger("lockd.gateway.calls")
@@ -34,7 +34,7 @@ LIMIT_PAUSE_S = 0.05
 CERTIFICATE = "certificate"
 """The key under which a request's ASGI state holds the client certificate of its connection."""
 
-Services = Mapping[ServiceDescriptor, tuple[object, ...]]
+ServiceTable = Mapping[ServiceDescriptor, tuple[object, ...]]
 """Maps each gRPC service to the objects that implement it. Each RPC is a method of one of them, and takes the request
 message and a Caller.
 """
@@ -65,16 +65,16 @@ class MetricsSource(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Edge:
+class HttpContext:
     """Holds the services, authentication and limits that all HTTP requests share, and handles requests with them."""
 
-    services: Services
-    authentication: KnowsCallers
+    services: ServiceTable
+    authentication: Authenticator
     refusals: Refusals
-    room: Room
+    limits: SharedLimits
     message_bytes: int
     """The largest request body that is accepted, in bytes."""
-    calls: Calls = field(default_factory=Calls)
+    calls: CallMetrics = field(default_factory=CallMetrics)
     exporter: MetricsSource | None = None
     """The source of /metrics and the health probes. If it is None, those paths are not served."""
 
@@ -96,23 +96,23 @@ class Edge:
         identity = await self.authentication.identity(Headers(scope=scope).getlist(HEADER), certificate)
         return Caller(f"http:{host}:{port}", None, identity.name, identity.credential)
 
-    async def ask(self, service: str, call: str, message: Message, caller: Caller) -> Any:
+    async def invoke(self, service: str, call: str, message: Message, caller: Caller) -> Any:
         """Calls a unary RPC within the caller's limits and returns the response message. May raise Refused."""
         descriptor, implementation = self._look_up(service, call)
-        with self.calls.one(label(descriptor, call)) as counted:
-            self.room.unsent.check(caller.key)
-            await self.room.turns.take(caller.key)
-            return counted.answer(await implementation(message, caller))
+        with self.calls.measure(label(descriptor, call)) as counted:
+            self.limits.send_buffers.check(caller.key)
+            await self.limits.scheduler.take(caller.key)
+            return counted.record_response(await implementation(message, caller))
 
     async def respond(self, response: Response, caller: Caller, scope: Scope, receive: Receive, send: Send) -> None:
         """Sends a response. Its size counts against the caller's send buffer limit until it has been sent."""
         size = len(response.body)
-        self.room.turns.charge(size)
-        self.room.unsent.add(caller.key, size)
+        self.limits.scheduler.charge(size)
+        self.limits.send_buffers.add(caller.key, size)
         try:
             await response(scope, receive, send)
         finally:
-            self.room.unsent.drop(caller.key, size)
+            self.limits.send_buffers.drop(caller.key, size)
 
     async def serve(
         self,
@@ -126,9 +126,9 @@ class Edge:
 
         The handler may raise Refused, Problem or ClientDisconnected.
         """
-        with suppress(ClientDisconnected), self.calls.caused_by(Headers(scope=scope).items):
+        with suppress(ClientDisconnected), self.calls.trace_context(Headers(scope=scope).items):
             try:
-                with self.calls.refusals(HTTP):
+                with self.calls.count_refusals(HTTP):
                     caller = await self.caller(scope)
                 response = await handler(caller)
             except (Refused, Problem) as error:
@@ -151,8 +151,8 @@ class Edge:
         """Sends an error response, and records a refusal in the audit log."""
         if isinstance(error, Refused):
             host, port = scope["client"] or ("", 0)
-            self.refusals.note(error, f"http:{host}:{port}")
-            if error.reason in FULL:
+            self.refusals.record(error, f"http:{host}:{port}")
+            if error.reason in THROTTLED:
                 await asyncio.sleep(LIMIT_PAUSE_S)
         await render_error(error)(scope, receive, send)
 
@@ -166,7 +166,7 @@ def _internal_error(error: Exception, path: str) -> Refused:
 class UnaryEndpoint:
     """An ASGI application that serves one unary RPC as JSON."""
 
-    def __init__(self, route: Route, context: Edge) -> None:
+    def __init__(self, route: Route, context: HttpContext) -> None:
         self._route, self._context = route, context
         self._method, _ = context.method(route.service, route.call)
 
@@ -174,9 +174,11 @@ class UnaryEndpoint:
         context, route = self._context, self._route
 
         async def handler(caller: Caller) -> Response:
-            with context.calls.refusals(route.call):
+            with context.calls.count_refusals(route.call):
                 message = await self._message(scope, receive)
-            reply = await requests.while_there(context.ask(route.service, route.call, message, caller), receive)
+            reply = await requests.cancel_on_disconnect(
+                context.invoke(route.service, route.call, message, caller), receive
+            )
             return Response(messages.to_json(reply), media_type="application/json")
 
         await context.serve(handler, scope, receive, send)

@@ -27,9 +27,9 @@ class Pem(Protocol):
 class ReloadableTls:
     """Provides an SSL context whose certificates can be replaced while the server runs."""
 
-    def __init__(self, material: Pem, *, asks_clients: bool) -> None:
+    def __init__(self, material: Pem, *, requires_client_certs: bool) -> None:
         """Creates the server's SSL context, which can optionally require a client certificate from a trusted CA."""
-        self._asks_clients = asks_clients
+        self._requires_client_certs = requires_client_certs
         self._current = self._create_context(material)
         self.context = self._create_context(material)
         self.context.sni_callback = self._select_context
@@ -47,13 +47,13 @@ class ReloadableTls:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["http/1.1"])
         load_chain(context, material.cert, material.key)
-        if self._asks_clients:
+        if self._requires_client_certs:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cadata=material.ca.decode("ascii", "ignore"))
         return context
 
 
-class Door:
+class HttpListener:
     """Serves an ASGI application on one TCP port, with or without TLS."""
 
     def __init__(
@@ -63,7 +63,7 @@ class Door:
         material: Pem | None,
         *,
         connections_max: int,
-        asks_clients: bool = False,
+        requires_client_certs: bool = False,
         is_optional: bool = False,
     ) -> None:
         """Configures the listener without opening it. Nothing is served without an `address`, and TLS requires
@@ -74,7 +74,7 @@ class Door:
         """
         self._app, self.address, self._is_optional = app, address, is_optional
         self._connections_max = connections_max
-        self._certificates = ReloadableTls(material, asks_clients=asks_clients) if material else None
+        self._certificates = ReloadableTls(material, requires_client_certs=requires_client_certs) if material else None
         self._ca = material.ca if material else b""
         self._server: WebServer | None = None
         self.port = 0

@@ -10,7 +10,7 @@ from starlette.types import Receive, Scope, Send
 
 from lockd.access.caller import Caller
 from lockd.gateway.browser_guard import PROBES
-from lockd.gateway.calls import Edge
+from lockd.gateway.calls import HttpContext
 from lockd.metrics.health import Checks, all_pass
 
 RenderMetrics = Callable[[str, str], tuple[bytes, str]]
@@ -19,7 +19,7 @@ Refused.
 """
 
 
-def routes(context: Edge) -> list[BaseRoute]:
+def routes(context: HttpContext) -> list[BaseRoute]:
     monitor = context.exporter
     if monitor is None:
         return []
@@ -33,16 +33,16 @@ def routes(context: Edge) -> list[BaseRoute]:
 class Metrics:
     """An ASGI application that serves the Prometheus metrics to an authenticated caller."""
 
-    def __init__(self, context: Edge, render: RenderMetrics) -> None:
+    def __init__(self, context: HttpContext, render: RenderMetrics) -> None:
         self._context, self._render = context, render
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         context = self._context
 
         async def handler(caller: Caller) -> Response:
-            await context.room.turns.take(caller.key)
+            await context.limits.scheduler.take(caller.key)
             body, media_type = self._render(Headers(scope=scope).get("accept", ""), caller.credential)
-            context.room.turns.use_up()
+            context.limits.scheduler.exhaust()
             return Response(body, headers={"content-type": media_type})
 
         await context.serve(handler, scope, receive, send)

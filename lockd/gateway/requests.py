@@ -100,7 +100,7 @@ def parts_of_path(scope: Scope, before: str, after: str, count: int) -> list[str
         raise Refused(Reason.INVALID_ARGUMENT, "the path is not valid UTF-8") from None
 
 
-async def while_there(work: Awaitable[T], receive: Receive) -> T:
+async def cancel_on_disconnect(work: Awaitable[T], receive: Receive) -> T:
     """Returns the result of `work`, or cancels it and raises ClientDisconnected if the client disconnects first.
 
     Call this only after the body has been read.

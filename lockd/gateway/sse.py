@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from lockd.access.errors import Reason, Refused
 from lockd.gateway import messages, problems, requests
-from lockd.gateway.calls import Edge, fields_of_path, query
+from lockd.gateway.calls import HttpContext, fields_of_path, query
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import ClientDisconnected
 from lockd.gateway.routes import Route
@@ -40,7 +40,7 @@ _HEADERS = [
 class StreamEndpoint:
     """An ASGI application that serves one server-streaming RPC as server-sent events."""
 
-    def __init__(self, route: Route, context: Edge) -> None:
+    def __init__(self, route: Route, context: HttpContext) -> None:
         self._route, self._context = route, context
         self._method, self._implementation = context.method(route.service, route.call)
 
@@ -54,8 +54,10 @@ class StreamEndpoint:
                 keep_alive = asyncio.ensure_future(events.keep_alive())
                 name = label(self._method.containing_service, self._method.name)
                 try:
-                    with self._context.calls.one(name, ClientDisconnected, TimeoutError):
-                        await requests.while_there(self._implementation(message, caller, events.send_message), receive)
+                    with self._context.calls.measure(name, ClientDisconnected, TimeoutError):
+                        await requests.cancel_on_disconnect(
+                            self._implementation(message, caller, events.send_message), receive
+                        )
                 finally:
                     keep_alive.cancel()
                 await events.close()

@@ -8,7 +8,7 @@ RECORD_KEEP_MS = 300_000
 message.
 """
 
-WAIT_GRACE_MS = 10_000
+NODE_LEASE_MS = 10_000
 """The length of a node's lease. If it expires, the node's waiters that have no session are withdrawn."""
 
 LEASES_PER_ENTRY = 1_000
@@ -23,7 +23,7 @@ NAMES_PER_PAGE = 5_000
 HOLDERS_REPORTED_MAX = 32
 """The answer to a conflicting request lists at most this many holders."""
 
-SET_MAX = 64
+NAMES_PER_REQUEST_MAX = 64
 QUOTAS_MAX = 1_000
 LOCK_DELAY_MAX_MS = 60_000
 CYCLE_SEARCH_MAX = 20_000

@@ -4,18 +4,18 @@ The commands have already been authorized by lockd.access.
 """
 
 from lockd.machine.commands import CreateCredential, Deny, ListCredentials, RevokeCredential
-from lockd.machine.dedup import keep, look_up, replay_final
+from lockd.machine.dedup import look_up, record_outcome, replay_final
 from lockd.machine.outcomes import CredentialCreated, CredentialInfo, CredentialRevoked, Credentials, Outcome, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Credential
-from lockd.machine.transaction import Turn
+from lockd.machine.transaction import Transaction
 
 
-def create(txn: Turn, command: CreateCredential) -> None:
+def create(txn: Transaction, command: CreateCredential) -> None:
     txn.answer(command.call, _create(txn, command))
 
 
-def _create(txn: Turn, command: CreateCredential) -> Outcome:
+def _create(txn: Transaction, command: CreateCredential) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -35,10 +35,10 @@ def _create(txn: Turn, command: CreateCredential) -> Outcome:
             created_by=command.request.key.caller,
         )
     )
-    return keep(txn, command.request, CredentialCreated(id), token=id)
+    return record_outcome(txn, command.request, CredentialCreated(id), token=id)
 
 
-def revoke(txn: Turn, command: RevokeCredential) -> None:
+def revoke(txn: Transaction, command: RevokeCredential) -> None:
     credential = txn.state.credentials.get(command.id)
     if credential is not None:
         txn.state.drop_credential(credential)
@@ -62,5 +62,5 @@ def list_credentials(state: State, command: ListCredentials) -> Credentials:
     return Credentials(entries, page[-1].id if len(found) > len(page) else 0)
 
 
-def deny(txn: Turn, command: Deny) -> None:
+def deny(txn: Transaction, command: Deny) -> None:
     txn.answer(command.call, Refusal.DENIED if command.is_known else Refusal.UNKNOWN_CALLER)

@@ -6,7 +6,7 @@ acknowledgements are collected in a mark, which replaces the records that it cov
 
 from collections.abc import Collection
 
-from lockd.machine.commands import CLIENT, CLIENT_ID, NONE_ANSWERED, SEQUENCE, Answered, Counted, Key, Request
+from lockd.machine.commands import CLIENT, CLIENT_ID, NONE_ANSWERED, SEQUENCE, Answered, Key, QuotaResource, Request
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
     Cancelled,
@@ -30,10 +30,10 @@ from lockd.machine.outcomes import (
     Withdrawn,
 )
 from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record
-from lockd.machine.transaction import Turn
+from lockd.machine.transaction import Transaction
 
 
-def look_up(txn: Turn, request: Request) -> Refusal | Record | None:
+def look_up(txn: Transaction, request: Request) -> Refusal | Record | None:
     """Returns the record of an earlier attempt at the request, a refusal if its ID is unusable, or None if it is new.
 
     It also applies the acknowledgements that the request carries, which deletes the records that they cover.
@@ -55,7 +55,7 @@ def look_up(txn: Turn, request: Request) -> Refusal | Record | None:
     return record
 
 
-def _update_mark(txn: Turn, client: Client, before: Mark | None, answered: Answered) -> Mark:
+def _update_mark(txn: Transaction, client: Client, before: Mark | None, answered: Answered) -> Mark:
     """Merges a client's acknowledgements into its mark, and deletes the records that are no longer needed."""
     state = txn.state
     old = before.answered if before else NONE_ANSWERED
@@ -73,26 +73,26 @@ def _update_mark(txn: Turn, client: Client, before: Mark | None, answered: Answe
     return mark
 
 
-def is_answered(txn: Turn, key: Key) -> bool:
+def is_answered(txn: Transaction, key: Key) -> bool:
     """Returns whether the client has acknowledged the answer to the request with this key."""
     mark = txn.state.marks.get(MarkKey(key.caller, key.client)) if key.client else None
     return mark is not None and covers(mark.answered, key.sequence)
 
 
-def replay_final(txn: Turn, previous: Refusal | Record) -> Outcome:
+def replay_final(txn: Transaction, previous: Refusal | Record) -> Outcome:
     """Returns the answer to a retry of a command that never waits, given the result of look_up()."""
     if isinstance(previous, Refusal):
         return previous
     return Refusal.ID_REUSED if previous.outcome == "Queued" else replay(txn, previous)
 
 
-def replay(txn: Turn, record: Record) -> Outcome:
+def replay(txn: Transaction, record: Record) -> Outcome:
     """Rebuilds the outcome of a request from its record. Remaining lease times and conflicts reflect the
     current state.
     """
     match record.outcome:
         case "Granted":
-            return _granted_again(txn, record)
+            return _replay_grant(txn, record)
         case "Opened":
             lease = txn.state.leases.get(record.token)
             if lease is None or lease.ending:
@@ -114,7 +114,7 @@ def replay(txn: Turn, record: Record) -> Outcome:
             return CredentialCreated(record.token)
         case "OverQuota":
             prefix, identity, counts = record.names
-            return OverQuota(QuotaUsage(prefix, identity, Counted[counts], record.count, record.token))
+            return OverQuota(QuotaUsage(prefix, identity, QuotaResource[counts], record.count, record.token))
         case "QuotaSet":
             prefix, identity = record.names
             return QuotaSet(record.count > 0, txn.state.quota_usage(QuotaKey(prefix, identity)))
@@ -127,7 +127,7 @@ def replay(txn: Turn, record: Record) -> Outcome:
     raise AssertionError(f"a record cannot have the outcome {record.outcome}")
 
 
-def _granted_again(txn: Turn, record: Record) -> Outcome:
+def _replay_grant(txn: Transaction, record: Record) -> Outcome:
     state = txn.state
     hold = state.holds.get(record.token)
     if hold is None or (hold.lease and state.leases[hold.lease].ending):
@@ -135,8 +135,8 @@ def _granted_again(txn: Turn, record: Record) -> Outcome:
     return Granted(hold.token, state.remaining_ms(hold.lease), count=hold.count)
 
 
-def keep(
-    txn: Turn,
+def record_outcome(
+    txn: Transaction,
     request: Request,
     outcome: Outcome,
     *,

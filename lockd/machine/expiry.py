@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from lockd.machine.commands import Mode
 from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, WAITERS_PER_ENTRY
-from lockd.machine.outcomes import Closed, SessionEnded, What, Withdrawn
+from lockd.machine.outcomes import Closed, EventKind, SessionEnded, Withdrawn
 from lockd.machine.state import State
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
-from lockd.machine.transaction import Turn
+from lockd.machine.transaction import Transaction
 
 
-def expire_due(txn: Turn) -> None:
+def expire_due(txn: Transaction) -> None:
     """Expires everything that is overdue. It runs once per entry, after the clock advances and before the commands."""
     state = txn.state
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
@@ -38,11 +38,11 @@ def more_is_due(state: State) -> bool:
     """Returns whether expiry is unfinished, so that another entry would expire more even without
     advancing the clock.
     """
-    deadline = state.next_bound_ms()
+    deadline = state.next_deadline_ms()
     return deadline is not None and deadline < state.scalars.clock_ms
 
 
-def end_lease(txn: Turn, lease: Lease) -> None:
+def end_lease(txn: Transaction, lease: Lease) -> None:
     """Continues to end a lease by removing its waiters and then its holds, as far as this entry's budget allows."""
     state, dependents = txn.state, txn.state.on_lease(lease.id)
     for key in list(dependents.waiters):
@@ -55,14 +55,14 @@ def end_lease(txn: Turn, lease: Lease) -> None:
         if txn.names_left < len(hold.wants):
             return
         txn.names_left -= len(hold.wants)
-        txn.end_hold(hold, What.RELEASED if lease.closed else What.EXPIRED)
+        txn.end_hold(hold, EventKind.RELEASED if lease.closed else EventKind.EXPIRED)
     if lease.is_session:  # a hold's own lease was already dropped with the hold
         state.drop_lease(state.leases[lease.id])
     if lease.closer:
         txn.answer(lease.closer, Closed())
 
 
-def end_node(txn: Turn, node: NodeLease) -> None:
+def end_node(txn: Transaction, node: NodeLease) -> None:
     """Continues to end a node's lease by withdrawing the waiters without a session whose calls the node holds open."""
     state, key = txn.state, NodeKey(node.node, node.life)
     for parked in sorted(state.parked_by(key), key=lambda parked: state.waiters[parked].arrival):
@@ -73,15 +73,15 @@ def end_node(txn: Turn, node: NodeLease) -> None:
     state.drop_node(key)
 
 
-def _expire_nodes(txn: Turn) -> None:
+def _expire_nodes(txn: Transaction) -> None:
     state = txn.state
-    while (key := state.node_ends.due(txn.now)) is not None:
+    while (key := state.node_deadlines.due(txn.now)) is not None:
         node = replace(state.nodes[key], ending=True)
         state.put_node(node)
         end_node(txn, node)
 
 
-def _expire_waits(txn: Turn) -> None:
+def _expire_waits(txn: Transaction) -> None:
     state = txn.state
     while txn.waiters_left and (due := state.wait_deadlines.due(txn.now)) is not None:
         txn.waiters_left -= 1
@@ -89,7 +89,7 @@ def _expire_waits(txn: Turn) -> None:
         txn.time_out(waiter)
 
 
-def _expire_delays(txn: Turn) -> None:
+def _expire_delays(txn: Transaction) -> None:
     """Ends overdue lock delays. The limit for waiters suffices, because an entry expires no more held
     names than that.
     """
@@ -99,7 +99,7 @@ def _expire_delays(txn: Turn) -> None:
         txn.end_delay(state.delays[DelayKey(due[0], Mode[due[1]])])
 
 
-def _expire_leases(txn: Turn) -> None:
+def _expire_leases(txn: Transaction) -> None:
     state, left = txn.state, LEASES_PER_ENTRY
     while left and txn.names_left and txn.waiters_left and (id := state.lease_deadlines.due(txn.now)) is not None:
         lease = state.leases[id]
@@ -112,13 +112,13 @@ def _expire_leases(txn: Turn) -> None:
         end_lease(txn, lease)
 
 
-def _fits(txn: Turn, lease: int) -> bool:
+def _fits(txn: Transaction, lease: int) -> bool:
     """Returns whether this entry's budget covers all the names of the lease's single hold."""
     token = next(iter(txn.state.on_lease(lease).holds))
     return len(txn.state.holds[token].wants) <= txn.names_left
 
 
-def _expire_records(txn: Turn) -> None:
+def _expire_records(txn: Transaction) -> None:
     state, left = txn.state, RECORDS_PER_ENTRY
     while left and (key := state.record_deadlines.due(txn.now)) is not None:
         left -= 1

@@ -88,7 +88,7 @@ def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
             yield f"request record {key} would last forever"
     if any(id != row.id or id > state.scalars.last_credential for id, row in state.credentials.items()):
         yield "a credential has an id that was never issued"
-    live = [member.node for member in state.members.values() if member.part != t.GONE]
+    live = [member.node for member in state.members.values() if member.part != t.REMOVED]
     if len(live) != len(set(live)):
         yield "a node is a member with two storage IDs"
 

@@ -2,14 +2,15 @@
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
-from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX
+from lockd.machine.commands import Acquire, Agent, Cancel, Mode, QuotaResource, Release, Renew, Withdraw
+from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX
 from lockd.machine.deadlock import SearchTooLong, find_cycle
-from lockd.machine.dedup import is_answered, keep, look_up, replay, replay_final
+from lockd.machine.dedup import is_answered, look_up, record_outcome, replay, replay_final
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
     Cancelled,
     Deadlock,
+    EventKind,
     Granted,
     HeldByOther,
     NotHeld,
@@ -22,13 +23,12 @@ from lockd.machine.outcomes import (
     SessionEnded,
     Superseded,
     UpgradeRefused,
-    What,
     Withdrawn,
 )
-from lockd.machine.quotas import refused
+from lockd.machine.quotas import check_quotas
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, NodeKey, Record, Waiter
-from lockd.machine.transaction import Turn
+from lockd.machine.transaction import Transaction
 from lockd.machine.validation import DURATION_MAX_MS, check_ttl
 
 # -- Acquire
@@ -37,8 +37,8 @@ from lockd.machine.validation import DURATION_MAX_MS, check_ttl
 def validate_acquire(command: Acquire) -> str:
     """Returns the reason why an Acquire must not enter the log, or an empty string if it is valid."""
     names = {name for name, _ in command.wants}
-    if not 0 < len(command.wants) <= SET_MAX or len(names) < len(command.wants) or "" in names:
-        return f"wants: must be 1 to {SET_MAX} different names"
+    if not 0 < len(command.wants) <= NAMES_PER_REQUEST_MAX or len(names) < len(command.wants) or "" in names:
+        return f"wants: must be 1 to {NAMES_PER_REQUEST_MAX} different names"
     if command.session and command.ttl_ms:
         return "ttl_ms: must be 0 in a session"
     if command.wait_ms > DURATION_MAX_MS:
@@ -50,11 +50,11 @@ def validate_acquire(command: Acquire) -> str:
     return check_ttl(command.ttl_ms)
 
 
-def acquire(txn: Turn, command: Acquire) -> None:
+def acquire(txn: Transaction, command: Acquire) -> None:
     txn.answer(command.call, _acquire(txn, command), command.request.key)
 
 
-def _acquire(txn: Turn, command: Acquire) -> Outcome:
+def _acquire(txn: Transaction, command: Acquire) -> Outcome:
     node = txn.state.nodes.get(NodeKey(command.call.node, command.call.life))
     if node is None or node.ending:
         return Refusal.STALE_NODE
@@ -70,7 +70,7 @@ def _acquire(txn: Turn, command: Acquire) -> Outcome:
     return replay(txn, previous)
 
 
-def _retry_waiting(txn: Turn, command: Acquire) -> Outcome:
+def _retry_waiting(txn: Transaction, command: Acquire) -> Outcome:
     """Handles a retry of a waiting request: the new call replaces the earlier one and keeps its queue position."""
     waiter = txn.state.waiters[command.request.key]
     if command.call != waiter.call:
@@ -83,7 +83,7 @@ def _retry_waiting(txn: Turn, command: Acquire) -> Outcome:
     return Queued(_position(txn.state, waiter))
 
 
-def _mark_delivered(txn: Turn, command: Acquire, record: Record) -> None:
+def _mark_delivered(txn: Transaction, command: Acquire, record: Record) -> None:
     """Notes that a retry has received the grant, so that a withdrawal of the original call can no longer release the
     hold.
     """
@@ -92,33 +92,33 @@ def _mark_delivered(txn: Turn, command: Acquire, record: Record) -> None:
         txn.state.put_hold(replace(hold, call=None))
 
 
-def _acquire_new(txn: Turn, command: Acquire) -> Outcome:
+def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     """Grants, queues or refuses a request that has not been seen before."""
     state, request = txn.state, command.request
     if command.session and state.session(command.session, request.key.caller) is None:
-        return keep(txn, request, SessionEnded())
+        return record_outcome(txn, request, SessionEnded())
     if command.reentrant and command.session and (held := _held_by(state, command)) is not None:
         return _reenter(txn, command, held)
     if _is_free(state, command):
-        if state.quotas and (refusal := refused(txn, request, Counted.HOLDS, command.wants)):
+        if state.quotas and (refusal := check_quotas(txn, request, QuotaResource.HOLDS, command.wants)):
             return refusal
         hold = txn.grant(command, request.key, txn.now, by_name=command.by_name)
-        return keep(txn, request, Granted(hold.token, state.remaining_ms(hold.lease)), token=hold.token)
+        return record_outcome(txn, request, Granted(hold.token, state.remaining_ms(hold.lease)), token=hold.token)
     if not command.wait_ms:
         names = tuple([name for name, _ in command.wants])
-        return keep(txn, request, HeldByOther(txn.conflict(names)), names=names)
-    if state.quotas and (refusal := refused(txn, request, Counted.WAITERS, command.wants)):
+        return record_outcome(txn, request, HeldByOther(txn.conflict(names)), names=names)
+    if state.quotas and (refusal := check_quotas(txn, request, QuotaResource.WAITERS, command.wants)):
         return refusal
     unchecked = False
     try:
         if cycle := find_cycle(state, command):
-            return keep(txn, request, Deadlock(cycle), cycle=cycle)
+            return record_outcome(txn, request, Deadlock(cycle), cycle=cycle)
     except SearchTooLong:
         unchecked = True
     return _enqueue(txn, command, unchecked=unchecked)
 
 
-def _enqueue(txn: Turn, command: Acquire, *, unchecked: bool) -> Outcome:
+def _enqueue(txn: Transaction, command: Acquire, *, unchecked: bool) -> Outcome:
     state = txn.state
     arrival = state.scalars.last_arrival + 1
     state.set_scalars(last_arrival=arrival)
@@ -140,8 +140,8 @@ def _enqueue(txn: Turn, command: Acquire, *, unchecked: bool) -> Outcome:
         parked_ms=txn.now,
     )
     state.put_waiter(waiter)
-    txn.emit(What.WAITING, waiter, 0, waiter.reason, 0)
-    return keep(txn, command.request, Queued(_position(state, waiter), unchecked))
+    txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
+    return record_outcome(txn, command.request, Queued(_position(state, waiter), unchecked))
 
 
 def _is_free(state: State, command: Acquire) -> bool:
@@ -150,8 +150,8 @@ def _is_free(state: State, command: Acquire) -> bool:
         lock = state.lock(name)
         if lock is NO_LOCK:
             continue
-        previous = lock.queue if mode is Mode.EXCLUSIVE else lock.exclusives
-        if previous or not lock.admits(mode):
+        waiters_ahead = lock.queue if mode is Mode.EXCLUSIVE else lock.exclusives
+        if waiters_ahead or not lock.admits(mode):
             return False
     return True
 
@@ -187,34 +187,34 @@ def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
     return next((state.holds[token] for token in state.of_agent(agent).holds if token in holders), None)
 
 
-def _reenter(txn: Turn, command: Acquire, hold: Hold) -> Outcome:
+def _reenter(txn: Transaction, command: Acquire, hold: Hold) -> Outcome:
     """Re-enters a hold that the agent already has, unless the request would upgrade it from shared to exclusive."""
     name, mode = command.wants[0]
     if mode is Mode.EXCLUSIVE and txn.state.lock(name).holders[hold.token] is Mode.SHARED:
-        return keep(txn, command.request, UpgradeRefused(hold.token), token=hold.token)
+        return record_outcome(txn, command.request, UpgradeRefused(hold.token), token=hold.token)
     counted = replace(hold, count=hold.count + 1)
     txn.state.put_hold(counted)
     granted = Granted(hold.token, txn.state.remaining_ms(hold.lease), count=counted.count)
-    return keep(txn, command.request, granted, token=hold.token)
+    return record_outcome(txn, command.request, granted, token=hold.token)
 
 
-def _release_once(txn: Turn, hold: Hold, *, reason: str = "") -> int:
+def _release_once(txn: Transaction, hold: Hold, *, reason: str = "") -> int:
     """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count."""
     if hold.count > 1:
         txn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
-    txn.end_hold(hold, What.RELEASED, reason=reason)
+    txn.end_hold(hold, EventKind.RELEASED, reason=reason)
     return 0
 
 
 # -- Release, Cancel, Withdraw, Renew
 
 
-def release(txn: Turn, command: Release) -> None:
+def release(txn: Transaction, command: Release) -> None:
     txn.answer(command.call, _release(txn, command))
 
 
-def _release(txn: Turn, command: Release) -> Outcome:
+def _release(txn: Transaction, command: Release) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -223,13 +223,13 @@ def _release(txn: Turn, command: Release) -> Outcome:
         other = txn.state.holds.get(command.token)
         name = command.name or (other.wants[0].name if other else "")
         names = (name,) if name else ()
-        return keep(txn, command.request, NotHeld(txn.conflict(names).holders), names=names)
+        return record_outcome(txn, command.request, NotHeld(txn.conflict(names).holders), names=names)
     if command.force:
         txn.break_hold(hold, command)
         count = 0
     else:
         count = _release_once(txn, hold)
-    return keep(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
+    return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
 
 
 def _hold_to_release(state: State, command: Release) -> Hold | None:
@@ -246,11 +246,11 @@ def _hold_to_release(state: State, command: Release) -> Hold | None:
     return hold if command.force or hold.key.caller == caller else None
 
 
-def cancel(txn: Turn, command: Cancel) -> None:
+def cancel(txn: Transaction, command: Cancel) -> None:
     txn.answer(command.call, _cancel(txn, command))
 
 
-def _cancel(txn: Turn, command: Cancel) -> Outcome:
+def _cancel(txn: Transaction, command: Cancel) -> Outcome:
     state = txn.state
     if is_answered(txn, command.key):
         return Refusal.ANSWERED
@@ -266,7 +266,7 @@ def _cancel(txn: Turn, command: Cancel) -> Outcome:
     return Cancelled()
 
 
-def withdraw(txn: Turn, command: Withdraw) -> None:
+def withdraw(txn: Transaction, command: Withdraw) -> None:
     """Removes the waiter or releases the hold of a call that has ended, unless a retry has taken over the request."""
     state = txn.state
     record = state.records.get(command.key)
@@ -278,15 +278,15 @@ def withdraw(txn: Turn, command: Withdraw) -> None:
         hold = state.holds.get(record.token)
         if hold and hold.call == command.ended and not hold.session:
             txn.expire_record(replace(record, outcome="Withdrawn"))
-            txn.end_hold(hold, What.RELEASED, reason="withdrawn")
+            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn")
     txn.answer(command.call, Passed())
 
 
-def renew(txn: Turn, command: Renew) -> None:
+def renew(txn: Transaction, command: Renew) -> None:
     txn.answer(command.call, _renew(txn, command))
 
 
-def _renew(txn: Turn, command: Renew) -> Outcome:
+def _renew(txn: Transaction, command: Renew) -> Outcome:
     state = txn.state
     hold = state.holds.get(command.token)
     if hold is None or hold.key.caller != command.caller:

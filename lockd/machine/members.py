@@ -13,10 +13,10 @@ from msgspec import Struct
 from lockd.machine.commands import ChangeMember
 from lockd.machine.outcomes import MemberChanged
 from lockd.machine.state import State
-from lockd.machine.tables import GONE, LEARNS, VOTES, Member
-from lockd.machine.transaction import Turn
+from lockd.machine.tables import LEARNER, REMOVED, VOTER, Member
+from lockd.machine.transaction import Transaction
 
-DRAWN = 1 << 62
+RANDOM_STORAGE_ID_MIN = 1 << 62
 """Storage IDs from this value up are random, and count only if the table of members lists them. Lower ones were in use
 before the table existed.
 """
@@ -24,8 +24,8 @@ before the table existed.
 
 def validate(command: ChangeMember) -> str:
     """Returns the reason why a proposed ChangeMember must not enter the log, or an empty string if it is valid."""
-    if command.part not in (LEARNS, GONE):
-        return f"part: is {command.part}; it must be {LEARNS} (add a node) or {GONE} (remove it)"
+    if command.part not in (LEARNER, REMOVED):
+        return f"part: is {command.part}; it must be {LEARNER} (add a node) or {REMOVED} (remove it)"
     return (
         "only part and node may be set"
         if command.disk or command.after or command.founders or command.refused or command.is_passing
@@ -33,15 +33,15 @@ def validate(command: ChangeMember) -> str:
     )
 
 
-def change(txn: Turn, command: ChangeMember) -> None:
+def change(txn: Transaction, command: ChangeMember) -> None:
     state = txn.state
     if not command.refused and command.after == state.scalars.member_changes and _is_legal_step(state, command):
         if not state.members:
             for founder in command.founders:
-                state.put_member(Member(founder.disk, founder.node, VOTES))
+                state.put_member(Member(founder.disk, founder.node, VOTER))
         for other in list(state.members.values()):
-            if other.node == command.node and other.disk != command.disk and other.part != GONE:
-                state.put_member(Member(other.disk, other.node, GONE))
+            if other.node == command.node and other.disk != command.disk and other.part != REMOVED:
+                state.put_member(Member(other.disk, other.node, REMOVED))
         state.put_member(Member(command.disk, command.node, command.part))
         state.set_scalars(member_changes=command.after + 1)
     txn.answer(command.call, MemberChanged(command.refused, command.is_passing))
@@ -52,22 +52,22 @@ def _is_legal_step(state: State, command: ChangeMember) -> bool:
     if not state.members:
         return bool(command.founders)
     known = state.members.get(command.disk)
-    return command.part == LEARNS if known is None else known.node == command.node and known.part < command.part
+    return command.part == LEARNER if known is None else known.node == command.node and known.part < command.part
 
 
-class Roster(Struct, frozen=True):
+class Configuration(Struct, frozen=True):
     """Describes the cluster's voters and learners according to one node's applied state."""
 
     voters: Mapping[int, int]
     """The storage ID of each voter, by node ID."""
     learners: Mapping[int, int] = {}
-    gone: frozenset[int] = frozenset()
+    removed: frozenset[int] = frozenset()
     """The storage IDs of the members that were removed."""
-    is_listed: bool = False
+    is_replicated: bool = False
     """True if the members come from the replicated table, and False if they still come from cluster.yml."""
 
     @classmethod
-    def of(cls, state: State, founders: frozenset[int]) -> "Roster":
+    def of(cls, state: State, founders: frozenset[int]) -> "Configuration":
         """Reads the configuration from the state. If the state has no table of members yet, `founders`
         are the voters.
         """
@@ -75,12 +75,12 @@ class Roster(Struct, frozen=True):
             return cls({node: node for node in sorted(founders)})
         rows = sorted(state.members.values(), key=lambda member: member.node)
         return cls(
-            {row.node: row.disk for row in rows if row.part == VOTES},
-            {row.node: row.disk for row in rows if row.part == LEARNS},
-            frozenset(row.disk for row in rows if row.part == GONE),
-            is_listed=True,
+            {row.node: row.disk for row in rows if row.part == VOTER},
+            {row.node: row.disk for row in rows if row.part == LEARNER},
+            frozenset(row.disk for row in rows if row.part == REMOVED),
+            is_replicated=True,
         )
 
-    def disk_of(self, node: int) -> int:
+    def storage_id_of(self, node: int) -> int:
         """Returns the storage ID of a voter or learner, or 0 if the node is not a member."""
         return self.voters.get(node) or self.learners.get(node, 0)

@@ -7,7 +7,7 @@ from enum import Enum
 
 from msgspec import Struct
 
-from lockd.machine.commands import Call, Counted, Key, Kind, Mode, Role, Want
+from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Want
 from lockd.machine.tables import Hold, Link, Waiter
 
 
@@ -184,7 +184,7 @@ class TokenState(Struct, frozen=True, gc=False):
 class Registered(Struct, frozen=True, gc=False):
     """Holds one page of registry entries as (ID, name) pairs."""
 
-    kind: Kind
+    kind: RegistryKind
     entries: tuple[tuple[int, str], ...]
     next: int = 0
     """The ID after which the next page starts, or 0 on the last page."""
@@ -241,7 +241,7 @@ class QuotaUsage(Struct, frozen=True, gc=False):
 
     prefix: str
     identity: str
-    counts: Counted
+    counts: QuotaResource
     most: int
     used: int
 
@@ -317,13 +317,13 @@ Outcome = (
 class Answer(Struct, frozen=True, gc=False):
     """Pairs an outcome with the call to which it must be delivered."""
 
-    call: Call
+    call: CallId
     outcome: Outcome
     key: Key | None = None
     """The key of the request, if it is an Acquire. A node needs it to withdraw the request if the caller has gone."""
 
 
-class What(Enum):
+class EventKind(Enum):
     """Lists the kinds of events that can happen to a lock. The values are the ones that watchers see."""
 
     GRANTED = "granted"
@@ -342,7 +342,7 @@ class Event(Struct, frozen=True, gc=False):
     """Describes one change to a lock. `revision` numbers all the events of the cluster consecutively."""
 
     revision: int
-    what: What
+    kind: EventKind
     wants: tuple[Want, ...]
     clock_ms: int
     token: int = 0

@@ -7,13 +7,13 @@ limit.
 
 from collections import Counter
 
-from lockd.machine.commands import Counted, ListQuotas, Request, SetQuota, Want
+from lockd.machine.commands import ListQuotas, QuotaResource, Request, SetQuota, Want
 from lockd.machine.constants import QUOTAS_MAX
-from lockd.machine.dedup import keep, look_up, replay_final
+from lockd.machine.dedup import look_up, record_outcome, replay_final
 from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Quota, QuotaKey
-from lockd.machine.transaction import Turn
+from lockd.machine.transaction import Transaction
 
 QUOTA_MAX = 2**32 - 1
 
@@ -25,18 +25,18 @@ def validate(command: SetQuota) -> str:
         return "prefix, identity: exactly one must be set"
     if len(set(counted)) < len(counted):
         return "bounds: a resource is listed twice"
-    if command.prefix and Counted.SESSIONS in counted:
+    if command.prefix and QuotaResource.SESSIONS in counted:
         return "bounds: sessions cannot be limited by prefix"
     if any(not 0 <= limit.most <= QUOTA_MAX for limit in command.bounds):
         return f"bounds: a limit must be 0 to {QUOTA_MAX}"
     return ""
 
 
-def set_quota(txn: Turn, command: SetQuota) -> None:
+def set_quota(txn: Transaction, command: SetQuota) -> None:
     txn.answer(command.call, _set(txn, command))
 
 
-def _set(txn: Turn, command: SetQuota) -> Outcome:
+def _set(txn: Transaction, command: SetQuota) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -51,14 +51,16 @@ def _set(txn: Turn, command: SetQuota) -> Outcome:
     elif present is not None:
         state.drop_quota(key)
     done = QuotaSet(present is not None, state.quota_usage(key))
-    return keep(txn, command.request, done, count=int(done.was_there), names=tuple(key))
+    return record_outcome(txn, command.request, done, count=int(done.was_there), names=tuple(key))
 
 
 def list_quotas(state: State, _command: ListQuotas) -> Quotas:
     return Quotas(tuple([used for key in sorted(state.quotas) for used in state.quota_usage(key)]))
 
 
-def refused(txn: Turn, request: Request, counts: Counted, wants: tuple[Want, ...] = ()) -> Outcome | None:
+def check_quotas(
+    txn: Transaction, request: Request, counts: QuotaResource, wants: tuple[Want, ...] = ()
+) -> Outcome | None:
     """Returns OverQuota if the request would exceed a quota on the resource `counts`, and otherwise None.
 
     `wants` lists the locks that the request would hold or wait for, and is empty for a new session. A refusal is
@@ -70,5 +72,5 @@ def refused(txn: Turn, request: Request, counts: Counted, wants: tuple[Want, ...
         for usage in state.quota_usage(key):
             if usage.counts is counts and usage.used + more > usage.most:
                 names = (usage.prefix, usage.identity, counts.name)
-                return keep(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
+                return record_outcome(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
     return None

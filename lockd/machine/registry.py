@@ -1,23 +1,23 @@
 """Maintains the registry, which gives each registered client or resource name an ID that is never reused."""
 
-from lockd.machine.commands import Kind, ListRegistered, Register, Unregister
+from lockd.machine.commands import ListRegistered, Register, RegistryKind, Unregister
 from lockd.machine.outcomes import Registered, Unregistered
 from lockd.machine.state import State
-from lockd.machine.tables import Entry
-from lockd.machine.transaction import Turn
+from lockd.machine.tables import RegistryEntry
+from lockd.machine.transaction import Transaction
 
 
-def register(txn: Turn, command: Register) -> None:
+def register(txn: Transaction, command: Register) -> None:
     state = txn.state
     id = state.registered(command.kind, command.name)
     if not id:
         id = state.scalars.last_entry_id + 1
         state.set_scalars(last_entry_id=id)
-        state.put_entry(Entry(id, command.kind, command.name))
+        state.put_entry(RegistryEntry(id, command.kind, command.name))
     txn.answer(command.call, Registered(command.kind, ((id, command.name),)))
 
 
-def unregister(txn: Turn, command: Unregister) -> None:
+def unregister(txn: Transaction, command: Unregister) -> None:
     state = txn.state
     entry = state.registry.get(command.id)
     if entry is None or entry.kind is not command.kind:
@@ -29,9 +29,9 @@ def unregister(txn: Turn, command: Unregister) -> None:
     txn.answer(command.call, Unregistered(found=True, in_use=in_use))
 
 
-def _is_in_use(state: State, entry: Entry) -> bool:
+def _is_in_use(state: State, entry: RegistryEntry) -> bool:
     """Returns whether a client entry owns a hold or waiter, or whether the lock of a resource entry is in use."""
-    return state.owns_anything(entry.name) if entry.kind is Kind.CLIENT else not state.lock(entry.name).is_idle
+    return state.owns_anything(entry.name) if entry.kind is RegistryKind.CLIENT else not state.lock(entry.name).is_idle
 
 
 def list_registered(state: State, command: ListRegistered) -> Registered:

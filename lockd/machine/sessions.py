@@ -2,26 +2,26 @@
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import CloseSession, Counted, KeepAlive, OpenNode, OpenSession
-from lockd.machine.constants import WAIT_GRACE_MS
-from lockd.machine.dedup import keep, look_up, replay_final
+from lockd.machine.commands import CloseSession, KeepAlive, OpenNode, OpenSession, QuotaResource
+from lockd.machine.constants import NODE_LEASE_MS
+from lockd.machine.dedup import look_up, record_outcome, replay_final
 from lockd.machine.expiry import end_lease, end_node
 from lockd.machine.outcomes import Closed, Kept, Opened, Outcome, Passed, Refusal, SessionEnded, Superseded
-from lockd.machine.quotas import refused
+from lockd.machine.quotas import check_quotas
 from lockd.machine.tables import Lease, NodeKey, NodeLease
-from lockd.machine.transaction import Turn
+from lockd.machine.transaction import Transaction
 
 
-def open_session(txn: Turn, command: OpenSession) -> None:
+def open_session(txn: Transaction, command: OpenSession) -> None:
     txn.answer(command.call, _open(txn, command))
 
 
-def _open(txn: Turn, command: OpenSession) -> Outcome:
+def _open(txn: Transaction, command: OpenSession) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
     state, id = txn.state, txn.last_lease + 1
-    if state.quotas and (refusal := refused(txn, command.request, Counted.SESSIONS)):
+    if state.quotas and (refusal := check_quotas(txn, command.request, QuotaResource.SESSIONS)):
         return refusal
     txn.last_lease = id
     caller = command.request.key.caller
@@ -34,10 +34,10 @@ def _open(txn: Turn, command: OpenSession) -> Outcome:
         owner=command.owner,
     )
     state.put_lease(lease)
-    return keep(txn, command.request, Opened(id, command.ttl_ms, command.ttl_ms), token=id)
+    return record_outcome(txn, command.request, Opened(id, command.ttl_ms, command.ttl_ms), token=id)
 
 
-def keep_alive(txn: Turn, command: KeepAlive) -> None:
+def keep_alive(txn: Transaction, command: KeepAlive) -> None:
     state = txn.state
     lease = state.session(command.session, command.caller)
     if lease is None:
@@ -49,7 +49,7 @@ def keep_alive(txn: Turn, command: KeepAlive) -> None:
     txn.answer(command.call, Kept(state.remaining_ms(lease.id)))
 
 
-def close_session(txn: Turn, command: CloseSession) -> None:
+def close_session(txn: Transaction, command: CloseSession) -> None:
     """Starts to end a session. The call is answered once all its waiters and holds are gone, perhaps entries later."""
     lease = txn.state.leases.get(command.session)
     if lease is None or not lease.is_session or lease.caller != command.caller:
@@ -62,7 +62,7 @@ def close_session(txn: Turn, command: CloseSession) -> None:
     end_lease(txn, closing)
 
 
-def open_node(txn: Turn, command: OpenNode) -> None:
+def open_node(txn: Transaction, command: OpenNode) -> None:
     """Opens or renews a node's lease.
 
     This also ends the leases of earlier incarnations of the node, and so withdraws their waiters that have no session.
@@ -77,5 +77,5 @@ def open_node(txn: Turn, command: OpenNode) -> None:
     if present is not None and present.ending:
         txn.answer(command.call, Refusal.STALE_NODE)  # the next entries finish ending the old lease
         return
-    state.put_node(NodeLease(mine.node, mine.life, txn.now + WAIT_GRACE_MS))
+    state.put_node(NodeLease(mine.node, mine.life, txn.now + NODE_LEASE_MS))
     txn.answer(command.call, Passed())

@@ -7,7 +7,7 @@ functions return the additional cost of its names, strings and lists.
 
 from collections.abc import Iterable
 
-from lockd.machine.tables import Credential, Entry, Hold, Lease, Link, Mark, Record, Waiter
+from lockd.machine.tables import Credential, Hold, Lease, Link, Mark, Record, RegistryEntry, Waiter
 
 ROW_BYTES = {
     "leases": 720,
@@ -64,7 +64,7 @@ def of_mark(mark: Mark | None) -> int:
     return len(mark.answered.ranges) * _RANGE if mark else 0
 
 
-def of_entry(entry: Entry) -> int:
+def of_entry(entry: RegistryEntry) -> int:
     return _string_bytes((entry.name,))
 
 

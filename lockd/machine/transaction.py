@@ -6,7 +6,7 @@ order.
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Acquire, Call, Key, Mode, Release, Want
+from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
 from lockd.machine.outcomes import (
     Answer,
@@ -14,17 +14,17 @@ from lockd.machine.outcomes import (
     Conflict,
     Ended,
     Event,
+    EventKind,
     Granted,
     Holder,
     Outcome,
     TimedOut,
-    What,
 )
 from lockd.machine.state import State
 from lockd.machine.tables import Delay, Hold, Lease, Mark, Record, Waiter
 
 
-class Turn:
+class Transaction:
     """Applies the changes of one log entry to the state, and collects the answers and events that they produce."""
 
     def __init__(self, state: State) -> None:
@@ -53,10 +53,10 @@ class Turn:
 
     # -- answers, events, records
 
-    def answer(self, call: Call, outcome: Outcome, key: Key | None = None) -> None:
+    def answer(self, call: CallId, outcome: Outcome, key: Key | None = None) -> None:
         self.answers.append(Answer(call, outcome, key))
 
-    def emit(self, kind: What, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
+    def emit(self, kind: EventKind, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
         """Appends an event about a hold or waiter, and returns it. `token` is 0 for a waiter."""
         revision = self._revision = self._revision + 1
         event = Event(revision, kind, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms)
@@ -97,14 +97,14 @@ class Turn:
             by_name,
         )
         state.put_hold(hold)
-        self.emit(What.GRANTED, hold, token, hold.reason, since_ms)
+        self.emit(EventKind.GRANTED, hold, token, hold.reason, since_ms)
         return hold
 
     def break_hold(self, hold: Hold, by: Release) -> None:
         """Ends a hold on an operator's request, regardless of its re-entrancy count."""
-        self.end_hold(hold, What.BROKEN, reason=by.reason, by=by)
+        self.end_hold(hold, EventKind.BROKEN, reason=by.reason, by=by)
 
-    def end_hold(self, hold: Hold, kind: What, *, reason: str = "", by: Release | None = None) -> None:
+    def end_hold(self, hold: Hold, kind: EventKind, *, reason: str = "", by: Release | None = None) -> None:
         """Ends a hold and its own lease, and starts the expiry of its request records.
 
         If the hold expired or was broken, its lock delay begins.
@@ -116,7 +116,7 @@ class Turn:
             state.drop_lease(state.leases[hold.lease])
         for record in state.records_of_hold(hold):
             self.expire_record(record)
-        if hold.lock_delay_ms and kind in (What.EXPIRED, What.BROKEN):
+        if hold.lock_delay_ms and kind in (EventKind.EXPIRED, EventKind.BROKEN):
             until_ms = self.now + hold.lock_delay_ms
             for name, mode in hold.wants:
                 if until_ms > state.lock(name).delays.get(mode, 0):
@@ -135,7 +135,7 @@ class Turn:
         self.state.drop_delay(delay)
         self.dirty[delay.name] = None
         self._revision += 1
-        self._events.append(Event(self._revision, What.DELAY_ENDED, (Want(delay.name, delay.mode),), self.now))
+        self._events.append(Event(self._revision, EventKind.DELAY_ENDED, (Want(delay.name, delay.mode),), self.now))
 
     # -- waiters
 
@@ -155,7 +155,7 @@ class Turn:
         names = tuple(name for name, _ in waiter.wants)
         self.expire_record(replace(state.records[waiter.key], outcome=outcome, names=names))
         self.dirty.update(dict.fromkeys(names))
-        event = self.emit(What.LEFT, waiter, 0, reason, waiter.since_ms)
+        event = self.emit(EventKind.LEFT, waiter, 0, reason, waiter.since_ms)
         self._ended.append(Ended(waiter, event, with_session=False))
         return names
 

@@ -43,7 +43,7 @@ Answered = tuple[str, dict[str, Any], float]
 _NO_TRACE = nullcontext()
 
 
-class Calls:
+class CallMetrics:
     """Counts calls by method and outcome, measures their durations, and optionally emits a trace span for each."""
 
     def __init__(self, spans: Spans | None = None) -> None:
@@ -52,25 +52,25 @@ class Calls:
         self.durations: dict[str, Histogram] = defaultdict(lambda: Histogram(SECONDS))
         """The durations of answered calls, by method. Calls that waited for a lock are left out."""
         self._deferred: list[tuple[float, Iterable[Answered]]] = []
-        self.note = self._count_answered if spans else self._deferred.append
+        self.record_batch = self._count_answered if spans else self._deferred.append
         """Records a batch of answered stream calls, given as (end time, calls).
 
         Counting is deferred until flush(), unless tracing is on, because a span must be emitted when its call ends.
         """
 
-    def one(self, method: str, *disconnects: type[BaseException]) -> "CallTimer":
+    def measure(self, method: str, *disconnects: type[BaseException]) -> "CallTimer":
         """Returns a context manager that measures one call.
 
         The exceptions in `disconnects` mean that the caller left.
         """
         return CallTimer(self, method, disconnects)
 
-    def caused_by(self, headers: Callable[[], Iterable[tuple[str, Any]] | None]) -> AbstractContextManager[None]:
+    def trace_context(self, headers: Callable[[], Iterable[tuple[str, Any]] | None]) -> AbstractContextManager[None]:
         """Returns a context in which spans join the trace that the request's headers name, if tracing is on."""
-        return self._spans.caused_by(dict(headers() or ())) if self._spans else _NO_TRACE
+        return self._spans.trace_context(dict(headers() or ())) if self._spans else _NO_TRACE
 
     @contextmanager
-    def refusals(self, method: str) -> Iterator[None]:
+    def count_refusals(self, method: str) -> Iterator[None]:
         """Counts a refusal that happens before the call itself begins, for example while its request is parsed."""
         try:
             yield
@@ -118,13 +118,13 @@ class CallTimer:
 
     __slots__ = ("_calls", "_disconnects", "_method", "_response", "_started")
 
-    def __init__(self, calls: Calls, method: str, disconnects: Sequence[type[BaseException]]) -> None:
+    def __init__(self, calls: CallMetrics, method: str, disconnects: Sequence[type[BaseException]]) -> None:
         self._calls, self._method = calls, method
         self._disconnects: tuple[type[BaseException], ...] = (asyncio.CancelledError, *disconnects)
         self._started = monotonic()
         self._response: Any = None
 
-    def answer(self, response: T) -> T:
+    def record_response(self, response: T) -> T:
         """Remembers the response, so that its outcome can be counted, and returns it."""
         self._response = response
         return response

@@ -16,7 +16,7 @@ LOW_FRACTION = 5
 REMIND_S = 3600.0
 
 
-class Room(NamedTuple):
+class DiskSpace(NamedTuple):
     """The free and total bytes of a file system. Both are 0 if the node keeps nothing on disk."""
 
     free: int = 0
@@ -34,18 +34,18 @@ class Disk:
         self._data_dir = data_dir
         self._warned_at: float | None = None
 
-    def room(self) -> Room:
+    def space(self) -> DiskSpace:
         if self._data_dir is None:
-            return Room()
+            return DiskSpace()
         try:
             stats = os.statvfs(self._data_dir)
         except OSError:  # If the disk is broken, the next write reports it.
-            return Room()
-        return Room(stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize)
+            return DiskSpace()
+        return DiskSpace(stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize)
 
     def poll(self) -> None:
         """Logs a warning when free space becomes low, repeats it every hour, and logs when the space has recovered."""
-        space, now = self.room(), time.monotonic()
+        space, now = self.space(), time.monotonic()
         if space.is_low and (self._warned_at is None or now - self._warned_at >= REMIND_S):
             self._warned_at = now
             log.warning(

@@ -7,7 +7,7 @@ snapshot covers.
 from collections import defaultdict
 from collections.abc import Sequence
 
-from lockd.machine.outcomes import Event, What
+from lockd.machine.outcomes import Event, EventKind
 from lockd.metrics.histogram import Histogram
 from lockd.metrics.labels import NameTemplates
 
@@ -21,7 +21,7 @@ class LockMetrics:
     """Counts lock events, and measures how long locks are waited for and held."""
 
     def __init__(self) -> None:
-        self._events = dict.fromkeys(What, 0)
+        self._events = dict.fromkeys(EventKind, 0)
         self.waits: Times = defaultdict(lambda: Histogram(SECONDS))
         """The times from a request to its grant. An immediate grant counts as 0."""
         self.holds: Times = defaultdict(lambda: Histogram(SECONDS))
@@ -31,12 +31,12 @@ class LockMetrics:
     def record(self, events: Sequence[Event]) -> None:
         """Records the events of one log entry."""
         for event in events:
-            self._events[event.what] += 1
+            self._events[event.kind] += 1
             if event.token:
-                times = self.waits if event.what is What.GRANTED else self.holds
+                times = self.waits if event.kind is EventKind.GRANTED else self.holds
                 for name, _ in event.wants:
                     times[self._templates.for_name(name)].observe((event.clock_ms - event.since_ms) / 1000)
 
     def events(self) -> dict[str, int]:
         """Returns the number of events of each kind, by its lower-case name."""
-        return {what.name.lower(): self._events[what] for what in What}
+        return {what.name.lower(): self._events[what] for what in EventKind}

@@ -14,19 +14,19 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
 from lockd.access.audit import Refusals
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.errors import Reason
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
-from lockd.metrics.calls import Calls
+from lockd.metrics.calls import CallMetrics
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth, all_pass
 from lockd.metrics.histogram import Histogram
 from lockd.metrics.labels import fixed_prefix
 from lockd.metrics.locks import LockMetrics
-from lockd.metrics.writes import Writes
+from lockd.metrics.writes import WriteMetrics
 from lockd.raft.replica import Replica
-from lockd.raft.safeguards.problems import Kind
+from lockd.raft.safeguards.problems import ProblemKind
 
 ROLES = ("follower", "candidate", "leader", "joining")
 
@@ -60,11 +60,11 @@ class Sources:
     """Holds the objects from which a node's metrics are read."""
 
     replica: Replica
-    calls: Calls
+    calls: CallMetrics
     locks: LockMetrics
-    writes: Writes
+    writes: WriteMetrics
     refusals: Refusals
-    authority: Authority
+    authority: AccessPolicy
     health: NodeHealth
     open: Mapping[str, Callable[[], int]]
     """Maps each streaming method to a function that returns the number of its open streams."""
@@ -85,7 +85,7 @@ class Exporter:
 
         `accepted` is the request's Accept header. Raises Refused if the credential is not valid.
         """
-        self._sources.authority.check_known(credential)
+        self._sources.authority.check_valid(credential)
         registry = CollectorRegistry(auto_describe=False)
         registry.register(NodeCollector(self._sources, credential))
         ProcessCollector(registry=registry)
@@ -103,11 +103,11 @@ class NodeCollector(Collector):
         It sees no totals, because they would reveal the activity of others.
         """
         self._sources, self._credential = sources, credential
-        self._is_restricted = sources.authority.is_bound(credential)
-        self._can_see = sources.authority.sight(credential)
+        self._is_restricted = sources.authority.is_restricted(credential)
+        self._can_see = sources.authority.name_filter(credential)
 
     def collect(self) -> Iterator[Metric]:
-        self._sources.replica.news.hand_on()
+        self._sources.replica.event_buffer.flush()
         yield from self._node()
         if not self._is_restricted:
             yield from self._calls()
@@ -126,7 +126,7 @@ class NodeCollector(Collector):
         problems = Gauge(
             "lockd_problems", "Problems that this node has noticed in itself or in its peers, by kind.", labels=["kind"]
         )
-        for kind in Kind:
+        for kind in ProblemKind:
             problems.add_metric([kind.value], sum(each.kind is kind for each in sources.replica.monitor.problems))
         yield problems
         yield Gauge(
@@ -141,7 +141,7 @@ class NodeCollector(Collector):
                 expires.timestamp(),
             )
 
-        if (room := sources.disk.room()).size:
+        if (room := sources.disk.space()).size:
             yield Gauge("lockd_disk_free_bytes", "Free space on the data directory's file system.", room.free)
             yield Gauge("lockd_disk_size_bytes", "Size of the data directory's file system.", room.size)
 

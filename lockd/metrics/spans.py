@@ -25,7 +25,7 @@ class Spans:
         self._tracer = provider.get_tracer("lockd", __version__)
 
     @contextmanager
-    def caused_by(self, headers: Mapping[str, str]) -> Iterator[None]:
+    def trace_context(self, headers: Mapping[str, str]) -> Iterator[None]:
         """Makes the spans added in this context part of the caller's trace, if the headers name one."""
         from opentelemetry import context, propagate
 

@@ -15,7 +15,7 @@ LATEST = 256
 """The durations of this many recent writes are kept individually, for the status report."""
 
 
-class Writes:
+class WriteMetrics:
     """Keeps histograms of write durations and of log entry sizes."""
 
     def __init__(self) -> None:

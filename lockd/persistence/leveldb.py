@@ -49,7 +49,7 @@ except ImportError:  # A fork for platforms that have no plyvel wheels (docs/adr
 from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse, translate_os_errors
 from lockd.persistence.store import FIRST_KEY, RESERVED, Store, View, bad_key, checked_prefix
 
-MARK_NAME = "ACKNOWLEDGED"
+ACK_FILE_NAME = "ACKNOWLEDGED"
 
 WRITE_BUFFER_BYTES = 1024 * 1024
 
@@ -127,8 +127,8 @@ class AckFile:
 
         Raises StoreInUse if it is locked, and StoreFailed on I/O errors.
         """
-        with translate_os_errors(path / MARK_NAME):
-            descriptor = os.open(path / MARK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        with translate_os_errors(path / ACK_FILE_NAME):
+            descriptor = os.open(path / ACK_FILE_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
@@ -136,12 +136,12 @@ class AckFile:
             raise StoreInUse(path) from error
         except OSError as error:
             os.close(descriptor)
-            raise StoreFailed(path / MARK_NAME, error.strerror or str(error)) from error
+            raise StoreFailed(path / ACK_FILE_NAME, error.strerror or str(error)) from error
         return cls(path, descriptor)
 
     def read(self) -> int:
         """Returns the number of the last acknowledged batch, or 0 if it is unknown."""
-        with translate_os_errors(self._path / MARK_NAME):
+        with translate_os_errors(self._path / ACK_FILE_NAME):
             content = os.pread(self._descriptor, _ACK_RECORD.size, 0)
         if len(content) < _ACK_RECORD.size:
             return 0
@@ -151,7 +151,7 @@ class AckFile:
     def write(self, number: int) -> None:
         """Records a batch number. This takes a few microseconds, because it does not wait for the disk."""
         encoded = number.to_bytes(8, "big")
-        with translate_os_errors(self._path / MARK_NAME):
+        with translate_os_errors(self._path / ACK_FILE_NAME):
             os.pwrite(self._descriptor, _ACK_RECORD.pack(number, google_crc32c.value(encoded)), 0)
 
     def release(self) -> None:

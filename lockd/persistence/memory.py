@@ -67,7 +67,7 @@ def _sorted(records: Mapping[bytes, bytes], prefix: bytes, start: bytes) -> Iter
     return iter(sorted(item for item in records.items() if item[0].startswith(prefix) and item[0] >= start))
 
 
-class MemoryShelf:
+class MemorySnapshots:
     """Keeps snapshot files in a dict, with the same interface as SnapshotDirectory."""
 
     def __init__(self) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 from lockd.persistence import leveldb, wal
 from lockd.persistence.errors import REMEDY, StoreCorrupt, StoreForeign, StoreTooNew, translate_os_errors
 from lockd.persistence.leveldb import (
+    ACK_FILE_NAME,
     IDENTITY,
-    MARK_NAME,
     NUMBERED,
     AckFile,
     LevelStore,
@@ -30,7 +30,9 @@ FORMAT = 2
 _FORMAT_FIELD = struct.Struct(">H")
 _IDENTITY_FIELDS = struct.Struct(">HQ")
 
-_REMEDY_FOR_TRUNCATION = f"{REMEDY} To continue without the lost writes, delete the file {MARK_NAME} in the directory."
+_REMEDY_FOR_TRUNCATION = (
+    f"{REMEDY} To continue without the lost writes, delete the file {ACK_FILE_NAME} in the directory."
+)
 
 
 def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> LevelStore:

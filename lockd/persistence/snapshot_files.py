@@ -12,7 +12,7 @@ _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]*")
 _PART = ".part"
 
 
-class DirectoryShelf:
+class SnapshotDirectory:
     """Keeps snapshot files in one directory. Every method blocks, and raises StoreFailed on I/O errors.
 
     A name consists of letters, digits, '.', '_' and '-', and must not begin with '.' or end in '.part'. Other names

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from lockd.pki.names import CLIENT, NODE, canonical_host, is_ip, names_node, node_uri
+from lockd.pki.names import CLIENT, NODE, canonical_host, identifies_node, is_ip, node_uri
 
 CHAIN_MAX = 10
 NAMES_MAX = 5
@@ -138,7 +138,7 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
     if expected_host in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
         expected_host = min(names | addresses, default=host)
     listed = ", ".join(sorted(uris | names | addresses)) or "none"
-    if not names_node(id, expected_host, uris, names | addresses):
+    if not identifies_node(id, expected_host, uris, names | addresses):
         ours = any(uri.startswith((NODE, CLIENT)) for uri in uris)
         needs = node_uri(id) if ours else f"{node_uri(id)} or {host}"
         raise CertificateError(

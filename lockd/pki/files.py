@@ -122,7 +122,7 @@ def client_validity(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
         return datetime.max.replace(tzinfo=UTC), False
 
 
-class Watched:
+class FileWatcher:
     """Detects changes to a set of files, at the cost of one stat() per file.
 
     Symbolic links are followed, so a file also counts as changed when a link on its path is redirected.

@@ -15,18 +15,18 @@ _CERT_MODE = 0o644
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class PairPaths:
     """Holds the paths of a certificate and its private key."""
 
     cert: Path
     key: Path
 
     @classmethod
-    def named(cls, folder: Path, name: str) -> "Place":
+    def named(cls, folder: Path, name: str) -> "PairPaths":
         return cls(folder / f"{name}.crt", folder / f"{name}.key")
 
     @classmethod
-    def of_authority(cls, cert: Path) -> "Place":
+    def of_ca(cls, cert: Path) -> "PairPaths":
         """Returns the paths of a CA, whose key is next to its certificate with the suffix `.key`.
 
         Raises CannotIssue if the certificate's own name ends in `.key`.
@@ -48,7 +48,7 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class FileResult:
     """Reports what was done to one file: `done` is "made", "renewed" or "left alone". `note` is an optional remark."""
 
     path: Path
@@ -56,11 +56,11 @@ class Written:
     note: str = ""
 
 
-def left_alone(paths: Place) -> list[Written]:
-    return [Written(paths.cert, "left alone"), Written(paths.key, "left alone")]
+def left_alone(paths: PairPaths) -> list[FileResult]:
+    return [FileResult(paths.cert, "left alone"), FileResult(paths.key, "left alone")]
 
 
-def make_authority(paths: Place) -> list[Written]:
+def create_ca(paths: PairPaths) -> list[FileResult]:
     """Creates a CA at these paths unless one already exists. Raises CannotIssue or OSError on failure."""
     if paths.exists():
         return left_alone(paths)
@@ -68,8 +68,8 @@ def make_authority(paths: Place) -> list[Written]:
 
 
 def issue_node(
-    ca_paths: Place, paths: Place, id: int, hosts: Sequence[str], *, days: float, renew: bool = False
-) -> list[Written]:
+    ca_paths: PairPaths, paths: PairPaths, id: int, hosts: Sequence[str], *, days: float, renew: bool = False
+) -> list[FileResult]:
     """Issues a node certificate and key. Existing files are replaced only if `renew` is true.
 
     Raises CannotIssue if the CA is unusable, and OSError if the files exist or cannot be written.
@@ -77,12 +77,14 @@ def issue_node(
     return _issue(ca_paths, paths, lambda ca: make_node(ca, id, hosts, days=days), renew)
 
 
-def issue_client(ca_paths: Place, paths: Place, name: str, *, days: float, renew: bool = False) -> list[Written]:
+def issue_client(
+    ca_paths: PairPaths, paths: PairPaths, name: str, *, days: float, renew: bool = False
+) -> list[FileResult]:
     """Issues a client certificate and key, with the same options and errors as issue_node()."""
     return _issue(ca_paths, paths, lambda ca: make_client(ca, name, days=days), renew)
 
 
-def _issue(ca_paths: Place, paths: Place, make: Callable[[Pair], Pair], renew: bool) -> list[Written]:
+def _issue(ca_paths: PairPaths, paths: PairPaths, make: Callable[[Pair], Pair], renew: bool) -> list[FileResult]:
     if paths.exists() and not renew:
         raise FileExistsError(f"{paths.cert} already exists; --renew replaces it and its key")
     if not ca_paths.key.exists():
@@ -99,7 +101,7 @@ def _issue(ca_paths: Place, paths: Place, make: Callable[[Pair], Pair], renew: b
     return _write(paths, pair, renew=renew)
 
 
-def _write(paths: Place, pair: Pair, *, renew: bool) -> list[Written]:
+def _write(paths: PairPaths, pair: Pair, *, renew: bool) -> list[FileResult]:
     """Writes the key and then the certificate. A node that reads them in between sees a mismatch and retries."""
     files = NewFile(paths.key, pair.key), NewFile(paths.cert, pair.cert, _CERT_MODE)
     done = "renewed" if renew and paths.cert.exists() else "made"
@@ -108,4 +110,4 @@ def _write(paths: Place, pair: Pair, *, renew: bool) -> list[Written]:
     else:
         write_new(*files)
     until = x509.load_pem_x509_certificate(pair.cert).not_valid_after_utc
-    return [Written(paths.cert, done, f"valid until {until:%Y-%m-%d}"), Written(paths.key, done)]
+    return [FileResult(paths.cert, done, f"valid until {until:%Y-%m-%d}"), FileResult(paths.key, done)]

@@ -16,7 +16,7 @@ def client_uri(name: str) -> str:
     return f"{CLIENT}{name}"
 
 
-def names_node(id: int, host: str, uris: frozenset[str], hosts: frozenset[str]) -> bool:
+def identifies_node(id: int, host: str, uris: frozenset[str], hosts: frozenset[str]) -> bool:
     """Returns whether a certificate identifies node `id`, whose host in cluster.yml is `host`.
 
     `uris` and `hosts` (DNS names and IP addresses) are the certificate's subject alternative names. A certificate with

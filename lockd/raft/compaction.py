@@ -70,9 +70,9 @@ class Compaction:
     def request_view(self) -> asyncio.Future[StateView]:
         """Requests a view of the state that includes everything applied so far. The caller must wake the replica."""
         self.wants_state = True
-        requests: asyncio.Future[StateView] = asyncio.get_running_loop().create_future()
-        self._view_requests.append(requests)
-        return requests
+        request: asyncio.Future[StateView] = asyncio.get_running_loop().create_future()
+        self._view_requests.append(request)
+        return request
 
     def start(self, store: Store, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
         """Opens the requested views and starts the requested snapshot.

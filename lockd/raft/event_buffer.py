@@ -19,7 +19,7 @@ class EventBuffer:
     def __init__(self) -> None:
         self.publish: Callable[[Sequence[Event], int], None] = _ignore
         """Receives one entry's events and the revision after them. A gap in the revisions means a snapshot install."""
-        self.count: Callable[[Sequence[Write]], None] = _ignore
+        self.record_writes: Callable[[Sequence[Write]], None] = _ignore
         """Receives the buffered writes at every flush, even if there are none."""
         self.events: list[tuple[Sequence[Event], int]] = []
         """The events of entries that are on this node's disk, in log order, each with the revision reached."""
@@ -27,17 +27,17 @@ class EventBuffer:
         self.watchers = 0
         """The number of active watchers. While there are any, events are flushed immediately."""
 
-    def hand_on(self) -> None:
+    def flush(self) -> None:
         """Passes everything buffered to the callbacks. Call this before reading the metrics."""
         events, self.events, writes, self.writes = self.events, [], self.writes, []
         for entry_events, revision in events:
             self.publish(entry_events, revision)
-        self.count(writes)
+        self.record_writes(writes)
 
     @contextmanager
     def watched(self) -> Iterator[None]:
         """Counts a watcher for the duration of the block, after flushing the events that preceded it."""
-        self.hand_on()
+        self.flush()
         self.watchers += 1
         try:
             yield

@@ -12,7 +12,7 @@ from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
-from lockd.raft.leader_term import Reign, needs_clock_entry
+from lockd.raft.leader_term import LeaderTerm, needs_clock_entry
 from lockd.raft.membership.members import Members
 from lockd.raft.proposal_queue import BATCH_BYTES, BATCH_WEIGHT, Authorizer, ProposalQueue, decode_forwarded
 from lockd.raft.proposals import Proposal
@@ -37,7 +37,7 @@ class Leader:
         self._rng = rng
         self._members, self._engine, self._journal = members, members.engine, members.journal
         self._version_gate, self._clock, self._settings, self._authorizer = version_gate, clock, settings, authorizer
-        self.active_term: Reign | None = None
+        self.active_term: LeaderTerm | None = None
         self.queue = ProposalQueue(authorizer)
         self.last_appended: tuple[bytes, Entry] = (b"", Batch(epoch=0, stamp_ms=0))
         """The last batch that this node appended, encoded and decoded, so that applying it needs no decoding."""
@@ -60,7 +60,7 @@ class Leader:
             log.info("no longer leading", term=active_term.term)
             self.active_term, self.queue = None, ProposalQueue(self._authorizer)
         if self._engine.is_leader and not self.active_term:
-            self.active_term = Reign(term, self._settings.timing.election_max)
+            self.active_term = LeaderTerm(term, self._settings.timing.election_max)
             self._members.on_elected()
             log.info("leading", term=term)
             self._engine.append(codec.encode_begin(term, max(state.scalars.version, versions.FIRST)))
@@ -76,9 +76,9 @@ class Leader:
         At most one entry is in flight at a time. A leadership transfer or a version upgrade takes precedence.
         """
         active_term, members, now = self.active_term, self._members, self._clock.monotonic()
-        if active_term is None or not active_term.begun:
+        if active_term is None or not active_term.has_begun:
             return
-        stamp_ms, version = active_term.read(now), state.scalars.version
+        stamp_ms, version = active_term.read_clock(now), state.scalars.version
         if active_term.in_flight > self._journal.applied:
             return
         transferees = self.transferees or (now < members.transfer_until and members.others)
@@ -90,13 +90,13 @@ class Leader:
             active_term.in_flight = self._engine.append(self._version_entry(active_term.term, agreed, state))
             return
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
-        change = members.next_change() if is_check_due or members.roster.learners else None
-        has_work = self.queue.queues or change or members.is_due or self.wants_checkpoint
+        change = members.next_change() if is_check_due or members.config.learners else None
+        has_work = self.queue.queues or change or members.is_unsettled or self.wants_checkpoint
         if not has_work and not needs_clock_entry(state, stamp_ms):
             return
         taken = self._decide_member_changes(change, self.queue.take(BATCH_BYTES, BATCH_WEIGHT))
         wall_ms = int(1000 * self._settings.wall())
-        self.last_appended = entry_of(
+        self.last_appended = build_batch(
             taken, active_term.term, stamp_ms, wall_ms, version, is_checkpoint=self.wants_checkpoint
         )
         self.wants_checkpoint = False
@@ -123,7 +123,7 @@ class Leader:
         """Starts the leader's clock when its BeginEpoch is applied, and records which nodes' calls were answered."""
         active_term, scalars = self.active_term, state.scalars
         is_current_begin = isinstance(entry, BeginEpoch) and entry.epoch == scalars.epoch
-        if is_current_begin and active_term and active_term.term == scalars.epoch and not active_term.begun:
+        if is_current_begin and active_term and active_term.term == scalars.epoch and not active_term.has_begun:
             active_term.begin(scalars.clock_ms, self._clock.monotonic())
         if self._engine.is_leader:
             self.answered_nodes.update(answer.call.node for answer in applied.answers)
@@ -139,7 +139,7 @@ class Leader:
             self._engine.send_commit_index(self._members.followers if is_idle else answered)
 
 
-def entry_of(
+def build_batch(
     taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int, version: int, *, is_checkpoint: bool = False
 ) -> tuple[bytes, Batch]:
     """Returns the batch for these proposals, both encoded for the log and decoded. `version` is the one in force."""

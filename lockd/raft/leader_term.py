@@ -12,7 +12,7 @@ If the leader dies, the cluster's clock loses up to this much time, and leases e
 
 
 @dataclass(slots=True)
-class Reign:
+class LeaderTerm:
     """Holds the state of a leader from its election until it steps down.
 
     The leader may append batches once it has applied its own BeginEpoch. Its clock reads the cluster's clock at that
@@ -21,8 +21,8 @@ class Reign:
     """
 
     term: int
-    cap_s: float
-    begun: bool = False
+    max_step_s: float
+    has_begun: bool = False
     in_flight: int = 0
     """The index of the last entry appended in this term, or 0. The next batch waits until it is applied."""
     _reading_ms: float = 0.0
@@ -30,23 +30,23 @@ class Reign:
 
     def begin(self, clock_ms: int, now: float) -> None:
         """Starts the leader's clock at `clock_ms`. Call this when the term's BeginEpoch is applied."""
-        self.begun, self._reading_ms, self._read_at = True, float(clock_ms), now
+        self.has_begun, self._reading_ms, self._read_at = True, float(clock_ms), now
 
-    def read(self, now: float) -> int:
+    def read_clock(self, now: float) -> int:
         """Returns the timestamp for a new entry, in ms. Call this after the entry's commands have arrived."""
-        self._reading_ms += 1000 * min(max(0.0, now - self._read_at), self.cap_s)
+        self._reading_ms += 1000 * min(max(0.0, now - self._read_at), self.max_step_s)
         self._read_at = now
         return int(self._reading_ms)
 
 
 def needs_clock_entry(state: State, stamp_ms: int) -> bool:
     """Returns whether an entry is needed only to advance the cluster's clock, for example to expire a lease."""
-    if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_end_before(stamp_ms):
+    if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_expire_before(stamp_ms):
         return False
-    record_end = state.next_record_end_ms()
+    record_end = state.next_record_expiry_ms()
     if record_end is not None and stamp_ms > record_end + IDLE_ENTRY_MS:
         return True
-    next_deadline = state.next_bound_ms()
+    next_deadline = state.next_deadline_ms()
     if next_deadline is None:
         return False
     return stamp_ms > next_deadline or stamp_ms - state.scalars.clock_ms >= IDLE_ENTRY_MS

@@ -10,8 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lockd.clock import Clock
-from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Withdraw
-from lockd.machine.constants import WAIT_GRACE_MS
+from lockd.machine.commands import Acquire, Barrier, CallId, Command, Key, OpenNode, Withdraw
+from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
 from lockd.raft.proposals import Proposal, split_into_proposals
@@ -20,7 +20,7 @@ from lockd.raft.withdrawals import Withdrawals, withdrawal_key
 RESEND_S = 0.7
 """An unanswered command is resent after this time, and immediately when the leader changes."""
 
-NODE_LEASE_S = WAIT_GRACE_MS / 3000
+NODE_LEASE_S = NODE_LEASE_MS / 3000
 """A node whose calls are waiting for locks renews its lease this often."""
 
 TIMER_SLACK_S, TIMER_SLACK_RATIO = 0.02, 0.01
@@ -29,13 +29,13 @@ TIMER_SLACK_S, TIMER_SLACK_RATIO = 0.02, 0.01
 
 OnResult = Callable[[Outcome | RaftError], None]
 
-Told = tuple[int, Outcome | RaftError]
+CallResult = tuple[int, Outcome | RaftError]
 """A call's number and its result."""
 
-OnResults = Callable[[Sequence[Told]], None]
+OnResults = Callable[[Sequence[CallResult]], None]
 
 
-class Patience(Struct, frozen=True, gc=False):
+class Timeout(Struct, frozen=True, gc=False):
     """Specifies how long a call may take. `work_s` is in seconds, and None means no limit."""
 
     work_s: float | None
@@ -66,7 +66,7 @@ class PendingBatch(Struct, eq=False):
     commands: dict[int, Command]
     """The unanswered commands, by call number."""
     on_results: OnResults
-    timeout: Patience
+    timeout: Timeout
     credential: str
     queue_key: str
     shared_timer: SharedTimer | None = None
@@ -81,7 +81,7 @@ class PendingBatch(Struct, eq=False):
 
 
 @dataclass(slots=True)
-class Calls:
+class PendingCalls:
     """Tracks this node's unanswered calls. Each is registered before it is proposed, so no answer can be missed."""
 
     node: int
@@ -99,7 +99,7 @@ class Calls:
     _may_wait: bool = False
     """Whether an Acquire was submitted since the last iteration."""
     _opened_at: float = float("-inf")
-    _opening: Call | None = None
+    _opening: CallId | None = None
     _swept_at: float = 0.0
     _swept_for: tuple[int, int] | None = None
 
@@ -110,24 +110,24 @@ class Calls:
         return len(self.batches)
 
     @property
-    def in_work(self) -> int:
+    def in_flight(self) -> int:
         """The number of unanswered calls, not counting those that are waiting for a lock."""
         return sum(not batch.is_queued for batch in self.batches.values())
 
     # -- callers
 
-    def new_call(self) -> Call:
+    def new_call(self) -> CallId:
         """Returns a new call ID, which the caller puts into its command."""
         self._number += 1
-        return Call(self.node, self.incarnation, self._number)
+        return CallId(self.node, self.incarnation, self._number)
 
     def submit_all(
         self,
         commands: Sequence[Command],
-        timeout: Patience,
+        timeout: Timeout,
         on_results: OnResults,
         credential: str = "",
-        lane: str = "",
+        queue_key: str = "",
     ) -> None:
         """Registers commands that one caller sent together, and schedules them to be sent to the leader.
 
@@ -142,7 +142,7 @@ class Calls:
         queue on the leader (proposal_queue.py).
         """
         by_number = {command.call.number: command for command in commands}
-        batch = PendingBatch(by_number, on_results, timeout, credential, lane)
+        batch = PendingBatch(by_number, on_results, timeout, credential, queue_key)
         self.batches.update(dict.fromkeys(by_number, batch))
         self._unsent[batch] = None
         self._may_wait = self._may_wait or Acquire in map(type, commands)
@@ -151,15 +151,15 @@ class Calls:
         self.wake()
 
     def submit(
-        self, command: Command, on_result: OnResult, timeout_s: float | None, credential: str = "", lane: str = ""
+        self, command: Command, on_result: OnResult, timeout_s: float | None, credential: str = "", queue_key: str = ""
     ) -> None:
         """Submits a single command, and passes each of its results to a callback. See submit_all()."""
 
-        def on_results(results: Sequence[Told]) -> None:
+        def on_results(results: Sequence[CallResult]) -> None:
             for _, outcome in results:
                 on_result(outcome)
 
-        self.submit_all([command], Patience(timeout_s), on_results, credential, lane)
+        self.submit_all([command], Timeout(timeout_s), on_results, credential, queue_key)
 
     async def propose(self, command: Command, timeout_s: float | None, credential: str = "") -> Outcome:
         """Commits a command through the current leader, and returns its outcome.
@@ -181,30 +181,30 @@ class Calls:
             return await future
         except asyncio.CancelledError:
             if future.cancelled() or not future.done():  # cancelling a task cancels what it waits for
-                self.leave(command.call, broke_off=True)
+                self.abandon(command.call, disconnected=True)
             elif future.exception() is None:  # the answer had come
-                self.take_back(command)
+                self.abandon_answered(command)
             raise
 
     async def pass_barrier(self, timeout_s: float | None) -> None:
         """Waits until this node has applied every entry committed before the call. Raises like propose()."""
         await self.propose(Barrier(call=self.new_call()), timeout_s)
 
-    def leave(self, call: Call, *, broke_off: bool) -> None:
+    def abandon(self, call: CallId, *, disconnected: bool) -> None:
         """Forgets a call whose caller has gone. If it asked for a lock without a session, the request is withdrawn."""
         batch = self.batches.get(call.number)
         if batch and (key := withdrawal_key(self._drop(batch, call.number))) and batch.sent_to:
-            self.withdrawals.add(call, key, broke_off=broke_off)
+            self.withdrawals.add(call, key, disconnected=disconnected)
 
-    def take_back(self, command: Command) -> None:
+    def abandon_answered(self, command: Command) -> None:
         """Withdraws a lock request whose answer arrived but was never delivered, as if its caller had disconnected."""
         if key := withdrawal_key(command):
-            self.withdrawals.add(command.call, key, broke_off=True)
+            self.withdrawals.add(command.call, key, disconnected=True)
 
-    def _withdraw(self, key: Key, ended: Call, on_result: OnResult) -> None:
+    def _withdraw(self, key: Key, ended: CallId, on_result: OnResult) -> None:
         self.submit(Withdraw(call=self.new_call(), key=key, ended=ended), on_result, None)
 
-    def send_away(self) -> None:
+    def end_waiting_calls(self) -> None:
         """Fails the calls that are waiting for locks with NodeStopping.
 
         Their requests are not withdrawn, because the clients resume waiting through another node.
@@ -261,9 +261,9 @@ class Calls:
         if timer is self._latest_timer:
             self._latest_timer = None
         for batch in list(timer.batches):
-            results: list[Told] = []
+            results: list[CallResult] = []
             for number, command in list(batch.commands.items()):  # an earlier callback may have emptied it
-                self.leave(command.call, broke_off=False)
+                self.abandon(command.call, disconnected=False)
                 if batch.sent_to:
                     results.append((number, OutcomeUnknown("no answer came in time")))
                 else:
@@ -279,7 +279,7 @@ class Calls:
         """
         batches, node, incarnation = self.batches, self.node, self.incarnation
         last: PendingBatch | None = None
-        results: list[Told] = []
+        results: list[CallResult] = []
         for answer in answers:
             answer_node, answer_incarnation, number = answer.call
             if answer_incarnation != incarnation or answer_node != node:
@@ -318,7 +318,7 @@ class Calls:
             self._resend(batch)
             return None
         elif outcome is Refusal.DENIED or outcome is Refusal.UNKNOWN_CALLER:
-            self.leave(command.call, broke_off=False)  # undoes whatever an earlier copy of the command did
+            self.abandon(command.call, disconnected=False)  # undoes whatever an earlier copy of the command did
             waits_on = batch.is_queued and withdrawal_key(command) is None  # it keeps waiting in its session
             if batch.was_skipped or waits_on:
                 return OutcomeUnknown("the caller is no longer authorized; the call may already have been executed")

@@ -26,7 +26,7 @@ class Store(Protocol):
         """Returns a view of the store that later writes do not affect."""
 
 
-class Shelf(Protocol):
+class SnapshotFiles(Protocol):
     """Stores snapshot files by name. Every method blocks, so call them outside the event loop."""
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:

@@ -7,7 +7,7 @@ from itertools import compress, repeat
 import structlog
 
 from lockd.machine.apply import is_in_force
-from lockd.machine.commands import Call, Command, Deny
+from lockd.machine.commands import CallId, Command, Deny
 from lockd.machine.outcomes import Refusal
 from lockd.machine.state import State
 from lockd.raft import codec
@@ -49,7 +49,7 @@ class ProposalQueue:
         self.queues: OrderedDict[str, deque[Proposal]] = OrderedDict()
         """The non-empty queues by key, in the order in which they are served."""
         self._bytes: dict[str, int] = {}
-        self._calls: set[Call] = set()
+        self._calls: set[CallId] = set()
         self._batch_number = 0
         self._last_key = PRIORITY_QUEUE
         self._last_at = self._other_at = -CONTENTION_BATCHES

@@ -6,13 +6,13 @@ from msgspec import Struct
 
 from lockd.machine import commands as c
 from lockd.machine.commands import Barrier, Command, OpenNode, Withdraw
-from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX
+from lockd.machine.constants import NAMES_PER_PAGE, NAMES_PER_REQUEST_MAX, QUOTAS_MAX
 from lockd.raft.codec import pack
 
-PRIORITY_QUEUE, NODES = "\0first", "\0nodes"
+PRIORITY_QUEUE, NODE_QUEUE = "\0first", "\0nodes"
 """The queue keys for a node's own commands: those that other commands depend on, and the rest."""
 
-_NODE_QUEUES: dict[type, str] = {OpenNode: PRIORITY_QUEUE, Withdraw: NODES, Barrier: NODES}
+_NODE_QUEUES: dict[type, str] = {OpenNode: PRIORITY_QUEUE, Withdraw: NODE_QUEUE, Barrier: NODE_QUEUE}
 
 _RENEWALS = (c.KeepAlive, c.Renew)
 
@@ -67,7 +67,7 @@ def weight(command: Command) -> int:
         case c.Release():
             return 1
         case c.ListHolds(token=token) if token:
-            return 1 + SET_MAX // ROWS_PER_WEIGHT
+            return 1 + NAMES_PER_REQUEST_MAX // ROWS_PER_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:
             return 1
         case c.ListHolds(limit=limit):

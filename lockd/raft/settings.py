@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
-from lockd.raft.history.pruning import Bounds
+from lockd.raft.history.pruning import Retention
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Settings:
     compact_bytes: int = 64 * 1024 * 1024
     checkpoint_gap_s: float = 10.0
     """The shortest time between two comparisons of the replicas' state."""
-    history: Bounds = field(default_factory=Bounds)
+    history: Retention = field(default_factory=Retention)
     wall: Callable[[], float] = time.time
     """The wall clock. It only labels the history for people, and no decision depends on it."""
 

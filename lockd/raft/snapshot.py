@@ -17,7 +17,7 @@ from lockd.machine.state import State
 from lockd.raft.codec import STATE, decode_records
 from lockd.raft.errors import CodecError, JournalCorrupt, LinkError
 from lockd.raft.peer_messages import SnapshotManifest
-from lockd.raft.ports import Link, Offload, Shelf, Store, View
+from lockd.raft.ports import Link, Offload, SnapshotFiles, Store, View
 
 log = structlog.get_logger("lockd.raft.snapshot")
 
@@ -38,7 +38,7 @@ class LoadedSnapshot:
 class Snapshots:
     """Manages this node's snapshot files: the newest one that it created, and the one that it is fetching."""
 
-    def __init__(self, files: Shelf, offload: Offload) -> None:
+    def __init__(self, files: SnapshotFiles, offload: Offload) -> None:
         self._files, self._offload = files, offload
         self.newest: SnapshotManifest | None = None
         self.is_creating = False

@@ -21,7 +21,7 @@ class VersionGate:
     """Tracks which state machine versions this node and its peers support and need."""
 
     def __init__(self, supported: int) -> None:
-        self.knows = supported
+        self.supported = supported
         """The newest version that this node supports."""
         self.announced: dict[int, tuple[int, int]] = {}
         """The (supported, wanted) versions that each connected peer has announced.
@@ -36,13 +36,13 @@ class VersionGate:
         """Forgets a disconnected peer's versions, because it may come back with another release."""
         self.announced.pop(peer, None)
 
-    def known_by(self, peer: int) -> int:
+    def supported_by(self, peer: int) -> int:
         """Returns the newest version that a peer supports, or 0 if it has not announced one since it connected."""
         return (self.announced[peer][0] or FIRST) if peer in self.announced else 0
 
-    def older(self, version: int, others: Iterable[int]) -> list[int]:
+    def peers_below(self, version: int, others: Iterable[int]) -> list[int]:
         """Returns the peers that have announced that they do not support this version."""
-        return [peer for peer in sorted(others) if 0 < self.known_by(peer) < version]
+        return [peer for peer in sorted(others) if 0 < self.supported_by(peer) < version]
 
     @contextmanager
     def wanting(self, version: int) -> Iterator[None]:
@@ -60,7 +60,7 @@ class VersionGate:
 
         The result is 0 while any member has not announced its version.
         """
-        supported = min([self.knows, *map(self.known_by, others)])
+        supported = min([self.supported, *map(self.supported_by, others)])
         wanted = max([self.wanted, *[wanted for _, wanted in self.announced.values()]])
         while supported in ON_DEMAND and supported > wanted:
             supported -= 1
@@ -68,14 +68,14 @@ class VersionGate:
 
     def check_entry(self, index: int, entry: c.Entry) -> None:
         """Raises Fatal if the entry enables a version that this node does not support."""
-        if isinstance(entry, c.BeginEpoch) and entry.version > self.knows:
+        if isinstance(entry, c.BeginEpoch) and entry.version > self.supported:
             raise Fatal(f"log entry {index} enables machine version {entry.version}; {self._upgrade_advice}")
 
     def check_state(self, state: State) -> None:
         """Raises Fatal if the state uses a version that this node does not support."""
-        if state.scalars.version > self.knows:
+        if state.scalars.version > self.supported:
             raise Fatal(f"this state has machine version {state.scalars.version}; {self._upgrade_advice}")
 
     @property
     def _upgrade_advice(self) -> str:
-        return f"this lockd supports up to {self.knows}. Upgrade this node."
+        return f"this lockd supports up to {self.supported}. Upgrade this node."

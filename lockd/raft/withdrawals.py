@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from lockd.clock import Clock
-from lockd.machine.commands import Acquire, Call, Command, Key
+from lockd.machine.commands import Acquire, CallId, Command, Key
 from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import Answer, Queued
 
@@ -15,7 +15,7 @@ RECONNECT_GRACE_S = 2.0
 FORGET_S = RECORD_KEEP_MS / 1000
 """An abandoned call is remembered this long. After that, a delayed copy of its command is too old to take effect."""
 
-ProposeWithdrawal = Callable[[Key, Call, Callable[[object], None]], None]
+ProposeWithdrawal = Callable[[Key, CallId, Callable[[object], None]], None]
 """Proposes the withdrawal of one call of a request, and invokes the callback when that has been applied."""
 
 
@@ -43,9 +43,9 @@ class Withdrawals:
 
     def __init__(self, clock: Clock, propose: ProposeWithdrawal) -> None:
         self._clock, self._propose = clock, propose
-        self._abandoned: dict[Call, AbandonedCall] = {}
+        self._abandoned: dict[CallId, AbandonedCall] = {}
 
-    def add(self, call: Call, key: Key, *, broke_off: bool) -> None:
+    def add(self, call: CallId, key: Key, *, disconnected: bool) -> None:
         """Withdraws an abandoned call. If its client has disconnected, it first gets some time to come back."""
         now = self._clock.monotonic()
         while self._abandoned:
@@ -53,8 +53,8 @@ class Withdrawals:
             if now - self._abandoned[oldest].since < FORGET_S:
                 break
             del self._abandoned[oldest]
-        self._abandoned[call] = AbandonedCall(key, now, awaits_reconnect=broke_off)
-        if broke_off:
+        self._abandoned[call] = AbandonedCall(key, now, awaits_reconnect=disconnected)
+        if disconnected:
             asyncio.get_running_loop().call_later(RECONNECT_GRACE_S, self._withdraw_delayed, call)
         else:
             self._withdraw(call)
@@ -68,7 +68,7 @@ class Withdrawals:
         abandoned = self._abandoned.get(answer.call)
         if abandoned is None:
             if isinstance(answer.outcome, Queued) and answer.key:
-                self.add(answer.call, answer.key, broke_off=True)
+                self.add(answer.call, answer.key, disconnected=True)
         elif abandoned.is_withdrawing:
             abandoned.took_effect = True
         else:
@@ -85,12 +85,12 @@ class Withdrawals:
             if not abandoned.is_withdrawing:
                 self._withdraw(call)
 
-    def _withdraw_delayed(self, call: Call) -> None:
+    def _withdraw_delayed(self, call: CallId) -> None:
         abandoned = self._abandoned.get(call)
         if abandoned and abandoned.awaits_reconnect:
             self._withdraw(call)
 
-    def _withdraw(self, call: Call) -> None:
+    def _withdraw(self, call: CallId) -> None:
         abandoned = self._abandoned.get(call)
         if abandoned is None:
             return

@@ -4,10 +4,10 @@ from typing import Any
 
 import grpc
 
-from lockd.access.authentication import HEADER, Certificate, KnowsCallers
+from lockd.access.authentication import HEADER, Authenticator, Certificate
 from lockd.access.authorization import Identity
 from lockd.access.caller import Caller
-from lockd.server.client_certs import Guests
+from lockd.server.client_certs import ClientCertTracker
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -15,7 +15,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 class Callers:
     """Authenticates gRPC calls."""
 
-    def __init__(self, authentication: KnowsCallers | None, client_certs: Guests | None = None) -> None:
+    def __init__(self, authentication: Authenticator | None, client_certs: ClientCertTracker | None = None) -> None:
         """Sets up authentication for one group of services.
 
         If `authentication` is None, all callers are anonymous. Health and reflection use that, since they reveal

@@ -28,7 +28,7 @@ CONNECTIONS_MAX = 1000
 """Once more than this many connections are tracked, the closed ones are forgotten."""
 
 
-class Standing(NamedTuple):
+class CertStatus(NamedTuple):
     """Holds the result of checking a client certificate. Intermediate certificates are ignored, as gRPC hides them."""
 
     expires: float
@@ -37,13 +37,13 @@ class Standing(NamedTuple):
     """True if a trusted CA issued the certificate directly."""
 
 
-VerifyCert = Callable[[bytes, bytes], Standing]
+VerifyCert = Callable[[bytes, bytes], CertStatus]
 """This function checks a client certificate that was trusted when it connected. It takes the current CAs and the
 certificate, both in PEM.
 """
 
 
-class Guests:
+class ClientCertTracker:
     """Tracks the client certificate of each connection, and closes the connection when the certificate
     becomes invalid.
     """
@@ -54,7 +54,7 @@ class Guests:
         """The port to which clients connect."""
         self._certificates: dict[str, bytes] = {}
         """The certificate of each connection, by the peer's address in gRPC's format."""
-        self._statuses: dict[bytes, Standing] = {}
+        self._statuses: dict[bytes, CertStatus] = {}
         self._outdated: frozenset[Peer] = frozenset()
         """The connections that were opened before the trusted CAs last changed."""
         self._close_at = 0.0
@@ -78,7 +78,7 @@ class Guests:
             self._outdated |= connected(self.port)
             self._close_at = time.monotonic() + GRACE_S
 
-    def look(self) -> None:
+    def sweep(self) -> None:
         """Closes the connections whose certificates have expired or are no longer trusted. Call it periodically."""
         self._verify_some()
         to_close: set[Peer] = set()
@@ -104,7 +104,7 @@ class Guests:
         for certificate in list(islice(new, VERIFIED_PER_SWEEP)):
             self._statuses[certificate] = self._verify(self._ca, certificate)
 
-    def _peers_where(self, fits: Callable[[Standing], bool]) -> set[Peer]:
+    def _peers_where(self, fits: Callable[[CertStatus], bool]) -> set[Peer]:
         fitting = {certificate for certificate, status in self._statuses.items() if fits(status)}
         found = (peer_of(text) for text, certificate in self._certificates.items() if certificate in fitting)
         return {peer for peer in found if peer is not None}
@@ -115,5 +115,5 @@ class Guests:
         self._statuses = {each: status for each, status in self._statuses.items() if each in kept}
 
 
-def _has_expired(status: Standing) -> bool:
+def _has_expired(status: CertStatus) -> bool:
     return time.time() > status.expires + GRACE_S

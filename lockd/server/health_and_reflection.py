@@ -15,7 +15,7 @@ from grpc_reflection.v1alpha import reflection_pb2 as asked
 
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import Places
+from lockd.access.limits.slots import FairSlots
 from lockd.server.rpc import Receive, Send
 
 HEALTH: ServiceDescriptor = health.DESCRIPTOR.services_by_name["Health"]  # type: ignore[assignment]  # the stubs name two classes
@@ -27,11 +27,11 @@ class Health:
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
         self._known = {"", *services}
-        self._slots = Places("watchers_max", watchers_max)
+        self._slots = FairSlots("watchers_max", watchers_max)
         self._serving = False
         self._watchers: set[asyncio.Event] = set()
 
-    def tell(self, *, serving: bool) -> None:
+    def set_status(self, *, serving: bool) -> None:
         """Sets whether the node is serving, and notifies the watchers."""
         self._serving = serving
         for changed in self._watchers:
@@ -49,7 +49,7 @@ class Health:
 
     async def Watch(self, message: health.HealthCheckRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Streams the health status, and every change of it, until the client disconnects."""
-        with self._slots.one(caller.key):
+        with self._slots.slot(caller.key):
             await self._stream_status(message, send)
 
     async def _stream_status(self, message: health.HealthCheckRequest, send: Send) -> None:
@@ -79,11 +79,11 @@ class Reflection:
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
         self._servicer = reflection.aio.ReflectionServicer(services)
-        self._slots = Places("watchers_max", watchers_max)
+        self._slots = FairSlots("watchers_max", watchers_max)
 
     async def ServerReflectionInfo(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Answers reflection requests until the client closes its side of the stream."""
-        with self._slots.one(caller.key):
+        with self._slots.slot(caller.key):
             await self._answer(receive, send)
 
     async def _answer(self, receive: Receive, send: Send) -> None:

@@ -13,10 +13,10 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.rpc import error_details_pb2, status_pb2
 
 from lockd.access.audit import Refusals
-from lockd.access.errors import FULL, Reason, Refused
-from lockd.access.limits.send_buffers import Unsent
-from lockd.access.limits.shared import Room
-from lockd.metrics.calls import Calls, label
+from lockd.access.errors import THROTTLED, Reason, Refused
+from lockd.access.limits.send_buffers import SendBuffers
+from lockd.access.limits.shared import SharedLimits
+from lockd.metrics.calls import CallMetrics, label
 from lockd.server.callers import Callers, Context
 from lockd.server.services.translate import decoded
 from lockd.server.status_codes import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
@@ -48,7 +48,7 @@ reader delays.
 
 
 @dataclass(frozen=True, slots=True)
-class Edge:
+class FrontEnd:
     """Holds the objects that all gRPC calls of a server share."""
 
     callers: Callers
@@ -56,14 +56,14 @@ class Edge:
     leader_address: Callable[[], str]
     message_bytes: int
     """The size in bytes of the largest request that is accepted."""
-    shared_limits: Room
-    calls: Calls = field(default_factory=Calls)
+    shared_limits: SharedLimits
+    calls: CallMetrics = field(default_factory=CallMetrics)
     cluster_id: Callable[[], str] = str
     """This function returns the node's cluster ID, which is empty while it has none."""
 
 
 def generic_handler(
-    service: ServiceDescriptor, implementations: tuple[object, ...], front_end: Edge
+    service: ServiceDescriptor, implementations: tuple[object, ...], front_end: FrontEnd
 ) -> grpc.GenericRpcHandler:
     """Builds the gRPC handler of a service. Each RPC goes to the first implementation that has a method of that name.
 
@@ -82,7 +82,7 @@ def _implementation(method: MethodDescriptor, implementations: tuple[object, ...
 
 
 def _method_handler(
-    method: MethodDescriptor, implementation: Any, front_end: Edge
+    method: MethodDescriptor, implementation: Any, front_end: FrontEnd
 ) -> "grpc.RpcMethodHandler[Any, Any]":
     decode = partial(decoded, message_factory.GetMessageClass(method.input_type), front_end.message_bytes)
     # Without a response serializer, gRPC sends the bytes as they are.
@@ -101,24 +101,24 @@ def _decoded(request: Any) -> Any:
     return request
 
 
-def _check_cluster(context: Context, front_end: Edge) -> None:
+def _check_cluster(context: Context, front_end: FrontEnd) -> None:
     """Raises Refused if the call's metadata says that it is meant for another cluster."""
     for key, value in context.invocation_metadata() or ():
         if key == CLUSTER_HEADER and value != front_end.cluster_id():
             raise Refused(Reason.CLUSTER_MISMATCH)
 
 
-def _unary(implementation: Any, method: MethodDescriptor, front_end: Edge) -> Any:
+def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
     name = label(method.containing_service, method.name)
 
     async def answer(request: Any, context: Context) -> Any:
         try:
-            with front_end.calls.caused_by(context.invocation_metadata), front_end.calls.one(name) as call:
+            with front_end.calls.trace_context(context.invocation_metadata), front_end.calls.measure(name) as call:
                 caller = await front_end.callers.caller(context, _timeout_s(context))
                 _check_cluster(context, front_end)
-                front_end.shared_limits.unsent.check(caller.key)
-                await front_end.shared_limits.turns.take(caller.key)
-                found = call.answer(await implementation(_decoded(request), caller))
+                front_end.shared_limits.send_buffers.check(caller.key)
+                await front_end.shared_limits.scheduler.take(caller.key)
+                found = call.record_response(await implementation(_decoded(request), caller))
             response = found.SerializeToString()
         except Refused as refused:
             await _refuse(context, refused, front_end)
@@ -127,24 +127,24 @@ def _unary(implementation: Any, method: MethodDescriptor, front_end: Edge) -> An
             await _fail(context, error)
         if leader := front_end.leader_address():
             context.set_trailing_metadata(((LEADER_TRAILER, leader),))
-        front_end.shared_limits.turns.charge(len(response))
-        _count_until_sent(context, front_end.shared_limits.unsent, caller.key, len(response))
+        front_end.shared_limits.scheduler.charge(len(response))
+        _count_until_sent(context, front_end.shared_limits.send_buffers, caller.key, len(response))
         return response
 
     return answer
 
 
-def _count_until_sent(context: Context, send_buffers: Unsent, key: str, size: int) -> None:
+def _count_until_sent(context: Context, send_buffers: SendBuffers, key: str, size: int) -> None:
     send_buffers.add(key, size)
     context.add_done_callback(lambda *_: send_buffers.drop(key, size))  # type: ignore[arg-type]  # the stub names its argument
 
 
-def _streaming(implementation: Any, method: MethodDescriptor, front_end: Edge) -> Any:
+def _streaming(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
     name = label(method.containing_service, method.name)
 
     async def stream(request: Any, context: Context) -> None:
         try:
-            with front_end.calls.one(name, grpc.aio.InternalError):
+            with front_end.calls.measure(name, grpc.aio.InternalError):
                 caller = await front_end.callers.caller(context)
                 _check_cluster(context, front_end)
                 message = context.read if method.client_streaming else _decoded(request)
@@ -160,9 +160,9 @@ def _streaming(implementation: Any, method: MethodDescriptor, front_end: Edge) -
     return stream
 
 
-async def _refuse(context: Context, refused: Refused, front_end: Edge) -> NoReturn:
-    front_end.refusals.note(refused, context.peer())
-    if refused.reason in FULL:
+async def _refuse(context: Context, refused: Refused, front_end: FrontEnd) -> NoReturn:
+    front_end.refusals.record(refused, context.peer())
+    if refused.reason in THROTTLED:
         await asyncio.sleep(LIMIT_PAUSE_S)
     await _abort(context, refused.reason, str(refused), front_end.leader_address())
 

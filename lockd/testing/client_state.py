@@ -51,15 +51,15 @@ def next_due(engine: Engine, reaches: Reaches) -> float:
 
 def unblock(engine: Engine, reaches: Reaches) -> None:
     """Skips the client's reconnect backoff if the node is reachable, because no time would pass to end it."""
-    route = engine.links.route
+    route = engine.links.picker
     is_backing_off = engine.links.current is None and route.not_before > now()
     if is_backing_off and reaches(route.endpoint) and any(not operation.key for operation in engine.unfinished):
-        route.rested()
+        route.reset_backoff()
         engine.due(now())
 
 
 def waits_in_queue(link: Link) -> bool:
-    return any(operation.is_parked for operation in link.flying.values())
+    return any(operation.is_parked for operation in link.in_flight.values())
 
 
 def _is_busy(link: Link, reaches: Reaches) -> bool:
@@ -71,4 +71,4 @@ def _is_in_flight(operation: Operation, engine: Engine, reaches: Reaches) -> boo
     if operation.is_parked or operation.not_before > now():
         return False
     link = operation.link or engine.links.current
-    return reaches(operation.call.endpoint or (link.endpoint if link else engine.links.route.endpoint))
+    return reaches(operation.call.endpoint or (link.endpoint if link else engine.links.picker.endpoint))

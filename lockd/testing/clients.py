@@ -20,7 +20,7 @@ from lockd_client import now
 from lockd_client._async import transport as aio_transport
 from lockd_client._async.transport import AioTransport
 from lockd_client._core.engine import Engine
-from lockd_client._rpc.methods import KEEPING
+from lockd_client._rpc.methods import RENEWALS
 from lockd_client._sync import transport
 from lockd_client._sync.transport import Transport
 
@@ -97,7 +97,7 @@ class Clients:
                 statuses += stack.enter_context(self._paused(loop, loop_drivers))
             for driver in drivers:
                 if isinstance(driver, Transport):
-                    statuses.append(self._status(driver, stack.enter_context(driver.inside())))
+                    statuses.append(self._status(driver, stack.enter_context(driver.locked_engine())))
             if not all(status.is_idle for status in statuses):
                 if not is_busy:
                     return False
@@ -112,12 +112,12 @@ class Clients:
         Calls that gRPC's thread has not written yet are also left out. If the clock advanced now, they would count as
         never sent.
         """
-        with driver.inside() as engine:
+        with driver.locked_engine() as engine:
             unwritten = {operation for link in engine.links.all for operation in link.outbox}
             made = [
                 operation
                 for operation in engine.unfinished
-                if not (operation.is_background or operation.call.method in KEEPING)
+                if not (operation.is_background or operation.call.method in RENEWALS)
             ]
             return sum(operation not in unwritten for operation in made)
 
@@ -127,7 +127,7 @@ class Clients:
         """
 
         def inside(driver: Driver) -> bool:
-            with driver.inside() as engine:
+            with driver.locked_engine() as engine:
                 work(engine)
             return True
 
@@ -157,18 +157,18 @@ class Clients:
 
     def _run_due(self, driver: Driver) -> frozenset[Activity]:
         """Runs a client's due timers, and returns the work that is still in progress."""
-        with driver.inside() as engine:
+        with driver.locked_engine() as engine:
             unblock(engine, self._reaches)
             if engine.alarm <= now():
                 engine.due(now())
             return self._activities(driver, engine)
 
     def _unblock(self, driver: Driver) -> None:
-        with driver.inside() as engine:
+        with driver.locked_engine() as engine:
             unblock(engine, self._reaches)
 
     def _ping(self, everyone: bool, driver: Driver) -> None:
-        with driver.inside() as engine:
+        with driver.locked_engine() as engine:
             for link in engine.links.all:
                 if self._reaches(link.endpoint) and (everyone or waits_in_queue(link)):
                     engine.links.ask_status(link, now())
@@ -210,7 +210,7 @@ class Clients:
 
         def stop() -> None:
             for driver in loop_drivers:
-                with driver.inside() as engine:
+                with driver.locked_engine() as engine:
                     statuses.append(self._status(driver, engine))
             has_paused.set()
             resume.wait()

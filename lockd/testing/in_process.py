@@ -350,11 +350,11 @@ def _refuse_in_loop(what: str, instead: str) -> None:
 
 @contextmanager
 def _clients_follow(manual_clock: ManualClock) -> Iterator[None]:
-    clock._follow(manual_clock)
+    clock._use_source(manual_clock)
     try:
         yield
     finally:
-        clock._follow(None)
+        clock._use_source(None)
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import TypeVarTuple, Unpack
 
-from lockd.raft.pending_calls import Calls
+from lockd.raft.pending_calls import PendingCalls
 from lockd.raft.withdrawals import Withdrawals
 from lockd_client import now
 
@@ -54,7 +54,7 @@ class ManualClockLoop(asyncio.SelectorEventLoop):
         *args: *_Args,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        if isinstance(getattr(callback, "__self__", None), Calls | Withdrawals):
+        if isinstance(getattr(callback, "__self__", None), PendingCalls | Withdrawals):
             return self.call_on_clock(delay, callback, *args)
         return super().call_later(delay, callback, *args, context=context)
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node
-from lockd.persistence.memory import MemoryShelf, MemoryStore
+from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.testing.manual_clock import ManualClock, ManualClockLoop
 from lockd.testing.proxy import HOST, TcpProxy
 
@@ -148,12 +148,12 @@ class NodeThread:
         it.
         """
         state = self._node.replica.state
-        deadline_ms = state.next_bound_ms()
+        deadline_ms = state.next_deadline_ms()
         if deadline_ms is None:
             return float("inf")
         if deadline_ms < self._clock_ms:
             return self._read_at
-        over_ms = deadline_ms + (deadline_ms != state.node_ends.first)
+        over_ms = deadline_ms + (deadline_ms != state.node_deadlines.first)
         return self._read_at + max(over_ms - self._clock_ms, 1) / 1000
 
     async def _wait_for_disconnects(self) -> None:
@@ -186,7 +186,7 @@ class NodeThread:
             config = _config(main.port)
             with _preserve_fd_limit():
                 self._node = Node(
-                    config, MemoryStore(), MemoryShelf(), worker, lambda: config, clock=self._clock, options=()
+                    config, MemoryStore(), MemorySnapshots(), worker, lambda: config, clock=self._clock, options=()
                 )
             running = self._loop.create_task(self._node.run())
             try:

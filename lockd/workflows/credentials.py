@@ -15,7 +15,7 @@ from lockd.workflows.steps import Failed
 from lockd_client._config import files
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
-from lockd_client._config.settings import Given, resolve
+from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client.errors import InvalidArgument
 
 
@@ -63,8 +63,10 @@ class ServiceCredentials:
             raise Failed("the event service requires a token, which is not sent unencrypted; use https:// in event_uri")
         return header
 
-    def _given(self, token_file: str = "") -> Given:
-        return Given(host="localhost", cacert=self.lockd.cacert, token_file=token_file or self.lockd.token_file)
+    def _given(self, token_file: str = "") -> ClientArguments:
+        return ClientArguments(
+            host="localhost", cacert=self.lockd.cacert, token_file=token_file or self.lockd.token_file
+        )
 
 
 def is_local(url: str) -> bool:

@@ -34,7 +34,7 @@ _ASSIGNMENTS = [
 ]
 
 
-def hidden(value: Any) -> Any:
+def mask_passwords(value: Any) -> Any:
     """Returns a copy of a string, or of JSON-like data, with *** in place of each password."""
     if isinstance(value, str):
         text = _mask_urls(value)
@@ -42,15 +42,17 @@ def hidden(value: Any) -> Any:
             text = pattern.sub(rf"\1{MASK}", text)
         return text
     if isinstance(value, Mapping):
-        return {hidden(key): MASK if _is_secret(key, each) else hidden(each) for key, each in value.items()}
+        return {
+            mask_passwords(key): MASK if _is_secret(key, each) else mask_passwords(each) for key, each in value.items()
+        }
     if isinstance(value, list | tuple):
-        return [hidden(each) for each in value]
+        return [mask_passwords(each) for each in value]
     return value
 
 
 def has_password(value: Any) -> bool:
     """Returns True if mask_passwords() would mask something in a string or in JSON-like data."""
-    return bool(hidden(value) != value)
+    return bool(mask_passwords(value) != value)
 
 
 def encode_credentials(url: str) -> str:

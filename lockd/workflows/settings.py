@@ -17,7 +17,7 @@ from typing import Any, Final
 from lockd.workflows.passwords import encode_credentials, has_password
 from lockd_client import LockdClient
 from lockd_client._config import files
-from lockd_client._config.strict_yaml import load, number, truth, whole
+from lockd_client._config.strict_yaml import as_bool, as_int, as_number, load
 
 NAMES: Final[Mapping[str, str]] = {
     "jobs_uri": "job database: sqlite:///PATH, or postgresql:// or mysql:// for workers on several machines",
@@ -69,7 +69,7 @@ def gather(
 def get_int(values: Mapping[str, Any], name: str, default: int, least: int, most: int) -> int:
     """Returns an integer setting. Raises BadSetting unless it is between `least` and `most`."""
     given = values.get(name, default)
-    value = whole(given)
+    value = as_int(given)
     if value is None or not least <= value <= most:
         raise BadSetting(f"{name} is {given!r}; it must be an integer from {least} to {most}")
     return value
@@ -78,7 +78,7 @@ def get_int(values: Mapping[str, Any], name: str, default: int, least: int, most
 def get_seconds(values: Mapping[str, Any], name: str, default: float, least: float, most: float) -> float:
     """Returns a setting in seconds. Raises BadSetting unless it is between `least` and `most`."""
     given = values.get(name, default)
-    value = number(given)
+    value = as_number(given)
     if value is None or not least <= value <= most:
         raise BadSetting(f"{name} is {given!r}; it must be a number of seconds from {least:g} to {most:g}")
     return float(value)
@@ -87,7 +87,7 @@ def get_seconds(values: Mapping[str, Any], name: str, default: float, least: flo
 def get_bool(values: Mapping[str, Any], name: str, default: bool) -> bool:
     """Returns a boolean setting, which may also be written as 0 or 1. Raises BadSetting for any other value."""
     given = values.get(name, default)
-    value = bool(int(given)) if given in ("0", "1") else truth(given)
+    value = bool(int(given)) if given in ("0", "1") else as_bool(given)
     if value is None:
         raise BadSetting(f"{name} is {given!r}; it must be true or false")
     return value
@@ -239,7 +239,7 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
             )
     if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
-            f"{path} contains a password and is accessible to all users (mode {mode:04o}); {files.how_to_close(path)}"
+            f"{path} contains a password and is accessible to all users (mode {mode:04o}); {files.permission_hint(path)}"
         )
     return {name: value for name, value in found.items() if value not in (None, "")}
 

@@ -15,7 +15,7 @@ from typing import ParamSpec, Self, TypeVar, Unpack
 from lockd_client import history, locks
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
-from lockd_client._config.settings import Given, resolve
+from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core.elections import VALUE, concerns, leader_in
 from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
@@ -111,7 +111,7 @@ class LockdClient(_Administration):
             InvalidArgument: An argument or a setting is invalid.
         """
         self._timeout = seconds(timeout, "timeout", allow_zero=False)
-        given = Given(
+        given = ClientArguments(
             host=host,
             port=port,
             endpoints=endpoints,
@@ -137,7 +137,7 @@ class LockdClient(_Administration):
     @property
     def cluster_id(self) -> str:
         """The ID of the cluster that this client uses. It is empty before the first call, or if there is none."""
-        with self._transport.inside() as engine:
+        with self._transport.locked_engine() as engine:
             return engine.clusters.id
 
     # ---- lockapi.Locking: the Go lockd's three calls

@@ -89,7 +89,7 @@ def ensure_native_lock() -> None:
         _SYSTEM.new_lock()
 
 
-def _follow(source: Source | None) -> None:
+def _use_source(source: Source | None) -> None:
     """Makes `now()` read `source`, so that `lockd.testing` can control when leases expire.
 
     With None, it returns to the system clocks, and continues from the current value.

@@ -81,7 +81,7 @@ class ResourceLocker:
             LockException: A conflicting lock is held or waited for. The message says by whom.
             ValueError: An argument is invalid.
         """
-        return self._run(resources.locking(client_name, resource_uri, lock_type, self._roll_back))
+        return self._run(resources.acquire_lock(client_name, resource_uri, lock_type, self._roll_back))
 
     def unlock(self, lock: ResourceLock | int) -> None:
         """Release a lock, given as an object or by its id.
@@ -89,7 +89,7 @@ class ResourceLocker:
         Raises ValueError if the lock does not exist, or LockException if another authenticated identity took it.
         """
         self._run(
-            resources.unlocking(lock.resource_lock_id if isinstance(lock, ResourceLock) else _number("lock", lock))
+            resources.release_lock(lock.resource_lock_id if isinstance(lock, ResourceLock) else _number("lock", lock))
         )
 
     def get_lock(self, lock_id: int) -> ResourceLock | None:
@@ -172,11 +172,11 @@ class ResourceLocker:
         return self._client._transport.run(flow)
 
     def _roll_back(self, token: int) -> None:
-        with self._client._transport.inside() as engine:
+        with self._client._transport.locked_engine() as engine:
             engine.background(calls.unlock(token), now())
 
     def _delete(self, kind: Kind, which: int | str) -> None:
-        self._run(resources.deleting(kind, which if isinstance(which, str) else _number(kind.lower(), which)))
+        self._run(resources.delete_entry(kind, which if isinstance(which, str) else _number(kind.lower(), which)))
 
 
 def _client(entry: Entry) -> Client:

@@ -243,7 +243,7 @@ class _BaseLock(Generic[ClientT]):
         if not (yield from holding.acquire("", now() + wait)):
             return False
         if self.timeout and holding.lease is not None:
-            with driver.inside() as engine:  # others may extend the lease, so only the cluster knows its end
+            with driver.locked_engine() as engine:  # others may extend the lease, so only the cluster knows its end
                 engine.leases.forget(holding.lease)
                 holding.lease.deadline = NO_DEADLINE
         token = str(holding.token).encode() if given is None else _bytes(given)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from lockd.access.admission import ERROR_OUTCOMES, REFUSALS, Admission, Answer, Pending
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
@@ -17,12 +17,12 @@ from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.state import State
-from lockd.raft.pending_calls import Patience
+from lockd.raft.pending_calls import Timeout
 from tests.raft.cluster import Cluster
 
 CALLER = Caller("peer", 1.0)
-CALL = c.Call(1, 7, 1)
-EVERYBODY = Authority(None, State)
+CALL = c.CallId(1, 7, 1)
+EVERYBODY = AccessPolicy(None, State)
 
 
 def request(id: bytes, not_after_ms: int = 240_000) -> c.Request:
@@ -58,7 +58,7 @@ class Asker:
 
         async def commit() -> None:
             try:
-                ended.append(await self.admission.commit(self.under_a_call(command), CALLER, Patience(timeout_s)))
+                ended.append(await self.admission.commit(self.under_a_call(command), CALLER, Timeout(timeout_s)))
             except Refused as refused:
                 ended.append(refused)
 
@@ -212,7 +212,7 @@ def test_a_fault_in_an_answer_is_its_callers_alone(monkeypatch: pytest.MonkeyPat
     async def revoke() -> None:
         command = asker.under_a_call(c.RevokeCredential(call=CALL, id=7))
         try:
-            await asker.admission.commit(command, CALLER, Patience(1.0))
+            await asker.admission.commit(command, CALLER, Timeout(1.0))
         except OSError as error:
             ended.append(error)
 
@@ -280,8 +280,8 @@ def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
             ((_, ended["in a message"]),) = told
 
         pending = Pending(asker.with_old_id("in a message"), 1, CALLER, time.monotonic())
-        admission.submit([pending], Patience(1.0), tell)
-        ended["alone"] = await admission.commit(asker.with_old_id("alone"), CALLER, Patience(1.0))
+        admission.submit([pending], Timeout(1.0), tell)
+        ended["alone"] = await admission.commit(asker.with_old_id("alone"), CALLER, Timeout(1.0))
 
     asker.leader.process.call(lambda: asker.leader.process.start(commit()))
     asker.cluster.until(lambda: len(ended) == 2)
@@ -300,7 +300,7 @@ def test_an_id_of_the_nodes_own_that_has_grown_old_is_in_doubt(monkeypatch: pyte
 
     async def commit() -> None:
         try:
-            await asker.admission.commit(asker.with_old_id("a"), CALLER, Patience(1.0))
+            await asker.admission.commit(asker.with_old_id("a"), CALLER, Timeout(1.0))
         except Refused as refused:
             ended.append(refused.reason)
 

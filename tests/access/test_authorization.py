@@ -5,7 +5,7 @@ from typing import get_args
 
 import pytest
 
-from lockd.access.authorization import Authority, Identity
+from lockd.access.authorization import AccessPolicy, Identity
 from lockd.access.errors import Reason, Refused
 from lockd.config import Auth, CertificateGrant, DeclaredToken
 from lockd.machine import commands as c
@@ -24,9 +24,9 @@ def declared(name="ann", role="admin", *, secret=SECRET, prefixes=()):
     return DeclaredToken(name=name, role=role, prefixes=prefixes, sha256=hashed(secret))
 
 
-def authority_of(*tokens, certificates=(), machine=None) -> Authority:
+def authority_of(*tokens, certificates=(), machine=None) -> AccessPolicy:
     state = (machine or Machine()).state
-    return Authority(Auth(tokens=tokens, certificates=certificates), lambda: state)
+    return AccessPolicy(Auth(tokens=tokens, certificates=certificates), lambda: state)
 
 
 def created(machine, secret, *, name="ci", role=c.Role.LOCK, prefixes=("ci/",), by="ops"):
@@ -63,7 +63,7 @@ def test_while_nobody_is_asked_who_they_are_no_tokens_are_made():
         call=call(), request=request(), name="ci", role=c.Role.ADMIN, prefixes=(), sha256=hashed(SECRET)
     )
     with pytest.raises(Refused, match="authentication is disabled") as refused:
-        Authority(None, lambda: machine.state).check("", ask)
+        AccessPolicy(None, lambda: machine.state).check("", ask)
     assert refused.value.reason is Reason.PERMISSION_DENIED
 
 
@@ -104,7 +104,7 @@ def test_a_certificate_gives_its_name_where_it_is_granted_something():
 @pytest.mark.parametrize("name", ["", "a b", "ä", "x" * 65, "-dash", "a\nb"])
 def test_a_certificate_whose_name_is_no_identity_is_refused(name):
     with pytest.raises(Refused, match="is not a valid identity"):
-        Authority(None, lambda: Machine().state).of_certificate(name)
+        AccessPolicy(None, lambda: Machine().state).of_certificate(name)
 
 
 # -- permissions
@@ -115,9 +115,9 @@ READING: list[c.Command] = [
     c.ListHolds(call=call(), prefix="ci/"),
     c.CheckToken(call=call(), name="ci/a", token=1),
     c.ListHolds(call=call(), token=1),
-    c.ListRegistered(call=call(), kind=c.Kind.CLIENT, name="db/ann"),
-    c.ListRegistered(call=call(), kind=c.Kind.RESOURCE, name="ci/a"),
-    c.ListRegistered(call=call(), kind=c.Kind.RESOURCE),
+    c.ListRegistered(call=call(), kind=c.RegistryKind.CLIENT, name="db/ann"),
+    c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE, name="ci/a"),
+    c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE),
 ]
 LOCKING: list[c.Command] = [
     lock("ci/a", "ci/b"),
@@ -129,9 +129,9 @@ LOCKING: list[c.Command] = [
     c.OpenSession(call=call(), request=request(), ttl_ms=5_000),
     c.KeepAlive(call=call(), caller="ann", session=1),
     c.CloseSession(call=call(), caller="ann", session=1),
-    c.Register(call=call(), kind=c.Kind.CLIENT, name="db/ann"),
-    c.Register(call=call(), kind=c.Kind.RESOURCE, name="ci/a"),
-    c.Unregister(call=call(), kind=c.Kind.CLIENT, id=99),
+    c.Register(call=call(), kind=c.RegistryKind.CLIENT, name="db/ann"),
+    c.Register(call=call(), kind=c.RegistryKind.RESOURCE, name="ci/a"),
+    c.Unregister(call=call(), kind=c.RegistryKind.CLIENT, id=99),
 ]
 BREAKING: list[c.Command] = [c.Release(call=call(), request=request(), token=1, name="ci/a", force=True)]
 MANAGING: list[c.Command] = [
@@ -147,19 +147,19 @@ OUTSIDE = [
     c.CheckToken(call=call(), name="db/a", token=1),
     lock("ci/a", "db/a"),
     c.ListHolds(call=call(), token=1, prefix="db/"),
-    c.Register(call=call(), kind=c.Kind.RESOURCE, name="db/a"),
-    c.ListRegistered(call=call(), kind=c.Kind.RESOURCE, name="db/a"),
+    c.Register(call=call(), kind=c.RegistryKind.RESOURCE, name="db/a"),
+    c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE, name="db/a"),
 ]
 
 
-def denied(authority: Authority, command):
+def denied(authority: AccessPolicy, command):
     credential = authority.of_secret(SECRET).credential
     try:
         authority.check(credential, command)
     except Refused as refused:
-        assert authority.judge(credential, command) is Refusal.DENIED, "a leader says the same"
+        assert authority.authorize_proposal(credential, command) is Refusal.DENIED, "a leader says the same"
         return refused.reason
-    assert authority.judge(credential, command) is None
+    assert authority.authorize_proposal(credential, command) is None
     return None
 
 
@@ -201,7 +201,7 @@ NODES_OWN = {c.OpenNode, c.Withdraw, c.Barrier, c.Deny}
 def test_what_callers_ask_takes_a_credential_and_what_nodes_ask_takes_none(kind):
     ask = kind(**dict.fromkeys(kind.__struct_fields__))  # whatever it says
     expected = None if kind in NODES_OWN else Refusal.UNKNOWN_CALLER
-    assert authority_of(declared()).judge("", ask) is expected
+    assert authority_of(declared()).authorize_proposal("", ask) is expected
 
 
 @pytest.mark.parametrize("command", OUTSIDE, ids=lambda each: type(each).__name__)
@@ -245,12 +245,12 @@ def test_a_refusal_to_break_a_hold_tells_no_name_that_the_caller_did_not_give():
         authority.check(authority.of_secret(SECRET).credential, ask)
 
 
-def registered(machine, *names, kind=c.Kind.RESOURCE):
+def registered(machine, *names, kind=c.RegistryKind.RESOURCE):
     """Registers the names and returns their IDs."""
     return [machine.run(c.Register(call=call(), kind=kind, name=name)).entries[0][0] for name in names]
 
 
-def unregister(id, kind=c.Kind.RESOURCE):
+def unregister(id, kind=c.RegistryKind.RESOURCE):
     return c.Unregister(call=call(), kind=kind, id=id)
 
 
@@ -260,7 +260,7 @@ def test_prefixes_bound_the_resources_that_may_be_taken_out():
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
     assert denied(authority, unregister(inside)) is None
     assert denied(authority, unregister(outside)) is Reason.PERMISSION_DENIED
-    assert denied(authority, unregister(outside, c.Kind.CLIENT)) is None, "there is no such client"
+    assert denied(authority, unregister(outside, c.RegistryKind.CLIENT)) is None, "there is no such client"
     assert denied(authority_of(declared(role="lock"), machine=machine), unregister(outside)) is None
     with pytest.raises(Refused, match=f"^resource {outside} is outside the prefixes of ann: 'ci/'$"):
         authority.check(authority.of_secret(SECRET).credential, unregister(outside))
@@ -269,10 +269,10 @@ def test_prefixes_bound_the_resources_that_may_be_taken_out():
 def test_a_resource_that_is_still_to_be_registered_is_not_taken_out_by_whoever_is_bound_to_prefixes():
     """As with fencing tokens, the next ID may belong to any name by the time the command is applied."""
     machine = Machine()
-    (last,) = registered(machine, "ann", kind=c.Kind.CLIENT)
+    (last,) = registered(machine, "ann", kind=c.RegistryKind.CLIENT)
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
     assert denied(authority, unregister(last + 1)) is Reason.PERMISSION_DENIED
-    machine.run(unregister(last, c.Kind.CLIENT))
+    machine.run(unregister(last, c.RegistryKind.CLIENT))
     assert denied(authority, unregister(last)) is None, "ids are not used again"
 
 
@@ -292,16 +292,16 @@ def test_of_a_hold_that_is_found_by_its_token_the_names_within_the_prefixes_are_
 def test_of_a_list_of_resources_those_within_the_prefixes_are_shown_and_of_clients_all():
     machine = Machine()
     registered(machine, "db/a", "ci/a", "db/b")
-    registered(machine, "db/ann", kind=c.Kind.CLIENT)
+    registered(machine, "db/ann", kind=c.RegistryKind.CLIENT)
     authority = authority_of(declared(prefixes=("ci/",)), machine=machine)
-    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.Kind.RESOURCE, limit=2))
-    assert page == Registered(c.Kind.RESOURCE, ((2, "ci/a"),))
-    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.Kind.RESOURCE, after=2))
-    assert page == Registered(c.Kind.RESOURCE, ())
-    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.Kind.RESOURCE, id=1))
-    assert page == Registered(c.Kind.RESOURCE, ())
-    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.Kind.CLIENT))
-    assert page == Registered(c.Kind.CLIENT, ((4, "db/ann"),))
+    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE, limit=2))
+    assert page == Registered(c.RegistryKind.RESOURCE, ((2, "ci/a"),))
+    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE, after=2))
+    assert page == Registered(c.RegistryKind.RESOURCE, ())
+    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE, id=1))
+    assert page == Registered(c.RegistryKind.RESOURCE, ())
+    page = shown(authority, machine, c.ListRegistered(call=call(), kind=c.RegistryKind.CLIENT))
+    assert page == Registered(c.RegistryKind.CLIENT, ((4, "db/ann"),))
 
 
 def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeypatch):
@@ -314,7 +314,7 @@ def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeyp
     def pages(limit):
         after, found = 0, []
         while True:
-            ask = c.ListRegistered(call=call(), kind=c.Kind.RESOURCE, after=after, limit=limit)
+            ask = c.ListRegistered(call=call(), kind=c.RegistryKind.RESOURCE, after=after, limit=limit)
             page = shown(authority, machine, ask)
             found.append(([name for _, name in page.entries], page.next))
             if not page.next:
@@ -390,9 +390,9 @@ def test_watching_takes_the_role_and_the_prefix():
 )
 def test_who_is_not_known_may_do_nothing(credential):
     authority = authority_of(declared())
-    assert authority.judge(credential, READING[0]) is Refusal.UNKNOWN_CALLER
+    assert authority.authorize_proposal(credential, READING[0]) is Refusal.UNKNOWN_CALLER
     with pytest.raises(Refused) as refused:
-        authority.check_known(credential)
+        authority.check_valid(credential)
     assert refused.value.reason is Reason.UNAUTHENTICATED
 
 
@@ -406,10 +406,10 @@ def test_what_a_refusal_says_names_the_role_or_the_prefixes():
 
 
 def test_where_nobody_is_asked_everybody_may_do_everything():
-    authority = Authority(None, lambda: Machine().state)
+    authority = AccessPolicy(None, lambda: Machine().state)
     for command in [*READING, *LOCKING, *BREAKING, *MANAGING]:
         if not isinstance(command, c.CreateCredential):
             authority.check("", command)
-        assert authority.judge("", command) is None
+        assert authority.authorize_proposal("", command) is None
     authority.check_read("", "")
     assert authority.may_see("", "anything")

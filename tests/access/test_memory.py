@@ -33,7 +33,7 @@ def test_below_the_bound_everything_is_taken_in(machine: Machine) -> None:
 
 def test_from_the_bound_on_nothing_new_is_taken_in(machine: Machine) -> None:
     memory = MemoryLimit(machine.state.bytes)
-    registers = c.Register(call=call(), kind=c.Kind.CLIENT, name="ann")
+    registers = c.Register(call=call(), kind=c.RegistryKind.CLIENT, name="ann")
     assert all(is_refused(memory, command, machine) for command in (lock("new"), open_session(), registers))
 
 

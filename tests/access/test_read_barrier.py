@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lockd.access.read_barrier import Freshness
+from lockd.access.read_barrier import ReadBarrier
 from lockd.raft.errors import NoLeader
 
 
@@ -25,7 +25,7 @@ async def some_turns() -> None:
 def test_who_asks_while_a_barrier_is_under_way_waits_for_the_next():
     async def run() -> None:
         log = Log()
-        freshness = Freshness(log.pass_barrier)
+        freshness = ReadBarrier(log.pass_barrier)
         first = asyncio.ensure_future(freshness.catch_up())
         await some_turns()
         later = [asyncio.ensure_future(freshness.catch_up()) for _ in range(3)]
@@ -45,7 +45,7 @@ def test_who_asks_while_a_barrier_is_under_way_waits_for_the_next():
 def test_without_a_leader_nothing_is_fresh_until_there_is_one():
     async def run() -> None:
         log = Log()
-        freshness = Freshness(log.pass_barrier)
+        freshness = ReadBarrier(log.pass_barrier)
         for outcome, expected in ((NoLeader("none"), False), (None, True)):
             asked = asyncio.ensure_future(freshness.catch_up())
             await some_turns()

@@ -7,38 +7,38 @@ import pytest
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits import per_caller
 from lockd.access.limits.per_caller import BUCKET_S, KEPT_BUCKETS, AnonymousUsage
-from lockd.access.limits.slots import Places
+from lockd.access.limits.slots import FairSlots
 
 
-def fill(stack: ExitStack, places: Places, key: str) -> int:
+def fill(stack: ExitStack, places: FairSlots, key: str) -> int:
     """Takes slots for one caller until it is refused, and returns how many it got."""
     for count in range(10_001):
         try:
-            stack.enter_context(places.one(key))
+            stack.enter_context(places.slot(key))
         except Refused:
             return count
     raise AssertionError("no end")
 
 
 def test_who_takes_all_that_there_is_leaves_places_for_others():
-    places = Places("streams_max", 10_000)
+    places = FairSlots("streams_max", 10_000)
     with ExitStack() as stack:
         got = [fill(stack, places, key) for key in ("greedy", "second", "third")]
         assert got == [8889, 988, 110]
         with pytest.raises(
             Refused, match="this caller has 8889 of 10000, and the rest is reserved for others"
         ) as refused:
-            stack.enter_context(places.one("greedy"))
+            stack.enter_context(places.slot("greedy"))
         assert (refused.value.reason, refused.value.limit) == (Reason.LIMIT_REACHED, "streams_max")
-        stack.enter_context(places.one("modest"))
+        stack.enter_context(places.slot("modest"))
     assert not places._taken
 
 
 def test_a_single_place_is_had_by_whoever_comes_first():
-    places = Places("streams_max", 1)
-    with places.one("a"), pytest.raises(Refused, match="streams_max: 1 of 1 are in use"), places.one("b"):
+    places = FairSlots("streams_max", 1)
+    with places.slot("a"), pytest.raises(Refused, match="streams_max: 1 of 1 are in use"), places.slot("b"):
         pass
-    with places.one("b"):
+    with places.slot("b"):
         pass
 
 

@@ -11,9 +11,9 @@ from lockd.config import Limits
 from lockd.machine import commands as c
 
 LIMITS = Limits()
-CALL = c.Call(1, 7, 1)
+CALL = c.CallId(1, 7, 1)
 CLIENT = bytes(16)
-CLIENT_KIND, RESOURCE = c.Kind.CLIENT, c.Kind.RESOURCE
+CLIENT_KIND, RESOURCE = c.RegistryKind.CLIENT, c.RegistryKind.RESOURCE
 FREE = c.Key("", c.FREE_ID + b"id")
 
 

@@ -14,19 +14,19 @@ from lockd_client.proto import lockd_pb2
 from tests.cli.command import Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.guard import Guard
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 TOKEN = "lockd_" + "t" * 40
 OTHER = "lockd_" + "o" * 40
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "pki")
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path / "pki")
 
 
 @pytest.fixture
-def token_file(authority: Authority) -> Path:
+def token_file(authority: CertificateAuthority) -> Path:
     path = authority.folder / "admin.token"
     path.write_text(f"{TOKEN}\n")
     path.chmod(0o600)
@@ -34,7 +34,7 @@ def token_file(authority: Authority) -> Path:
 
 
 @pytest.fixture
-def guarded(authority: Authority) -> Iterator[FakeNode]:
+def guarded(authority: CertificateAuthority) -> Iterator[FakeNode]:
     with FakeNode(guard=Guard(tokens={TOKEN}, tls=authority.node(1))) as node:
         yield node
 
@@ -58,7 +58,7 @@ def guarded(authority: Authority) -> Iterator[FakeNode]:
     ],
 )
 def test_every_command_takes_them(
-    guarded: FakeNode, authority: Authority, token_file: Path, arguments: tuple[str, ...]
+    guarded: FakeNode, authority: CertificateAuthority, token_file: Path, arguments: tuple[str, ...]
 ) -> None:
     options = ("--cacert", str(authority.ca), "--token-file", str(token_file))
     by_options = run(guarded, *arguments, *options)
@@ -75,7 +75,7 @@ def test_every_command_takes_them(
     assert OTHER not in wrong.stderr
 
 
-def test_watch_takes_them(guarded: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_watch_takes_them(guarded: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
     guarded.state.events.append(
         lockd_pb2.Event(
             revision=1,
@@ -98,7 +98,7 @@ def test_watch_takes_them(guarded: FakeNode, authority: Authority, token_file: P
     assert "not authenticated" in refused.stderr
 
 
-def test_a_certificate(authority: Authority) -> None:
+def test_a_certificate(authority: CertificateAuthority) -> None:
     cert, key = authority.client("ann")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:
         options = ("--cacert", str(authority.ca), "--cert", str(cert), "--key", str(key))
@@ -109,7 +109,7 @@ def test_a_certificate(authority: Authority) -> None:
 
 
 def test_what_does_not_fit_is_said(guarded: FakeNode, tmp_path: Path) -> None:
-    other = Authority(tmp_path / "other")
+    other = CertificateAuthority(tmp_path / "other")
     wrong = run(guarded, "lock", "a", "--cacert", str(other.ca))
     assert (wrong.exit_code, wrong.stdout) == (69, "")
     assert "TLS handshake failed: its certificate was not issued by a trusted CA" in wrong.stderr
@@ -130,7 +130,7 @@ def test_a_token_in_clear() -> None:
     assert run("db1.invalid", "list", "--insecure", "--timeout", "1", env={"LOCKD_TOKEN": TOKEN}).exit_code == 69
 
 
-def test_client_toml(guarded: FakeNode, authority: Authority, tmp_path: Path) -> None:
+def test_client_toml(guarded: FakeNode, authority: CertificateAuthority, tmp_path: Path) -> None:
     file = tmp_path / "client.toml"
     file.write_text(f'endpoints = ["{guarded.endpoint}"]\ncacert = "pki/ca.crt"\ntoken = "{TOKEN}"\n')
     file.chmod(0o600)
@@ -182,7 +182,7 @@ def test_options_win_over_a_cluster_file(guarded: FakeNode, token_file: Path, tm
 
 
 def test_a_cluster_file_without_a_token_leaves_it_to_the_environment(
-    guarded: FakeNode, authority: Authority, tmp_path: Path
+    guarded: FakeNode, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     path = cluster_file(tmp_path, guarded.port, auth=False)
     assert run(None, "lock", "a", "--cluster", str(path)).exit_code == 77

@@ -91,7 +91,7 @@ def test_a_clock_that_lies_behind_the_backup_is_refused(data: Path, monkeypatch:
 
 
 def test_callers_tokens_can_be_left_out(data: Path):
-    assert read(SAMPLE.read_bytes()).head.tokens == 1
+    assert read(SAMPLE.read_bytes()).header.tokens == 1
     assert restore(data, "--without-tokens")[0] == 0
     store = open_store(data / "store", node_id=1)
     assert list(store.scan(b"s/c")) == []

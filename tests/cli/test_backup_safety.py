@@ -288,4 +288,4 @@ def test_a_large_file_that_is_no_backup_is_never_loaded(start: bytes, read_at_mo
 
 
 def test_unknown_fields_of_the_header_are_ignored():
-    assert read(b"".join(with_head(from_a_later_version=[1]))).head.locks == 11
+    assert read(b"".join(with_head(from_a_later_version=[1]))).header.locks == 11

@@ -22,7 +22,7 @@ from lockd.config import Flags, load
 from lockd.config.validate import ID_MAX
 from lockd.pki.checks import subject_names
 from lockd.pki.files import read
-from lockd.pki.issuing import Place, make_authority
+from lockd.pki.issuing import PairPaths, create_ca
 from lockd.pki.x509 import CannotIssue
 from tests.cli.command import ROOT
 from tests.pki import forge
@@ -247,8 +247,8 @@ def test_what_was_made_before_it_failed_is_said(folder: Path) -> None:
 def test_two_at_once_mix_nothing_up(folder: Path) -> None:
     with futures.ThreadPoolExecutor(8) as pool:
         for round in range(5):
-            place = Place.named(Path(f"pki{round}"), "ca")
-            ends = [pool.submit(make_authority, place) for _ in range(8)]
+            place = PairPaths.named(Path(f"pki{round}"), "ca")
+            ends = [pool.submit(create_ca, place) for _ in range(8)]
             errors = [end.exception() for end in ends if end.exception()]
             assert all(isinstance(error, FileExistsError | CannotIssue) for error in errors), errors
             key = load_pem_private_key(place.key.read_bytes(), None)

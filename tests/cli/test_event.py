@@ -104,7 +104,7 @@ def test_following_ends_with_the_last_job(service: Service) -> None:
 
 def test_jobs_that_others_made_are_listed_with_their_process(service: Service, hive: Hive) -> None:  # noqa: F811
     id = hive.job("dump_dna", "FAILED")
-    hive.say(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, 'no\nspace', 'WORKER_ERROR')")
+    hive.execute(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, 'no\nspace', 'WORKER_ERROR')")
     assert f"dump_dna  {id}  " in run(service, "list", "dump_dna").stdout
     assert "failed: no\\nspace\n" in run(service, "get", "dump_dna", str(id)).stdout
     assert "no matching jobs" in run(service, "list").stderr

@@ -8,12 +8,12 @@ import pytest
 from tests.client.fake_node import FakeNode
 from tests.client.guard import Guard
 from tests.client.secured import TOKEN
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "pki")
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path / "pki")
 
 
 @pytest.fixture
@@ -24,6 +24,6 @@ def token_file(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def node(authority: Authority) -> Iterator[FakeNode]:
+def node(authority: CertificateAuthority) -> Iterator[FakeNode]:
     with FakeNode(guard=Guard(tokens={TOKEN}, tls=authority.node(1))) as node:
         yield node

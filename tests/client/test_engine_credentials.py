@@ -6,7 +6,7 @@ import pytest
 
 from lockd_client import Unauthenticated, Unavailable
 from lockd_client._config.credentials import Credentials
-from lockd_client._config.settings import Given, resolve
+from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core.engine import Engine
 from lockd_client._core.links import REFRESH_PAUSE_S, Open
 from lockd_client._core.operation import Answer, LinkState
@@ -25,7 +25,7 @@ class Renewing(Bench):
         super().__init__(*endpoints)
         self.file = folder / "token"
         self.turn("1")
-        settings = resolve(Given(endpoints=endpoints, token_file=self.file), {})
+        settings = resolve(ClientArguments(endpoints=endpoints, token_file=self.file), {})
         self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, rng=lambda: 1.0, random_bytes=bytes)
 
     def turn(self, token: str) -> None:
@@ -134,7 +134,9 @@ def test_calls_fail_once_no_node_can_be_reached_by_tls(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
     for endpoint in ("localhost:1", "localhost:2"):
         assert operation.result is None
-        broken = Failure(endpoint=endpoint, code="UNAVAILABLE", details="TLS handshake failed", sent=False, patience=0)
+        broken = Failure(
+            endpoint=endpoint, code="UNAVAILABLE", details="TLS handshake failed", sent=False, give_up_after=0
+        )
         bench.engine.broken(bench.link, broken, bench.time)
     assert isinstance(operation.result, Unavailable)
     assert "TLS handshake failed" in str(operation.result)
@@ -142,7 +144,7 @@ def test_calls_fail_once_no_node_can_be_reached_by_tls(bench: Renewing) -> None:
 
 def test_calls_go_on_where_one_node_is_only_down(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
-    broken = Failure(endpoint="localhost:1", code="UNAVAILABLE", details="TLS", sent=False, patience=0)
+    broken = Failure(endpoint="localhost:1", code="UNAVAILABLE", details="TLS", sent=False, give_up_after=0)
     for _ in range(5):
         bench.engine.broken(bench.link, broken, bench.time)
         bench.break_off(bench.link)

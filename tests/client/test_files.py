@@ -9,7 +9,7 @@ import pytest
 
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile, load_chain
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 CLEAN = "eins: zwölf\nzwei: 2\n"
 
@@ -67,7 +67,7 @@ def test_a_secret_of_any_bytes_stays(content: bytes) -> None:
 
 def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "gone"))
-    cert, key = (path.read_bytes() for path in Authority(tmp_path).node(1))
+    cert, key = (path.read_bytes() for path in CertificateAuthority(tmp_path).node(1))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     load_chain(context, cert, key)
     monkeypatch.delattr("os.memfd_create")  # as on macOS

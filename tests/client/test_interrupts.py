@@ -86,7 +86,7 @@ def test_a_handler_may_call_the_client_wherever_the_signal_came(number: signal.S
 
         before = signal.signal(number, handler)
         try:
-            with client._transport.inside():
+            with client._transport.locked_engine():
                 signal.raise_signal(number)
                 assert not frames
         finally:
@@ -104,7 +104,10 @@ def test_a_finalizer_that_calls_the_client_inside_its_bookkeeping_is_refused() -
         assert lock.acquire()
         uses: list[Callable[[], object]] = [lock.release, client.lock("b").acquire, lambda: client.is_locked("a")]
         for use in [*uses, lambda: next(client.watch())]:
-            with client._transport.inside(), pytest.raises(RuntimeError, match="while it was updating its state"):
+            with (
+                client._transport.locked_engine(),
+                pytest.raises(RuntimeError, match="while it was updating its state"),
+            ):
                 use()
         assert lock.owned
         lock.release()

@@ -30,7 +30,7 @@ class Driver:
         self.before: list[Callable[[], object]] = []
 
     @contextmanager
-    def inside(self) -> Iterator[Engine]:
+    def locked_engine(self) -> Iterator[Engine]:
         while self.before:
             self.before.pop()()
         yield self.engine

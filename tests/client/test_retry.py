@@ -43,7 +43,7 @@ def test_a_call_after_a_rest_does_not_wait() -> None:
     campaign = route()
     for _ in range(30):
         campaign.failed(campaign.endpoint, 0.0)
-    campaign.rested()
+    campaign.reset_backoff()
     assert campaign.not_before == 0.0
 
 

@@ -30,7 +30,7 @@ from tests.client.secured import (
     replace,
     used,
 )
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually, eventually
 from tests.support.load import Load
 from tests.support.tally import Tally
@@ -57,7 +57,9 @@ def retired(client: LockdClient) -> bool:
     return bool(client._transport._channels._retired)
 
 
-def test_a_new_token_is_used_without_a_failed_call(node: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_a_new_token_is_used_without_a_failed_call(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
     with client, under_load(client) as load:
         node.guard.tokens = {TOKEN, OTHER}
@@ -71,7 +73,9 @@ def test_a_new_token_is_used_without_a_failed_call(node: FakeNode, authority: Au
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
 
-def test_a_token_that_is_revoked_after_it_was_replaced(node: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_a_token_that_is_revoked_after_it_was_replaced(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
     with client, under_load(client) as load:
         replace(token_file, OTHER)
@@ -82,7 +86,9 @@ def test_a_token_that_is_revoked_after_it_was_replaced(node: FakeNode, authority
     assert load.failures == []
 
 
-def test_a_token_that_is_not_known_yet_harms_nobody(node: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_a_token_that_is_not_known_yet_harms_nobody(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
         assert client.try_lock("a", ttl=30)
         replace(token_file, OTHER)
@@ -94,13 +100,13 @@ def test_a_token_that_is_not_known_yet_harms_nobody(node: FakeNode, authority: A
         assert client.is_locked("a")
 
 
-def test_new_certificates_are_used_without_a_failed_call(authority: Authority, tmp_path: Path) -> None:
+def test_new_certificates_are_used_without_a_failed_call(authority: CertificateAuthority, tmp_path: Path) -> None:
     cert, key = authority.client("ann")
     guard = Guard(tls=authority.node(1), client_ca=authority.ca)
     with FakeNode(guard=guard) as node:
         client = LockdClient(port=node.port, timeout=LONG_S, cacert=authority.ca, cert=cert, key=key)
         with client, under_load(client) as load:
-            later = Authority(tmp_path / "later")
+            later = CertificateAuthority(tmp_path / "later")
             replace(authority.ca, authority.ca.read_bytes() + later.ca.read_bytes())
             eventually(lambda: len(set(node.peers_of_streams)) == 2, WITHIN_S)
             guard.tls = later.node(1)
@@ -115,7 +121,7 @@ def test_new_certificates_are_used_without_a_failed_call(authority: Authority, t
         assert load.failures == []
 
 
-def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
     async def use() -> None:
         client = AsyncLockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
         async with client:
@@ -160,7 +166,7 @@ def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: Authority, 
 
 
 def test_a_wait_keeps_its_place_while_the_token_is_replaced(
-    node: FakeNode, authority: Authority, token_file: Path
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
     with client:
@@ -179,7 +185,7 @@ def test_a_wait_keeps_its_place_while_the_token_is_replaced(
 # ---- a node that wants another connection
 
 
-def test_another_connection_to_the_same_node(authority: Authority) -> None:
+def test_another_connection_to_the_same_node(authority: CertificateAuthority) -> None:
     state, guard = State(), Guard(tls=authority.node(1))
     with (
         FakeNode(1, state=state, guard=guard) as node,
@@ -205,7 +211,7 @@ def test_a_unary_call_that_is_to_come_by_another_connection() -> None:
         assert client.status(node.endpoint).node_id == 1
 
 
-def test_a_node_that_is_never_content(authority: Authority) -> None:
+def test_a_node_that_is_never_content(authority: CertificateAuthority) -> None:
     """If a node always asks to reconnect, calls still time out after a limited number of attempts."""
     with FakeNode() as node, LockdClient(port=node.port, timeout=1.5) as client:
         node.before_status += [Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT")] * 1000
@@ -241,7 +247,7 @@ def test_a_leader_beyond_loopback_is_not_told_a_token_in_clear() -> None:
             client.status("192.0.2.1:2080")
 
 
-def test_a_child_goes_on_with_tls(node: FakeNode, authority: Authority) -> None:
+def test_a_child_goes_on_with_tls(node: FakeNode, authority: CertificateAuthority) -> None:
     from tests.client.test_fork import run
 
     out = run(

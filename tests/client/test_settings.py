@@ -8,8 +8,8 @@ import pytest
 
 from lockd_client import InvalidArgument, LockdClient
 from lockd_client._config.credentials import Credentials
-from lockd_client._config.settings import Given, Settings, resolve
-from tests.support.certificates import Authority
+from lockd_client._config.settings import ClientArguments, Settings, resolve
+from tests.support.certificates import CertificateAuthority
 
 TOKEN = "lockd_" + "t" * 40
 OTHER = "lockd_" + "o" * 40
@@ -24,55 +24,55 @@ def config(folder: Path, text: str, mode: int = 0o600) -> dict[str, str]:
 
 
 def test_nothing_given() -> None:
-    assert resolve(Given(), {}) == Settings(endpoints=("127.0.0.1:2080",))
+    assert resolve(ClientArguments(), {}) == Settings(endpoints=("127.0.0.1:2080",))
 
 
 def test_each_field_comes_from_the_highest_level_that_has_it(tmp_path: Path) -> None:
     environment = config(tmp_path, 'endpoints = ["f:1"]\ncacert = "file-ca"\ntoken_file = "file-token"')
-    assert resolve(Given(), environment).endpoints == ("f:1",)
-    assert resolve(Given(), environment).cacert == tmp_path / "file-ca"
+    assert resolve(ClientArguments(), environment).endpoints == ("f:1",)
+    assert resolve(ClientArguments(), environment).cacert == tmp_path / "file-ca"
     environment |= {"LOCKD_ENDPOINTS": "e:1", "LOCKD_CACERT": "/env/ca"}
-    settings = resolve(Given(token_file="/arg/token"), environment)
+    settings = resolve(ClientArguments(token_file="/arg/token"), environment)
     assert settings.endpoints == ("e:1",)
     assert (settings.cacert, settings.token_file) == (Path("/env/ca"), Path("/arg/token"))
-    assert resolve(Given(host="h", cacert=tmp_path), environment).cacert == tmp_path
+    assert resolve(ClientArguments(host="h", cacert=tmp_path), environment).cacert == tmp_path
 
 
 def test_a_token_hides_both_kinds_of_the_levels_below(tmp_path: Path) -> None:
     environment = config(tmp_path, f'token = "{OTHER}"')
-    assert resolve(Given(), environment).token == OTHER
-    settings = resolve(Given(), environment | {"LOCKD_TOKEN_FILE": "/env/token"})
+    assert resolve(ClientArguments(), environment).token == OTHER
+    settings = resolve(ClientArguments(), environment | {"LOCKD_TOKEN_FILE": "/env/token"})
     assert (settings.token, settings.token_file) == (None, Path("/env/token"))
-    settings = resolve(Given(token=TOKEN), environment | {"LOCKD_TOKEN_FILE": "/env/token"})
+    settings = resolve(ClientArguments(token=TOKEN), environment | {"LOCKD_TOKEN_FILE": "/env/token"})
     assert (settings.token, settings.token_file) == (TOKEN, None)
 
 
 def test_a_certificate_hides_those_of_the_levels_below(tmp_path: Path) -> None:
     environment = config(tmp_path, 'cacert = "ca"\ncert = "c"\nkey = "k"')
-    settings = resolve(Given(cert="/a/c", key="/a/k"), environment)
+    settings = resolve(ClientArguments(cert="/a/c", key="/a/k"), environment)
     assert (settings.cacert, settings.cert, settings.key) == (tmp_path / "ca", Path("/a/c"), Path("/a/k"))
     with pytest.raises(InvalidArgument, match="LOCKD_CERT is given without LOCKD_KEY"):
-        resolve(Given(), environment | {"LOCKD_CERT": "/e/c"})
+        resolve(ClientArguments(), environment | {"LOCKD_CERT": "/e/c"})
 
 
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        (Given(cacert="ca", cert="c"), "cert is given without key"),
-        (Given(cacert="ca", key="k"), "key is given without cert"),
-        (Given(cert="c", key="k"), "cert is given without cacert"),
-        (Given(token=TOKEN, token_file="t"), "token and token_file are both given"),
-        (Given(token="short" * 6), "token has 30 characters; an access token must have 32 to 512"),
-        (Given(token=""), "token has 0 characters"),
-        (Given(token="x" * 5000), "token has 5000 characters"),
-        (Given(token="in two words" + "x" * 40), "token must be printable ASCII without spaces"),
-        (Given(token="ü" * 40), "token must be printable ASCII"),
-        (Given(token=b"x" * 40), "token must be a string"),  # type: ignore[arg-type]
-        (Given(cacert=""), "cacert is empty"),
-        (Given(cacert=7), "cacert must be a path, not 7"),  # type: ignore[arg-type]
+        (ClientArguments(cacert="ca", cert="c"), "cert is given without key"),
+        (ClientArguments(cacert="ca", key="k"), "key is given without cert"),
+        (ClientArguments(cert="c", key="k"), "cert is given without cacert"),
+        (ClientArguments(token=TOKEN, token_file="t"), "token and token_file are both given"),
+        (ClientArguments(token="short" * 6), "token has 30 characters; an access token must have 32 to 512"),
+        (ClientArguments(token=""), "token has 0 characters"),
+        (ClientArguments(token="x" * 5000), "token has 5000 characters"),
+        (ClientArguments(token="in two words" + "x" * 40), "token must be printable ASCII without spaces"),
+        (ClientArguments(token="ü" * 40), "token must be printable ASCII"),
+        (ClientArguments(token=b"x" * 40), "token must be a string"),  # type: ignore[arg-type]
+        (ClientArguments(cacert=""), "cacert is empty"),
+        (ClientArguments(cacert=7), "cacert must be a path, not 7"),  # type: ignore[arg-type]
     ],
 )
-def test_what_does_not_fit_together(given: Given, message: str) -> None:
+def test_what_does_not_fit_together(given: ClientArguments, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message) as refused:
         resolve(given, {})
     assert "short" not in str(refused.value)
@@ -95,43 +95,43 @@ def test_what_does_not_fit_together(given: Given, message: str) -> None:
 )
 def test_a_file_that_is_wrong(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message) as refused:
-        resolve(Given(), config(tmp_path, text))
+        resolve(ClientArguments(), config(tmp_path, text))
     assert TOKEN not in str(refused.value)
 
 
 @pytest.mark.parametrize("mode", [0o440, 0o640])
 def test_a_token_in_a_file_for_a_group(tmp_path: Path, mode: int) -> None:
     """Kubernetes mounts a Secret with these permissions if fsGroup is set."""
-    assert resolve(Given(), config(tmp_path, f'token = "{TOKEN}"', mode)).token == TOKEN
+    assert resolve(ClientArguments(), config(tmp_path, f'token = "{TOKEN}"', mode)).token == TOKEN
 
 
 def test_the_advice_for_a_file_that_is_mounted_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     environment = config(tmp_path, f'token = "{TOKEN}"', 0o444)
     monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_RDONLY))
     with pytest.raises(InvalidArgument, match="mounted read-only: mount it with mode 0400, or 0440 for a group"):
-        resolve(Given(), environment)
+        resolve(ClientArguments(), environment)
 
 
 @pytest.mark.parametrize("mode", [0o604, 0o644])
 def test_a_token_in_a_file_for_others_is_refused(tmp_path: Path, mode: int) -> None:
     environment = config(tmp_path, f'token = "{TOKEN}"', mode)
     with pytest.raises(InvalidArgument, match=f"chmod 600 {environment['LOCKD_CONFIG']}") as refused:
-        resolve(Given(), environment)
+        resolve(ClientArguments(), environment)
     assert TOKEN not in str(refused.value)
     (tmp_path / "client.toml").write_text('token_file = "t"')
-    assert resolve(Given(), environment).token_file == tmp_path / "t"
+    assert resolve(ClientArguments(), environment).token_file == tmp_path / "t"
 
 
 def test_where_the_file_is(tmp_path: Path) -> None:
-    assert resolve(Given(), {"HOME": str(tmp_path)}).token is None
+    assert resolve(ClientArguments(), {"HOME": str(tmp_path)}).token is None
     folder = tmp_path / ".config" / "lockd"
     folder.mkdir(parents=True)
     config(folder, f'token = "{TOKEN}"')
-    assert resolve(Given(), {"HOME": str(tmp_path)}).token == TOKEN
-    assert resolve(Given(), {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)}).token is None
-    assert resolve(Given(), {"XDG_CONFIG_HOME": str(tmp_path / ".config")}).token == TOKEN
+    assert resolve(ClientArguments(), {"HOME": str(tmp_path)}).token == TOKEN
+    assert resolve(ClientArguments(), {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)}).token is None
+    assert resolve(ClientArguments(), {"XDG_CONFIG_HOME": str(tmp_path / ".config")}).token == TOKEN
     with pytest.raises(InvalidArgument, match="LOCKD_CONFIG: .*nowhere.toml: No such file"):
-        resolve(Given(), {"LOCKD_CONFIG": str(tmp_path / "nowhere.toml")})
+        resolve(ClientArguments(), {"LOCKD_CONFIG": str(tmp_path / "nowhere.toml")})
 
 
 def test_a_default_file_that_may_not_be_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,15 +143,15 @@ def test_a_default_file_that_may_not_be_opened(tmp_path: Path, monkeypatch: pyte
         raise PermissionError(13, "Permission denied")
 
     monkeypatch.setattr(Path, "open", refuse)
-    assert resolve(Given(), home).endpoints == ("127.0.0.1:2080",), "nobody knows whether there is one"
+    assert resolve(ClientArguments(), home).endpoints == ("127.0.0.1:2080",), "nobody knows whether there is one"
     path.parent.mkdir(parents=True)
     path.touch()
-    assert resolve(Given(host="db1"), home).endpoints == ("db1:2080",)
-    assert resolve(Given(), home | {"LOCKD_ENDPOINTS": "db2"}).endpoints == ("db2:2080",)
+    assert resolve(ClientArguments(host="db1"), home).endpoints == ("db1:2080",)
+    assert resolve(ClientArguments(), home | {"LOCKD_ENDPOINTS": "db2"}).endpoints == ("db2:2080",)
     with pytest.raises(InvalidArgument, match="client.toml: Permission denied; set LOCKD_CONFIG to use another file"):
-        resolve(Given(), home)
+        resolve(ClientArguments(), home)
     with pytest.raises(InvalidArgument, match="client.toml: Permission denied"):
-        resolve(Given(host="db1"), {"LOCKD_CONFIG": str(path)})
+        resolve(ClientArguments(host="db1"), {"LOCKD_CONFIG": str(path)})
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -159,15 +159,15 @@ def test_a_file_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
     text = f'# Zürich\r\nendpoints = ["db1"]\r\ntoken = "{TOKEN}"\r\n'
     environment = config(tmp_path, "")
     (tmp_path / "client.toml").write_bytes(text.encode(encoding))
-    settings = resolve(Given(), environment)
+    settings = resolve(ClientArguments(), environment)
     assert (settings.endpoints, settings.token) == (("db1:2080",), TOKEN)
     (tmp_path / "client.toml").write_bytes(text.encode("latin-1"))
     with pytest.raises(InvalidArgument, match=r"client.toml: is not UTF-8 \(line 1\): save it as UTF-8"):
-        resolve(Given(), environment)
+        resolve(ClientArguments(), environment)
 
 
 def test_a_token_of_the_environment_as_a_shell_reads_it_from_a_file() -> None:
-    assert resolve(Given(), {"LOCKD_TOKEN": f"\ufeff{TOKEN}\r"}).token == TOKEN
+    assert resolve(ClientArguments(), {"LOCKD_TOKEN": f"\ufeff{TOKEN}\r"}).token == TOKEN
 
 
 @pytest.mark.parametrize(
@@ -181,18 +181,18 @@ def test_a_token_of_the_environment_as_a_shell_reads_it_from_a_file() -> None:
     ],
 )
 def test_an_address_has_one_form(host: str, endpoint: str) -> None:
-    assert resolve(Given(endpoints=[host]), {}).endpoints == (endpoint,)
+    assert resolve(ClientArguments(endpoints=[host]), {}).endpoints == (endpoint,)
 
 
 # ---- what stands in the files
 
 
 def credentials(**given: object) -> Credentials:
-    return Credentials(resolve(Given(**given), {}))  # type: ignore[arg-type]
+    return Credentials(resolve(ClientArguments(**given), {}))  # type: ignore[arg-type]
 
 
 def test_files_that_cannot_be_used(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     cert, key = authority.client("ann")
     _, other_key = authority.client("bob")
     nothing = tmp_path / "nothing"
@@ -214,7 +214,7 @@ def test_files_that_cannot_be_used(tmp_path: Path) -> None:
 
 
 def test_credentials_as_windows_saves_them(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     cert, key = authority.client("ann")
     token = tmp_path / "token"
     token.write_text(f"{TOKEN}\n")
@@ -231,32 +231,32 @@ def test_credentials_as_windows_saves_them(tmp_path: Path) -> None:
 
 
 def test_what_changes_is_taken_once_it_fits_together(tmp_path: Path) -> None:
-    authority, later = Authority(tmp_path / "now"), Authority(tmp_path / "later")
+    authority, later = CertificateAuthority(tmp_path / "now"), CertificateAuthority(tmp_path / "later")
     cert, key = authority.client("ann")
     token = tmp_path / "token"
     token.write_text(f"{TOKEN}\n")
     found = credentials(token_file=token, cacert=authority.ca, cert=cert, key=key)
     before = found.pem
     assert found.metadata == (("authorization", f"Bearer {TOKEN}"),)
-    assert found.look() == 0
+    assert found.reload() == 0
 
     token.write_text("half of i")
-    assert found.look() == 0
+    assert found.reload() == 0
     assert found.metadata == (("authorization", f"Bearer {TOKEN}"),)
     token.write_text(OTHER)
-    assert found.look() == 1
+    assert found.reload() == 1
     assert found.metadata == (("authorization", f"Bearer {OTHER}"),)
     token.touch()
-    assert found.look() == 1
+    assert found.reload() == 1
 
     new_cert, new_key = later.client("ann")
     cert.write_bytes(new_cert.read_bytes())
-    assert (found.look(), found.pem) == (1, before)
+    assert (found.reload(), found.pem) == (1, before)
     key.write_bytes(new_key.read_bytes())
-    assert found.look() == 2
+    assert found.reload() == 2
     assert found.pem != before
     token.unlink()
-    assert found.look() == 2
+    assert found.reload() == 2
 
 
 def test_a_token_goes_in_clear_to_loopback_alone() -> None:
@@ -282,8 +282,8 @@ def test_insecure_by_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_no_secret_is_shown(tmp_path: Path) -> None:
-    cert, key = Authority(tmp_path).client("ann")
-    given = Given(token=TOKEN, cacert=tmp_path / "ca.crt", cert=cert, key=key)
+    cert, key = CertificateAuthority(tmp_path).client("ann")
+    given = ClientArguments(token=TOKEN, cacert=tmp_path / "ca.crt", cert=cert, key=key)
     settings = resolve(given, {})
     found = Credentials(settings)
     for shown in map(repr, (given, settings, found, found.pem)):

@@ -364,7 +364,7 @@ def test_of_two_threads_that_release_at_once_one_does(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock, came, raised = client.lock("a", ttl=30), list[str](), list[type[BaseException]]()
-    inside = client._transport.inside
+    inside = client._transport.locked_engine
 
     def coming() -> AbstractContextManager[Engine]:
         came.append(threading.current_thread().name)
@@ -379,7 +379,7 @@ def test_of_two_threads_that_release_at_once_one_does(
     for _ in range(2):
         assert lock.acquire()
         threads = [threading.Thread(target=release) for _ in range(2)]
-        monkeypatch.setattr(client._transport, "inside", coming)
+        monkeypatch.setattr(client._transport, "locked_engine", coming)
         with client._transport._mutex:  # both threads have already seen that the lock is held
             for thread in threads:
                 thread.start()

@@ -97,5 +97,5 @@ def test_silence_is_expected_of_a_node_that_sends_no_progress_messages() -> None
 def test_silence_does_not_use_up_the_timeout() -> None:
     watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
     watch.timed_out("a:1", 5)
-    assert watch.route.endpoint == "b:1"
+    assert watch.picker.endpoint == "b:1"
     assert watch.failed(Failure(endpoint="b:1", code="UNAVAILABLE"), 5.5) is None

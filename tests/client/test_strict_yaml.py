@@ -3,7 +3,7 @@
 import pytest
 
 from lockd_client._config.files import BadFile
-from lockd_client._config.strict_yaml import load, native, number, truth, whole
+from lockd_client._config.strict_yaml import as_bool, as_int, as_number, infer_types, load
 
 
 @pytest.mark.parametrize(
@@ -30,16 +30,16 @@ from lockd_client._config.strict_yaml import load, native, number, truth, whole
     ],
 )
 def test_what_is_written(written: str, value: object) -> None:
-    found = native(load(f"a: {written}"))["a"]
+    found = infer_types(load(f"a: {written}"))["a"]
     assert (found, type(found).__name__ == "Plain") == (value, False)
 
 
 def test_what_fields_read() -> None:
     plain = load("[2080, '2080', 02080, 1.5, no, 'No']")
-    assert [whole(each) for each in plain] == [2080, 2080, None, None, None, None]
-    assert [number(each) for each in plain] == [2080, 2080, None, 1.5, None, None]
-    assert [truth(each) for each in plain] == [None, None, None, None, False, False]
-    assert (whole(True), whole(7), number(1.5), truth(True), truth(1)) == (None, 7, 1.5, True, None)
+    assert [as_int(each) for each in plain] == [2080, 2080, None, None, None, None]
+    assert [as_number(each) for each in plain] == [2080, 2080, None, 1.5, None, None]
+    assert [as_bool(each) for each in plain] == [None, None, None, None, False, False]
+    assert (as_int(True), as_int(7), as_number(1.5), as_bool(True), as_bool(1)) == (None, 7, 1.5, True, None)
 
 
 def test_parts_that_are_used_again() -> None:

@@ -31,7 +31,7 @@ from tests.client.secured import (
     replace,
     used,
 )
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import eventually
 
 
@@ -43,7 +43,7 @@ def arrived(node: FakeNode) -> set[str | None]:
 # ---- what travels
 
 
-def test_every_call_carries_the_token(node: FakeNode, authority: Authority) -> None:
+def test_every_call_carries_the_token(node: FakeNode, authority: CertificateAuthority) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))
     with LockdClient(port=node.port, token=TOKEN, cacert=authority.ca) as client:
         assert client.try_lock("a", ttl=30)
@@ -54,7 +54,7 @@ def test_every_call_carries_the_token(node: FakeNode, authority: Authority) -> N
     assert {path.rpartition("/")[2] for path, _ in node.guard.seen} == {"Stream", "Lock", "Status", "Watch"}
 
 
-def test_every_call_of_asyncio_carries_the_token(node: FakeNode, authority: Authority) -> None:
+def test_every_call_of_asyncio_carries_the_token(node: FakeNode, authority: CertificateAuthority) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))
 
     async def use() -> None:
@@ -71,7 +71,7 @@ def test_every_call_of_asyncio_carries_the_token(node: FakeNode, authority: Auth
     assert {path.rpartition("/")[2] for path, _ in node.guard.seen} == {"Stream", "Lock", "Status", "Watch"}
 
 
-def test_a_client_with_a_certificate(authority: Authority) -> None:
+def test_a_client_with_a_certificate(authority: CertificateAuthority) -> None:
     cert, key = authority.client("ann")
     with (
         FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node,
@@ -82,7 +82,9 @@ def test_a_client_with_a_certificate(authority: Authority) -> None:
 
 @pytest.mark.skipif(not socket.has_ipv6, reason="needs IPv6")
 @pytest.mark.parametrize("endpoint", ["[::1]", "[0:0:0:0:0:0:0:1]", "[::0001]"])
-def test_an_ipv6_address_is_the_certificates_however_it_is_written(authority: Authority, endpoint: str) -> None:
+def test_an_ipv6_address_is_the_certificates_however_it_is_written(
+    authority: CertificateAuthority, endpoint: str
+) -> None:
     with (
         FakeNode(host="[::1]", guard=Guard(tls=authority.node(1, "::1"))) as node,
         LockdClient(endpoints=[f"{endpoint}:{node.port}"], cacert=authority.ca) as client,
@@ -121,25 +123,25 @@ def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
 
 
 def test_a_node_of_another_authority(node: FakeNode, tmp_path: Path) -> None:
-    for error in failing(node, cacert=Authority(tmp_path / "other").ca):
+    for error in failing(node, cacert=CertificateAuthority(tmp_path / "other").ca):
         assert "TLS handshake failed: its certificate was not issued by a trusted CA" in str(error)
         assert "nothing was changed" in str(error)
 
 
-def test_a_certificate_that_has_expired(authority: Authority) -> None:
+def test_a_certificate_that_has_expired(authority: CertificateAuthority) -> None:
     short = authority.node(2, days=1e-9)
     with FakeNode(guard=Guard(tls=short)) as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: its certificate has expired" in str(error)
 
 
-def test_a_certificate_for_another_host(authority: Authority) -> None:
+def test_a_certificate_for_another_host(authority: CertificateAuthority) -> None:
     with FakeNode(guard=Guard(tls=authority.node(2, "db1.example.org"))) as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: its certificate is for another name or address" in str(error)
 
 
-def test_a_node_without_tls(authority: Authority) -> None:
+def test_a_node_without_tls(authority: CertificateAuthority) -> None:
     with FakeNode() as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: the node does not use TLS on this port: omit cacert" in str(error)
@@ -150,8 +152,8 @@ def test_a_client_without_tls(node: FakeNode) -> None:
         assert "the node closed the connection immediately: if it requires TLS, set cacert" in str(error)
 
 
-def test_a_client_without_the_certificate_that_is_asked_for(authority: Authority, tmp_path: Path) -> None:
-    cert, key = Authority(tmp_path / "other").client("eve")
+def test_a_client_without_the_certificate_that_is_asked_for(authority: CertificateAuthority, tmp_path: Path) -> None:
+    cert, key = CertificateAuthority(tmp_path / "other").client("eve")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: if the node requires a client certificate, set cert and key" in str(error)
@@ -159,7 +161,7 @@ def test_a_client_without_the_certificate_that_is_asked_for(authority: Authority
             assert "TLS handshake failed: the node may not accept this client's certificate" in str(error)
 
 
-def test_a_node_that_does_not_fit_is_passed_over(node: FakeNode, authority: Authority) -> None:
+def test_a_node_that_does_not_fit_is_passed_over(node: FakeNode, authority: CertificateAuthority) -> None:
     with (
         FakeNode(1, state=node.state) as plain,
         LockdClient(endpoints=[plain.endpoint, node.endpoint], token=TOKEN, cacert=authority.ca) as client,
@@ -170,7 +172,7 @@ def test_a_node_that_does_not_fit_is_passed_over(node: FakeNode, authority: Auth
 # ---- a node that does not know the caller
 
 
-def test_an_unknown_token_fails_at_once(node: FakeNode, authority: Authority) -> None:
+def test_an_unknown_token_fails_at_once(node: FakeNode, authority: CertificateAuthority) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token=OTHER, cacert=authority.ca) as client:
         for call in (
             lambda: client.try_lock("a", ttl=30),
@@ -186,7 +188,7 @@ def test_an_unknown_token_fails_at_once(node: FakeNode, authority: Authority) ->
     assert node.seen == []
 
 
-def test_a_token_that_was_revoked(node: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_a_token_that_was_revoked(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
         assert client.try_lock("a", ttl=30)
         node.guard.tokens = set()
@@ -197,7 +199,7 @@ def test_a_token_that_was_revoked(node: FakeNode, authority: Authority, token_fi
             client.is_locked("a")
 
 
-def test_calls_in_flight_when_a_token_is_revoked(node: FakeNode, authority: Authority) -> None:
+def test_calls_in_flight_when_a_token_is_revoked(node: FakeNode, authority: CertificateAuthority) -> None:
     """A read is reported as rejected, but a write may have taken effect."""
     with LockdClient(port=node.port, timeout=LONG_S, token=TOKEN, cacert=authority.ca) as client:
         client.status()
@@ -223,7 +225,7 @@ def test_calls_in_flight_when_a_token_is_revoked(node: FakeNode, authority: Auth
     assert {type(error) for error in ends} == {OutcomeUnknown, Unauthenticated}
 
 
-def test_a_watch_of_a_token_that_was_revoked(node: FakeNode, authority: Authority, token_file: Path) -> None:
+def test_a_watch_of_a_token_that_was_revoked(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
         watch = client.watch(from_revision=1)
@@ -242,7 +244,7 @@ def test_a_watch_of_a_token_that_was_revoked(node: FakeNode, authority: Authorit
             next(watch)
 
 
-def test_what_is_held_by_a_token_that_was_revoked_is_lost(node: FakeNode, authority: Authority) -> None:
+def test_what_is_held_by_a_token_that_was_revoked_is_lost(node: FakeNode, authority: CertificateAuthority) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token=TOKEN, cacert=authority.ca) as client:
         lock = client.lock("a", ttl=2)
         lock.acquire()

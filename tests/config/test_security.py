@@ -11,7 +11,7 @@ from lockd.config.cluster_file import parse
 from lockd.config.load import resolve
 from lockd.config.security import DECLARED_MAX
 from lockd.config.values import Auth, CertificateGrant, DeclaredToken, Tls
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 HOME = {"HOME": "/home/me"}
 FIRST = Flags(id=1)
@@ -283,7 +283,7 @@ def write(path: Path, content: str | bytes, mode: int = 0o600) -> Path:
 
 
 def test_certificates_are_checked(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     text = "tls: {ca: ca.crt, cert: 'node-{id}.crt', key: 'node-{id}.key'}\n"
     with pytest.raises(ConfigError, match=r"cluster.yml: tls.cert: .*node-1.crt: No such file or directory") as raised:
         loaded(tmp_path, text)

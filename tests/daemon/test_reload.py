@@ -13,12 +13,12 @@ from lockd.config.values import Tls
 from lockd.daemon.reload import Reloader, needs_restart
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     cert, key = authority.node(1)
     alone = load(Flags(persistence="memory"), {})
     return replace(alone, tls=Tls(ca=authority.ca, cert=cert, key=key))
@@ -36,7 +36,7 @@ def test_certificates_that_cannot_be_used_are_not_taken(config: Config, tmp_path
 
     renewal = Reloader(config, take, lambda auth: None)
     before = renewal.material
-    Authority(tmp_path / "new").node(1)
+    CertificateAuthority(tmp_path / "new").node(1)
     for name in ("ca.crt", "node-1.crt", "node-1.key"):
         (tmp_path / name).write_bytes((tmp_path / "new" / name).read_bytes())
     with capture_logs() as said:
@@ -60,7 +60,7 @@ def said(renewal: Reloader) -> list[str]:
 
 def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config, tmp_path: Path) -> None:
     """The reminder includes the command that renews the certificate."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     authority.node(1, days=39.5)
     config, now = replace(config, source="/etc/lockd/cluster.yml"), datetime.now(UTC)
     renewal = Reloader(config, lambda material: None, lambda auth: None, lambda: now)

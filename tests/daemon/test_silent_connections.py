@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from lockd.config import Flags, load
 from lockd.daemon.node import Node
-from lockd.persistence.memory import MemoryShelf, MemoryStore
+from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.server.listener import KEEPALIVE
 from tests.support.eventually import async_eventually
 
@@ -53,7 +53,7 @@ def test_a_connection_whose_other_end_is_silent_breaks() -> None:
     async def run(worker: ThreadPoolExecutor) -> None:
         config = replace(load(Flags(persistence="memory"), {}), listen_port=0)
         options = [(name, value // FASTER) for name, value in KEEPALIVE]
-        node = Node(config, MemoryStore(), MemoryShelf(), worker, lambda: config, options=options)
+        node = Node(config, MemoryStore(), MemorySnapshots(), worker, lambda: config, options=options)
         running = asyncio.ensure_future(node.run())
         await async_eventually(lambda: node.port, WITHIN_S)
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port)

@@ -18,13 +18,13 @@ from lockd_client.distributed_lock import (
     get_read_lock,
     get_write_lock,
 )
-from tests.support.driven import Driven, serve
+from tests.support.driven import JsonProcess, serve
 
 WITHIN_S = 60.0
 GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}
 
 
-class User(Driven):
+class User(JsonProcess):
     """Drives one such process. Each command returns its result, or the name of the error that it raised.
 
     `environment` has additional variables, such as ISF_DISTRIBUTED_LOCK_CONFIG.

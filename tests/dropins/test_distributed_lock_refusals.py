@@ -9,7 +9,7 @@ import pytest
 from lockd_client.distributed_lock import BadLockingConfig, NoLockingServer, get_lock, get_locking_server, update_config
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.dropins.peers import HOST, redis_server, zookeeper_server
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import free_port, running
 from tests.support.proxy import Proxy
 
@@ -38,7 +38,7 @@ def test_a_node_that_refuses_is_not_passed_over(tmp_path: Path) -> None:
         assert "unknown access token" in refused("lockd", endpoints=endpoints, cacert=cacert, token="t" * 40)
         assert "the call has no token" in refused("lockd", endpoints=endpoints, cacert=cacert)
         assert "requires TLS, but the entry has no cacert" in refused("lockd", endpoints=endpoints)
-        another = str(Authority(tmp_path / "another").ca)
+        another = str(CertificateAuthority(tmp_path / "another").ca)
         assert "TLS handshake failed" in refused("lockd", endpoints=endpoints, cacert=another)
 
 

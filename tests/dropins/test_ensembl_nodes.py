@@ -118,7 +118,7 @@ def test_of_processes_that_race_for_read_locks_all_win(endpoint: str) -> None:
 
 def test_any_node_of_a_cluster_does_and_locks_outlive_a_leader(tmp_path: Path) -> None:
     with running(tmp_path) as cluster:
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         follower, other = cluster.others(leader)
         with grpc.insecure_channel(cluster.nodes[follower].endpoint) as channel:
             asked = lockd_pb2_grpc.RegistryServiceStub(channel)

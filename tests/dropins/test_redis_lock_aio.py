@@ -262,10 +262,10 @@ def test_the_fencing_token_is_the_token_and_nothing_stays_in_the_client(run_ours
     async def body(make: Make) -> None:
         async with make(timeout=3600) as lock:
             assert lock.local.token == str(lock.fencing_token).encode()
-            with lock.client._transport.inside() as engine:
+            with lock.client._transport.locked_engine() as engine:
                 assert len(engine.leases) == 0
         async with make() as lock:
-            with lock.client._transport.inside() as engine:
+            with lock.client._transport.locked_engine() as engine:
                 assert len(engine.leases) == 1
 
     run_ours(body)

@@ -171,9 +171,9 @@ def _until_it_answers(call: Callable[[], Any]) -> None:
 
 
 def test_with_a_timeout_nothing_stays_in_the_client(ours: OverLockd) -> None:
-    with ours.lock(timeout=3600), ours.client._transport.inside() as engine:
+    with ours.lock(timeout=3600), ours.client._transport.locked_engine() as engine:
         assert len(engine.leases) == 0
-    with ours.lock(), ours.client._transport.inside() as engine:
+    with ours.lock(), ours.client._transport.locked_engine() as engine:
         assert len(engine.leases) == 1
 
 

@@ -21,10 +21,9 @@ from lockd.clock import SystemClock
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted
 from lockd.persistence.errors import StoreError, StoreInUse
-from lockd.persistence.leveldb import MARK_NAME as MARK
-from lockd.persistence.leveldb import LevelStore, plyvel
+from lockd.persistence.leveldb import ACK_FILE_NAME, LevelStore, plyvel
 from lockd.persistence.open_store import open_store
-from lockd.persistence.snapshot_files import DirectoryShelf
+from lockd.persistence.snapshot_files import SnapshotDirectory
 from lockd.raft.errors import Fatal
 from lockd.raft.replica import Replica, Settings
 from lockd_client.proto import lockd_pb2 as pb
@@ -70,7 +69,7 @@ def fill(cluster: Cluster) -> None:
         assert cluster.stop(1) == [0]
         if life < 2:
             cluster.start(1)
-            cluster.wait_until_whole()
+            cluster.wait_until_healthy()
     shelf = cluster.nodes[1].data / "snapshots"
     (shelf / "made-5-1").write_bytes(b"lockd snapshot 1\n" + bytes(1000))
 
@@ -123,7 +122,7 @@ def _tear(damage: dict[str, Any], store: Path) -> str:
     begun = log.stat().st_size * (LAST_WRITES - 1) // LAST_WRITES
     size = begun + int(damage["place"] * (log.stat().st_size - begun))
     log.write_bytes(log.read_bytes()[:size])
-    (store / MARK).write_bytes(b"")
+    (store / ACK_FILE_NAME).write_bytes(b"")
     return f"torn at {size} of {log.name}"
 
 
@@ -210,7 +209,7 @@ def start_inside(data: Path, worker: ThreadPoolExecutor, *, turn: bool) -> dict[
         raise Refused(str(error)) from error
     try:
         found = records(store)
-        return asyncio.run(_take_a_turn(store, DirectoryShelf(data / "snapshots"), worker, found, turn=turn))
+        return asyncio.run(_take_a_turn(store, SnapshotDirectory(data / "snapshots"), worker, found, turn=turn))
     except (StoreError, Fatal) as error:
         raise Refused(str(error)) from error
     finally:
@@ -218,7 +217,7 @@ def start_inside(data: Path, worker: ThreadPoolExecutor, *, turn: bool) -> dict[
 
 
 async def _take_a_turn(
-    store: LevelStore, shelf: DirectoryShelf, worker: ThreadPoolExecutor, found: dict[bytes, bytes], *, turn: bool
+    store: LevelStore, shelf: SnapshotDirectory, worker: ThreadPoolExecutor, found: dict[bytes, bytes], *, turn: bool
 ) -> dict[bytes, bytes]:
     def offload(work: Callable[[], object]) -> "asyncio.Future[object]":
         return asyncio.get_running_loop().run_in_executor(worker, work)
@@ -227,7 +226,7 @@ async def _take_a_turn(
         1,
         frozenset({1}),
         store=store,
-        shelf=shelf,
+        snapshot_files=shelf,
         link=None,  # type: ignore[arg-type]  # there is nobody to reach
         clock=SystemClock(),
         rng=random.Random(1),

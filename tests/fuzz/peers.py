@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from lockd.proto import log_pb2, peers_pb2
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Accepting, Dialling
+from lockd.raft.transport.handshake import RAFT, SNAPSHOT, AcceptorHandshake, DiallerHandshake
 from tests.fuzz.driving import drive, weighted
 from tests.fuzz.messages import fields, raw, valid
 from tests.fuzz.watching import Findings
@@ -189,7 +189,7 @@ class Liar:
         try:
             async with asyncio.timeout(WITHIN_S):
                 if who != "stranger":
-                    handshake = Dialling(me=LIAR, peer=to, secret=SECRET.encode(), purpose=purpose)
+                    handshake = DiallerHandshake(me=LIAR, peer=to, secret=SECRET.encode(), purpose=purpose)
                     writer.write(framed(handshake.hello(await _frame(reader))))
                     handshake.verify(await _frame(reader))
                 for frame in frames:
@@ -218,9 +218,9 @@ class Liar:
         """
         self._accepted.append(writer)
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, LinkError):
-            handshake = Accepting(me=LIAR, members=frozenset({1, 2, 3}), secret=SECRET.encode())
+            handshake = AcceptorHandshake(me=LIAR, members=frozenset({1, 2, 3}), secret=SECRET.encode())
             writer.write(framed(handshake.challenge()))
-            claim = handshake.judge(await _frame(reader))
+            claim = handshake.verify(await _frame(reader))
             writer.write(framed(handshake.welcome(claim)))
             if claim.purpose == RAFT:
                 while await reader.read(65536):

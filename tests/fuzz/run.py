@@ -85,7 +85,7 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
         if all(cluster.nodes[id].is_running for id in (1, 2)):
             cluster.start(peers.LIAR)
             try:
-                cluster.wait_until_whole()
+                cluster.wait_until_healthy()
                 sentinel.check_held()
             except AssertionError as error:
                 findings.add(f"the three nodes do not come together again: {error}")

@@ -13,7 +13,7 @@ import pytest
 from lockd.gateway.listener import ReloadableTls
 from lockd.gateway.web_server import WebServer
 from lockd.pki.files import read
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 WITHIN_S = 30.0
 ANSWER = b"HTTP/1.1 200 OK"
@@ -29,11 +29,11 @@ async def app(scope: Any, receive: Any, send: Any) -> None:
 
 
 @asynccontextmanager
-async def serving(authority: Authority) -> AsyncIterator[WebServer]:
+async def serving(authority: CertificateAuthority) -> AsyncIterator[WebServer]:
     cert, key = authority.node(1)
     material = read(authority.ca, cert, key, 1, "127.0.0.1")
     sock = socket.create_server(("127.0.0.1", 0))
-    listener = WebServer(app, sock, ReloadableTls(material, asks_clients=True).context, 10)
+    listener = WebServer(app, sock, ReloadableTls(material, requires_client_certs=True).context, 10)
     listener.start()
     try:
         yield listener
@@ -44,7 +44,7 @@ async def serving(authority: Authority) -> AsyncIterator[WebServer]:
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def asked(listener: WebServer, authority: Authority, path: str, days: float = 30) -> Connection:
+async def asked(listener: WebServer, authority: CertificateAuthority, path: str, days: float = 30) -> Connection:
     """Returns a connection on which `path` was requested and the response has begun."""
     context = ssl.create_default_context(cafile=str(authority.ca))
     context.load_cert_chain(*authority.client("ann", days=days))
@@ -62,7 +62,7 @@ async def ends(connection: Connection) -> bool:
 
 
 def test_they_end_where_other_authorities_are_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
 
     async def scenario() -> None:
         async with serving(authority) as listener:
@@ -79,7 +79,7 @@ def test_they_end_where_other_authorities_are_believed(tmp_path: Path, monkeypat
 
 def test_they_end_when_the_certificate_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
 
     async def scenario() -> None:
         async with serving(authority) as listener:

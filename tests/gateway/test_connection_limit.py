@@ -16,7 +16,7 @@ from lockd.gateway.listener import ReloadableTls
 from lockd.gateway.web_server import WebServer
 from lockd.pki.files import read
 from tests.raft.transport.loops import on_each_loop, run_on
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
 
 LIMIT = 3
@@ -74,9 +74,9 @@ def open_descriptors() -> int:
 @pytest.mark.parametrize("uses_tls", [False, True])
 def test_a_burst_of_silent_connections_never_takes_more_descriptors(loop: str, uses_tls: bool, tmp_path: Path) -> None:
     """With TLS these connections are still in the handshake, where no protocol has seen them."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     material = read(authority.ca, *authority.node(1), 1, "127.0.0.1")
-    server_tls = ReloadableTls(material, asks_clients=False).context if uses_tls else None
+    server_tls = ReloadableTls(material, requires_client_certs=False).context if uses_tls else None
     client_tls = ssl.create_default_context(cafile=authority.ca) if uses_tls else None
 
     async def scenario() -> None:

@@ -11,8 +11,8 @@ from lockd.config import Auth, DeclaredToken
 from lockd.daemon.node import Node
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
-from tests.gateway.monitored import metrics, until, whole
-from tests.support.node import Talk
+from tests.gateway.monitored import metrics, running_with_http, until
+from tests.support.node import StreamClient
 
 SECRET = "a" * 40
 READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hashlib.sha256(SECRET.encode()).digest())
@@ -24,7 +24,7 @@ def connected(node: Node) -> grpc.aio.Channel:
 
 def test_calls_count_once_whichever_way_they_come():
     async def go() -> None:
-        async with whole(registered_max=1) as (node, http), connected(node) as channel:
+        async with running_with_http(registered_max=1) as (node, http), connected(node) as channel:
             locks = lockd_pb2_grpc.LockServiceStub(channel)
             # one by one over gRPC
             token = (await locks.Lock(pb.LockRequest(name="a"))).token
@@ -38,7 +38,7 @@ def test_calls_count_once_whichever_way_they_come():
             assert (await locking.Lock(lockapi_pb2.LockName(name="go"))).success
             assert not (await locking.Lock(lockapi_pb2.LockName(name="go"))).success
             # on a stream
-            async with Talk(locks.Stream()) as talk:
+            async with StreamClient(locks.Stream()) as talk:
                 await talk.send(
                     pb.Operation(id=1, lock=pb.LockRequest(name="b")),
                     pb.Operation(id=2, lock=pb.LockRequest(name="c")),
@@ -84,10 +84,10 @@ def test_a_call_shows_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch)
     """A scrape includes the call without waiting for the node's periodic flush of its counters."""
 
     async def go() -> None:
-        async with whole() as (node, http), connected(node) as channel:
-            monkeypatch.setattr(node.replica, "_look_around", lambda _now: None)
+        async with running_with_http() as (node, http), connected(node) as channel:
+            monkeypatch.setattr(node.replica, "_run_periodic_work", lambda _now: None)
             writes = (await metrics(http)).value("lockd_store_write_duration_seconds_count")
-            async with Talk(lockd_pb2_grpc.LockServiceStub(channel).Stream()) as talk:
+            async with StreamClient(lockd_pb2_grpc.LockServiceStub(channel).Stream()) as talk:
                 await talk.send(pb.Operation(id=1, lock=pb.LockRequest(name="a")))
                 await talk.results(1)
                 found = await metrics(http)
@@ -100,14 +100,14 @@ def test_a_call_shows_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch)
 
 def test_a_call_whose_caller_goes_counts_as_left():
     async def go() -> None:
-        async with whole() as (node, http), connected(node) as channel:
+        async with running_with_http() as (node, http), connected(node) as channel:
             locks = lockd_pb2_grpc.LockServiceStub(channel)
             await locks.Lock(pb.LockRequest(name="a"))
             waits: list[Any] = [
                 locks.Lock(pb.LockRequest(name="a", wait_ms=-1)),
                 asyncio.ensure_future(http.post("/v1/lock", json={"name": "a", "waitMs": -1})),
             ]
-            async with Talk(locks.Stream()) as talk:
+            async with StreamClient(locks.Stream()) as talk:
                 await talk.send(pb.Operation(id=1, lock=pb.LockRequest(name="a", wait_ms=-1)))
                 await until(http, "lockd_waiters", 3)
                 for each in waits:
@@ -124,7 +124,7 @@ def test_a_call_whose_caller_goes_counts_as_left():
 
 def test_the_state_of_the_cluster_is_shown():
     async def go() -> None:
-        async with whole() as (_, http):
+        async with running_with_http() as (_, http):
             tokens = [(await http.post("/v1/lock", json={"name": name})).json()["token"] for name in "ab"]
             session = (await http.post("/v1/sessions", json={"ttlMs": 10_000})).json()["sessionId"]
             await http.post("/v1/lock", json={"name": "c", "sessionId": session})
@@ -149,7 +149,7 @@ def test_the_state_of_the_cluster_is_shown():
 
 def test_metrics_take_a_token_where_callers_do():
     async def go() -> None:
-        async with whole(auth=Auth(tokens=(READER,))) as (_, http):
+        async with running_with_http(auth=Auth(tokens=(READER,))) as (_, http):
             assert (await http.get("/metrics")).status_code == 401
             assert (await http.get("/metrics", headers={"Authorization": "Bearer " + "b" * 40})).status_code == 401
             await metrics(http, {"Authorization": f"Bearer {SECRET}"})
@@ -159,7 +159,7 @@ def test_metrics_take_a_token_where_callers_do():
 
 def test_prometheus_gets_the_format_that_it_asks_for():
     async def go() -> None:
-        async with whole() as (_, http):
+        async with running_with_http() as (_, http):
             wanted = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2"
             answer = await http.get("/metrics", headers={"Accept": wanted})
             assert answer.headers["content-type"].startswith("application/openmetrics-text; version=1.0.0")

@@ -7,7 +7,7 @@ import pytest
 
 from lockd.config import Auth, DeclaredToken
 from lockd.metrics.labels import CHARACTERS_MAX, OTHER, NameTemplates, fixed_prefix, template
-from tests.gateway.monitored import metrics, until, whole
+from tests.gateway.monitored import metrics, running_with_http, until
 
 ADMIN, CI = "a" * 40, "b" * 40
 TOKENS = (
@@ -48,7 +48,7 @@ def test_there_are_no_more_templates_than_the_bound():
 
 def test_waits_and_holds_are_timed_by_name():
     async def go() -> None:
-        async with whole() as (_, http):
+        async with running_with_http() as (_, http):
             tokens = {}
             for name in ("job/1", "job/2", "other"):
                 tokens[name] = (await http.post("/v1/lock", json={"name": name})).json()["token"]
@@ -67,7 +67,7 @@ def test_waits_and_holds_are_timed_by_name():
 
 def test_a_token_is_told_of_names_within_its_prefixes_alone():
     async def go() -> None:
-        async with whole(auth=Auth(tokens=TOKENS)) as (_, http):
+        async with running_with_http(auth=Auth(tokens=TOKENS)) as (_, http):
             admin, ci = ({"Authorization": f"Bearer {secret}"} for secret in (ADMIN, CI))
             for name in ("ci/build-1", "ci/build-2", "secret/plan", "ci", "team7/a", "team8/a"):
                 assert (await http.post("/v1/lock", json={"name": name}, headers=admin)).json()["acquired"]

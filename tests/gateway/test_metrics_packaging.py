@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from tests.conventions.sources import ROOT
-from tests.gateway.monitored import whole
+from tests.gateway.monitored import running_with_http
 
 RULES = ROOT / "packaging/prometheus/lockd.rules.yml"
 DASHBOARD = ROOT / "packaging/grafana/lockd.json"
@@ -39,7 +39,7 @@ def told() -> str:
     """Provides the metrics that a node exports after one HTTP call."""
 
     async def go() -> str:
-        async with whole() as (_, http):
+        async with running_with_http() as (_, http):
             await http.post("/v1/lock", json={"name": "a", "ttlMs": 1})
             await http.post("/v1/lock", json={"name": "a"})
             answer = await http.get("/metrics")

@@ -8,7 +8,7 @@ import pytest
 
 from lockd.config import Auth
 from lockd.metrics.health import all_pass
-from tests.gateway.monitored import whole
+from tests.gateway.monitored import running_with_http
 from tests.support.eventually import async_eventually
 from tests.support.node import WITHIN_S
 
@@ -17,7 +17,7 @@ from tests.support.node import WITHIN_S
 @pytest.mark.parametrize("auth", [None, Auth()])
 def test_probes_are_answered_whatever_they_call_the_node(host: str, auth: Auth | None):
     async def go() -> None:
-        async with whole(auth=auth) as (_, http):
+        async with running_with_http(auth=auth) as (_, http):
             for path in ("/livez", "/readyz"):
                 answer = await http.get(path, headers={"Host": host})
                 assert answer.status_code == 200, answer.text
@@ -28,7 +28,7 @@ def test_probes_are_answered_whatever_they_call_the_node(host: str, auth: Auth |
 
 def test_a_node_without_a_leader_lives_and_is_not_ready():
     async def go() -> None:
-        async with whole(leads=False) as (_, http):
+        async with running_with_http(leads=False) as (_, http):
             assert (await http.get("/livez")).status_code == 200
             answer = await http.get("/readyz")
             assert answer.status_code == 503
@@ -40,7 +40,7 @@ def test_a_node_without_a_leader_lives_and_is_not_ready():
 
 def test_a_node_that_stops_is_not_ready():
     async def go() -> None:
-        async with whole() as (node, _):
+        async with running_with_http() as (node, _):
             health = node.services.health
             assert all_pass(health.ready())
             node.stop()
@@ -52,7 +52,7 @@ def test_a_node_that_stops_is_not_ready():
 
 def test_a_leader_that_reaches_only_a_learner_is_not_ready():
     async def go() -> None:
-        async with whole() as (node, _):
+        async with running_with_http() as (node, _):
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(node.replica.members, "others", frozenset({2, 3}))
                 patch.setattr(node.replica, "connected", {4})
@@ -63,7 +63,7 @@ def test_a_leader_that_reaches_only_a_learner_is_not_ready():
 
 def test_an_expired_certificate_is_named():
     async def go() -> None:
-        async with whole() as (node, _):
+        async with running_with_http() as (node, _):
             health: Any = node.services.health
             for days, is_ready in ((1, True), (-1, False)):
                 health._expires = lambda days=days: datetime.now(UTC) + timedelta(days=days)

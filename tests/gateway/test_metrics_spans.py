@@ -11,8 +11,8 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from lockd.metrics import spans
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.gateway.monitored import whole
-from tests.support.node import Talk
+from tests.gateway.monitored import running_with_http
+from tests.support.node import StreamClient
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 PARENT = {"traceparent": f"00-{TRACE}-b7ad6b7169203331-01"}
@@ -25,11 +25,11 @@ def test_each_call_has_a_span_in_its_callers_trace(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(spans, "if_configured", lambda: spans.Spans(provider))
 
     async def go() -> None:
-        async with whole() as (node, http), grpc.aio.insecure_channel(f"127.0.0.1:{node.port}") as channel:
+        async with running_with_http() as (node, http), grpc.aio.insecure_channel(f"127.0.0.1:{node.port}") as channel:
             locks = lockd_pb2_grpc.LockServiceStub(channel)
             await http.post("/v1/lock", json={"name": "a"}, headers=PARENT)
             await locks.Lock(pb.LockRequest(name="a"), metadata=tuple(PARENT.items()))
-            async with Talk(locks.Stream()) as talk:
+            async with StreamClient(locks.Stream()) as talk:
                 await talk.send(pb.Operation(id=1, is_locked=pb.IsLockedRequest(name="a")))
                 await talk.result()
 

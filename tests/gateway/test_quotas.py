@@ -2,14 +2,14 @@
 
 import asyncio
 
-from tests.gateway.monitored import metrics, whole
+from tests.gateway.monitored import metrics, running_with_http
 
 WHOSE = {"prefix": "ci/", "identity": "", "counted": "holds"}
 
 
 def test_a_quota_is_set_counted_and_removed():
     async def go() -> None:
-        async with whole() as (_, http):
+        async with running_with_http() as (_, http):
             assert "lockd_quota_used" not in (await http.get("/metrics")).text
             answer = await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 1})
             assert answer.json()["quota"] == {"prefix": "ci/", "identity": "", "holds": {"most": 1, "used": 0}}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.metrics.disk import REMIND_S, Disk, Room
+from lockd.metrics.disk import REMIND_S, Disk, DiskSpace
 from lockd.metrics.leaderless import FIRST_S, LeaderlessWarning
 
 GIB = 1024**3
@@ -23,26 +23,26 @@ GIB = 1024**3
     ],
 )
 def test_how_much_room_is_little(free: int, size: int, is_little: bool):
-    assert Room(free, size).is_low is is_little
+    assert DiskSpace(free, size).is_low is is_little
 
 
 def test_the_log_says_that_room_is_little_and_when_there_is_enough(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
-    disk, room = Disk(tmp_path), [Room(GIB // 2, 100 * GIB)]
-    monkeypatch.setattr(disk, "room", lambda: room[0])
+    disk, room = Disk(tmp_path), [DiskSpace(GIB // 2, 100 * GIB)]
+    monkeypatch.setattr(disk, "space", lambda: room[0])
     with capture_logs() as logs:
         disk.poll()
         disk.poll()
         monkeypatch.setattr("time.monotonic", lambda: 10.0 * REMIND_S + 10**9)
         disk.poll()
-        room[0] = Room(50 * GIB, 100 * GIB)
+        room[0] = DiskSpace(50 * GIB, 100 * GIB)
         disk.poll()
         disk.poll()
     assert [line["log_level"] for line in logs] == ["warning", "warning", "info"]
 
 
 def test_a_node_without_a_disk_has_no_room_to_watch():
-    assert Disk(None).room() == Room()
-    assert Disk(Path("/no/such/folder")).room() == Room()
+    assert Disk(None).space() == DiskSpace()
+    assert Disk(Path("/no/such/folder")).space() == DiskSpace()
 
 
 @dataclass

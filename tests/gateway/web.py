@@ -8,7 +8,7 @@ import httpx
 
 from lockd.config import Auth
 from lockd.gateway.application import application
-from lockd.gateway.calls import Edge
+from lockd.gateway.calls import HttpContext
 from lockd.gateway.web_server import WebServer
 from tests.support.node import WITHIN_S, Node, running
 
@@ -23,9 +23,11 @@ async def serving(
     **limits: int,
 ) -> AsyncIterator[tuple[httpx.AsyncClient, Node]]:
     async with running(auth=auth, leads=leads, **limits) as node:
-        edge = Edge(node.services, node.authentication, node.refusals, node.room, node.admission.limits.message_bytes)
+        edge = HttpContext(
+            node.services, node.authentication, node.refusals, node.room, node.admission.limits.message_bytes
+        )
         place = socket.create_server(("127.0.0.1", 0))
-        app = application(edge, ("db1",), origins, asks_for_tokens=auth is not None)
+        app = application(edge, ("db1",), origins, requires_tokens=auth is not None)
         listener = WebServer(app, place, None, connections_max)
         base = f"http://127.0.0.1:{place.getsockname()[1]}"
         listener.start()

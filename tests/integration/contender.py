@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from lockd_client import DeadlockError, Lock, LockdClient, LockdError, Session
 from tests.support import retry
-from tests.support.driven import Driven, serve
+from tests.support.driven import JsonProcess, serve
 from tests.support.tally import Grant, Tally
 
 TTL_S = 30.0
@@ -124,7 +124,7 @@ class _Process:
 # ---- outside
 
 
-class Contender(Driven):
+class Contender(JsonProcess):
     def __init__(self, endpoints: Sequence[str]) -> None:
         super().__init__([sys.executable, "-m", "tests.integration.contender", ",".join(endpoints)])
 

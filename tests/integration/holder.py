@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from lockd_client import LockdClient, LockLost
-from tests.support.driven import Driven, serve
+from tests.support.driven import JsonProcess, serve
 
 POLL_S = 0.002
 
@@ -90,7 +90,7 @@ class _Process:
         return [asdict(holder.report()) for holder in self._holders]
 
 
-class Holders(Driven):
+class Holders(JsonProcess):
     """Controls the process of the holders. `under` is a wrapper command, which must turn into that process."""
 
     def __init__(self, under: Sequence[str] = ()) -> None:

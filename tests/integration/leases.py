@@ -156,7 +156,7 @@ def leases_outlive_their_leader(folder: Path) -> str:
     elections: list[float] = []
     with running(folder) as cluster:
         for number in range(KILLS):
-            leader = cluster.wait_until_whole()
+            leader = cluster.wait_until_healthy()
             others = cluster.others(leader)
             with contextlib.ExitStack() as stack:
                 watches = [stack.enter_context(ExpiryWatch(cluster.nodes[id].endpoint)) for id in others]
@@ -176,7 +176,7 @@ def leases_outlive_their_leader(folder: Path) -> str:
             cluster.start(leader)
             sendings += sent
             deadlines += late
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         with cluster.client() as client:
             assert list(client.list()) == []
         return (

@@ -119,7 +119,7 @@ def the_leader_is_killed_under_load(folder: Path) -> str:
             cluster.wait_for_leader(*cluster.others(leader))
             load.wait_for_grants(100)
             cluster.start(leader)
-            cluster.wait_until_whole()
+            cluster.wait_until_healthy()
             load.wait_for_grants(50)
         load.stop()
         check_holds(cluster, load.held)
@@ -138,7 +138,7 @@ def all_are_killed_at_once(folder: Path) -> str:
         cluster.kill(*cluster.nodes)
         began = time.monotonic()
         cluster.start(*reversed(cluster.nodes))
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         back_after = time.monotonic() - began
         for id in cluster.nodes:
             assert held_through(cluster, id) == acknowledged, f"through node {id}"
@@ -190,14 +190,14 @@ def catches_up_by_snapshot(cluster: Cluster, id: int) -> tuple[float, dict[str, 
     """Starts a node, and returns how long it took to catch up and its log line about the snapshot."""
     first_kept = min(status.first_log_index for status in cluster.statuses().values())
     goal = held_index(cluster)
-    before = len(cluster.nodes[id].said("snapshot installed"))
+    before = len(cluster.nodes[id].log_events("snapshot installed"))
     began = time.monotonic()
     cluster.start(id)
     cluster.wait_until_applied(id, goal)
     took = time.monotonic() - began
     line = cluster.wait_for_log(id, "snapshot installed", after=before)
     assert line["index"] >= first_kept - 1
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     return took, line
 
 
@@ -221,7 +221,7 @@ def one_winner_a_round(folder: Path) -> str:
                 in_flight = sum(answer["answered"] > killed_at for answer in answers)
                 cluster.start(leader)
         assert all(before < after for before, after in itertools.pairwise(tokens)), tokens
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         assert all(held_through(cluster, id) == {} for id in cluster.nodes)
         contenders.ask_all("tally")
         unknown = sum(Tally.from_json(answer).unknown for answer in contenders.answers())
@@ -238,7 +238,7 @@ def leaders_are_killed(folder: Path) -> str:
         until_leader, until_lock = [], []
         with cluster.client() as client:
             for number in range(KILLS):
-                cluster.wait_until_whole()
+                cluster.wait_until_healthy()
                 leader = cluster.wait_for_leader()
                 others = cluster.others(leader)
                 cluster.statuses(others)  # Connect now, so that the first poll is not slower.
@@ -273,7 +273,7 @@ def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
             assert cluster.wait_for_exit(leader) == 0
             load.wait_for_grants(50)
             cluster.start(leader)
-            cluster.wait_until_whole()
+            cluster.wait_until_healthy()
         load.stop()
         retries = load.total.unknown + load.total.unavailable
         assert retries == 0, f"{retries} calls had to be retried"
@@ -301,7 +301,7 @@ def the_leader_stands_still(folder: Path) -> str:
             assert not refused.acquired
             assert tokens_of(through_the_old_one.list()) == during
             assert during["before"] > before
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         assert cluster.leader() in others
         return f"another leader after {milliseconds(took_over_after)}; the old one, awake again, refused what it lost"
 

@@ -29,7 +29,7 @@ def test_the_sample_session_runs_as_it_stands(tmp_path, size):
     session.write_text(SAMPLE)
     with running(tmp_path, size, form="go") as cluster:
         for id, node in cluster.nodes.items():
-            for line in node.said("serving"):
+            for line in node.log_events("serving"):
                 assert line["peers"] == (None if size == 1 else f"127.0.0.1:{node.port + GO_PEER_PORT_OFFSET}")
             run = subprocess.run(
                 [sys.executable, "-m", "doctest", "-v", str(session)],

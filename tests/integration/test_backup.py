@@ -79,7 +79,7 @@ def test_a_backup_under_load_becomes_a_new_cluster(tmp_path: Path):
         )  # fmt: skip
         assert made.exit_code == 0, made.stderr
         new.start()
-        new.wait_until_whole()
+        new.wait_until_healthy()
         with new.client() as client:
             found = {holder.name: holder.token for holder in client.list("kept/")}
             assert found == kept

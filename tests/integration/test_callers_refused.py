@@ -163,7 +163,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(params=["the leader", "a follower"])
 def id(request: pytest.FixtureRequest, cluster: Cluster) -> int:
-    leader = cluster.wait_until_whole()
+    leader = cluster.wait_until_healthy()
     return leader if request.param == "the leader" else cluster.others(leader)[0]
 
 
@@ -285,7 +285,7 @@ def test_a_revoked_token(cluster: Cluster, id: int, held: int, admin: LockdClien
 def test_a_node_that_comes_back_refuses_no_token_that_was_made_meanwhile(
     cluster: Cluster, admin: LockdClient, keeps_its_store: bool
 ) -> None:
-    away = cluster.others(cluster.wait_until_whole())[0]
+    away = cluster.others(cluster.wait_until_healthy())[0]
     cluster.stop(away)
     if not keeps_its_store:
         cluster.empty_data_directory(away)

@@ -18,7 +18,7 @@ WITHIN_S = 60.0
 def start(cluster: Cluster) -> str:
     """Start the only node, and return its cluster ID."""
     cluster.start()
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     return eventually(lambda: cluster.statuses()[1].cluster_id, WITHIN_S)
 
 

@@ -42,7 +42,7 @@ def test_a_node_survives_every_renewal(tmp_path: Path) -> None:
         credentials = {"endpoints": cluster.endpoints(), **secured.credentials("ci")}
 
         def install(pairs: dict[int, Pair], expected_event: str) -> None:
-            before = {id: len(cluster.nodes[id].said(expected_event)) for id in pairs}
+            before = {id: len(cluster.nodes[id].log_events(expected_event)) for id in pairs}
             for id, pair in pairs.items():
                 key, cert = secured.folder / f"node-{id}.key", secured.folder / f"node-{id}.crt"
                 replace(NewFile(key, pair.key), NewFile(cert, pair.cert, 0o644))
@@ -62,4 +62,4 @@ def test_a_node_survives_every_renewal(tmp_path: Path) -> None:
         assert all(node.is_running for node in cluster.nodes.values())
         assert cluster.stop(1) == [0]
         cluster.start(1)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()

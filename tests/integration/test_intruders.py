@@ -17,12 +17,12 @@ import pytest
 from lockd.pki.x509 import make_client, make_node
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.frames import HEADER_BYTES, framed
-from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Dialling
+from lockd.raft.transport.handshake import RAFT, SNAPSHOT, DiallerHandshake
 from lockd_client import LockdClient, Unauthenticated, Unavailable
 from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
 from tests.integration.raw import CALL_S, OPTIONS, reason_of
-from tests.support.certificates import Authority, write
+from tests.support.certificates import CertificateAuthority, write
 from tests.support.cluster import Cluster, Node, running
 from tests.support.eventually import eventually
 
@@ -42,8 +42,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def foreign(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("foreign"), "somebody else's")
+def foreign(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("foreign"), "somebody else's")
 
 
 @pytest.fixture(autouse=True)
@@ -61,7 +61,7 @@ def goes_on(cluster: Cluster) -> Iterator[None]:
 
 
 def check_that_all_serve(cluster: Cluster) -> None:
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     for id in cluster.nodes:
         with cluster.client(id) as client:
             answer = client.try_lock(f"through {id}", ttl=60)
@@ -139,7 +139,9 @@ def test_a_node_without_tls(cluster: Cluster) -> None:
         eventually(knows, WITHIN_S)
 
 
-def test_a_node_with_a_certificate_of_another_authority(cluster: Cluster, foreign: Authority, tmp_path: Path) -> None:
+def test_a_node_with_a_certificate_of_another_authority(
+    cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
+) -> None:
     both = tmp_path / "both.crt"
     both.write_bytes(cluster.secured.authority.ca.read_bytes() + foreign.ca.read_bytes())
     with intruder(cluster, tls=tls(*foreign.node(3), both)):
@@ -152,7 +154,9 @@ def test_a_node_that_does_not_know_the_secret(cluster: Cluster) -> None:
         check_that_it_is_kept_out(cluster, "no proof of the secret")
 
 
-def test_certificates_with_which_no_node_starts(cluster: Cluster, foreign: Authority, tmp_path: Path) -> None:
+def test_certificates_with_which_no_node_starts(
+    cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
+) -> None:
     """Certificates are checked first, even before the node notices that it is already running."""
     authority = cluster.secured.authority
     expired = write(tmp_path, "expired", make_node(authority.pair, 3, ["127.0.0.1"], days=-1))
@@ -165,7 +169,7 @@ def test_certificates_with_which_no_node_starts(cluster: Cluster, foreign: Autho
         (foreign.node(3), "was not issued by a CA"),
     ]:
         with configured(cluster, tls=tls(*pair, authority.ca)):
-            run = cluster.run_to_its_end(3)
+            run = cluster.run_until_exit(3)
             assert (run.returncode, run.stdout) == (CONFIG, "")
             assert why in run.stderr.splitlines()[-1], run.stderr
             assert "Traceback" not in run.stderr
@@ -202,7 +206,7 @@ class Peer:
 
     def shake_hands(self, secret: str, me: int = 3, purpose: str = RAFT) -> None:
         """Performs the peer handshake as node `me`. Raises LinkError or OSError if the node rejects it."""
-        handshake = Dialling(me=me, peer=self._node.id, secret=secret.encode(), purpose=purpose)
+        handshake = DiallerHandshake(me=me, peer=self._node.id, secret=secret.encode(), purpose=purpose)
         self.send(framed(handshake.hello(self.frame())))
         handshake.verify(self.frame())
 
@@ -234,7 +238,7 @@ def knock(cluster: Cluster, context: ssl.SSLContext | None, *, secret: str | Non
     return ""
 
 
-def test_strangers_at_the_peers_port(cluster: Cluster, foreign: Authority, tmp_path: Path) -> None:
+def test_strangers_at_the_peers_port(cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path) -> None:
     authority = cluster.secured.authority
     right = write(tmp_path, "node-3", make_node(authority.pair, 3, ["127.0.0.1"]))
     expired = write(tmp_path, "expired", make_node(authority.pair, 3, ["127.0.0.1"], days=-1))
@@ -252,7 +256,7 @@ def test_strangers_at_the_peers_port(cluster: Cluster, foreign: Authority, tmp_p
 # ---- the clients' port
 
 
-def test_strangers_at_the_clients_port(cluster: Cluster, foreign: Authority, tmp_path: Path) -> None:
+def test_strangers_at_the_clients_port(cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path) -> None:
     authority = cluster.secured.authority
     good = cluster.secured.credentials()
     expired = write(tmp_path, "expired", make_client(authority.pair, "backup", days=-1))

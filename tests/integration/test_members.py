@@ -47,7 +47,7 @@ def begin_alone(cluster: Cluster, nodes: dict[int, Node]) -> None:
     """Lets node 1 take locks as a cluster of one, and then restarts it with a cluster.yml that names three nodes."""
     name(cluster, nodes, 1)
     cluster.start(1)
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     with cluster.client(1) as client:
         for lock, token in KEPT.items():
             assert client.try_lock(lock, ttl=0).token == token
@@ -126,7 +126,7 @@ def test_a_member_gets_another_address(tmp_path: Path) -> None:
         for id in (1, 2):
             cluster.nodes[id].send(signal.SIGHUP)
         cluster.start(3)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         assert run(None, "status", "--wait", "60", *at_the_cluster).exit_code == 0
         for id in cluster.nodes:
             status = cluster.status(id)

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from lockd.machine import commands as c
-from lockd.machine.tables import Change, Entry
+from lockd.machine.tables import Change, RegistryEntry
 from lockd.persistence.open_store import open_store
 from lockd.raft import codec
 from tests.integration.checks import held_through
@@ -35,17 +35,23 @@ def problems(cluster: Cluster, id: int) -> list[tuple[str, int]]:
 def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
     assert cluster.stop(3) == [0]
     store = open_store(cluster.nodes[3].data / "store", node_id=3)
-    asyncio.run(store.write(dict([codec.encode_change(Change("registry", 7, Entry(7, c.Kind.CLIENT, "stray")))])))
+    asyncio.run(
+        store.write(
+            dict([codec.encode_change(Change("registry", 7, RegistryEntry(7, c.RegistryKind.CLIENT, "stray")))])
+        )
+    )
     store.close()
     cluster.start(3)
-    eventually(lambda: cluster.nodes[3].said("The state of node 3 has diverged from that of the majority"), WITHIN_S)
+    eventually(
+        lambda: cluster.nodes[3].log_events("The state of node 3 has diverged from that of the majority"), WITHIN_S
+    )
     eventually(lambda: all(problems(cluster, id) == [("diverged", 3)] for id in cluster.nodes), WITHIN_S)
     with wire_to(cluster, 3) as wire, pytest.raises(grpc.RpcError, match="differs from its cluster"):
         wire.ask("Get", name="x", consistency="STALE")
     cluster.stop(3)
     cluster.empty_data_directory(3)
     cluster.start(3)
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
 
 
 def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluster: Cluster):
@@ -53,7 +59,7 @@ def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluste
     cluster.stop(2)
     shutil.copytree(data, copy)
     cluster.start(2)
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     with cluster.client(2) as client:
         token = client.try_lock("after the snapshot", ttl=600).token
     cluster.stop(2)
@@ -61,9 +67,9 @@ def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluste
     copy.rename(data)
     cluster.start(2)
     cluster.wait_for_log(2, "rejoined with an empty store")
-    (line,) = cluster.nodes[2].said("the data directory of node 2 has gone back in time")
+    (line,) = cluster.nodes[2].log_events("the data directory of node 2 has gone back in time")
     assert [str(path) for path in data.glob("store.rolled-back-*")] == [line["moved_to"]]
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     assert held_through(cluster, 2) == {"after the snapshot": token}
 
 
@@ -71,8 +77,8 @@ def test_a_file_that_names_the_node_alone_is_refused(cluster: Cluster):
     node, alone = cluster.nodes[1], cluster.folder / "alone.yml"
     alone.write_text(json.dumps({"nodes": [{"id": 1, "host": node.host, "port": node.port}]}))
     cluster.stop(1)
-    ended = cluster.run_to_its_end(1, "--cluster", str(alone))
+    ended = cluster.run_until_exit(1, "--cluster", str(alone))
     assert ended.returncode == EXIT_CONFIG
     assert "lockd member remove" in ended.stderr
     cluster.start(1)
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()

@@ -106,7 +106,7 @@ def test_their_lines_are_answered_through_each_node_while_the_leader_is_killed(t
 
     with cluster, ThreadPoolExecutor(len(addresses)) as pool:
         cluster.start()
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         going = {id: pool.submit(go_on, id) for id in addresses}
         try:
             eventually(lambda: all(rounds.values()) or any(each.done() for each in going.values()), 30)

@@ -25,7 +25,7 @@ def test_every_node_counts_alike_also_after_the_leader_was_killed(tmp_path: Path
         cluster.kill(killed)
         check_full(client)
         cluster.start(killed)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         for id in cluster.nodes:
             with cluster.client(id, timeout=PATIENCE_S) as one:
                 check_full(one)

@@ -12,7 +12,7 @@ import pytest
 from lockd.pki.x509 import make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster, free_port, new_secret, running
 from tests.support.eventually import eventually
 
@@ -36,7 +36,7 @@ def goes_on(cluster: Cluster) -> Iterator[None]:
 def logs(cluster: Cluster, event: str) -> Iterator[list[dict[str, Any]]]:
     """Waits after the block until node 1 has logged this event, and adds that log line to the yielded list."""
     found: list[dict[str, Any]] = []
-    before = len(cluster.nodes[1].said(event))
+    before = len(cluster.nodes[1].log_events(event))
     yield found
     found.append(cluster.wait_for_log(1, event, after=before))
 
@@ -188,7 +188,7 @@ def test_certificates_that_are_broken_for_a_while(cluster: Cluster) -> None:
             authority.node(1, days=90)
 
 
-def expired(authority: Authority) -> list[NewFile]:
+def expired(authority: CertificateAuthority) -> list[NewFile]:
     made = make_node(authority.pair, 1, ["127.0.0.1"], days=-1)
     return [
         NewFile(authority.folder / "node-1.key", made.key),

@@ -51,7 +51,7 @@ def message(run: subprocess.CompletedProcess[str]) -> str:
 
 def check_that_it_starts_with_everything(cluster: Cluster) -> None:
     cluster.start(1)
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     assert held(cluster) == LOCKS
 
 
@@ -62,7 +62,7 @@ def test_a_second_daemon_on_one_directory(tmp_path):
     with running(tmp_path, 1) as cluster:
         with cluster.client() as client:
             take(client, LOCKS)
-        second = cluster.run_to_its_end(1, "--listen", f"127.0.0.1:{free_port()}")
+        second = cluster.run_until_exit(1, "--listen", f"127.0.0.1:{free_port()}")
         assert second.returncode == IO
         assert "is in use by another process. Stop the lockd that is using it" in message(second)
         assert str(cluster.nodes[1].data) in message(second)
@@ -82,7 +82,7 @@ def identity(cluster: Cluster, value: bytes | None = None) -> bytes:
 def test_a_directory_of_a_newer_format(stopped):
     newer = open_store._FORMAT_FIELD.pack(open_store.FORMAT + 1) + b"whatever it has there"
     before = identity(stopped, newer)
-    refused = stopped.run_to_its_end(1)
+    refused = stopped.run_until_exit(1)
     assert refused.returncode == IO
     assert f"in format {open_store.FORMAT + 1}; this lockd reads formats up to {open_store.FORMAT}" in message(refused)
     assert identity(stopped, before) == newer, "it was not touched"
@@ -92,7 +92,7 @@ def test_a_directory_of_a_newer_format(stopped):
 def test_a_directory_of_another_node(stopped):
     another = open_store._IDENTITY_FIELDS.pack(open_store.FORMAT, 7)
     before = identity(stopped, leveldb._with_checksum(leveldb.IDENTITY, another))
-    refused = stopped.run_to_its_end(1)
+    refused = stopped.run_until_exit(1)
     assert refused.returncode == IO
     assert "belongs to node 7; this is node 1. Check --id and --data-dir" in message(refused)
     identity(stopped, before)
@@ -104,7 +104,7 @@ def test_a_corrupted_store(stopped):
     sound = log.read_bytes()
     middle = len(sound) // 2
     log.write_bytes(sound[:middle] + bytes(byte ^ 0xFF for byte in sound[middle : middle + 8]) + sound[middle + 8 :])
-    refused = stopped.run_to_its_end(1)
+    refused = stopped.run_until_exit(1)
     assert refused.returncode == DATA
     assert f"is damaged: {log.name} cannot be read at byte" in message(refused)
     assert "move the directory away and restart the node" in message(refused)
@@ -127,12 +127,12 @@ def test_a_disk_that_is_full(tmp_path):
                     acknowledged.add(f"more/{number}")
         assert acknowledged
         assert cluster.wait_for_exit(1) == IO
-        (line,) = cluster.nodes[1].said(str(cluster.nodes[1].data))
+        (line,) = cluster.nodes[1].log_events(str(cluster.nodes[1].data))
         assert line["level"] == "error"
         assert "File too large. All acknowledged writes are on disk. Fix the cause" in line["event"]
         assert not any("Traceback" in str(line) for line in cluster.nodes[1].log_lines())
         cluster.start(1)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         assert held(cluster) - {f"more/{len(acknowledged)}"} == LOCKS | acknowledged
 
 
@@ -145,13 +145,13 @@ def test_a_full_disk_of_the_leader_costs_the_cluster_no_call(tmp_path):
             assert all(client.try_lock(name, metadata={"large": "x" * 2000}, ttl=0).acquired for name in names)
         assert cluster.wait_for_exit(leader) == IO
         cluster.start(leader)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         assert all(held(cluster, id) == set(names) for id in cluster.nodes)
 
 
 def test_a_disk_without_room_to_begin(tmp_path):
     with Cluster(tmp_path, 1, under=lambda _: ["prlimit", "--fsize=10"]) as cluster:
-        refused = cluster.run_to_its_end(1)
+        refused = cluster.run_until_exit(1)
     assert refused.returncode == IO
     assert "File too large" in message(refused)
 
@@ -167,12 +167,12 @@ def test_a_port_that_is_taken(tmp_path):
         node = cluster.nodes[1]
         for port, whom in ((node.port, "clients"), (node.peer_port, "peers")):
             with socket.create_server(("127.0.0.1", port)):
-                refused = cluster.run_to_its_end(1)
+                refused = cluster.run_until_exit(1)
             assert refused.returncode == UNAVAILABLE
             assert message(refused).startswith(f"cannot listen for {whom} on 127.0.0.1:{port}: ")
             assert re.search("port is taken|already in use", message(refused))
         cluster.start(1)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         assert held(cluster, 1) == LOCKS
 
 
@@ -181,7 +181,7 @@ def test_a_port_that_is_taken(tmp_path):
 
 def test_a_cluster_in_memory(tmp_path):
     with Cluster(tmp_path) as cluster:
-        refused = cluster.run_to_its_end(1, "--persistence", "memory")
+        refused = cluster.run_until_exit(1, "--persistence", "memory")
         assert refused.returncode == CONFIG
         assert "--persistence: memory requires a single node, not 3" in message(refused)
         assert not cluster.nodes[1].data.exists()
@@ -205,7 +205,7 @@ def test_a_cluster_in_memory(tmp_path):
 def test_a_wrong_cluster_file(tmp_path, content, said):
     with Cluster(tmp_path, 1) as cluster:
         cluster.file.write_text(content)
-        refused = cluster.run_to_its_end(1)
+        refused = cluster.run_until_exit(1)
         assert refused.returncode == CONFIG
         assert message(refused).startswith(f"lockd: {cluster.file}: ") or said.startswith("--id")
         assert said in message(refused)

@@ -61,7 +61,7 @@ class Rotation:
     @contextmanager
     def nodes_log(self, event: str) -> Iterator[None]:
         """Waits after the block until every node has logged this event once more."""
-        before = {id: len(node.said(event)) for id, node in self.cluster.nodes.items()}
+        before = {id: len(node.log_events(event)) for id, node in self.cluster.nodes.items()}
         yield
         for id, said in before.items():
             self.cluster.wait_for_log(id, event, after=said)
@@ -69,7 +69,7 @@ class Rotation:
     @contextmanager
     def clients_take_it(self) -> Iterator[None]:
         def editions() -> list[int]:
-            return [client._credentials.edition for client in self._clients]
+            return [client._credentials.version for client in self._clients]
 
         before = editions()
         yield
@@ -106,14 +106,14 @@ def rotation(folder: Path, client_certificates: str) -> Iterator[Rotation]:
 
             return make
 
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         before, started = cluster.statuses(), log_of(cluster)
         with Load(mixed(made(LockdClient), made(AsyncLockdClient))) as load:
             load.wait_for_progress()
             yield Rotation(cluster, load, clients)
         log.info("%d calls by %d callers", load.tally.calls, len(load.rounds))
         assert load.failures == []
-        assert cluster.wait_until_whole() == leader
+        assert cluster.wait_until_healthy() == leader
         assert {status.term for status in cluster.statuses().values()} == {before[leader].term}
         said = [line for line in log_of(cluster) if line not in started and line["level"] != "info"]
         assert [line for line in said if line["level"] != "warning"] == []

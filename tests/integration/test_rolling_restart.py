@@ -32,7 +32,7 @@ def test_no_call_fails_while_every_node_is_restarted_and_leads(tmp_path: Path):
             for id in (1, 2, 3, 1):
                 moved = run(None, "transfer", "--to", str(id), *at_the_cluster, "-o", "json")
                 assert (moved.exit_code, json.loads(moved.stdout or "{}").get("leader")) == (0, id), moved.stderr
-                assert cluster.wait_until_whole() == id
+                assert cluster.wait_until_healthy() == id
                 load.wait_for_progress()
                 log.info("node %d leads; longest: %s", id, load.take_longest_rounds())
             assert not load.failures

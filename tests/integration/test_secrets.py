@@ -17,7 +17,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.cli.command import run
 from tests.integration.raw import CALL_S
-from tests.support.cluster import Cluster, Node, Secured, new_secret, running
+from tests.support.cluster import Cluster, ClusterSecrets, Node, new_secret, running
 from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
@@ -72,7 +72,7 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
     with running(tmp_path, tls="required", settings={"compact_entries": 100}, options=options) as cluster:
         secured = cluster.secured
         admin_secret = secured.secret("admin")
-        late = cluster.others(cluster.wait_until_whole())[-1]
+        late = cluster.others(cluster.wait_until_healthy())[-1]
         cluster.stop(late)  # This node will need a snapshot.
         env_cert = secured.credentials()
         tokens = {name: secured.secret(name) for name in ("admin", "ci", "dashboard")}
@@ -108,10 +108,10 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
                 transcript.error(misused(cluster.secured, cluster.nodes[cluster.wait_for_leader()], headers))
             transcript.text += repr(list(islice(admin.watch(from_revision=1), 5)))
         cluster.start(late)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         cluster.wait_for_log(late, "snapshot installed")
         for event in ("token created", "token revoked", "lock broken"):
-            assert any(node.said(event) for node in cluster.nodes.values()), event
+            assert any(node.log_events(event) for node in cluster.nodes.values()), event
         cluster.stop(*cluster.nodes)
 
         secrets = {**tokens, "peers": secured.peer_secret.read_text()}
@@ -144,7 +144,7 @@ def known(client: LockdClient) -> bool:
     return True
 
 
-def misused(secured: Secured, node: Node, headers: list[str]) -> grpc.RpcError:
+def misused(secured: ClusterSecrets, node: Node, headers: list[str]) -> grpc.RpcError:
     credentials = secured.credentials()
     ca, cert, key = (Path(credentials[name]).read_bytes() for name in ("cacert", "cert", "key"))
     with grpc.secure_channel(node.endpoint, grpc.ssl_channel_credentials(ca, key, cert)) as channel:
@@ -179,7 +179,7 @@ def test_a_secret_in_the_place_of_its_hash_is_not_said(tmp_path: Path) -> None:
     secret = new_secret()
     grants = {"tokens": [{"name": "admin", "role": "admin"}, {"name": "ci", "role": "lock", "sha256": secret}]}
     with Cluster(tmp_path, 1, tls="none", auth=grants) as cluster:
-        ended = cluster.run_to_its_end(1, "--log-level", "debug")
+        ended = cluster.run_until_exit(1, "--log-level", "debug")
         assert (ended.returncode, ended.stdout) == (78, "")
         assert "auth.tokens[1].sha256" in ended.stderr
         assert secret not in ended.stderr

@@ -35,7 +35,7 @@ def traced_locks(folder: Path, size: int) -> tuple[list[LockAnswer], dict[int, l
         pytest.skip("strace is not installed")
     traces = {id: folder / f"strace{id}" for id in range(1, size + 1)}
     with running(folder, size, under=lambda id: strace(traces[id], sync_takes_s=SYNC_TAKES_S[id])) as cluster:
-        cluster.let_lead(LEADER)
+        cluster.make_leader(LEADER)
         with cluster.client(LEADER) as client:
             assert client.try_lock("warm", ttl=0).acquired
             answers = [client.try_lock(f"name-{number}", owner=owner(number), ttl=0) for number in range(CALLS)]

@@ -142,7 +142,7 @@ def waiters_take_turns(folder: Path) -> str:
         cluster.start(leader)
         contenders.ask_all("finish")
         done = tallies(contenders.processes)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         turns = turns_of(happened(cluster, survivors[0]))
         assert len(turns) == goal
         in_order = [turn.owner for turn in sorted(turns, key=lambda turn: turn.granted)]

@@ -98,7 +98,7 @@ class Comparison:
         self.calls = 0
         self.locks: dict[c.Key, c.Acquire] = {}
         """The latest attempt at each lock request."""
-        self.attempts: list[tuple[c.Key, c.Call]] = []
+        self.attempts: list[tuple[c.Key, c.CallId]] = []
         """Every attempt at a lock request so far."""
         self.seen: set[str] = set()
         """The outcomes that have occurred so far."""
@@ -180,7 +180,7 @@ class Comparison:
 
     def at_the_next_bound(self) -> None:
         """Advances the clock to the next deadline, or just past it."""
-        bound = self.state.next_bound_ms()
+        bound = self.state.next_deadline_ms()
         if bound is not None:
             self.batch(bound + self.pick([0, 1]) - self.model.now, [])
 
@@ -190,15 +190,15 @@ class Comparison:
 
     # -- commands
 
-    def call(self, node: int) -> c.Call:
+    def call(self, node: int) -> c.CallId:
         self.calls += 1
-        return c.Call(node, self.lives[node], self.calls)
+        return c.CallId(node, self.lives[node], self.calls)
 
     def command(self, kinds: list[str]) -> c.Command:
         """Generates a command of one of these kinds, using the matching new_* method."""
         kind = self.pick(kinds)
         call = self.call(self.pick([1, 1, 2]))
-        make: Callable[[c.Call], c.Command] = getattr(self, f"new_{kind}")
+        make: Callable[[c.CallId], c.Command] = getattr(self, f"new_{kind}")
         command = make(call)
         if isinstance(command, c.Acquire):
             self.attempts.append((command.request.key, command.call))
@@ -215,7 +215,7 @@ class Comparison:
         answered = self.pick([None, None, *ANSWERED]) if key.client else None
         return c.Request(key, kind if where else b"lock", not_after_ms, answered)
 
-    def new_lock(self, call: c.Call) -> c.Acquire:
+    def new_lock(self, call: c.CallId) -> c.Acquire:
         sessions = [id for id, lease in self.model.leases.items() if lease.is_session]
         session = self.pick([0, 0, 0, *sessions * 3, 99])
         wants, agent = self.pick(WANTS), self.pick(AGENTS)
@@ -235,7 +235,7 @@ class Comparison:
         self.locks[ask.request.key] = ask
         return ask
 
-    def new_reenter(self, call: c.Call) -> c.Command:
+    def new_reenter(self, call: c.CallId) -> c.Command:
         held = [hold for hold in self.model.holds.values() if hold.session and hold.agent]
         if not held:
             return c.Barrier(call=call)
@@ -252,7 +252,7 @@ class Comparison:
         self.locks[ask.request.key] = ask
         return ask
 
-    def new_retry(self, call: c.Call) -> c.Command:
+    def new_retry(self, call: c.CallId) -> c.Command:
         """Generates another attempt at an earlier request, or proposes the very same call again."""
         if not self.locks:
             return c.Barrier(call=call)
@@ -260,7 +260,7 @@ class Comparison:
         attempt = self.pick(range(5))
         return replace(ask, call=call, attempt=attempt) if attempt < 4 else ask
 
-    def new_unlock(self, call: c.Call) -> c.Command:
+    def new_unlock(self, call: c.CallId) -> c.Command:
         request, how = self.request(b"unlock"), self.pick(["token", "agent", "name", "force"])
         hold = self.pick([*self.model.holds.values()]) if self.model.holds else None
         token, name = (hold.token, hold.wants[0].name) if hold else (99, "a")
@@ -274,41 +274,41 @@ class Comparison:
             return c.Release(call=call, request=request, token=token, force=True, reason="stuck", **who)
         return c.Release(call=call, request=request, token=token, name=self.pick(["", name, "b"]))
 
-    def new_cancel(self, call: c.Call) -> c.Command:
+    def new_cancel(self, call: c.CallId) -> c.Command:
         return c.Cancel(call=call, key=self.pick([*self.locks, free_key(b"unseen"), client_key(3)]))
 
-    def new_withdraw(self, call: c.Call) -> c.Command:
+    def new_withdraw(self, call: c.CallId) -> c.Command:
         rows: list[t.Waiter | t.Hold] = [*self.model.waiters, *self.model.holds.values()]
-        ended: list[tuple[c.Key, c.Call | None]] = [(row.key, row.call) for row in rows if row.call]
+        ended: list[tuple[c.Key, c.CallId | None]] = [(row.key, row.call) for row in rows if row.call]
         ended += self.attempts[-6:]
         key, its_call = self.pick([*ended, (free_key(b"unseen"), call)])
         return c.Withdraw(call=call, key=key, ended=its_call)
 
-    def new_renew(self, call: c.Call) -> c.Command:
+    def new_renew(self, call: c.CallId) -> c.Command:
         leased = [token for token, hold in self.model.holds.items() if hold.lease and not hold.session]
         token, ttl_ms = self.pick(leased * 2 + [*self.model.holds, 99]), self.pick([1, 10, 1_000])
         return c.Renew(call=call, caller=self.pick(["ann", "ann", "ann", "bo"]), token=token, ttl_ms=ttl_ms)
 
-    def new_open(self, call: c.Call) -> c.Command:
+    def new_open(self, call: c.CallId) -> c.Command:
         ttl_ms, owner = self.pick([(20, ""), (1_000, "ann"), (1_000, ""), (KEEP_MS * 9, "bob")])
         return c.OpenSession(call=call, request=self.request(b"open"), ttl_ms=ttl_ms, owner=owner)
 
-    def new_keep(self, call: c.Call) -> c.Command:
+    def new_keep(self, call: c.CallId) -> c.Command:
         caller, session = self.pick(["ann", "ann", "bo"]), self.pick([*self.model.leases, 99])
         return c.KeepAlive(call=call, caller=caller, session=session)
 
-    def new_close(self, call: c.Call) -> c.Command:
+    def new_close(self, call: c.CallId) -> c.Command:
         caller, session = self.pick(["ann", "ann", "bo"]), self.pick([*self.model.leases, 99])
         return c.CloseSession(call=call, caller=caller, session=session)
 
-    def new_node(self, call: c.Call) -> c.Command:
+    def new_node(self, call: c.CallId) -> c.Command:
         """Generates an OpenNode from a node's next incarnation, or a late one from its previous incarnation."""
         late = self.pick([False, True])
         self.lives[call.node] += not late
         return c.OpenNode(call=call._replace(life=self.lives[call.node] - late))
 
-    def new_registry(self, call: c.Call) -> c.Command:
-        what, kind = self.pick("rrul"), self.pick(list(c.Kind))
+    def new_registry(self, call: c.CallId) -> c.Command:
+        what, kind = self.pick("rrul"), self.pick(list(c.RegistryKind))
         name = self.pick(["a", "ann"])
         if what == "r":
             return c.Register(call=call, kind=kind, name=name)
@@ -318,7 +318,7 @@ class Comparison:
         which = {"name": {"name": name}, "id": {"id": self.pick([*self.model.registry, 99])}, "page": {}}[how]
         return c.ListRegistered(call=call, kind=kind, after=after, limit=limit, **which)
 
-    def new_credential(self, call: c.Call) -> c.Command:
+    def new_credential(self, call: c.CallId) -> c.Command:
         what, id = self.pick("ccrld"), self.pick([*self.model.credentials, 99])
         match what:
             case "c":
@@ -332,18 +332,20 @@ class Comparison:
                 return c.Deny(call=call, is_known=self.pick([True, False]))
         return c.ListCredentials(call=call, after=self.pick([0, 1, id]), limit=self.pick([1, 2]))
 
-    def new_quota(self, call: c.Call) -> c.Command:
+    def new_quota(self, call: c.CallId) -> c.Command:
         how = self.pick(["set", "set", "set", "remove", "remove", "list"])
         if how == "list":
             return c.ListQuotas(call=call)
         whose: dict[str, Any] = self.pick([{"prefix": "a"}, {"prefix": "a/"}, {"prefix": "b"}, {"identity": "ann"}])
-        counted = self.pick([[c.Counted.HOLDS], [c.Counted.WAITERS], [c.Counted.WAITERS, c.Counted.HOLDS]])
+        counted = self.pick(
+            [[c.QuotaResource.HOLDS], [c.QuotaResource.WAITERS], [c.QuotaResource.WAITERS, c.QuotaResource.HOLDS]]
+        )
         if "identity" in whose:
-            counted = self.pick([counted, [c.Counted.SESSIONS]])
-        bounds = tuple(c.Bound(each, self.pick([0, 1, 2, 3, 5, 9])) for each in counted) if how == "set" else ()
+            counted = self.pick([counted, [c.QuotaResource.SESSIONS]])
+        bounds = tuple(c.QuotaLimit(each, self.pick([0, 1, 2, 3, 5, 9])) for each in counted) if how == "set" else ()
         return c.SetQuota(call=call, request=self.request(b"quota%d" % len(bounds)), bounds=bounds, **whose)
 
-    def new_read(self, call: c.Call) -> c.Command:
+    def new_read(self, call: c.CallId) -> c.Command:
         what, name = self.pick("iglct"), self.pick(["a", "b", "a/b", "zz"])
         match what:
             case "i":
@@ -386,8 +388,8 @@ class Comparison:
         records = whole(self.state)
         restored = State.restored(iter(records))
         assert whole(restored) == records
-        assert restored.next_bound_ms() == self.state.next_bound_ms()
-        assert restored.next_record_end_ms() == self.state.next_record_end_ms()
+        assert restored.next_deadline_ms() == self.state.next_deadline_ms()
+        assert restored.next_record_expiry_ms() == self.state.next_record_expiry_ms()
         assert {(table, key): value for table, key, value in records} == {
             **self.stored,
             ("scalars", None): self.state.scalars,
@@ -400,7 +402,7 @@ class Comparison:
         pending += [-1 if node.ending else node.deadline_ms for node in nodes]
         pending += [waiter.until_ms for waiter in model.waiters if waiter.until_ms]
         pending += [delay.until_ms for delay in model.delays.values()]
-        assert self.state.next_bound_ms() == min(pending, default=None)
+        assert self.state.next_deadline_ms() == min(pending, default=None)
         assert machine.more_is_due(self.state) == (min(pending, default=model.now) < model.now)
 
 

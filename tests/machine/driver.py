@@ -13,7 +13,18 @@ from msgspec.structs import replace
 
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
-from lockd.machine.outcomes import Answer, Applied, Event, Granted, Holder, LockState, Opened, Outcome, Queued, What
+from lockd.machine.outcomes import (
+    Answer,
+    Applied,
+    Event,
+    EventKind,
+    Granted,
+    Holder,
+    LockState,
+    Opened,
+    Outcome,
+    Queued,
+)
 from lockd.machine.state import State
 from lockd.machine.tables import Change, NodeLease, Value
 
@@ -26,9 +37,9 @@ AskedT = TypeVar("AskedT", c.Acquire, c.Release, c.OpenSession)
 _fresh = count(1)
 
 
-def call(node: int = 1, life: int = LIFE) -> c.Call:
+def call(node: int = 1, life: int = LIFE) -> c.CallId:
     """Returns a call ID that has not been used before."""
-    return c.Call(node, life, next(_fresh))
+    return c.CallId(node, life, next(_fresh))
 
 
 def free_key(id: bytes = b"", *, caller: str = "ann") -> c.Key:
@@ -93,7 +104,7 @@ def cancel(ask: c.Acquire | c.Key) -> c.Cancel:
     return c.Cancel(call=call(), key=ask if isinstance(ask, c.Key) else ask.request.key)
 
 
-def withdraw(ask: c.Acquire, *, ended: c.Call | None = None) -> c.Withdraw:
+def withdraw(ask: c.Acquire, *, ended: c.CallId | None = None) -> c.Withdraw:
     """Builds the Withdraw that a node proposes when the call of this attempt has ended."""
     return c.Withdraw(call=call(), key=ask.request.key, ended=ended or ask.call)
 
@@ -152,7 +163,7 @@ class Machine:
         self.stored: dict[tuple[str, object], Value | None] = {("scalars", None): self.state.scalars}
         self.changed: list[Change] = []
         """The rows that the last entry changed."""
-        self.answers: defaultdict[c.Call, list[Outcome]] = defaultdict(list)
+        self.answers: defaultdict[c.CallId, list[Outcome]] = defaultdict(list)
         """Every answer that each call has received, in order."""
         self.events: list[Event] = []
         """Every event so far."""
@@ -267,11 +278,11 @@ def given(answers: tuple[Answer, ...], ask: c.Command) -> list[Outcome]:
 
 def ended(applied: Applied) -> list[int]:
     """Returns the fencing tokens of the holds that expired in this entry, in order."""
-    return [event.token for event in applied.events if event.what is What.EXPIRED]
+    return [event.token for event in applied.events if event.kind is EventKind.EXPIRED]
 
 
 def grants(applied: Applied) -> list[int]:
-    return [event.token for event in applied.events if event.what is What.GRANTED]
+    return [event.token for event in applied.events if event.kind is EventKind.GRANTED]
 
 
 def granted(outcome: Outcome | None) -> bool:

@@ -61,7 +61,7 @@ class Model(ModelQuotas):
         )
         for _, name, mode in over[: self.limits.waiters]:
             del self.delays[t.DelayKey(name, c.Mode[mode])]
-            self.tell(o.What.DELAY_ENDED, None, (c.Want(name, c.Mode[mode]),))
+            self.tell(o.EventKind.DELAY_ENDED, None, (c.Want(name, c.Mode[mode]),))
         self.end_due_leases()
         old = sorted((record.until_ms, key) for key, record in self.records.items() if 0 < record.until_ms < self.now)
         for _, key in old[: self.limits.records]:
@@ -98,7 +98,7 @@ class Model(ModelQuotas):
             if len(hold.wants) > self.names_left:
                 return
             self.names_left -= len(hold.wants)
-            self.free(hold, o.What.RELEASED if closed else o.What.EXPIRED)
+            self.free(hold, o.EventKind.RELEASED if closed else o.EventKind.EXPIRED)
         self.leases.pop(id, None)
         if closer:
             self.answer(closer, o.Closed())
@@ -138,7 +138,7 @@ class Model(ModelQuotas):
         shared = {field: getattr(waiter, field) for field in HOLD_AS_WAITER}
         hold = t.Hold(token=self.scalars.last_token, lease=lease, acquired_ms=self.now, by_name=by_name, **shared)
         self.holds[hold.token] = hold
-        self.tell(o.What.GRANTED, hold, hold.wants, hold.reason, since_ms=waiter.since_ms)
+        self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=waiter.since_ms)
         return hold
 
     def new_lease(self, ttl_ms: int, **rest: str) -> int:
@@ -154,22 +154,22 @@ class Model(ModelQuotas):
         )
         return id
 
-    def free(self, hold: t.Hold, what: o.What, reason: str = "", by: c.Release | None = None) -> None:
+    def free(self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None) -> None:
         del self.holds[hold.token]
         if hold.lease and not hold.session:
             del self.leases[hold.lease]
         for key, record in self.records.items():
             if record.outcome == "Granted" and record.token == hold.token and not record.until_ms:
                 self.records[key] = replace(record, until_ms=self.now + self.record_keep_ms)
-        if hold.lock_delay_ms and what in (o.What.EXPIRED, o.What.BROKEN):
+        if hold.lock_delay_ms and what in (o.EventKind.EXPIRED, o.EventKind.BROKEN):
             for name, mode in hold.wants:
                 before = self.delays.get(t.DelayKey(name, mode))
                 until_ms = max(self.now + hold.lock_delay_ms, before.until_ms if before else 0)
                 self.delays[t.DelayKey(name, mode)] = t.Delay(name, mode, until_ms)
         self.tell(what, hold, hold.wants, reason, by)
 
-    def let_go(self, hold: t.Hold, what: o.What, reason: str = "", by: c.Release | None = None) -> int:
-        if hold.count == 1 or what is o.What.BROKEN:
+    def let_go(self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None) -> int:
+        if hold.count == 1 or what is o.EventKind.BROKEN:
             self.free(hold, what, reason, by)
             return 0
         self.holds[hold.token] = replace(hold, count=hold.count - 1)
@@ -178,7 +178,7 @@ class Model(ModelQuotas):
     def leave(self, waiter: t.Waiter, outcome: type, why: str) -> None:
         self.waiters.remove(waiter)
         self.note(waiter.key, outcome.__name__, names=names_of(waiter.wants))
-        self.tell(o.What.LEFT, waiter, waiter.wants, why)
+        self.tell(o.EventKind.LEFT, waiter, waiter.wants, why)
         self.answer(waiter.call, self.repeated(self.records[waiter.key]), waiter.key)
 
     # -- Acquire
@@ -224,7 +224,7 @@ class Model(ModelQuotas):
             return self.reenter(ask, mine[0])
         waiter = self.as_waiter(ask)
         if compatible(ask.wants, self.taken() + [want for other in self.waiters for want in other.wants]):
-            if over := self.over(ask.request, c.Counted.HOLDS, *names):
+            if over := self.over(ask.request, c.QuotaResource.HOLDS, *names):
                 return over
             hold = self.grant(waiter, by_name=ask.by_name)
             self.note(key, "Granted", token=hold.token)
@@ -232,14 +232,14 @@ class Model(ModelQuotas):
         if not ask.wait_ms:
             self.note(key, "HeldByOther", names=names)
             return o.HeldByOther(self.conflict(names))
-        if over := self.over(ask.request, c.Counted.WAITERS, *names):
+        if over := self.over(ask.request, c.QuotaResource.WAITERS, *names):
             return over
         if ask.agent and self.closes_a_cycle(waiter):
             self.note(key, "Deadlock")
             return o.Deadlock(())
         self.set(last_arrival=waiter.arrival)
         self.waiters.append(waiter)
-        self.tell(o.What.WAITING, waiter, waiter.wants, waiter.reason)
+        self.tell(o.EventKind.WAITING, waiter, waiter.wants, waiter.reason)
         self.note(key, "Queued")
         return o.Queued(self.position(waiter))
 
@@ -321,7 +321,7 @@ class Model(ModelQuotas):
 
         meant = [hold for hold in self.holds.values() if is_meant(hold)]
         if meant:
-            how = (o.What.BROKEN, ask.reason, ask) if ask.force else (o.What.RELEASED, "", None)
+            how = (o.EventKind.BROKEN, ask.reason, ask) if ask.force else (o.EventKind.RELEASED, "", None)
             count = self.let_go(meant[0], *how)
             self.note(ask.request.key, "Released", token=meant[0].token, count=count)
             return o.Released(meant[0].token, count)
@@ -339,7 +339,7 @@ class Model(ModelQuotas):
         if record is None or hold:
             self.note(ask.key, "Cancelled")
         if hold:
-            self.let_go(hold, o.What.RELEASED, "cancelled")
+            self.let_go(hold, o.EventKind.RELEASED, "cancelled")
         for waiter in [waiter for waiter in self.waiters if waiter.key == ask.key]:
             self.leave(waiter, o.Cancelled, "cancelled")
         return self.answer(ask.call, o.Cancelled())
@@ -353,7 +353,7 @@ class Model(ModelQuotas):
             is_its = record and record.outcome == "Granted" and record.token == hold.token
             if is_its and hold.call == ask.ended and not hold.session:
                 self.note(ask.key, "Withdrawn")
-                self.free(hold, o.What.RELEASED, "withdrawn")
+                self.free(hold, o.EventKind.RELEASED, "withdrawn")
         self.answer(ask.call, o.Passed())
 
     def Renew(self, ask: c.Renew) -> None:
@@ -368,7 +368,7 @@ class Model(ModelQuotas):
         return self.answer(ask.call, o.Renewed(self.remaining(lease.id)))
 
     def OpenSession(self, ask: c.OpenSession) -> None:
-        outcome = self.once(ask.request) or self.over(ask.request, c.Counted.SESSIONS)
+        outcome = self.once(ask.request) or self.over(ask.request, c.QuotaResource.SESSIONS)
         if outcome is None:
             id = self.new_lease(ask.ttl_ms, caller=ask.request.key.caller, owner=ask.owner)
             self.note(ask.request.key, "Opened", token=id)

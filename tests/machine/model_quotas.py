@@ -7,7 +7,7 @@ from tests.machine.model_state import ModelState
 
 
 class ModelQuotas(ModelState):
-    def over(self, request: c.Request, counts: c.Counted, *names: str) -> o.Outcome | None:
+    def over(self, request: c.Request, counts: c.QuotaResource, *names: str) -> o.Outcome | None:
         """Records and returns the refusal if a quota would be exceeded, or returns None. Without names, it checks
         sessions.
         """

@@ -64,7 +64,7 @@ class ModelState:
         self.records: dict[c.Key, t.Record] = {}
         self.marks: dict[t.MarkKey, t.Mark] = {}
         self.nodes: dict[t.NodeKey, t.NodeLease] = {}
-        self.registry: dict[int, t.Entry] = {}
+        self.registry: dict[int, t.RegistryEntry] = {}
         self.credentials: dict[int, t.Credential] = {}
         self.quotas: dict[t.QuotaKey, t.Quota] = {}
         self.answers: list[o.Answer] = []
@@ -77,12 +77,12 @@ class ModelState:
     def set(self, **fields: int) -> None:
         self.scalars = replace(self.scalars, **fields)
 
-    def answer(self, call: c.Call, outcome: o.Outcome, key: c.Key | None = None) -> None:
+    def answer(self, call: c.CallId, outcome: o.Outcome, key: c.Key | None = None) -> None:
         self.answers.append(o.Answer(call, outcome, key))
 
     def tell(
         self,
-        what: o.What,
+        what: o.EventKind,
         row: t.Hold | t.Waiter | None,
         wants: tuple[c.Want, ...],
         reason: str = "",
@@ -90,14 +90,14 @@ class ModelState:
         since_ms: int = 0,
     ) -> None:
         self.set(revision=self.scalars.revision + 1)
-        event = o.Event(revision=self.scalars.revision, what=what, wants=wants, clock_ms=self.now, reason=reason)
+        event = o.Event(revision=self.scalars.revision, kind=what, wants=wants, clock_ms=self.now, reason=reason)
         if by:
             event = replace(event, by=by.owner, by_identity=by.request.key.caller, by_credential=by.credential)
         if row:
             event = replace(event, owner=row.owner, session=row.session, since_ms=since_ms)
-            if what in (o.What.RELEASED, o.What.EXPIRED, o.What.BROKEN) and isinstance(row, t.Hold):
+            if what in (o.EventKind.RELEASED, o.EventKind.EXPIRED, o.EventKind.BROKEN) and isinstance(row, t.Hold):
                 event = replace(event, since_ms=row.acquired_ms)
-            elif what is o.What.LEFT and isinstance(row, t.Waiter):
+            elif what is o.EventKind.LEFT and isinstance(row, t.Waiter):
                 event = replace(event, since_ms=row.since_ms)
         self.events.append(replace(event, token=row.token) if isinstance(row, t.Hold) else event)
 
@@ -154,7 +154,7 @@ class ModelState:
                 return o.CredentialCreated(record.token)
             case "OverQuota":
                 prefix, identity, counts = record.names
-                return o.OverQuota(o.QuotaUsage(prefix, identity, c.Counted[counts], record.count, record.token))
+                return o.OverQuota(o.QuotaUsage(prefix, identity, c.QuotaResource[counts], record.count, record.token))
             case "QuotaSet":
                 return o.QuotaSet(record.count > 0, self.all_used(t.QuotaKey(*record.names)))
             case "Granted" if hold and not (hold.lease and self.leases[hold.lease].ending):
@@ -180,12 +180,12 @@ class ModelState:
         plain = {"SessionEnded": o.SessionEnded(), "Withdrawn": o.Withdrawn(), "Cancelled": o.Cancelled()}
         return plain[record.outcome]  # type: ignore[return-value]
 
-    def used(self, key: t.QuotaKey, bound: c.Bound) -> o.QuotaUsage:
+    def used(self, key: t.QuotaKey, bound: c.QuotaLimit) -> o.QuotaUsage:
         """Counts a quota's usage from scratch, over all holds and waiters."""
-        if bound.counts is c.Counted.SESSIONS:
+        if bound.counts is c.QuotaResource.SESSIONS:
             count = len([lease for lease in self.leases.values() if lease.is_session and lease.caller == key.identity])
         else:
-            rows = self.holds.values() if bound.counts is c.Counted.HOLDS else self.waiters
+            rows = self.holds.values() if bound.counts is c.QuotaResource.HOLDS else self.waiters
             whose = [row for row in rows if key.identity in ("", row.key.caller)]
             count = len([name for row in whose for name in names_of(row.wants) if name.startswith(key.prefix)])
         return o.QuotaUsage(key.prefix, key.identity, bound.counts, bound.most, count)
@@ -289,7 +289,7 @@ class ModelState:
 
     # -- the registry
 
-    def entries(self, kind: c.Kind, name: str = "") -> list[tuple[int, str]]:
+    def entries(self, kind: c.RegistryKind, name: str = "") -> list[tuple[int, str]]:
         mine = [entry for entry in self.registry.values() if entry.kind is kind and name in ("", entry.name)]
         return sorted((entry.id, entry.name) for entry in mine)
 
@@ -297,7 +297,7 @@ class ModelState:
         if not self.entries(ask.kind, ask.name):
             id = self.scalars.last_entry_id + 1
             self.set(last_entry_id=id)
-            self.registry[id] = t.Entry(id, ask.kind, ask.name)
+            self.registry[id] = t.RegistryEntry(id, ask.kind, ask.name)
         self.answer(ask.call, o.Registered(ask.kind, tuple(self.entries(ask.kind, ask.name))))
 
     def Unregister(self, ask: c.Unregister) -> None:
@@ -306,7 +306,7 @@ class ModelState:
             return self.answer(ask.call, o.Unregistered(found=False))
         rows: list[t.Hold | t.Waiter] = [*self.holds.values(), *self.waiters]
         used = {row.owner for row in rows}
-        if ask.kind is c.Kind.RESOURCE:
+        if ask.kind is c.RegistryKind.RESOURCE:
             used = {name for row in rows for name in names_of(row.wants)} | {key.name for key in self.delays}
         if entry.name not in used:
             del self.registry[ask.id]

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 
 from lockd.machine.apply import apply, counts
 from lockd.machine.commands import Batch, BeginEpoch, Command, Entry, KeepAlive, Renew
-from lockd.machine.outcomes import Applied, Granted, Kept, Opened, Renewed, What
+from lockd.machine.outcomes import Applied, EventKind, Granted, Kept, Opened, Renewed
 from lockd.machine.state import State
 from lockd.machine.tables import NodeLease
-from lockd.raft.leader_term import Reign
+from lockd.raft.leader_term import LeaderTerm
 from tests.machine.driver import FOREVER, LIFE, keep_alive, lock, open_session, renew
 
 STEPS = 150
@@ -41,7 +41,7 @@ class Tally:
 
 @dataclass
 class Leader:
-    reign: Reign
+    reign: LeaderTerm
     elected_at: float
     begins_at: float = math.inf
     """The time at which the leader applies its own BeginEpoch, which may have been committed a while earlier."""
@@ -100,7 +100,7 @@ class Schedule:
                 self.apply(entry, last.term, closed_at)
             self.late += last.log[survivors:]
         term = self.leaders[-1].term + self.random.randint(1, 2) if self.leaders else 1
-        self.leaders.append(Leader(Reign(term, cap_s=math.inf), elected_at=self.now))
+        self.leaders.append(Leader(LeaderTerm(term, max_step_s=math.inf), elected_at=self.now))
 
     def close(self, leader: Leader) -> None:
         """Lets a leader build an entry, which goes into its own log or, if it is deposed, towards the current leader.
@@ -109,7 +109,7 @@ class Schedule:
         """
         entry: Entry = BeginEpoch(epoch=leader.term, version=1)
         if self.now >= leader.begins_at and self.random.random() < 0.7:
-            stamp_ms = leader.reign.read(self.now / 1000)
+            stamp_ms = leader.reign.read_clock(self.now / 1000)
             entry = Batch(epoch=leader.term, stamp_ms=stamp_ms, commands=self.commands())
         elif self.random.random() < 0.6:
             return
@@ -152,7 +152,7 @@ class Schedule:
         committed, leader.log = leader.log[:some], leader.log[some:]
         for entry, closed_at in committed:
             self.apply(entry, leader.term, closed_at)
-            if leader.term == entry.epoch == self.state.scalars.epoch and not leader.reign.begun:
+            if leader.term == entry.epoch == self.state.scalars.epoch and not leader.reign.has_begun:
                 self.begin(leader)
 
     def begin(self, leader: Leader) -> None:
@@ -171,7 +171,7 @@ class Schedule:
             self.tally.outran_ms = max(self.tally.outran_ms, lead_ms - self.least_lead_ms)
             self.least_lead_ms = min(self.least_lead_ms, lead_ms)
         for event in applied.events:
-            if event.what is What.EXPIRED:
+            if event.kind is EventKind.EXPIRED:
                 self.tally.expired += 1
                 self.tally.early += self.now < self.end_of(event.token, event.session)
         if isinstance(entry, Batch):

@@ -9,7 +9,7 @@ from lockd.machine.commands import Batch, BeginEpoch, Entry
 from lockd.machine.index.deadlines import DeadlineIndex
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
-from lockd.raft.leader_term import Reign
+from lockd.raft.leader_term import LeaderTerm
 from tests.machine.driver import Machine, ended, lock
 from tests.machine.schedules import Schedule
 
@@ -28,10 +28,10 @@ def test_no_lease_ends_early():
 
 def test_a_lease_ends_past_its_deadline_because_readings_are_floored():
     """A grant at 0.9 ms is stamped 0. At 10.0 ms the clock is at the deadline, but only 9.1 of 10 ms have passed."""
-    machine, reign = Machine(), Reign(term=1, cap_s=1)
+    machine, reign = Machine(), LeaderTerm(term=1, max_step_s=1)
     reign.begin(clock_ms=0, now=0.0)
-    machine.entry(lock("jobs", ttl_ms=10), at=reign.read(0.0009))
-    assert ended(machine.entry(at=reign.read(0.01))) == []
+    machine.entry(lock("jobs", ttl_ms=10), at=reign.read_clock(0.0009))
+    assert ended(machine.entry(at=reign.read_clock(0.01))) == []
     assert machine.clock_ms == 10
 
 

@@ -22,10 +22,10 @@ COMMANDS = get_args(c.Command)
 VALUES = get_args(t.Value)
 _IN_ORDER = (
     (t.Scalars, t.Quota, t.Lease, t.Hold, t.Waiter, t.Delay),
-    (t.Record, t.Mark, t.NodeLease, t.Entry, t.Credential, t.Member),
+    (t.Record, t.Mark, t.NodeLease, t.RegistryEntry, t.Credential, t.Member),
 )
 TABLE_OF = dict(zip((kind for kinds in _IN_ORDER for kind in kinds), t.TABLES, strict=True))
-CALL = c.Call(1, 7, 1)
+CALL = c.CallId(1, 7, 1)
 
 uint32s = st.integers(0, 2**32 - 1)
 uint64s = st.integers(0, 2**64 - 1)
@@ -84,7 +84,7 @@ def key_of(value: t.Value) -> object:
     match value:
         case t.Scalars():
             return None
-        case t.Lease() | t.Entry() | t.Credential():
+        case t.Lease() | t.RegistryEntry() | t.Credential():
             return value.id
         case t.Hold():
             return value.token
@@ -147,16 +147,16 @@ def test_every_field_of_a_command(command_type):
 @pytest.mark.parametrize(
     "command",
     [
-        c.Acquire(call=c.Call(0, 0, 0), request=c.Request(c.Key("", b""), b"", 0), wants=()),
+        c.Acquire(call=c.CallId(0, 0, 0), request=c.Request(c.Key("", b""), b"", 0), wants=()),
         c.Acquire(call=CALL, request=c.Request(c.Key("", b""), b"", 0, c.Answered(0)), wants=(), wait_ms=-1),
-        c.Release(call=c.Call(0, 0, 0), request=c.Request(c.Key("", b""), b"", 0)),
-        c.Cancel(call=c.Call(0, 0, 0), key=c.Key("", b"")),
-        c.IsLocked(call=c.Call(0, 0, 0), name=""),
-        c.Get(call=c.Call(0, 0, 0), name="", limit=0),
-        c.ListHolds(call=c.Call(0, 0, 0), limit=0),
-        c.ListHolds(call=c.Call(0, 0, 0), mode=c.Mode.EXCLUSIVE),
-        c.ListRegistered(call=c.Call(0, 0, 0), kind=c.Kind.CLIENT, limit=0),
-        c.Barrier(call=c.Call(0, 0, 0)),
+        c.Release(call=c.CallId(0, 0, 0), request=c.Request(c.Key("", b""), b"", 0)),
+        c.Cancel(call=c.CallId(0, 0, 0), key=c.Key("", b"")),
+        c.IsLocked(call=c.CallId(0, 0, 0), name=""),
+        c.Get(call=c.CallId(0, 0, 0), name="", limit=0),
+        c.ListHolds(call=c.CallId(0, 0, 0), limit=0),
+        c.ListHolds(call=c.CallId(0, 0, 0), mode=c.Mode.EXCLUSIVE),
+        c.ListRegistered(call=c.CallId(0, 0, 0), kind=c.RegistryKind.CLIENT, limit=0),
+        c.Barrier(call=c.CallId(0, 0, 0)),
     ],
 )
 def test_zeros_and_what_is_empty(command):
@@ -202,7 +202,7 @@ def test_every_outcome_of_a_record(outcome):
 
 @pytest.mark.parametrize("value_type", [*COMMANDS, *VALUES])
 def test_a_message_has_the_fields_of_its_class(value_type):
-    message = pb.RegistryEntry if value_type is t.Entry else getattr(pb, value_type.__name__)
+    message = pb.RegistryEntry if value_type is t.RegistryEntry else getattr(pb, value_type.__name__)
     assert list(message.DESCRIPTOR.fields_by_name) == list(fields_of(value_type))
 
 
@@ -345,7 +345,7 @@ SOUND: tuple[t.Value, ...] = (
     t.Record(key=WAITS, asked=b"digest", outcome="Queued"),
     t.Mark("ann", b"c" * 16, c.Answered(3, ((4, 4),)), 40),
     t.NodeLease(CALL.node, CALL.life, 60),
-    t.Entry(1, c.Kind.RESOURCE, "jobs"),
+    t.RegistryEntry(1, c.RegistryKind.RESOURCE, "jobs"),
 )
 
 

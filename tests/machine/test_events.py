@@ -2,7 +2,7 @@
 
 import pytest
 
-from lockd.machine.outcomes import Applied, Event, What
+from lockd.machine.outcomes import Applied, Event, EventKind
 from tests.machine.driver import (
     Machine,
     again,
@@ -23,7 +23,7 @@ from tests.machine.driver import (
 
 def told(applied: Applied):
     """Returns each event as a (kind, lock names) pair."""
-    return [(event.what.name, "".join(want.name for want in event.wants)) for event in applied.events]
+    return [(event.kind.name, "".join(want.name for want in event.wants)) for event in applied.events]
 
 
 def test_a_grant_says_who_took_what(machine):
@@ -31,7 +31,7 @@ def test_a_grant_says_who_took_what(machine):
     assert applied.events == (
         Event(
             revision=1,
-            what=What.GRANTED,
+            kind=EventKind.GRANTED,
             wants=(exclusive("jobs"), shared("mail")),
             clock_ms=100,
             token=1,
@@ -67,24 +67,24 @@ def test_a_waiter_that_leaves_says_why(machine: Machine, leave, why):
     how = {"session": session} if why == "session ended" else {"call": node} if why == "node gone" else {}
     ask = machine.wait("a", **how)
     (event,) = machine.entry(*leave(machine, ask)).events
-    assert (event.what, event.reason) == (What.LEFT, why)
+    assert (event.kind, event.reason) == (EventKind.LEFT, why)
 
 
 def test_one_that_timed_out_says_so_too(machine: Machine):
     machine.hold("a")
     machine.wait("a", wait_ms=10)
     (event,) = machine.entry(at=11).events
-    assert (event.what, event.reason, event.clock_ms) == (What.LEFT, "timed out", 11)
+    assert (event.kind, event.reason, event.clock_ms) == (EventKind.LEFT, "timed out", 11)
 
 
 @pytest.mark.parametrize(
     ("end", "what"),
     [
-        (lambda ask: [unlock(1)], What.RELEASED),
-        (lambda ask: [cancel(ask)], What.RELEASED),
-        (lambda ask: [withdraw(ask)], What.RELEASED),
-        (lambda ask: [break_lock(1)], What.BROKEN),
-        (lambda ask: [], What.EXPIRED),
+        (lambda ask: [unlock(1)], EventKind.RELEASED),
+        (lambda ask: [cancel(ask)], EventKind.RELEASED),
+        (lambda ask: [withdraw(ask)], EventKind.RELEASED),
+        (lambda ask: [break_lock(1)], EventKind.BROKEN),
+        (lambda ask: [], EventKind.EXPIRED),
     ],
 )
 def test_a_hold_that_ends_says_how(machine: Machine, end, what):
@@ -92,7 +92,7 @@ def test_a_hold_that_ends_says_how(machine: Machine, end, what):
     machine.run(ask)
     commands = end(ask)
     (event,) = machine.entry(*commands, at=0 if commands else 1_001).events
-    assert (event.what, event.token, event.owner) == (what, 1, "ann")
+    assert (event.kind, event.token, event.owner) == (what, 1, "ann")
 
 
 def test_a_broken_lock_says_who_broke_it_and_why(machine):

@@ -14,7 +14,7 @@ NAMES, SESSIONS = 40, 3
 
 def command(chance: random.Random, number: int, state: State) -> c.Command:
     """Generates a command, which is usually a request for an uncontended lock or the release of a recent hold."""
-    call, request = c.Call(1, 1, number), c.Request(c.Key("ann", c.FREE_ID + b"%d" % number), b"x", 10**9)
+    call, request = c.CallId(1, 1, number), c.Request(c.Key("ann", c.FREE_ID + b"%d" % number), b"x", 10**9)
     names = [f"n{name}" for name in chance.sample(range(NAMES), chance.choice([1] * 9 + [2]))]
     session = chance.choice([0, *[id for id, lease in state.leases.items() if lease.is_session]])
     agent, draw = chance.choice("abc"), chance.random()
@@ -39,7 +39,7 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
         c.ListHolds(call=call),
         c.CloseSession(call=call, caller="ann", session=session),
         c.Release(call=call, request=request, session=session, agent=agent, name=names[0]),
-        c.SetQuota(call=call, request=request, prefix="n", bounds=(c.Bound(c.Counted.HOLDS, 12),)),
+        c.SetQuota(call=call, request=request, prefix="n", bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, 12),)),
         c.SetQuota(call=call, request=request, prefix="n"),
     ]
     return chance.choice(rare)
@@ -53,7 +53,7 @@ def test_it_makes_no_difference_when_holds_are_indexed(seed: int, lone_max: int,
         apply(state, c.BeginEpoch(epoch=1, version=4), 1)
     waited = 0
     for number in range(1, 3_000):
-        commands = c.OpenNode(call=c.Call(1, 1, 0)), command(chance, number, eager)
+        commands = c.OpenNode(call=c.CallId(1, 1, 0)), command(chance, number, eager)
         entry = c.Batch(epoch=1, stamp_ms=number, commands=commands)
         monkeypatch.setattr(lazy_module, "UNINDEXED_MAX", 0)
         expected = apply(eager, entry, 1)

@@ -41,7 +41,7 @@ def test_the_clock_never_goes_back(machine):
     machine.entry(at=500)
     machine.run(lock("jobs", ttl_ms=1_000), at=200)
     assert machine.clock_ms == 500
-    assert machine.state.next_bound_ms() == 1_500
+    assert machine.state.next_deadline_ms() == 1_500
 
 
 def test_leases_end_in_the_order_of_their_deadlines_then_of_their_ids(machine):
@@ -130,7 +130,7 @@ def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(ma
     for at in range(1, 500):
         machine.run(renew(token, 100_000), at=at)
         assert len(machine.state.lease_deadlines) == 1
-    assert machine.state.next_bound_ms() == 499 + 100_000
+    assert machine.state.next_deadline_ms() == 499 + 100_000
     assert len(list(machine.state.lease_deadlines._sorted)) == 1
 
 
@@ -138,23 +138,23 @@ def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(ma
 
 
 def test_the_next_bound_is_the_nearest_deadline_of_a_living_lease(machine):
-    nothing = machine.state.next_bound_ms()
+    nothing = machine.state.next_deadline_ms()
     assert nothing == FOREVER  # the leases of this test's nodes
     short, long = machine.hold("short", ttl_ms=1_000), machine.hold("long", ttl_ms=3_000)
     machine.hold("until released")
-    assert machine.state.next_bound_ms() == 1_000
+    assert machine.state.next_deadline_ms() == 1_000
     machine.run(renew(short, 5_000))
-    assert machine.state.next_bound_ms() == 3_000
+    assert machine.state.next_deadline_ms() == 3_000
     machine.run(unlock(long))
-    assert machine.state.next_bound_ms() == 5_000
+    assert machine.state.next_deadline_ms() == 5_000
     machine.run(unlock(short))
-    assert machine.state.next_bound_ms() == nothing
+    assert machine.state.next_deadline_ms() == nothing
 
 
 def test_looking_for_the_next_bound_changes_nothing(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.run(renew(token, 2_000))
-    assert [machine.state.next_bound_ms() for _ in range(3)] == [2_000] * 3
+    assert [machine.state.next_deadline_ms() for _ in range(3)] == [2_000] * 3
     assert machine.state.take_changes() == []
 
 

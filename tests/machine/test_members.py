@@ -3,65 +3,67 @@
 import pytest
 
 from lockd.machine.commands import ChangeMember, Founder
-from lockd.machine.members import DRAWN, Roster
+from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration
 from lockd.machine.outcomes import MemberChanged
-from lockd.machine.tables import GONE, LEARNS, VOTES
+from lockd.machine.tables import LEARNER, REMOVED, VOTER
 from tests.machine.driver import call, whole
 
 FOUNDERS = (Founder(1, 1), Founder(2, 2), Founder(3, 3))
-NEW, OTHER = DRAWN + 4, DRAWN + 5
+NEW, OTHER = RANDOM_STORAGE_ID_MIN + 4, RANDOM_STORAGE_ID_MIN + 5
 
 
-def changed(machine, part, node, disk, *, after, founders=()) -> Roster:
+def changed(machine, part, node, disk, *, after, founders=()) -> Configuration:
     asked = ChangeMember(call=call(), part=part, node=node, disk=disk, after=after, founders=founders)
     assert machine.run(asked) == MemberChanged()
-    return Roster.of(machine.state, frozenset({9}))
+    return Configuration.of(machine.state, frozenset({9}))
 
 
 @pytest.fixture
 def listed(machine):
     """Returns a machine with three voters, and node 4 as a learner."""
-    changed(machine, LEARNS, 4, NEW, after=0, founders=FOUNDERS)
+    changed(machine, LEARNER, 4, NEW, after=0, founders=FOUNDERS)
     return machine
 
 
 def test_the_first_change_makes_the_table(machine):
-    assert Roster.of(machine.state, frozenset({1, 2, 3})) == Roster({1: 1, 2: 2, 3: 3})
-    roster = changed(machine, LEARNS, 4, NEW, after=0, founders=FOUNDERS)
-    assert roster == Roster({1: 1, 2: 2, 3: 3}, {4: NEW}, is_listed=True)
+    assert Configuration.of(machine.state, frozenset({1, 2, 3})) == Configuration({1: 1, 2: 2, 3: 3})
+    roster = changed(machine, LEARNER, 4, NEW, after=0, founders=FOUNDERS)
+    assert roster == Configuration({1: 1, 2: 2, 3: 3}, {4: NEW}, is_replicated=True)
 
 
 def test_without_founders_there_is_no_table(machine):
-    assert not changed(machine, LEARNS, 4, NEW, after=0).is_listed
+    assert not changed(machine, LEARNER, 4, NEW, after=0).is_replicated
 
 
 def test_a_change_that_was_overtaken_changes_nothing(listed):
     before = whole(listed.state)
-    changed(listed, VOTES, 4, NEW, after=0)
+    changed(listed, VOTER, 4, NEW, after=0)
     assert whole(listed.state) == before
 
 
 def test_a_learner_votes_and_goes(listed):
-    assert changed(listed, VOTES, 4, NEW, after=1).voters == {1: 1, 2: 2, 3: 3, 4: NEW}
-    assert changed(listed, GONE, 4, NEW, after=2) == Roster({1: 1, 2: 2, 3: 3}, {}, frozenset({NEW}), is_listed=True)
+    assert changed(listed, VOTER, 4, NEW, after=1).voters == {1: 1, 2: 2, 3: 3, 4: NEW}
+    assert changed(listed, REMOVED, 4, NEW, after=2) == Configuration(
+        {1: 1, 2: 2, 3: 3}, {}, frozenset({NEW}), is_replicated=True
+    )
 
 
 def test_a_new_disk_takes_over_and_learns(listed):
-    roster = changed(listed, LEARNS, 2, OTHER, after=1)
-    assert (roster.voters, roster.learners, roster.gone) == ({1: 1, 3: 3}, {2: OTHER, 4: NEW}, frozenset({2}))
+    roster = changed(listed, LEARNER, 2, OTHER, after=1)
+    assert (roster.voters, roster.learners, roster.removed) == ({1: 1, 3: 3}, {2: OTHER, 4: NEW}, frozenset({2}))
 
 
 @pytest.mark.parametrize(
     ("part", "node", "disk"),
     [
-        (LEARNS, 4, NEW),  # a storage ID that is already known
-        (LEARNS, 5, NEW),  # under another node ID
-        (VOTES, 5, OTHER),  # it was never a learner
-        (GONE, 5, OTHER),  # it is not a member
+        (LEARNER, 4, NEW),  # a storage ID that is already known
+        (LEARNER, 5, NEW),  # under another node ID
+        (VOTER, 5, OTHER),  # it was never a learner
+        (REMOVED, 5, OTHER),  # it is not a member
     ],
 )
 def test_what_is_no_next_step_changes_nothing(listed, part, node, disk):
-    changed(listed, GONE, 4, NEW, after=1)
+    changed(listed, REMOVED, 4, NEW, after=1)
     before = whole(listed.state)
     changed(listed, part, node, disk, after=2)
     assert whole(listed.state) == before
@@ -69,6 +71,6 @@ def test_what_is_no_next_step_changes_nothing(listed, part, node, disk):
 
 def test_a_refusal_is_an_answer_and_no_change(listed):
     before = whole(listed.state)
-    asked = ChangeMember(call=call(), part=GONE, node=4, after=1, refused="busy", is_passing=True)
+    asked = ChangeMember(call=call(), part=REMOVED, node=4, after=1, refused="busy", is_passing=True)
     assert listed.run(asked) == MemberChanged("busy", is_passing=True)
     assert whole(listed.state) == before

@@ -10,7 +10,7 @@ from lockd.machine import commands as c
 from lockd.machine.versions import PACKED
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
-from lockd.raft.leader import entry_of
+from lockd.raft.leader import build_batch
 from lockd.raft.proposals import Proposal
 from tests.machine.test_codec import COMMANDS, commands, damaged, filled, read
 
@@ -21,7 +21,7 @@ its default.
 
 
 def packed_entry(epoch: int, stamp_ms: int, packed: list[bytes], wall_ms: int) -> bytes:
-    return entry_of([Proposal(encoded=packed)], epoch, stamp_ms, wall_ms, PACKED)[0]
+    return build_batch([Proposal(encoded=packed)], epoch, stamp_ms, wall_ms, PACKED)[0]
 
 
 @given(commands)

@@ -3,7 +3,7 @@
 import pytest
 
 from lockd.machine.apply import more_is_due
-from lockd.machine.constants import WAIT_GRACE_MS
+from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Granted, Lost, Passed, Queued, Refusal, Superseded, TimedOut, Withdrawn
 from lockd.machine.tables import NodeKey
 from tests.machine.driver import (
@@ -231,9 +231,9 @@ def node_4(machine):
 
 def test_when_its_lease_ends_the_calls_that_it_parked_without_a_session_leave(node_4):
     machine, ask, in_session = node_4
-    machine.entry(at=WAIT_GRACE_MS)
+    machine.entry(at=NODE_LEASE_MS)
     assert machine.waits(ask)
-    machine.entry(at=WAIT_GRACE_MS + 1)
+    machine.entry(at=NODE_LEASE_MS + 1)
     assert machine.last_answer(ask) == Withdrawn()
     assert machine.waits(in_session)
     assert machine.run(lock("mail", call=call(4, 40))) is Refusal.STALE_NODE
@@ -242,7 +242,7 @@ def test_when_its_lease_ends_the_calls_that_it_parked_without_a_session_leave(no
 def test_a_lease_that_is_renewed_in_time_goes_on(node_4):
     machine, ask, _ = node_4
     for turn in range(1, 10):
-        assert machine.run(open_node(4, 40), at=turn * WAIT_GRACE_MS) == Passed()
+        assert machine.run(open_node(4, 40), at=turn * NODE_LEASE_MS) == Passed()
     assert machine.waits(ask)
 
 
@@ -267,7 +267,7 @@ def test_a_call_that_came_back_through_another_node_outlives_the_one_it_left(nod
 def test_a_hold_outlives_the_node_that_delivered_it(machine):
     machine.run(open_node(4, 40))
     machine.run(lock("jobs", call=call(4, 40)))
-    machine.entry(at=WAIT_GRACE_MS + 1)
+    machine.entry(at=NODE_LEASE_MS + 1)
     assert machine.tokens("jobs") == [1]
 
 
@@ -284,7 +284,7 @@ def test_the_calls_of_a_node_leave_over_several_entries(machine, monkeypatch):
     machine.run(open_node(4, 40))
     machine.hold("jobs")
     asked = [machine.wait("jobs", call=call(4, 40)) for _ in range(3)]
-    machine.entry(at=WAIT_GRACE_MS + 1)
+    machine.entry(at=NODE_LEASE_MS + 1)
     assert [machine.waits(ask) for ask in asked] == [False, False, True]
     assert more_is_due(machine.state)
     refused = machine.entry(lock("mail", call=call(4, 40)), open_node(4, 41))
@@ -298,7 +298,7 @@ def test_a_node_whose_lease_is_ending_opens_it_again_when_it_has_ended(machine, 
     machine.hold("jobs")
     for _ in range(3):
         machine.wait("jobs", call=call(4, 40))
-    machine.entry(at=WAIT_GRACE_MS + 1)
+    machine.entry(at=NODE_LEASE_MS + 1)
     assert machine.run(open_node(4, 40)) is Refusal.STALE_NODE
     assert machine.run(open_node(4, 40)) == Passed()
     assert NodeKey(4, 40) in machine.state.nodes

@@ -5,7 +5,7 @@ test_model.py also compares the counters with a recount after random histories.
 
 import pytest
 
-from lockd.machine.commands import Bound, Counted, ListQuotas, SetQuota
+from lockd.machine.commands import ListQuotas, QuotaLimit, QuotaResource, SetQuota
 from lockd.machine.constants import QUOTAS_MAX, RECORD_KEEP_MS
 from lockd.machine.outcomes import (
     Granted,
@@ -35,11 +35,11 @@ from tests.machine.driver import (
     unlock,
 )
 
-HOLDS, WAITERS, SESSIONS = Counted.HOLDS, Counted.WAITERS, Counted.SESSIONS
+HOLDS, WAITERS, SESSIONS = QuotaResource.HOLDS, QuotaResource.WAITERS, QuotaResource.SESSIONS
 
 
 def quota(prefix="", identity="", *, req=None, **bounds):
-    found = tuple(Bound(Counted[name.upper()], most) for name, most in bounds.items())
+    found = tuple(QuotaLimit(QuotaResource[name.upper()], most) for name, most in bounds.items())
     return SetQuota(call=call(), request=req or request(), prefix=prefix, identity=identity, bounds=found)
 
 

@@ -4,7 +4,7 @@ it.
 
 import pytest
 
-from lockd.machine.outcomes import Granted, HeldByOther, Lost, Released, UpgradeRefused, What
+from lockd.machine.outcomes import EventKind, Granted, HeldByOther, Lost, Released, UpgradeRefused
 from tests.machine.driver import (
     EXCLUSIVE,
     SHARED,
@@ -145,5 +145,5 @@ def test_the_end_of_the_session_frees_it_whatever_its_count(machine: Machine, wo
     asks = [lock("jobs", **worker) for _ in range(3)]
     machine.entry(*asks)
     applied = machine.entry(at=10_001)
-    assert [event.what for event in applied.events] == [What.EXPIRED]
+    assert [event.kind for event in applied.events] == [EventKind.EXPIRED]
     assert outcomes(machine.entry(*map(again, asks))) == [Lost(1)] * 3

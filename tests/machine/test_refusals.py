@@ -7,7 +7,7 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.commands import Answered, CheckToken, Kind, ListHolds, ListRegistered, Unregister
+from lockd.machine.commands import Answered, CheckToken, ListHolds, ListRegistered, RegistryKind, Unregister
 from tests.machine.driver import (
     EXCLUSIVE,
     again,
@@ -57,8 +57,8 @@ def busy(machine):
     machine.run(break_lock(READ + 1))
     machine.run(lock("leased", req=request(client_key(7), answered=Answered(1))))
     machine.entry(
-        c.Register(call=call(), kind=Kind.RESOURCE, name="leased"),
-        c.Register(call=call(), kind=Kind.CLIENT, name="ann"),
+        c.Register(call=call(), kind=RegistryKind.RESOURCE, name="leased"),
+        c.Register(call=call(), kind=RegistryKind.CLIENT, name="ann"),
         at=100,
     )
     return machine
@@ -123,24 +123,24 @@ CASES = {
     "a cancel of what was refused": Case(cancel(client_key(7)), o.Cancelled()),
     "a withdrawal of an older call": Case(withdraw(WAITS, ended=call()), o.Passed()),
     "a withdrawal of what nobody asked": Case(withdraw(lock("leased")), o.Passed()),
-    "removing no entry": Case(Unregister(call=call(), kind=Kind.CLIENT, id=99), o.Unregistered(found=False)),
+    "removing no entry": Case(Unregister(call=call(), kind=RegistryKind.CLIENT, id=99), o.Unregistered(found=False)),
     "removing an entry of the other kind": Case(
-        Unregister(call=call(), kind=Kind.CLIENT, id=1), o.Unregistered(found=False)
+        Unregister(call=call(), kind=RegistryKind.CLIENT, id=1), o.Unregistered(found=False)
     ),
     "removing a resource in use": Case(
-        Unregister(call=call(), kind=Kind.RESOURCE, id=1), o.Unregistered(found=True, in_use=True)
+        Unregister(call=call(), kind=RegistryKind.RESOURCE, id=1), o.Unregistered(found=True, in_use=True)
     ),
     "removing a client in use": Case(
-        Unregister(call=call(), kind=Kind.CLIENT, id=2), o.Unregistered(found=True, in_use=True)
+        Unregister(call=call(), kind=RegistryKind.CLIENT, id=2), o.Unregistered(found=True, in_use=True)
     ),
     "registering what is registered": Case(
-        c.Register(call=call(), kind=Kind.CLIENT, name="ann"), o.Registered(Kind.CLIENT, ((2, "ann"),))
+        c.Register(call=call(), kind=RegistryKind.CLIENT, name="ann"), o.Registered(RegistryKind.CLIENT, ((2, "ann"),))
     ),
     "is it locked": Case(is_locked("leased"), o.LockState),
     "one lock": Case(get("leased"), o.LockState),
     "a list": Case(ListHolds(call=call(), mode=EXCLUSIVE, with_waiters=True), o.HoldPage),
     "a token": Case(CheckToken(call=call(), name="leased", token=LEASED), o.TokenState),
-    "a list of entries": Case(ListRegistered(call=call(), kind=Kind.CLIENT), o.Registered),
+    "a list of entries": Case(ListRegistered(call=call(), kind=RegistryKind.CLIENT), o.Registered),
     "a barrier": Case(barrier(), o.Passed()),
 }
 
@@ -190,7 +190,7 @@ STALE = {
     "a session that is closed": close(SESSION),
     "a node": open_node(4, 40),
     "a next life of a node": open_node(1, 8),
-    "a client": c.Register(call=call(), kind=Kind.CLIENT, name="bob"),
+    "a client": c.Register(call=call(), kind=RegistryKind.CLIENT, name="bob"),
     "a mark": read_lock("read", req=request(client_key(8), answered=Answered(8))),
 }
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from lockd.machine.commands import Kind, ListRegistered, Register, Unregister
+from lockd.machine.commands import ListRegistered, Register, RegistryKind, Unregister
 from lockd.machine.outcomes import Registered, Unregistered
 from tests.machine.driver import call, cancel, lock, outcomes, shared, unlock, whole
 
-CLIENT, RESOURCE = Kind.CLIENT, Kind.RESOURCE
+CLIENT, RESOURCE = RegistryKind.CLIENT, RegistryKind.RESOURCE
 
 
 def register(kind, name):

@@ -226,7 +226,7 @@ def test_who_waits_is_granted_when_the_delay_has_passed(machine):
     machine.hold("jobs", ttl_ms=1_000, lock_delay_ms=500)
     waiting = machine.wait("jobs")
     machine.entry(at=1_001)
-    assert machine.state.next_bound_ms() == 1_501
+    assert machine.state.next_deadline_ms() == 1_501
     machine.entry(at=1_501)
     assert machine.waits(waiting)
     machine.entry(at=1_502)

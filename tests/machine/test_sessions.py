@@ -7,6 +7,7 @@ from lockd.machine.outcomes import (
     Cancelled,
     Closed,
     Conflict,
+    EventKind,
     Granted,
     Kept,
     Lost,
@@ -16,7 +17,6 @@ from lockd.machine.outcomes import (
     Released,
     SessionEnded,
     Superseded,
-    What,
 )
 from tests.machine.driver import (
     Machine,
@@ -102,7 +102,7 @@ def test_its_waiters_leave_before_its_holds_are_freed(machine: Machine):
     machine.hold("jobs", session=session)
     own, other = machine.wait("jobs", session=session), machine.wait("jobs")
     applied = machine.entry(at=1_001)
-    assert [event.what for event in applied.events] == [What.LEFT, What.EXPIRED, What.GRANTED]
+    assert [event.kind for event in applied.events] == [EventKind.LEFT, EventKind.EXPIRED, EventKind.GRANTED]
     assert machine.last_answer(own) == SessionEnded()
     assert granted(machine.last_answer(other))
 

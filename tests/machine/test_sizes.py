@@ -54,7 +54,7 @@ KINDS: dict[str, Callable[[], list[c.Command]]] = {
     "sessions": lambda: [open_session(owner=text(20))],
     "requests that were refused": refused,
     "requests that were cancelled": lambda: [cancel(free_key(text(60).encode()))],
-    "names with ids": lambda: [c.Register(call=call(), kind=c.Kind.RESOURCE, name=text(100))],
+    "names with ids": lambda: [c.Register(call=call(), kind=c.RegistryKind.RESOURCE, name=text(100))],
     "tokens": lambda: [credential()],
 }
 
@@ -95,12 +95,12 @@ def test_nothing_is_left_of_what_has_ended() -> None:
     asked = lock("a", "b", ttl_ms=5_000, reason="why", metadata=(("k", "v"),), agent="x")
     session = open_session(5_000, owner="ann")
     waits = lock("a", wait_ms=1_000, owner="bob", agent="y")
-    entry = c.Register(call=call(), kind=c.Kind.RESOURCE, name="a")
+    entry = c.Register(call=call(), kind=c.RegistryKind.RESOURCE, name="a")
     run(state, asked, session, waits, lock("a"), lock("c", lock_delay_ms=1_000), entry)
     run(state, c.Release(call=call(), request=request(), token=2, force=True), unlock(99, name="a"))
     assert state.bytes > before
     run(state, at=20_000)
     for at in (2 * RECORD_KEEP_MS, 4 * RECORD_KEEP_MS):
-        run(state, c.Unregister(call=call(), kind=c.Kind.RESOURCE, id=1), c.OpenNode(call=call()), at=at)
+        run(state, c.Unregister(call=call(), kind=c.RegistryKind.RESOURCE, id=1), c.OpenNode(call=call()), at=at)
     assert [len(rows) for rows in (state.holds, state.waiters, state.records, state.registry)] == [0, 0, 0, 0]
     assert state.bytes == before

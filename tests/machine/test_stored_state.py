@@ -10,14 +10,14 @@ from msgspec.structs import replace
 from lockd.machine import commands as c
 from lockd.machine import tables as t
 from lockd.machine.apply import apply
-from lockd.machine.constants import RECORD_KEEP_MS, WAIT_GRACE_MS
+from lockd.machine.constants import NODE_LEASE_MS, RECORD_KEEP_MS
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.raft import codec
 
 FOREVER = 2**60
 EXCLUSIVE, SHARED = c.Mode.EXCLUSIVE, c.Mode.SHARED
-CALL = c.Call(1, 7, 1)
+CALL = c.CallId(1, 7, 1)
 
 
 def free_key(id: str) -> c.Key:
@@ -28,7 +28,7 @@ def request(id: str) -> c.Request:
     return c.Request(free_key(id), b"digest", FOREVER)
 
 
-def acquire(id: str, *names: str, mode: c.Mode = EXCLUSIVE, call: c.Call = CALL, **rest: object) -> c.Acquire:
+def acquire(id: str, *names: str, mode: c.Mode = EXCLUSIVE, call: c.CallId = CALL, **rest: object) -> c.Acquire:
     wants = tuple(c.Want(name, mode) for name in names)
     return partial(c.Acquire, call=call, request=request(id), wants=wants)(**rest)  # type: ignore[arg-type]
 
@@ -103,12 +103,12 @@ def busy(replica):
         acquire("waits in session", "docs", session=1, agent="other", wait_ms=7_500),
         acquire("refused", "jobs"),
         c.OpenSession(call=CALL, request=c.Request(of_client, b"", FOREVER, answered), ttl_ms=9_000),
-        c.Register(call=CALL, kind=c.Kind.RESOURCE, name="docs"),
+        c.Register(call=CALL, kind=c.RegistryKind.RESOURCE, name="docs"),
         c.CreateCredential(
             call=CALL, request=request("create"), name="ci", role=c.Role.LOCK, prefixes=("ci/",), sha256=b"hash"
         ),
         c.ChangeMember(call=CALL, after=0, part=0, node=2, disk=2**62, founders=(c.Founder(1, 1),)),
-        c.SetQuota(call=CALL, request=request("quota"), prefix="do", bounds=(c.Bound(c.Counted.HOLDS, 0),)),
+        c.SetQuota(call=CALL, request=request("quota"), prefix="do", bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, 0),)),
         at=300,
     )
     return replica
@@ -122,8 +122,8 @@ def test_a_restored_state_is_the_same(busy):
     again = restored(busy.store)
     assert list(again.all_records()) == list(busy.state.all_records())
     assert list(again.names_after("", "")) == ["a/b", "docs", "jobs", "mail", "post"]
-    assert again.next_bound_ms() == busy.state.next_bound_ms()
-    assert again.next_record_end_ms() == busy.state.next_record_end_ms()
+    assert again.next_deadline_ms() == busy.state.next_deadline_ms()
+    assert again.next_record_expiry_ms() == busy.state.next_record_expiry_ms()
     assert again.take_changes() == []
 
 
@@ -185,7 +185,7 @@ def test_a_store_that_hears_now_and_then_need_not_hear_of_what_came_and_went(rep
 
 def test_what_is_due_ends_alike(busy):
     """This covers waits, holds and their leases, sessions, lock delays, node leases, request records and marks."""
-    for at in (5_201, 7_801, 8_101, 9_101, 9_301, WAIT_GRACE_MS + 1, 2 * WAIT_GRACE_MS, RECORD_KEEP_MS * 2):
+    for at in (5_201, 7_801, 8_101, 9_101, 9_301, NODE_LEASE_MS + 1, 2 * NODE_LEASE_MS, RECORD_KEEP_MS * 2):
         busy.run(at=at)
     assert busy.state.leases == busy.state.waiters == busy.state.delays == busy.state.marks == {}
     assert list(busy.state.holds.values())
@@ -205,7 +205,7 @@ def test_what_a_node_parked_leaves_in_one_order(replica):
     replica.run(acquire("held", "jobs"))
     replica.run(acquire("1", "jobs", wait_ms=-1), acquire("2", "jobs", wait_ms=-1))
     replica.run(acquire("1", "jobs", wait_ms=-1, attempt=2, call=CALL._replace(number=2)))
-    applied = replica.run(at=WAIT_GRACE_MS + 1)
+    applied = replica.run(at=NODE_LEASE_MS + 1)
     assert [answer.key for answer in applied.answers] == [free_key("1"), free_key("2")]
 
 
@@ -227,12 +227,12 @@ def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for node, at in ((3, 0), (2, 1)):
-        call = c.Call(node, 7, 1)
+        call = c.CallId(node, 7, 1)
         replica.run(c.OpenNode(call=call), at=at)
         replica.run(*[acquire(f"{node}{n}", "jobs", wait_ms=-1, call=call._replace(number=n)) for n in range(3)])
     replica.run(c.OpenNode(call=CALL), at=2)
     for at in (1, 2):
-        replica.run(at=WAIT_GRACE_MS + at)
+        replica.run(at=NODE_LEASE_MS + at)
     while replica.state.ending_nodes:
         replica.run()
     assert replica.state.waiters == {}
@@ -243,7 +243,7 @@ def test_lives_of_a_node_that_are_ending_go_on_in_one_order(replica, monkeypatch
     monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for life in (9, 8, 10):
-        call = c.Call(2, life, 1)
+        call = c.CallId(2, life, 1)
         replica.run(c.OpenNode(call=call))
         replica.run(*[acquire(f"{life} {n}", "jobs", wait_ms=-1, call=call._replace(number=n)) for n in range(5)])
     while replica.state.ending_nodes:
@@ -291,7 +291,7 @@ WAITER = t.Waiter(
     parked_ms=0,
 )
 QUEUED = t.Record(key=WAITS, asked=b"", outcome="Queued")
-ENTRY = t.Entry(1, c.Kind.CLIENT, "ann")
+ENTRY = t.RegistryEntry(1, c.RegistryKind.CLIENT, "ann")
 GRANTED = (SCALARS, HOLD, LEASE, RECORD)
 WAITING = (SCALARS, WAITER, SESSION, QUEUED)
 
@@ -302,7 +302,7 @@ TABLE_OF = {
     t.Hold: "holds",
     t.Waiter: "waiters",
     t.Record: "records",
-    t.Entry: "registry",
+    t.RegistryEntry: "registry",
 }
 
 

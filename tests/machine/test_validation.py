@@ -16,7 +16,7 @@ from lockd.raft import codec
 from lockd.raft.errors import CodecError
 
 NODE = 2
-CALL = c.Call(NODE, 7, 1)
+CALL = c.CallId(NODE, 7, 1)
 U64 = 2**64 - 1
 
 
@@ -110,7 +110,7 @@ requests = st.builds(
     c.Request, keys, st.just(b"asked"), st.just(U64), st.one_of(st.none(), st.builds(c.Answered, numbers, ranges))
 )
 wants = st.lists(st.builds(c.Want, names, st.sampled_from(c.Mode)), max_size=3).map(tuple)
-calls = st.builds(c.Call, st.just(NODE), st.sampled_from([1, 7]), numbers)
+calls = st.builds(c.CallId, st.just(NODE), st.sampled_from([1, 7]), numbers)
 commands = st.one_of(
     st.builds(
         c.Acquire,
@@ -146,12 +146,14 @@ commands = st.one_of(
     st.builds(c.OpenNode, call=calls),
     st.builds(c.Get, call=calls, name=names, limit=st.sampled_from([0, 1, 2**32 - 1])),
     st.builds(c.ListHolds, call=calls, prefix=names, limit=st.sampled_from([0, 1, 2**32 - 1])),
-    st.builds(c.Register, call=calls, kind=st.sampled_from(c.Kind), name=names),
-    st.builds(c.ListRegistered, call=calls, kind=st.sampled_from(c.Kind), after=numbers, limit=st.integers(0, 2)),
+    st.builds(c.Register, call=calls, kind=st.sampled_from(c.RegistryKind), name=names),
+    st.builds(
+        c.ListRegistered, call=calls, kind=st.sampled_from(c.RegistryKind), after=numbers, limit=st.integers(0, 2)
+    ),
     st.builds(c.IsLocked, call=calls, name=names),
     st.builds(c.CheckToken, call=calls, name=names, token=numbers),
     st.builds(c.Barrier, call=calls),
-    st.builds(c.Unregister, call=calls, kind=st.sampled_from(c.Kind), id=st.integers(0, 3)),
+    st.builds(c.Unregister, call=calls, kind=st.sampled_from(c.RegistryKind), id=st.integers(0, 3)),
 )
 
 

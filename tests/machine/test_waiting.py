@@ -98,7 +98,7 @@ def test_one_entry_ends_a_bounded_number_of_waits(machine, monkeypatch):
 def test_a_bound_of_the_waiter_or_the_holder_is_the_next_to_look_at(machine, bound):
     machine.hold("jobs", ttl_ms=1_000 if bound == "lease" else 9_000)
     machine.wait("jobs", wait_ms=9_000 if bound == "lease" else 1_000)
-    assert machine.state.next_bound_ms() == 1_000
+    assert machine.state.next_deadline_ms() == 1_000
 
 
 def test_no_wait_is_left_behind_where_nothing_bounds_it_but_its_turn(machine):

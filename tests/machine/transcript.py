@@ -74,7 +74,7 @@ OF_ATTEMPT = ("id", "caller", "not-after", "attempt", "node", "life")
 class Play:
     def __init__(self) -> None:
         self._machine = Machine(epoch=0)
-        self._calls: dict[c.Call, str] = {}
+        self._calls: dict[c.CallId, str] = {}
 
     def block(self, block: str) -> str:
         lines = block.splitlines()
@@ -104,7 +104,7 @@ class Play:
             raise ValueError(f"a scenario knows no {line.what!r}")
         call = next((call for call, name in self._calls.items() if name == line.name), None)
         if call is None:
-            call = c.Call(line.number("node", 1), line.number("life", LIFE), len(self._calls) + 1)
+            call = c.CallId(line.number("node", 1), line.number("life", LIFE), len(self._calls) + 1)
             self._calls[call] = line.name
         return make(call, line)
 
@@ -132,7 +132,7 @@ class Play:
                 return value.name
             case c.Key():
                 return f"{value.caller}/{value.id[1:].decode()}"
-            case c.Call():
+            case c.CallId():
                 return self._calls[value]
             case c.Want():
                 return value.name + "+" * (value.mode is c.Mode.SHARED)
@@ -166,7 +166,7 @@ def _happened(event: Event) -> str:
     names = " ".join(want.name + "+" * (want.mode is c.Mode.SHARED) for want in event.wants)
     token = f" token={event.token}" if event.token else ""
     why = f" ({event.reason})" if event.reason else ""
-    return f"{event.revision} {event.what.value}: {names}{token}{why}"
+    return f"{event.revision} {event.kind.value}: {names}{token}{why}"
 
 
 # -- commands
@@ -189,7 +189,7 @@ def _wants(line: Line) -> tuple[c.Want, ...]:
     return tuple(c.Want(name.rstrip("+"), mode) for name, mode in zip(names, modes, strict=True))
 
 
-def _lock(call: c.Call, line: Line) -> c.Acquire:
+def _lock(call: c.CallId, line: Line) -> c.Acquire:
     return c.Acquire(
         call=call,
         request=_request(line),
@@ -206,7 +206,7 @@ def _lock(call: c.Call, line: Line) -> c.Acquire:
     )
 
 
-def _unlock(call: c.Call, line: Line) -> c.Release:
+def _unlock(call: c.CallId, line: Line) -> c.Release:
     name = next((word for word in line.words if word not in FLAGS), "")
     return c.Release(
         call=call,
@@ -221,29 +221,29 @@ def _unlock(call: c.Call, line: Line) -> c.Release:
     )
 
 
-def _list(call: c.Call, line: Line) -> c.ListHolds:
+def _list(call: c.CallId, line: Line) -> c.ListHolds:
     prefix, after, owner = line.text("prefix"), line.text("after"), line.text("owner")
     limit, with_waiters = line.number("limit", 100), line.flag("waiters")
     return c.ListHolds(call=call, prefix=prefix, after=after, owner=owner, limit=limit, with_waiters=with_waiters)
 
 
-def _cancel(call: c.Call, line: Line) -> c.Cancel:
+def _cancel(call: c.CallId, line: Line) -> c.Cancel:
     return c.Cancel(call=call, key=c.Key(line.options.get("caller", "ann"), c.FREE_ID + line.first().encode()))
 
 
-def _session(call: c.Call, line: Line) -> c.OpenSession:
+def _session(call: c.CallId, line: Line) -> c.OpenSession:
     return c.OpenSession(call=call, request=_request(line), ttl_ms=line.number("ttl"), owner=line.text("owner"))
 
 
-def _keep(call: c.Call, line: Line) -> c.KeepAlive:
+def _keep(call: c.CallId, line: Line) -> c.KeepAlive:
     return c.KeepAlive(call=call, caller=line.options.get("caller", "ann"), session=line.number("session"))
 
 
-def _close(call: c.Call, line: Line) -> c.CloseSession:
+def _close(call: c.CallId, line: Line) -> c.CloseSession:
     return c.CloseSession(call=call, caller=line.options.get("caller", "ann"), session=line.number("session"))
 
 
-COMMANDS: dict[str, Callable[[c.Call, Line], c.Command]] = {
+COMMANDS: dict[str, Callable[[c.CallId, Line], c.Command]] = {
     "lock": _lock,
     "unlock": _unlock,
     "cancel": _cancel,

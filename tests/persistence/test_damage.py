@@ -19,8 +19,7 @@ from hypothesis import strategies as st
 from lockd.persistence import leveldb
 from lockd.persistence import open_store as opening
 from lockd.persistence.errors import StoreCorrupt
-from lockd.persistence.leveldb import MARK_NAME as MARK
-from lockd.persistence.leveldb import LevelStore, plyvel
+from lockd.persistence.leveldb import ACK_FILE_NAME, LevelStore, plyvel
 from lockd.persistence.open_store import open_store
 
 BATCHES = 200
@@ -76,7 +75,7 @@ def change(file: Path, how: Change) -> None:
 
 
 def forget_mark(path: Path) -> None:
-    (path / MARK).write_bytes(b"")
+    (path / ACK_FILE_NAME).write_bytes(b"")
 
 
 def flip(offset: int, mask: int = 1) -> Change:
@@ -214,7 +213,7 @@ def test_a_flip_anywhere_in_any_file(
     in_tables: Path, tmp_path_factory: pytest.TempPathFactory, which: int, place: float, mask: int
 ):
     path = Path(shutil.copytree(in_tables, tmp_path_factory.mktemp("flip") / "data"))
-    files = sorted(file for file in path.iterdir() if file.name not in ("LOG", "LOG.old", "LOCK", MARK))
+    files = sorted(file for file in path.iterdir() if file.name not in ("LOG", "LOG.old", "LOCK", ACK_FILE_NAME))
     change(files[which % len(files)], lambda d: flip(int(place * len(d)), mask)(d))
     held_or_refused(path, at_least=120)
 
@@ -244,7 +243,7 @@ def test_a_refusal_deletes_nothing(data: Path):
 
 def test_everything_deleted_but_the_mark(data: Path):
     for file in data.iterdir():
-        if file.name != MARK:
+        if file.name != ACK_FILE_NAME:
             file.unlink()
     with pytest.raises(StoreCorrupt, match="201 batches were acknowledged"):
         held(data)

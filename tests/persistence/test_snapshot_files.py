@@ -8,26 +8,26 @@ from typing import NoReturn
 import pytest
 
 from lockd.persistence.errors import StoreFailed
-from lockd.persistence.memory import MemoryShelf
-from lockd.persistence.snapshot_files import DirectoryShelf
-from lockd.raft.ports import Shelf
+from lockd.persistence.memory import MemorySnapshots
+from lockd.persistence.snapshot_files import SnapshotDirectory
+from lockd.raft.ports import SnapshotFiles
 
 
 @pytest.fixture(params=["directory", "memory"])
-def shelf(request: pytest.FixtureRequest, tmp_path: Path) -> Shelf:
-    return DirectoryShelf(tmp_path / "snapshots") if request.param == "directory" else MemoryShelf()
+def shelf(request: pytest.FixtureRequest, tmp_path: Path) -> SnapshotFiles:
+    return SnapshotDirectory(tmp_path / "snapshots") if request.param == "directory" else MemorySnapshots()
 
 
-def whole(shelf: Shelf, name: str) -> bytes:
+def whole(shelf: SnapshotFiles, name: str) -> bytes:
     return shelf.read(name, 0, shelf.size(name))
 
 
-def test_a_new_shelf_is_empty(shelf: Shelf):
+def test_a_new_shelf_is_empty(shelf: SnapshotFiles):
     assert shelf.names() == []
     assert shelf.size("snapshot-1") == 0
 
 
-def test_a_file_is_put_in_chunks_and_read_in_pieces(shelf: Shelf):
+def test_a_file_is_put_in_chunks_and_read_in_pieces(shelf: SnapshotFiles):
     shelf.put("snapshot-1", [b"abc", b"", b"def"])
     assert shelf.names() == ["snapshot-1"]
     assert shelf.size("snapshot-1") == 6
@@ -36,7 +36,7 @@ def test_a_file_is_put_in_chunks_and_read_in_pieces(shelf: Shelf):
     assert shelf.read("snapshot-1", 6, 100) == b""
 
 
-def test_put_replaces_and_remove_removes(shelf: Shelf):
+def test_put_replaces_and_remove_removes(shelf: SnapshotFiles):
     shelf.put("b", [b"old"])
     shelf.put("b", [b"new"])
     shelf.put("a", [])
@@ -47,7 +47,7 @@ def test_put_replaces_and_remove_removes(shelf: Shelf):
     assert shelf.names() == ["a"]
 
 
-def test_a_put_whose_source_fails_leaves_what_was_there(shelf: Shelf):
+def test_a_put_whose_source_fails_leaves_what_was_there(shelf: SnapshotFiles):
     def breaking() -> Iterator[bytes]:
         yield b"new"
         raise ConnectionError
@@ -60,7 +60,7 @@ def test_a_put_whose_source_fails_leaves_what_was_there(shelf: Shelf):
     assert whole(shelf, "a") == b"old"
 
 
-def test_append_continues_repeats_and_starts_over(shelf: Shelf):
+def test_append_continues_repeats_and_starts_over(shelf: SnapshotFiles):
     shelf.append("a", 0, b"abc")
     shelf.append("a", 3, b"def")
     assert whole(shelf, "a") == b"abcdef"
@@ -71,7 +71,7 @@ def test_append_continues_repeats_and_starts_over(shelf: Shelf):
 
 
 @pytest.mark.parametrize("offset", [-1, 4])
-def test_append_leaves_no_hole(shelf: Shelf, offset: int):
+def test_append_leaves_no_hole(shelf: SnapshotFiles, offset: int):
     shelf.append("a", 0, b"abc")
     with pytest.raises(ValueError, match="3 bytes"):
         shelf.append("a", offset, b"x")
@@ -79,7 +79,7 @@ def test_append_leaves_no_hole(shelf: Shelf, offset: int):
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", ".hidden", "a/b", "a b", "ä", "a.part", "a\n"])
-def test_other_names_are_refused(shelf: Shelf, name: str):
+def test_other_names_are_refused(shelf: SnapshotFiles, name: str):
     for call in (
         lambda: shelf.put(name, []),
         lambda: shelf.size(name),
@@ -92,7 +92,7 @@ def test_other_names_are_refused(shelf: Shelf, name: str):
     assert shelf.names() == []
 
 
-def test_an_absent_file_is_not_read_as_an_empty_one(shelf: Shelf):
+def test_an_absent_file_is_not_read_as_an_empty_one(shelf: SnapshotFiles):
     with pytest.raises(StoreFailed, match="No such file"):
         shelf.read("a", 0, 1)
 
@@ -101,15 +101,15 @@ def test_an_absent_file_is_not_read_as_an_empty_one(shelf: Shelf):
 
 
 def test_files_stay_and_what_was_half_put_goes(tmp_path: Path):
-    DirectoryShelf(tmp_path).put("a", [b"abc"])
+    SnapshotDirectory(tmp_path).put("a", [b"abc"])
     (tmp_path / "b.part").write_bytes(b"half")
-    again = DirectoryShelf(tmp_path)
+    again = SnapshotDirectory(tmp_path)
     assert again.names() == ["a"]
     assert sorted(file.name for file in tmp_path.iterdir()) == ["a"]
 
 
 def test_a_file_has_its_name_only_once_it_is_whole(tmp_path: Path):
-    shelf = DirectoryShelf(tmp_path)
+    shelf = SnapshotDirectory(tmp_path)
     seen: list[list[str]] = []
 
     def looking() -> Iterator[bytes]:
@@ -125,7 +125,7 @@ def test_a_refusal_of_the_system_is_translated(tmp_path: Path, monkeypatch: pyte
     def full(*_: object) -> NoReturn:
         raise OSError(28, "No space left on device")
 
-    shelf = DirectoryShelf(tmp_path)
+    shelf = SnapshotDirectory(tmp_path)
     monkeypatch.setattr(os, "fsync", full)
     with pytest.raises(StoreFailed, match="No space left on device"):
         shelf.put("a", [b"abc"])
@@ -135,4 +135,4 @@ def test_a_refusal_of_the_system_is_translated(tmp_path: Path, monkeypatch: pyte
 def test_a_shelf_in_a_file_is_refused(tmp_path: Path):
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StoreFailed):
-        DirectoryShelf(tmp_path / "file")
+        SnapshotDirectory(tmp_path / "file")

@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.utils import CryptographyDeprecationWarning
 
 from lockd.pki.checks import CertificateError
-from lockd.pki.files import Material, Watched, read
+from lockd.pki.files import FileWatcher, Material, read
 from lockd.pki.x509 import make_ca, make_node
 from lockd.raft.transport.tls import contexts
 from tests.pki import forge
 from tests.pki.forge import CLIENT, SERVER, Forged
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 
 
 @dataclass
@@ -60,7 +60,7 @@ def files(tmp_path: Path) -> Files:
 
 
 def test_files_of_ours(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     cert, key = authority.node(1, days=100)
     found = read(authority.ca, cert, key, 1, "127.0.0.1")
     assert (found.ca, found.cert, found.key) == (authority.ca.read_bytes(), cert.read_bytes(), key.read_bytes())
@@ -229,7 +229,7 @@ def test_a_damaged_certificate(files: Files) -> None:
 def test_files_with_any_byte_changed_are_refused_or_taken(tmp_path: Path, seed: int) -> None:
     """Parts of a certificate are decoded late, some of them by OpenSSL; no damage may come out as another error."""
     rng = random.Random(seed)
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     paths = (authority.ca, *authority.node(1))
     whole = [path.read_bytes() for path in paths]
     refused = 0
@@ -383,7 +383,7 @@ def test_an_address_that_is_written_as_a_dns_name_is_none(files: Files) -> None:
 
 
 def test_the_first_answer_is_that_they_have_changed(files: Files) -> None:
-    watched = Watched(files.of(ROOT, forge.node(ROOT)).paths)
+    watched = FileWatcher(files.of(ROOT, forge.node(ROOT)).paths)
     assert [watched.changed() for _ in range(3)] == [True, False, False]
 
 
@@ -408,7 +408,7 @@ CHANGES: list[tuple[str, Callable[[Path], object]]] = [
 def test_each_change_is_seen_once(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"content")
-    watched = Watched([tmp_path / "another", path])
+    watched = FileWatcher([tmp_path / "another", path])
     watched.changed()
     for what, change in CHANGES:
         change(path)
@@ -424,7 +424,7 @@ def test_a_link_that_leads_elsewhere_is_a_change(tmp_path: Path) -> None:
         os.utime(tmp_path / day / "node.key", ns=(1, 1))
     (tmp_path / "..data").symlink_to("monday")
     (tmp_path / "node.key").symlink_to("..data/node.key")
-    watched = Watched([tmp_path / "node.key"])
+    watched = FileWatcher([tmp_path / "node.key"])
     watched.changed()
     (tmp_path / "new").symlink_to("tuesday")
     os.replace(tmp_path / "new", tmp_path / "..data")

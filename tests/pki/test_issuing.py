@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 
 from lockd.pki.files import read
-from lockd.pki.issuing import Place, issue_node, make_authority
+from lockd.pki.issuing import PairPaths, create_ca, issue_node
 from lockd.pki.x509 import CannotIssue
 
 
 def test_an_authority_as_windows_saves_it(tmp_path: Path) -> None:
-    authority, node = Place.named(tmp_path, "ca"), Place.named(tmp_path, "node-1")
-    make_authority(authority)
+    authority, node = PairPaths.named(tmp_path, "ca"), PairPaths.named(tmp_path, "node-1")
+    create_ca(authority)
     clean = authority.key.read_bytes()
     for path in (authority.cert, authority.key):
         path.write_bytes(path.read_text().replace("\n", "\r\n").encode("utf-16"))

@@ -77,7 +77,7 @@ def make(commit: str, kind: str, code: Path, folder: Path) -> None:
     kept = Kept(commit, kind)
     with cluster_for(kind, folder, under=lambda _: as_released(code)) as cluster:
         cluster.start()
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         with wire_to(cluster, leader) as wire:
             found = fill(wire)
             if kept.size > 1:
@@ -97,7 +97,7 @@ def make_backup(commit: str, code: Path, folder: Path) -> None:
     under = as_released(code)
     with cluster_for("three-nodes", folder, under=lambda _: under) as cluster:
         cluster.start()
-        with wire_to(cluster, cluster.wait_until_whole()) as wire:
+        with wire_to(cluster, cluster.wait_until_healthy()) as wire:
             found = fill(wire)
             found["highest_token"] = wire.ask("Lock", name="locked last").token
             found |= {"state": everything(wire, (DELAYED, FREE)), "deadlines": deadlines(wire)}
@@ -115,7 +115,7 @@ def _compact(cluster: Cluster, wire: Wire, *, behind: int) -> None:
         token = wire.ask("Lock", name="passing").token
         assert wire.ask("Unlock", token=token).released
     cluster.start(behind)
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     eventually(lambda: all(status.first_log_index > 1 for status in cluster.statuses().values()), WITHIN_S)
 
 

@@ -20,7 +20,7 @@ WITHIN_S = 300.0  # Only a program that hangs takes this long.
 def node(folder: Path, under: list[str]) -> Iterator[Cluster]:
     with Cluster(folder, 1, tls="none", under=lambda _: under) as cluster:
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         yield cluster
 
 

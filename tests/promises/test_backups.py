@@ -22,7 +22,7 @@ def test_todays_cluster_begins_with_all_of_a_backup(name: str, tmp_path: Path):
         made = run(None, "restore", str(backup), *where, "--grace", "0")
         assert made.exit_code == 0, made.stderr
         cluster.start()
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         for id in cluster.nodes:
             with wire_to(cluster, id) as wire:
                 assert everything(wire, found["state"]["delays"]) == found["state"], f"node {id} has something else"

@@ -22,7 +22,7 @@ def test_todays_nodes_find_all_that_a_released_one_stored(commit: str, kind: str
     with cluster_for(kind, tmp_path) as cluster:
         kept.unpack(cluster)
         cluster.start()
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         for id in cluster.nodes:
             with wire_to(cluster, id) as wire:
                 assert everything(wire, found["state"]["delays"]) == found["state"], f"node {id} has something else"

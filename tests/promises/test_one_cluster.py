@@ -37,7 +37,7 @@ class Fleet:
             self.cluster.empty_data_directory(id)
         (self.released.add if to_released else self.released.discard)(id)
         self.cluster.start(id)
-        self.cluster.wait_until_whole()
+        self.cluster.wait_until_healthy()
         self.work()
 
     def work(self) -> None:
@@ -65,7 +65,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path:
     released = {1, 2, 3}
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
         cluster.start()
-        leader = cluster.wait_until_whole()
+        leader = cluster.wait_until_healthy()
         fleet = Fleet(cluster, released)
         with wire_to(cluster, leader) as wire:
             found = rich.fill(wire)
@@ -74,7 +74,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path:
                 fleet.state = everything(wire, ())
             fleet.change(1, to_released=False)
             for leader in (1, 2):
-                cluster.let_lead(leader)
+                cluster.make_leader(leader)
                 fleet.work()
             fleet.change(2, to_released=False, loses_disk=True)
             for id in (2, 1):
@@ -84,6 +84,6 @@ def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path:
             eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == VERSION, SOON_S)
             fleet.work()
             lock.check()
-        with wire_to(cluster, cluster.wait_until_whole()) as wire:
+        with wire_to(cluster, cluster.wait_until_healthy()) as wire:
             for each in found["repeated"]:
                 assert rich.repeat(wire, each["method"], each["request"]) == each["answer"], each["request"]

@@ -72,7 +72,7 @@ def test_nodes_are_upgraded_and_go_back_while_callers_work(
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
         Kept(commit, "three-nodes").unpack(cluster)
         cluster.start()
-        stored = held_through(cluster, cluster.wait_until_whole())
+        stored = held_through(cluster, cluster.wait_until_healthy())
         assert stored
         with cluster.client() as client:
             held = take(client, [f"before/{number}" for number in range(HELD)])

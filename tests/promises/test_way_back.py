@@ -40,17 +40,17 @@ def test_quotas_wait_for_all_nodes_and_the_last_upgrade_ends_the_way_back(
     fleet = Fleet(tmp_path, code_of(BEFORE))
     with fleet.cluster as cluster:
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         for id in (1, 2):
             fleet.change(id, to_released=False)
-            cluster.wait_until_whole()
-        cluster.let_lead(1)
+            cluster.wait_until_healthy()
+        cluster.make_leader(1)
         with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
             assert "node 3 runs an older lockd, which does not know quotas" in why_not(client)
             assert client.list_quotas() == ()
         for id, to_released in ((1, True), (1, False), (3, False)):
             fleet.change(id, to_released=to_released)
-            cluster.wait_until_whole()
+            cluster.wait_until_healthy()
         with cluster.client(timeout=EXIT_WITHIN_S) as client:
             assert client.set_quota(prefix="ci/", holds=1).prefix == "ci/"
         fleet.change(1, to_released=True)
@@ -59,6 +59,6 @@ def test_quotas_wait_for_all_nodes_and_the_last_upgrade_ends_the_way_back(
         assert node.process.wait(EXIT_WITHIN_S) > 0
         assert "upgrade this node: it does not know quotas" in node.log.read_text()
         fleet.change(1, to_released=False)
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
             assert [quota.prefix for quota in client.list_quotas()] == ["ci/"]

@@ -61,7 +61,7 @@ def test_unfinished_jobs_are_finished_and_finished_ones_stay(commit: str, tmp_pa
         assert all(metadata.values())
         (site.folder / workflows.GATE).touch()
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         with workflows.services(site, cluster, smtp_port) as (handovers, events):
             _finish_ehive_job(site)
             _check_handovers(site, handovers)

@@ -173,7 +173,7 @@ def make(commit: str, code: Path, folder: Path) -> None:
     under = as_released(code)
     with new_site(folder) as site, Cluster(site.folder, 1, under=lambda _: under) as cluster:
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         (site.folder / "staging").mkdir()
         (site.folder / "hive.sqlite").touch()
         Hive(Address.of(f"sqlite:///{site.folder}/hive.sqlite"))

@@ -11,7 +11,7 @@ from msgspec import structs
 from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Applied, Outcome
-from lockd.persistence.memory import MemoryShelf, MemoryView
+from lockd.persistence.memory import MemorySnapshots, MemoryView
 from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError, RaftError
 from lockd.raft.journal import Journal, WriteBatch
@@ -34,7 +34,7 @@ class Disk:
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
-        self.snapshot_files = MemoryShelf()
+        self.snapshot_files = MemorySnapshots()
         self.batches: list[dict[bytes, bytes | None]] = []
         self.held = False
 
@@ -106,13 +106,13 @@ class Member:
             self.id,
             self.file or frozenset(self.cluster.members),
             store=self.disk,
-            shelf=self.disk.snapshot_files,
+            snapshot_files=self.disk.snapshot_files,
             link=self,
             clock=self,
             rng=random.Random(self.cluster.world.rng.getrandbits(64)),
             offload=self._offload,
             settings=replace(self.cluster.settings, machine_version=self.machine_version),
-            judge=lambda credential, command: self.judge(credential, command),
+            authorizer=lambda credential, command: self.judge(credential, command),
         )
         self.replica.states = self.states
         self.process.start(self._run())
@@ -135,7 +135,7 @@ class Member:
     def lose_disk(self) -> None:
         self.disk = Disk()
 
-    def propose(self, make: Callable[[c.Call], c.Command], timeout_s: float = 5.0) -> "Proposal":
+    def propose(self, make: Callable[[c.CallId], c.Command], timeout_s: float = 5.0) -> "Proposal":
         proposal = Proposal()
         self.process.call(lambda: self.process.start(proposal.run(self.replica, make, timeout_s)))
         return proposal
@@ -172,7 +172,7 @@ class Proposal:
     def __init__(self) -> None:
         self.outcome: Outcome | RaftError | None = None
 
-    async def run(self, replica: Replica, make: Callable[[c.Call], c.Command], timeout_s: float) -> None:
+    async def run(self, replica: Replica, make: Callable[[c.CallId], c.Command], timeout_s: float) -> None:
         try:
             self.outcome = await replica.calls.propose(make(replica.calls.new_call()), timeout_s)
         except RaftError as error:
@@ -285,6 +285,6 @@ class Cluster:
             peer.process.call(peer.replica.link_down, member.id)
 
 
-def acquire(call: c.Call, number: int) -> c.Acquire:
+def acquire(call: c.CallId, number: int) -> c.Acquire:
     request = c.Request(c.Key("test", c.FREE_ID + b"%016d" % number), b"asked %d" % number, 240_000)
     return c.Acquire(call=call, request=request, wants=(c.Want(f"lock{number}", c.Mode.EXCLUSIVE),))

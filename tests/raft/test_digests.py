@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from lockd.raft import codec
 from lockd.raft.errors import NoLeader
 from lockd.raft.safeguards import digests
-from lockd.raft.safeguards.problems import Kind
+from lockd.raft.safeguards.problems import ProblemKind
 from tests.raft.cluster import Cluster, Member
 from tests.raft.test_identity import attach, problems, started
 
@@ -57,7 +57,7 @@ def test_a_record_that_was_lost_on_disk_is_found_soon_after_the_restart():
     attach(member, records)
     cluster.until(lambda: all(map(problems, cluster.alive)), within=15.0)
     assert compared(cluster) > first
-    assert [problems(each) for each in cluster.alive] == [[(Kind.DIVERGED, member.id)]] * 3
+    assert [problems(each) for each in cluster.alive] == [[(ProblemKind.DIVERGED, member.id)]] * 3
 
 
 def test_a_diverged_leader_hands_over_and_answers_nobody_until_it_is_replaced():
@@ -83,5 +83,5 @@ def test_without_a_majority_for_one_state_all_nodes_report_and_keep_serving():
     one, two = cluster.members.values()
     change_a_hold(one)
     compared(cluster)
-    assert (problems(one), problems(two)) == ([(Kind.DIVERGED, 2)], [(Kind.DIVERGED, 1)])
+    assert (problems(one), problems(two)) == ([(ProblemKind.DIVERGED, 2)], [(ProblemKind.DIVERGED, 1)])
     cluster.do(range(9, 10), through=one)

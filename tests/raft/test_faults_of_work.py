@@ -193,7 +193,7 @@ def test_12_no_entry_of_ours_is_in_the_log_in_a_later_term_than_its_epoch():
 
 
 def _acquiring(number: int) -> Any:
-    def make(call: c.Call) -> c.Acquire:
+    def make(call: c.CallId) -> c.Acquire:
         request = c.Request(c.Key("test", c.FREE_ID + b"%016d" % number), b"", 240_000)
         return c.Acquire(call=call, request=request, wants=(c.Want(f"lock{number}", c.Mode.EXCLUSIVE),))
 
@@ -363,7 +363,7 @@ def test_16_a_leader_under_load_hands_over():
     keep_busy(100)
     cluster.run(0.02)
     term = leader.replica.engine.term
-    leader.process.call(leader.replica.hand_over)
+    leader.process.call(leader.replica.transfer_leadership)
     cluster.until(lambda: not leader.replica.engine.is_leader, within=1.0)
     cluster.until(lambda: any(m is not leader for m in cluster._leaders()), within=1.0)
     assert cluster.leader.replica.engine.term == term + 1

@@ -9,14 +9,14 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import Granted, Opened, What
+from lockd.machine.outcomes import EventKind, Granted, Opened
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import journal
 from lockd.raft.history import pruning, query
 from lockd.raft.history.backfill import backfill, export
-from lockd.raft.history.pruning import Bounds
-from lockd.raft.history.query import Ask, HistoryPage, Past, read
+from lockd.raft.history.pruning import Retention
+from lockd.raft.history.query import HistoryPage, HistoryQuery, HistoryRow, read
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import HEAD, Head, decode_time
 from lockd.raft.ports import Link
@@ -32,7 +32,7 @@ class Locks:
         self.cluster = cluster
         self.asked = 0
 
-    def do(self, make: Callable[[c.Call], c.Command], through: Member | None = None) -> Any:
+    def do(self, make: Callable[[c.CallId], c.Command], through: Member | None = None) -> Any:
         proposal = (through or self.cluster.leader).propose(make)
         self.cluster.until(lambda: proposal.outcome is not None)
         return proposal.outcome
@@ -67,16 +67,16 @@ def page(member: Member, name: str = "", **asked: Any) -> HistoryPage:
     history, offload = member.replica.history, member.replica.history.offload
     history.offload = at_once
     try:
-        return asyncio.run(read(history, member.replica.state, Ask(name=name, **asked)))
+        return asyncio.run(read(history, member.replica.state, HistoryQuery(name=name, **asked)))
     finally:
         history.offload = offload
 
 
-def history(member: Member, name: str = "", **asked: Any) -> list[Past]:
+def history(member: Member, name: str = "", **asked: Any) -> list[HistoryRow]:
     return page(member, name, **asked).rows
 
 
-def everywhere(cluster: Cluster, name: str = "", **asked: Any) -> list[Past]:
+def everywhere(cluster: Cluster, name: str = "", **asked: Any) -> list[HistoryRow]:
     """Returns the history after checking that all nodes report the same one."""
     cluster.settle()
     first, *others = [history(member, name, **asked) for member in cluster.alive]
@@ -102,9 +102,9 @@ def test_each_hold_has_a_row_that_says_why_it_ended(locks):
 
     assert [(row.token, row.end, row.why) for row in rows] == [
         (held, None, ""),
-        (expired, What.EXPIRED, ""),
-        (broken, What.BROKEN, "hangs"),
-        (released, What.RELEASED, ""),
+        (expired, EventKind.EXPIRED, ""),
+        (broken, EventKind.BROKEN, "hangs"),
+        (released, EventKind.RELEASED, ""),
     ]
     assert [row.wants for row in rows] == [(Want("a", SHARED),)] + [(Want("a", EXCLUSIVE),)] * 3
     assert (rows[3].owner, rows[3].identity, rows[3].reason) == ("cron", "ann", "nightly")
@@ -115,7 +115,7 @@ def test_each_hold_has_a_row_that_says_why_it_ended(locks):
 def test_a_row_can_be_read_before_the_next_tick(locks, monkeypatch):
     locks.churn("a", 1)
     leader = locks.cluster.leader
-    monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
+    monkeypatch.setattr(leader.replica, "_run_periodic_work", lambda _now: None)
     tokens = locks.churn("b", 2)
     assert leader.replica.history.pending
     assert [row.token for row in history(leader, "b")] == tokens[::-1]
@@ -147,7 +147,7 @@ def test_a_wait_in_vain_has_a_row_too(locks):
     )
     locks.cluster.until(lambda: waiting.outcome is not None)
     _, row = everywhere(locks.cluster, "a")
-    assert (row.token, row.end, row.why, row.owner) == (0, What.LEFT, "timed out", "late")
+    assert (row.token, row.end, row.why, row.owner) == (0, EventKind.LEFT, "timed out", "late")
     assert row.ended_ms - row.began_ms >= 1_000
 
 
@@ -158,7 +158,7 @@ def test_a_set_has_a_row_under_each_of_its_names(locks):
     locks.free(token)
     rows = [everywhere(locks.cluster, name)[0] for name in "abc"]
     assert {(row.token, row.end, row.wants) for row in rows} == {
-        (token, What.RELEASED, tuple(Want(name, EXCLUSIVE) for name in "bac"))
+        (token, EventKind.RELEASED, tuple(Want(name, EXCLUSIVE) for name in "bac"))
     }
 
 
@@ -169,7 +169,7 @@ def test_what_ends_with_its_session_says_so(locks):
     locks.take("a", session=opened.session)
     locks.do(lambda call: c.CloseSession(call=call, caller="ann", session=opened.session))
     (row,) = everywhere(locks.cluster, "a")
-    assert (row.end, row.why, row.session) == (What.RELEASED, "session ended", opened.session)
+    assert (row.end, row.why, row.session) == (EventKind.RELEASED, "session ended", opened.session)
 
 
 def test_pages_together_have_every_row_once(locks, monkeypatch):
@@ -179,7 +179,7 @@ def test_pages_together_have_every_row_once(locks, monkeypatch):
     locks.cluster.settle()
     leader = locks.cluster.leader
     whole = history(leader)
-    assert [row.place.name for row in whole] == ["a"] * 5 + ["a/b"] * 3 + ["a/c"] + ["b"] * 3 + ["é"] * 4
+    assert [row.cursor.name for row in whole] == ["a"] * 5 + ["a/b"] * 3 + ["a/c"] + ["b"] * 3 + ["é"] * 4
     assert [row.token for row in whole if row.end is None] == [held[1], held[0], held[2], held[3]]
 
     for limit, looked_at in ((1, 5000), (2, 5000), (5, 5000), (100, 1), (100, 3)):
@@ -297,7 +297,7 @@ def test_where_another_lockd_was_at_work_meanwhile_it_says_from_when_it_is_compl
 def small(**bounds: int) -> Locks:
     cluster = Cluster(boot=False)
     cluster.settings = type(cluster.settings)(
-        timing=cluster.settings.timing, wall=cluster.settings.wall, history=Bounds(**bounds)
+        timing=cluster.settings.timing, wall=cluster.settings.wall, history=Retention(**bounds)
     )
     for member in cluster.members.values():
         member.boot()

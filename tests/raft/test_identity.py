@@ -7,7 +7,7 @@ from lockd.machine.outcomes import Granted
 from lockd.machine.versions import IDENTITY
 from lockd.raft.errors import NoLeader
 from lockd.raft.peer_messages import Content, Envelope, PeerStatus
-from lockd.raft.safeguards.problems import Kind
+from lockd.raft.safeguards.problems import ProblemKind
 from tests.raft.cluster import Cluster, Member
 
 BEFORE = IDENTITY - 1
@@ -57,7 +57,7 @@ def ids(cluster: Cluster) -> set[str]:
     return {member.replica.cluster_id for member in cluster.alive}
 
 
-def problems(member: Member) -> list[tuple[Kind, int]]:
+def problems(member: Member) -> list[tuple[ProblemKind, int]]:
     return [(problem.kind, problem.node) for problem in member.replica.monitor.problems]
 
 
@@ -127,7 +127,7 @@ def test_a_foreign_node_is_not_elected_even_if_it_starts_first(options: dict[str
         cluster.run(2.0)
     assert list(two.replica.state.holds) == [*state, 4]
     assert list(three.replica.journal) == list(old.members[3].disk.journal)
-    assert problems(one) == problems(two) == problems(three) == [(Kind.FOREIGN_NODE, 3)]
+    assert problems(one) == problems(two) == problems(three) == [(ProblemKind.FOREIGN_NODE, 3)]
     (own,) = [line["event"] for line in logs if "does not belong" in line["event"]]
     assert ours in own
     assert (old.leader.replica.cluster_id or "had no ID") in own
@@ -162,7 +162,7 @@ def test_a_short_log_from_before_cluster_ids_is_foreign_in_an_upgraded_cluster()
     attach(stranger, old.members[stranger.id].disk.records)
     for _ in range(2):
         cluster.run(2.0)
-        assert [problems(member) for member in cluster.alive] == [[(Kind.FOREIGN_NODE, stranger.id)]] * 3
+        assert [problems(member) for member in cluster.alive] == [[(ProblemKind.FOREIGN_NODE, stranger.id)]] * 3
         assert stranger.replica.journal.last == old.leader.replica.journal.last
         attach(stranger, stranger.disk.records)
 
@@ -196,7 +196,7 @@ def test_the_directory_of_a_single_node_does_not_grant_locks_beside_the_cluster(
     cluster.until(lambda: early.outcome)
     assert isinstance(early.outcome, NoLeader)
     assert not stranger.replica.reaches_leader
-    assert problems(stranger) == [(Kind.FOREIGN_NODE, 1)]
+    assert problems(stranger) == [(ProblemKind.FOREIGN_NODE, 1)]
 
 
 def test_a_single_node_that_was_killed_before_it_stored_its_id_as_committed_follows_nobody():

@@ -45,7 +45,7 @@ def test_a_cluster_is_founded_once_all_have_said_that_they_are_blank():
     cluster.run(10.0)
     assert not joined(first)
     assert not joined(second)
-    assert first.replica.entering.missing == second.replica.entering.missing == [3]
+    assert first.replica.joiner.missing == second.replica.joiner.missing == [3]
     third.boot()
     cluster.do(range(3))
     assert all(joined(member) for member in cluster.members.values())
@@ -175,7 +175,7 @@ def test_the_member_that_is_missing_may_be_the_one_that_remembers():
     lost.boot()
     cluster.do(range(3, 6))
     cluster.run(10.0)
-    assert lost.replica.entering.missing == [away.id]
+    assert lost.replica.joiner.missing == [away.id]
     assert not joined(lost)
     away.boot()
     cluster.until(lambda: joined(lost))

@@ -7,7 +7,7 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted, MemberChanged
-from lockd.machine.tables import GONE, LEARNS
+from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
 from lockd.raft.membership.members import REPLACED_AFTER_S
@@ -30,7 +30,7 @@ def ask(cluster: Cluster, part: int, node: int, through: Member | None = None) -
 
 
 def voters(cluster: Cluster) -> list[int]:
-    return sorted(cluster.leader.replica.members.roster.voters)
+    return sorted(cluster.leader.replica.members.config.voters)
 
 
 def waiting(cluster: Cluster) -> list[int]:
@@ -63,8 +63,10 @@ def grown(size: int = 3) -> Cluster:
     restart(cluster.members[1])
     cluster.until(lambda: waiting(cluster) == list(range(2, size + 1)))
     for node in range(2, size + 1):
-        assert ask(cluster, LEARNS, node) == ""
-    cluster.until(lambda: voters(cluster) == list(range(1, size + 1)) and not cluster.leader.replica.members.is_due)
+        assert ask(cluster, LEARNER, node) == ""
+    cluster.until(
+        lambda: voters(cluster) == list(range(1, size + 1)) and not cluster.leader.replica.members.is_unsettled
+    )
     return cluster
 
 
@@ -72,9 +74,9 @@ def standing_by(cluster: Cluster) -> Member:
     """Adds a fourth node, and waits until it knows that it is a learner."""
     start(cluster, 4)
     cluster.until(lambda: waiting(cluster) == [4])
-    assert ask(cluster, LEARNS, 4) == ""
+    assert ask(cluster, LEARNER, 4) == ""
     new = cluster.members[4]
-    cluster.until(lambda: 4 in new.replica.members.roster.learners)
+    cluster.until(lambda: 4 in new.replica.members.config.learners)
     return new
 
 
@@ -106,11 +108,11 @@ def test_an_even_number_is_passed_and_not_kept():
     cluster = grown()
     start(cluster, 4)
     cluster.until(lambda: waiting(cluster) == [4])
-    assert ask(cluster, LEARNS, 4) == ""
+    assert ask(cluster, LEARNER, 4) == ""
     cluster.run(2.0)
     assert voters(cluster) == [1, 2, 3]
-    assert sorted(cluster.leader.replica.members.roster.learners) == [4]
-    assert ask(cluster, GONE, 2) == ""
+    assert sorted(cluster.leader.replica.members.config.learners) == [4]
+    assert ask(cluster, REMOVED, 2) == ""
     cluster.until(lambda: voters(cluster) == [1, 3, 4])
 
 
@@ -119,22 +121,22 @@ def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch
     cluster = grown()
     standing_by(cluster)
     leader = cluster.leader
-    monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
-    assert ask(cluster, GONE, next(node for node in (1, 2, 3) if node != leader.id)) == ""
-    cluster.until(lambda: 4 in leader.replica.members.roster.voters, within=2.0)
+    monkeypatch.setattr(leader.replica, "_run_periodic_work", lambda _now: None)
+    assert ask(cluster, REMOVED, next(node for node in (1, 2, 3) if node != leader.id)) == ""
+    cluster.until(lambda: 4 in leader.replica.members.config.voters, within=2.0)
 
 
 def test_only_who_waits_is_let_in():
     cluster = grown()
-    assert "is not waiting to join" in ask(cluster, LEARNS, 9)
-    assert "still running with its data" in ask(cluster, LEARNS, cluster.followers[0].id)
+    assert "is not waiting to join" in ask(cluster, LEARNER, 9)
+    assert "still running with its data" in ask(cluster, LEARNER, cluster.followers[0].id)
     assert voters(cluster) == [1, 2, 3]
 
 
 def test_any_node_takes_the_change():
     cluster = grown()
     follower, other = cluster.followers
-    assert ask(cluster, GONE, other.id, through=follower) == ""
+    assert ask(cluster, REMOVED, other.id, through=follower) == ""
     assert other.id not in voters(cluster)
 
 
@@ -152,10 +154,10 @@ def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_nu
     cluster = grown()
     member = cluster.followers[0]
     cluster.settle()
-    before = member.replica.members.roster
-    member.process.start(member.replica.entering._catch_up(highest_term=0))
+    before = member.replica.members.config
+    member.process.start(member.replica.joiner._catch_up(highest_term=0))
     cluster.run(1.0)
-    assert member.replica.members.roster == before
+    assert member.replica.members.config == before
 
 
 # -- removing
@@ -164,7 +166,7 @@ def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_nu
 def test_who_is_removed_stops_and_so_does_each_later_start():
     cluster = grown()
     gone = cluster.followers[0]
-    assert ask(cluster, GONE, gone.id) == ""
+    assert ask(cluster, REMOVED, gone.id) == ""
     cluster.until(lambda: is_removed(gone))
     gone.failure = None
     gone.boot()
@@ -176,7 +178,7 @@ def test_a_node_that_stands_by_hears_of_its_removal():
     cluster = grown()
     standby = standing_by(cluster)
     standby.kill()
-    assert ask(cluster, GONE, 4) == ""
+    assert ask(cluster, REMOVED, 4) == ""
     standby.boot()
     cluster.until(lambda: is_removed(standby))
 
@@ -184,7 +186,7 @@ def test_a_node_that_stands_by_hears_of_its_removal():
 def test_a_leader_hands_over_before_it_is_removed():
     cluster = grown()
     leader = cluster.leader
-    assert ask(cluster, GONE, leader.id) == ""
+    assert ask(cluster, REMOVED, leader.id) == ""
     cluster.until(lambda: is_removed(leader))
     assert leader.id not in voters(cluster)
     cluster.do(range(20, 23))
@@ -193,11 +195,11 @@ def test_a_leader_hands_over_before_it_is_removed():
 def test_back_to_one():
     cluster = grown()
     for node in (2, 3):
-        assert ask(cluster, GONE, node) == ""
+        assert ask(cluster, REMOVED, node) == ""
         cluster.until(lambda node=node: is_removed(cluster.members[node]))  # type: ignore[misc]
     restart(cluster.members[1])
     cluster.do(range(20, 23))
-    assert "is the last voter" in ask(cluster, GONE, 1)
+    assert "is the last voter" in ask(cluster, REMOVED, 1)
 
 
 def test_no_majority_is_voted_away():
@@ -205,7 +207,7 @@ def test_no_majority_is_voted_away():
     follower, other = cluster.followers
     follower.kill()
     cluster.run(1.0)
-    assert "the 2 remaining voters would have no quorum" in ask(cluster, GONE, other.id)
+    assert "the 2 remaining voters would have no quorum" in ask(cluster, REMOVED, other.id)
     assert voters(cluster) == [1, 2, 3]
 
 
@@ -217,10 +219,10 @@ def test_a_host_that_is_gone_for_good_is_removed_and_another_one_takes_its_place
     lost = cluster.followers[0]
     lost.kill()
     cluster.run(1.0)
-    assert ask(cluster, GONE, lost.id) == ""
+    assert ask(cluster, REMOVED, lost.id) == ""
     start(cluster, 4)
     cluster.until(lambda: waiting(cluster) == [4])
-    assert ask(cluster, LEARNS, 4) == ""
+    assert ask(cluster, LEARNER, 4) == ""
     cluster.until(lambda: 4 in voters(cluster))
     cluster.do(range(20, 23))
 
@@ -236,7 +238,7 @@ def test_a_lost_disk_is_replaced_while_another_member_is_down():
     assert not lost.replica.journal.joined
     cluster.until(lambda: lost.replica.journal.joined)
     cluster.until(lambda: voters(cluster) == [1, 2, 3, 4, 5])
-    assert cluster.leader.replica.members.roster.voters[lost.id] == lost.replica.members.storage_id
+    assert cluster.leader.replica.members.config.voters[lost.id] == lost.replica.members.storage_id
 
 
 # -- before the log lists the members
@@ -250,7 +252,7 @@ def test_a_cluster_grows_by_its_file_as_long_as_most_of_it_has_stores():
         restart(cluster.members[node])
     cluster.until(lambda: cluster.members[4].replica.journal.joined)
     assert voters(cluster) == [1, 2, 3, 4]
-    assert not cluster.leader.replica.members.roster.is_listed
+    assert not cluster.leader.replica.members.config.is_replicated
 
 
 def test_a_lost_disk_rejoins_beside_a_node_that_waits():
@@ -364,16 +366,16 @@ def test_a_candidate_that_hears_of_a_removal_does_not_win_by_the_removed_vote(is
     removed = candidate if is_itself else first
 
     def cut_off_once_it_has_the_entry(_source: int, _target: int, envelope: Envelope) -> Content:
-        if removed.id not in leader.replica.members.roster.voters:
+        if removed.id not in leader.replica.members.config.voters:
             cluster.isolate(candidate)
         return envelope.content
 
     cluster.taps.append(cut_off_once_it_has_the_entry)
-    assert ask(cluster, GONE, removed.id) == ""
+    assert ask(cluster, REMOVED, removed.id) == ""
     cluster.until(lambda: engine.role == "candidate")
-    assert removed.id in candidate.replica.members.roster.voters
+    assert removed.id in candidate.replica.members.config.voters
     engine.deliver(first.id, engine.term, vote(engine.term))
     engine.observe_commit(journal.last, journal.term_of(journal.last))
-    cluster.until(lambda: removed.id not in candidate.replica.members.roster.voters)
+    cluster.until(lambda: removed.id not in candidate.replica.members.config.voters)
     engine.deliver(second.id, engine.term, vote(engine.term))
     assert not engine.is_leader, "it has the votes of two of the four that remain"

@@ -9,7 +9,7 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Answer, Granted, Queued
 from lockd.raft.errors import NoLeader, OutcomeUnknown
-from lockd.raft.pending_calls import Calls, Patience, Told
+from lockd.raft.pending_calls import CallResult, PendingCalls, Timeout
 from lockd.raft.withdrawals import RECONNECT_GRACE_S
 from tests.raft.cluster import Cluster, Member, acquire
 
@@ -17,7 +17,7 @@ NAME = "wanted"
 WORK_S = 3.0
 
 
-def asking(calls: Calls, number: int, wait_ms: int = 0) -> c.Acquire:
+def asking(calls: PendingCalls, number: int, wait_ms: int = 0) -> c.Acquire:
     request = c.Request(c.Key("test", c.FREE_ID + b"%d" % number), b"asked %d" % number, 240_000)
     wants = (c.Want(NAME, c.Mode.EXCLUSIVE),)
     return c.Acquire(call=calls.new_call(), request=request, wants=wants, wait_ms=wait_ms)
@@ -52,14 +52,14 @@ def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
     """The outcome has arrived, but the task has not resumed yet."""
     node = cluster.leader
     task: list[asyncio.Task[Any]] = []
-    answer_all = Calls.answer_all
+    answer_all = PendingCalls.answer_all
 
-    def cancelled_at_once(calls: Calls, given: Sequence[Answer]) -> None:
+    def cancelled_at_once(calls: PendingCalls, given: Sequence[Answer]) -> None:
         answer_all(calls, given)
         if task and any(isinstance(each.outcome, Granted) for each in given):
             task[0].cancel()
 
-    monkeypatch.setattr(Calls, "answer_all", cancelled_at_once)
+    monkeypatch.setattr(PendingCalls, "answer_all", cancelled_at_once)
     task.append(start(node, 1))
     cluster.until(lambda: node.replica.state.holds)
     cluster.until(lambda: not node.replica.state.holds)
@@ -97,7 +97,7 @@ def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster
 def test_what_is_asked_together_is_answered_together(cluster: Cluster):
     """This also holds through a follower, and calls that time out fail together."""
     for node in (cluster.leader, cluster.followers[0]):
-        heard: list[Sequence[Told]] = []
+        heard: list[Sequence[CallResult]] = []
         node.process.call(ask_together, node, heard, range(node.id * 100, node.id * 100 + 10))
         cluster.until(lambda heard=heard: heard)  # type: ignore[misc]
         assert [type(outcome) for _, outcome in heard[0]] == [Granted] * 10
@@ -112,6 +112,6 @@ def test_what_is_asked_together_is_answered_together(cluster: Cluster):
     assert len(node.replica.state.holds) == 20
 
 
-def ask_together(node: Member, heard: list[Sequence[Told]], locks: range) -> None:
+def ask_together(node: Member, heard: list[Sequence[CallResult]], locks: range) -> None:
     calls = node.replica.calls
-    calls.submit_all([acquire(calls.new_call(), lock) for lock in locks], Patience(WORK_S), heard.append)
+    calls.submit_all([acquire(calls.new_call(), lock) for lock in locks], Timeout(WORK_S), heard.append)

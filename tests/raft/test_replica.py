@@ -9,7 +9,15 @@ from lockd.machine.state import State
 from lockd.raft import codec
 from lockd.raft.proposal_queue import CONTENTION_BATCHES, ProposalQueue
 from lockd.raft.proposal_queue import decode_forwarded as from_follower
-from lockd.raft.proposals import BYTES_MAX, NODES, PRIORITY_QUEUE, WEIGHT_MAX, Proposal, split_into_proposals, weight
+from lockd.raft.proposals import (
+    BYTES_MAX,
+    NODE_QUEUE,
+    PRIORITY_QUEUE,
+    WEIGHT_MAX,
+    Proposal,
+    split_into_proposals,
+    weight,
+)
 from tests.raft.cluster import Cluster
 
 
@@ -17,7 +25,7 @@ def test_a_single_node_that_hands_over_answers_its_calls():
     """A single node has no peer to transfer leadership to."""
     cluster = Cluster(1)
     cluster.do(range(1))
-    cluster.leader.replica.hand_over()
+    cluster.leader.replica.transfer_leadership()
     cluster.do(range(1, 3))
 
 
@@ -30,7 +38,7 @@ def test_a_leader_that_hands_over_goes_on_until_a_follower_can_follow():
         cluster.isolate(member)
     waiting = cluster.acquire(2, through=leader)
     cluster.run(0.1)
-    leader.replica.hand_over()
+    leader.replica.transfer_leadership()
     cluster.heal()
     cluster.until(lambda: waiting.outcome is not None)
     cluster.until(lambda: not leader.replica.engine.is_leader)
@@ -67,7 +75,7 @@ def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
 
 def proposed(number: int, encoded: bytes, queue_key: str = "", *, weight: int = 1) -> Proposal:
     """Returns a proposal of one command with this call number."""
-    command = c.IsLocked(call=c.Call(1, 1, number), name="a")
+    command = c.IsLocked(call=c.CallId(1, 1, number), name="a")
     return Proposal(queue_key=queue_key, commands=[command], encoded=[encoded], weight=weight, size=len(encoded))
 
 
@@ -127,10 +135,10 @@ def test_a_caller_with_many_commands_does_not_stand_before_one_with_few():
 def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands():
     """Otherwise thousands of new requests could delay renewals until held locks expire."""
     asked: list[c.Command] = [
-        c.IsLocked(call=c.Call(1, 1, 1), name="a"),
-        c.KeepAlive(call=c.Call(1, 1, 2), caller="ann", session=1),
-        c.IsLocked(call=c.Call(1, 1, 3), name="a"),
-        c.Renew(call=c.Call(1, 1, 4), caller="ann", token=1, ttl_ms=5_000),
+        c.IsLocked(call=c.CallId(1, 1, 1), name="a"),
+        c.KeepAlive(call=c.CallId(1, 1, 2), caller="ann", session=1),
+        c.IsLocked(call=c.CallId(1, 1, 3), name="a"),
+        c.Renew(call=c.CallId(1, 1, 4), caller="ann", token=1, ttl_ms=5_000),
     ]
     commands = ProposalQueue()
     for each in split_into_proposals(asked, "", "ann"):
@@ -142,13 +150,13 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
 
 def test_what_was_asked_for_at_a_time_stays_together():
     """A proposal is split only when it reaches the limit of weight or size."""
-    locks = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
+    locks = [c.IsLocked(call=c.CallId(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
     pieces = split_into_proposals(locks, "token:1", "ann")
     assert [(each.queue_key, len(each.commands), each.weight) for each in pieces] == [
         ("ann", WEIGHT_MAX, WEIGHT_MAX),
         ("ann", 1, 1),
     ]
-    kept = c.KeepAlive(call=c.Call(1, 1, 99), caller="ann", session=1)
+    kept = c.KeepAlive(call=c.CallId(1, 1, 99), caller="ann", session=1)
     assert split_into_proposals([*locks, kept], "token:1", "ann")[:-1] == pieces, (
         "the same where each command is looked at"
     )
@@ -157,7 +165,9 @@ def test_what_was_asked_for_at_a_time_stays_together():
 
 
 def test_what_a_follower_proposes_stays_together_for_each_caller():
-    asked = [(c.IsLocked(call=c.Call(2, 1, number), name="a"), who) for number, who in enumerate(["ann", "bob", "ann"])]
+    asked = [
+        (c.IsLocked(call=c.CallId(2, 1, number), name="a"), who) for number, who in enumerate(["ann", "bob", "ann"])
+    ]
     found = from_follower([(codec.encode_command(command), who) for command, who in asked], 2, State())
     assert [(each.queue_key, [command.call.number for command in each.commands]) for each in found] == [
         ("ann", [0, 2]),
@@ -167,7 +177,7 @@ def test_what_a_follower_proposes_stays_together_for_each_caller():
 
 def test_a_piece_of_which_some_waits_already_adds_the_rest():
     commands = ProposalQueue()
-    asked = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(4)]
+    asked = [c.IsLocked(call=c.CallId(1, 1, number), name="a") for number in range(4)]
     for part in (asked[:2], asked[1:], asked):
         for each in split_into_proposals(part):
             commands.put(each)
@@ -186,7 +196,7 @@ def test_a_caller_fills_an_entry_only_while_it_is_the_only_one():
 
 @pytest.mark.parametrize(("refusal", "is_known"), [(Refusal.DENIED, True), (Refusal.UNKNOWN_CALLER, False)])
 def test_in_place_of_what_its_caller_may_not_give_the_log_takes_a_denial(refusal, is_known):
-    asked = c.IsLocked(call=c.Call(1, 1, 1), name="jobs")
+    asked = c.IsLocked(call=c.CallId(1, 1, 1), name="jobs")
     commands = ProposalQueue(lambda credential, command: refusal if (credential, command) == ("eve", asked) else None)
     commands.put(of_eve(asked), is_authorized=False)
     commands.put(proposed(2, b"of the node itself"))
@@ -199,7 +209,7 @@ def test_who_is_shut_out_while_a_command_waits_for_its_entry_is_denied():
     """The revocation may be in an earlier entry that has already been answered."""
     shut_out: set[str] = set()
     commands = ProposalQueue(lambda credential, _command: Refusal.UNKNOWN_CALLER if credential in shut_out else None)
-    waiting = [c.IsLocked(call=c.Call(1, 1, number), name="jobs") for number in (1, 2)]
+    waiting = [c.IsLocked(call=c.CallId(1, 1, number), name="jobs") for number in (1, 2)]
     for each in waiting:
         commands.put(of_eve(each), is_authorized=False)
     assert [codec.unpack(each) for each in encoded(commands.take(10**6, weight_max=1))] == waiting[:1]
@@ -220,15 +230,15 @@ def test_a_batch_takes_what_stays_within_its_weight():
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        (c.IsLocked(call=c.Call(1, 1, 1), name="a"), 1),
-        (c.Get(call=c.Call(1, 1, 1), name="a", limit=100), 11),
-        (c.ListHolds(call=c.Call(1, 1, 1), limit=1000), 101),
-        (c.ListHolds(call=c.Call(1, 1, 1), limit=1, owner="ann"), 501),
-        (c.ListHolds(call=c.Call(1, 1, 1), limit=1, mode=c.Mode.SHARED), 501),
-        (c.ListHolds(call=c.Call(1, 1, 1), limit=1000, owner="ann", token=1), 7),
-        (c.ListRegistered(call=c.Call(1, 1, 1), kind=c.Kind.CLIENT, limit=1000), 101),
-        (c.ListRegistered(call=c.Call(1, 1, 1), kind=c.Kind.CLIENT, limit=1000, name="ann"), 1),
-        (c.ListRegistered(call=c.Call(1, 1, 1), kind=c.Kind.CLIENT, limit=1000, id=1), 1),
+        (c.IsLocked(call=c.CallId(1, 1, 1), name="a"), 1),
+        (c.Get(call=c.CallId(1, 1, 1), name="a", limit=100), 11),
+        (c.ListHolds(call=c.CallId(1, 1, 1), limit=1000), 101),
+        (c.ListHolds(call=c.CallId(1, 1, 1), limit=1, owner="ann"), 501),
+        (c.ListHolds(call=c.CallId(1, 1, 1), limit=1, mode=c.Mode.SHARED), 501),
+        (c.ListHolds(call=c.CallId(1, 1, 1), limit=1000, owner="ann", token=1), 7),
+        (c.ListRegistered(call=c.CallId(1, 1, 1), kind=c.RegistryKind.CLIENT, limit=1000), 101),
+        (c.ListRegistered(call=c.CallId(1, 1, 1), kind=c.RegistryKind.CLIENT, limit=1000, name="ann"), 1),
+        (c.ListRegistered(call=c.CallId(1, 1, 1), kind=c.RegistryKind.CLIENT, limit=1000, id=1), 1),
     ],
 )
 def test_what_reads_much_weighs_much(command, expected):
@@ -238,10 +248,10 @@ def test_what_reads_much_weighs_much(command, expected):
 @pytest.mark.parametrize(
     ("command", "queue_key"),
     [
-        (c.OpenNode(call=c.Call(1, 1, 1)), PRIORITY_QUEUE),
-        (c.Withdraw(call=c.Call(1, 1, 1), key=c.Key("", b"k"), ended=c.Call(1, 1, 0)), NODES),
-        (c.Barrier(call=c.Call(1, 1, 1)), NODES),
-        (c.IsLocked(call=c.Call(1, 1, 1), name="a"), "token:1"),
+        (c.OpenNode(call=c.CallId(1, 1, 1)), PRIORITY_QUEUE),
+        (c.Withdraw(call=c.CallId(1, 1, 1), key=c.Key("", b"k"), ended=c.CallId(1, 1, 0)), NODE_QUEUE),
+        (c.Barrier(call=c.CallId(1, 1, 1)), NODE_QUEUE),
+        (c.IsLocked(call=c.CallId(1, 1, 1), name="a"), "token:1"),
     ],
 )
 def test_what_a_node_does_for_those_who_left_takes_turns_with_callers(command, queue_key):

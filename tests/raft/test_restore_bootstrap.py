@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.backup.format import Head, measured, read, written
-from lockd.backup.rebase import AHEAD_PER_S, GENERATION, go_ahead, seed_records
+from lockd.backup.format import BackupHeader, encode_backup, header_fields, read
+from lockd.backup.rebase import AHEAD_PER_S, GENERATION, rebase_state, seed_records
 from lockd.machine import commands as c
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
@@ -14,19 +14,19 @@ from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import Fatal
 from tests.raft.cluster import Cluster, Member
 
-HEAD = Head(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
+HEAD = BackupHeader(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
 
 
 def backup_of(member: Member) -> bytes:
     member.replica.compaction.wants_state = True  # the coming write has the whole state
     member.cluster.run(0.1)
     view = member.disk.view()
-    return b"".join(part for part, _ in written(replace(HEAD, **measured(view)), view))
+    return b"".join(part for part, _ in encode_backup(replace(HEAD, **header_fields(view)), view))
 
 
 def restore(member: Member, backup: bytes, quiet_ms: int = 0) -> None:
     state = read(backup).state
-    go_ahead(state, age_ms=0, now_ms=0, keeps_tokens=True)
+    rebase_state(state, age_ms=0, now_ms=0, keeps_tokens=True)
     member.lose_disk()
     member.disk.records = seed_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms)
 
@@ -154,7 +154,7 @@ def test_a_node_that_was_copied_back_later_joins_as_if_its_disk_was_lost(backup:
 
 def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:
     state = read(backup).state
-    go_ahead(state, now_ms - taken_ms, now_ms, keeps_tokens=True)
+    rebase_state(state, now_ms - taken_ms, now_ms, keeps_tokens=True)
     return state
 
 
@@ -164,12 +164,12 @@ def test_a_backup_asks_for_no_newer_lockd_than_its_content_needs(quotas: list[in
     cluster.do(range(2))
     for number, most in enumerate(quotas):
         request = c.Request(c.Key("test", c.FREE_ID + b"quota %010d" % number), b"asked", 240_000)
-        bounds = (c.Bound(c.Counted.HOLDS, most),) if most else ()
+        bounds = (c.QuotaLimit(c.QuotaResource.HOLDS, most),) if most else ()
         cluster.leader.propose(lambda call, r=request, b=bounds: c.SetQuota(call=call, request=r, prefix="x", bounds=b))  # type: ignore[misc]
         cluster.run(0.1)
     backup = read(backup_of(cluster.leader))
-    assert backup.head.machine == backup.state.scalars.version == needed
-    assert backup.head.cluster_id == cluster.leader.replica.cluster_id
+    assert backup.header.machine == backup.state.scalars.version == needed
+    assert backup.header.cluster_id == cluster.leader.replica.cluster_id
 
 
 def test_every_restore_has_a_new_id_and_names_the_cluster_that_it_came_from(backup: bytes):
@@ -189,7 +189,7 @@ def test_a_later_restore_starts_above_all_numbers_of_an_earlier_one(
         store = MemoryStore()
         state = restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms)
         view = MemoryStore(seed_records(state, store, index=7, quiet_ms=0)).view()
-        backup = b"".join(part for part, _ in written(HEAD, view))
+        backup = b"".join(part for part, _ in encode_backup(HEAD, view))
     first = restored_state(backup, taken_ms=taken_ms, now_ms=taken_ms + 2 * day_ms).scalars
     second = restored_state(
         backup, taken_ms=taken_ms + 1000 * second_taken_s, now_ms=taken_ms + 2 * day_ms + 1000

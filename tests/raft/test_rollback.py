@@ -5,7 +5,7 @@ import pytest
 from lockd.machine.versions import IDENTITY
 from lockd.raft.errors import RolledBack
 from lockd.raft.peer_messages import Envelope, Origin, PeerStatus, encode
-from lockd.raft.safeguards.problems import Kind
+from lockd.raft.safeguards.problems import ProblemKind
 from lockd.raft.safeguards.rollback import RollbackDetector
 from tests.raft.cluster import Cluster, Member
 from tests.raft.test_identity import BEFORE, attach, problems, started, upgrade
@@ -27,7 +27,7 @@ def test_the_node_is_told_and_rejoins_with_an_empty_store(make, locks: int):
     cluster.run(0.1)
     attach(member, snapshot)
     cluster.until(lambda: is_told(member))
-    assert problems(cluster.leader) == [(Kind.ROLLED_BACK, member.id)]
+    assert problems(cluster.leader) == [(ProblemKind.ROLLED_BACK, member.id)]
     attach(member, {})
     cluster.until(lambda: member.replica.journal.joined)
     cluster.settle()

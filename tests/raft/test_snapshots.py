@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from lockd.machine.state import State
-from lockd.persistence.memory import MemoryShelf, MemoryStore
+from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.raft import codec, journal, peer_messages
 from lockd.raft import snapshot as snapshot_module
 from lockd.raft.errors import LinkError
@@ -57,7 +57,7 @@ def records() -> dict[bytes, bytes]:
 
 @pytest.fixture
 def made(records) -> tuple[SnapshotManifest, bytes]:
-    files = MemoryShelf()
+    files = MemorySnapshots()
     snapshots = Snapshots(files, offload)
     asyncio.run(snapshots.create(MemoryStore(records).view(), 12, 1))
     assert snapshots.newest
@@ -66,8 +66,8 @@ def made(records) -> tuple[SnapshotManifest, bytes]:
 
 def fetch_each(
     source: Source, manifest: SnapshotManifest, times: int
-) -> tuple[list[LoadedSnapshot | None], MemoryShelf]:
-    files = MemoryShelf()
+) -> tuple[list[LoadedSnapshot | None], MemorySnapshots]:
+    files = MemorySnapshots()
     snapshots = Snapshots(files, offload)
     return [asyncio.run(snapshots.fetch(source, 2, manifest)) for _ in range(times)], files
 
@@ -111,7 +111,7 @@ def test_a_short_body_is_no_body_and_the_next_fetch_goes_on(made):
 
 def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
     manifest, body = made
-    files = MemoryShelf()
+    files = MemorySnapshots()
     snapshots = Snapshots(files, offload)
     for number in range(3):
         superseded = SnapshotManifest(number + 1, 1, manifest.size, hashlib.sha256(bytes(number)).digest())
@@ -148,7 +148,7 @@ def test_a_body_that_matches_its_manifest_and_is_no_snapshot_is_refused(body: by
 
 def test_a_node_serves_the_newest_only_and_ends_short_when_it_is_replaced(records):
     async def serve() -> None:
-        snapshots = Snapshots(MemoryShelf(), offload)
+        snapshots = Snapshots(MemorySnapshots(), offload)
         await snapshots.create(MemoryStore(records).view(), 12, 1)
         manifest = snapshots.newest
         assert manifest

@@ -17,7 +17,7 @@ def request(id: str) -> c.Request:
     return c.Request(c.Key("ann", c.FREE_ID + id.encode()), b"asked", 10**9)
 
 
-def do(cluster: Cluster, make: Callable[[c.Call], c.Command]) -> Any:
+def do(cluster: Cluster, make: Callable[[c.CallId], c.Command]) -> Any:
     proposal = cluster.leader.propose(make)
     cluster.until(lambda: proposal.outcome is not None)
     return proposal.outcome

@@ -65,7 +65,7 @@ def test_one_that_only_a_feature_needs_waits_until_somebody_wants_it():
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     cluster.run(2.0)
     assert in_force(cluster) == {AUTOMATIC}
-    with cluster.followers[0].replica.gate.wanting(ON_DEMAND):
+    with cluster.followers[0].replica.version_gate.wanting(ON_DEMAND):
         cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
 
 
@@ -74,7 +74,7 @@ def test_who_wanted_it_in_vain_does_not_bring_it_later():
     cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     for member in cluster.alive:
-        with member.replica.gate.wanting(ON_DEMAND):
+        with member.replica.version_gate.wanting(ON_DEMAND):
             cluster.run(1.0)
     cluster.run(1.0)
     change(cluster.members[3], ON_DEMAND)

@@ -3,7 +3,7 @@
 import pytest
 
 from lockd.machine.outcomes import Granted
-from lockd.machine.tables import GONE
+from lockd.machine.tables import REMOVED
 from lockd.raft.errors import RaftError, VotersDropped
 from tests.raft.cluster import Cluster, Member
 from tests.raft.test_identity import started
@@ -47,7 +47,7 @@ def test_a_cluster_that_was_shrunk_by_commands_starts_with_the_small_file_after_
     cluster = grown()
     last = cluster.leader
     for other in cluster.followers:
-        assert ask(cluster, GONE, other.id) == ""
+        assert ask(cluster, REMOVED, other.id) == ""
         cluster.until(lambda gone=other: gone.failure)  # type: ignore[misc]
     restart_with(last, last.id)
     assert is_granted(last, 9)
@@ -61,7 +61,7 @@ def test_two_of_five_nodes_with_the_file_of_three_are_no_quorum():
         restart_with(member, 1, 2, 3)
     assert is_granted(cluster.members[4], 9)
     assert not is_granted(one, 9)
-    assert "does not name nodes 4, 5" in one.replica.members.complaint
+    assert "does not name nodes 4, 5" in one.replica.members.config_warning
 
 
 def test_stale_files_on_two_nodes_do_not_drop_the_voters_one_by_one():
@@ -71,7 +71,7 @@ def test_stale_files_on_two_nodes_do_not_drop_the_voters_one_by_one():
         for member in (one, two):
             restart_with(member, *file)
         cluster.run(3.0)
-    assert list(one.replica.members.roster.voters) == [1, 2, 3, 4, 5]
+    assert list(one.replica.members.config.voters) == [1, 2, 3, 4, 5]
 
 
 def test_the_file_takes_out_one_voter_at_a_time_if_all_nodes_have_it():
@@ -110,4 +110,4 @@ def test_a_file_with_nodes_that_never_ran_leaves_no_trace(wrong: tuple[int, ...]
     restart_with(member, *wrong)
     cluster.run(3.0)
     restart_with(member)
-    assert list(member.replica.members.roster.voters) == [1, 2, 3]
+    assert list(member.replica.members.config.voters) == [1, 2, 3]

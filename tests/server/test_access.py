@@ -13,7 +13,7 @@ from lockd.config import Auth, DeclaredToken
 from lockd_client.proto import lockapi_pb2, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, Talk, running
+from tests.support.node import WITHIN_S, Node, Refusal, StreamClient, running
 
 ADMIN, CI, READER = "a" * 40, "c" * 40, "r" * 40
 
@@ -171,7 +171,7 @@ def test_what_is_another_identitys_is_let_alone_but_by_force():
         assert (await ask(node, ADMIN, "Unlock", token=token)).outcome == pb.NOT_HELD
         assert (await ask(node, ADMIN, "Renew", token=token, ttl_ms=60_000)).outcome == pb.NOT_HELD
         assert await refused(node, CI, "Unlock", token=token, force=True) == "PERMISSION_DENIED"
-        watch = Talk(node.locks.Watch(pb.WatchRequest(), metadata=bearer(READER)))
+        watch = StreamClient(node.locks.Watch(pb.WatchRequest(), metadata=bearer(READER)))
         await watch.read()
         assert (await ask(node, ADMIN, "Unlock", token=token, force=True, reason="stuck", owner="ann@desk")).released
         (event,) = (await watch.read()).events
@@ -196,7 +196,7 @@ def test_a_session_is_its_identitys():
 
 def test_watching_shows_no_name_outside_of_the_prefixes():
     async def scenario(node: Node) -> None:
-        watch = Talk(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
+        watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
         await watch.read()
         await ask(node, ADMIN, "Lock", wants=[pb.Want(name="db/secret"), pb.Want(name="ci/a")])
         (event,) = (await watch.read()).events
@@ -340,20 +340,20 @@ def test_streams_and_watches_of_a_revoked_token_end():
     async def scenario(node: Node) -> None:
         id = await create(node, "n" * 40)
         await ask(node, ADMIN, "Lock", name="a")
-        stream = Talk(node.locks.Stream(metadata=bearer("n" * 40)))
+        stream = StreamClient(node.locks.Stream(metadata=bearer("n" * 40)))
         waits = pb.Operation(id=1, lock=pb.LockRequest(name="a", wait_ms=-1))
         await stream.send(waits)
         assert (await stream.result()).lock.outcome == pb.QUEUED
-        watch = Talk(node.locks.Watch(pb.WatchRequest(), metadata=bearer("n" * 40)))
+        watch = StreamClient(node.locks.Watch(pb.WatchRequest(), metadata=bearer("n" * 40)))
         await watch.read()
-        other = Talk(node.locks.Stream(metadata=bearer(READER)))
+        other = StreamClient(node.locks.Stream(metadata=bearer(READER)))
         await other.send(pb.Operation(id=1, status=pb.StatusRequest()))
         await other.result()
         await ask(node, ADMIN, "RevokeToken", token_id=id)
         await stream.send(pb.Operation(id=2, is_locked=pb.IsLockedRequest(name="a")))
         assert (await stream.result()).error.reason == "UNAUTHENTICATED", "at once, whoever looks when"
-        node.streams.end_unknown()
-        node.watches.end_unknown()
+        node.streams.end_revoked()
+        node.watches.end_revoked()
         for talk in (stream, watch):
             with pytest.raises(Refusal, match="UNAUTHENTICATED"):
                 await talk.read()
@@ -386,7 +386,7 @@ def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
         requests.put_nowait(pb.StreamRequest(operations=[pb.Operation(id=2, lock=lock)]))
         await async_eventually(lambda: node.replica.state.waiters, WITHIN_S)
         await ask(node, ADMIN, "RevokeToken", token_id=id)
-        node.streams.end_unknown()
+        node.streams.end_revoked()
         await async_eventually(lambda: not node.replica.state.waiters, WITHIN_S)
         assert not node.admission.caller_limits.waiting
         assert not node.unsent._bytes
@@ -402,13 +402,13 @@ def test_a_watch_ends_where_its_token_is_bound_to_other_prefixes():
     """Reloading cluster.yml can change the prefixes, and further events would then reveal names that are now hidden."""
 
     async def scenario(node: Node) -> None:
-        watch = Talk(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
-        other = Talk(node.locks.Watch(pb.WatchRequest(prefix="ci/new/"), metadata=bearer(CI)))
+        watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
+        other = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/new/"), metadata=bearer(CI)))
         await watch.read()
         await other.read()
         bound = DeclaredToken(name="ci", role="lock", prefixes=("ci/new/",), sha256=hashed(CI))
         node.authority.declare(Auth(tokens=(AUTH.tokens[0], bound)))
-        node.watches.end_unknown()
+        node.watches.end_revoked()
         await ask(node, ADMIN, "Lock", name="ci/new/a")
         with pytest.raises(Refusal, match="PERMISSION_DENIED"):
             await watch.read()
@@ -425,13 +425,13 @@ async def at_once() -> None:
 def test_streams_that_are_to_move_end_when_only_waits_are_left():
     async def scenario(node: Node) -> None:
         await ask(node, ADMIN, "Lock", name="a")
-        stream = Talk(node.locks.Stream(metadata=bearer(ADMIN)))
+        stream = StreamClient(node.locks.Stream(metadata=bearer(ADMIN)))
         await stream.send(pb.Operation(id=1, lock=pb.LockRequest(name="a", wait_ms=-1)))
         assert (await stream.result()).lock.outcome == pb.QUEUED
-        watch = Talk(node.locks.Watch(pb.WatchRequest(), metadata=bearer(ADMIN)))
+        watch = StreamClient(node.locks.Watch(pb.WatchRequest(), metadata=bearer(ADMIN)))
         await watch.read()
-        await node.streams.move(at_once)
-        await node.watches.move(at_once)
+        await node.streams.ask_to_reconnect(at_once)
+        await node.watches.ask_to_reconnect(at_once)
         for talk in (stream, watch):
             with pytest.raises(Refusal, match="RECONNECT"):
                 await talk.read()
@@ -457,7 +457,7 @@ def test_who_reads_no_answers_is_answered_no_more():
         with pytest.raises(Refusal, match="LIMIT_REACHED: unsent_bytes_max: 1048577 bytes"):
             await ask(node, CI, "Get", name="ci/a")
         assert (await ask(node, READER, "Get", name="a")).clock_ms >= 0, "others are answered"
-        stream = Talk(node.locks.Stream(metadata=bearer(CI)))
+        stream = StreamClient(node.locks.Stream(metadata=bearer(CI)))
         await stream.send(pb.Operation(id=1, is_locked=pb.IsLockedRequest(name="ci/a")))
         reading = asyncio.ensure_future(stream.result())
         assert (await ask(node, READER, "Get", name="a")).clock_ms >= 0

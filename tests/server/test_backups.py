@@ -48,9 +48,9 @@ def test_what_was_answered_before_is_in_it():
                 token = (await node.lock(f"lock {number}")).token
                 if number % 40 == 0:
                     backup = await taken(node)
-                    assert max(backup.state.holds) == backup.head.last_token == token
-                    assert backup.head.locks == number + 1
-                    assert backup.head.is_complete
+                    assert max(backup.state.holds) == backup.header.last_token == token
+                    assert backup.header.locks == number + 1
+                    assert backup.header.is_complete
 
     asyncio.run(run())
 

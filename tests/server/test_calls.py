@@ -46,14 +46,14 @@ def test_a_lock_is_taken_shown_renewed_and_released():
         assert (found.name, found.token, found.owner, found.reason) == ("a", 1, "me", "why")
         assert (found.mode, found.ttl_ms, found.count, found.names) == (pb.EXCLUSIVE, 60_000, 1, 1)
         assert dict(found.metadata) == {"job": "1"}
-        assert (await node.ask("Renew", token=1, ttl_ms=80_000)).lease_remaining_ms == 80_000
-        assert (await node.ask("CheckToken", name="a", token=1)).is_current
-        assert (await node.ask("IsLocked", name="a")).is_locked
+        assert (await node.call("Renew", token=1, ttl_ms=80_000)).lease_remaining_ms == 80_000
+        assert (await node.call("CheckToken", name="a", token=1)).is_current
+        assert (await node.call("IsLocked", name="a")).is_locked
         unlock = await node.unlock(token=1, name="a")
         assert (unlock.outcome, unlock.released, unlock.count) == (pb.RELEASED, True, 0)
         assert (await node.unlock(token=1)).outcome == pb.NOT_HELD
-        assert (await node.ask("Renew", token=1, ttl_ms=80_000)).outcome == pb.NOT_HELD
-        assert not (await node.ask("CheckToken", name="a", token=1)).is_current
+        assert (await node.call("Renew", token=1, ttl_ms=80_000)).outcome == pb.NOT_HELD
+        assert not (await node.call("CheckToken", name="a", token=1)).is_current
 
     on_a_node(scenario)
 
@@ -91,7 +91,7 @@ def test_a_set_is_taken_whole():
         assert (await node.lock("b", mode=pb.SHARED)).acquired
         refused = await node.lock(wants=[pb.Want(name="b"), pb.Want(name="c")])
         assert [holder.names for holder in refused.holders] == [2, 1]
-        assert not (await node.ask("IsLocked", name="c")).is_locked
+        assert not (await node.call("IsLocked", name="c")).is_locked
 
     on_a_node(scenario)
 
@@ -104,7 +104,7 @@ def test_a_lock_delay_shows_until_when_it_lasts():
         refused = await node.lock("a")
         assert refused.outcome == pb.HELD_BY_OTHER
         assert refused.delayed_until_ms > refused.clock_ms
-        found = await node.ask("IsLocked", name="a")
+        found = await node.call("IsLocked", name="a")
         assert (found.is_locked, found.delayed_until_ms) == (False, refused.delayed_until_ms)
 
     on_a_node(scenario)
@@ -115,11 +115,11 @@ def test_lists_are_filtered_and_come_in_pages():
         for number in range(4):
             await node.lock(f"jobs/{number}", mode=number % 2, owner=f"owner{number // 2}")
         await node.lock("other")
-        page = await node.ask("List", prefix="jobs/", limit=3)
+        page = await node.call("List", prefix="jobs/", limit=3)
         assert [holder.name for holder in page.holders] == ["jobs/0", "jobs/1", "jobs/2"]
-        rest = await node.ask("List", prefix="jobs/", after=page.next, with_waiters=True)
+        rest = await node.call("List", prefix="jobs/", after=page.next, with_waiters=True)
         assert ([holder.name for holder in rest.holders], rest.next) == (["jobs/3"], "")
-        shared = await node.ask("List", owner="owner0", mode=pb.ONLY_SHARED)
+        shared = await node.call("List", owner="owner0", mode=pb.ONLY_SHARED)
         assert [holder.name for holder in shared.holders] == ["jobs/1"]
 
     on_a_node(scenario)
@@ -130,7 +130,7 @@ def test_lists_are_filtered_and_come_in_pages():
 
 def test_a_session_holds_and_frees():
     async def scenario(node: Node) -> None:
-        opened = await node.ask("OpenSession", ttl_ms=5_000, owner="me")
+        opened = await node.call("OpenSession", ttl_ms=5_000, owner="me")
         assert (opened.ttl_ms, opened.lease_remaining_ms) == (5_000, 5_000)
         session = opened.session_id
         held = await node.lock("a", session_id=session, agent="t1")
@@ -140,11 +140,11 @@ def test_a_session_holds_and_frees():
         upgrade += [await node.lock("b", session_id=session, agent="t1", reentrant=True)]
         assert [one.outcome for one in upgrade] == [pb.GRANTED, pb.UPGRADE_REFUSED]
         assert (await node.unlock(name="a", session_id=session, agent="t1")).count == 1
-        assert (await node.ask("KeepAlive", session_id=session)).lease_remaining_ms == 5_000
-        assert (await refusal(node.ask("Renew", token=held.token, ttl_ms=5_000))).reason == "IN_SESSION"
-        await node.ask("CloseSession", session_id=session)
-        assert not (await node.ask("IsLocked", name="a")).is_locked
-        ended = await refusal(node.ask("KeepAlive", session_id=session))
+        assert (await node.call("KeepAlive", session_id=session)).lease_remaining_ms == 5_000
+        assert (await refusal(node.call("Renew", token=held.token, ttl_ms=5_000))).reason == "IN_SESSION"
+        await node.call("CloseSession", session_id=session)
+        assert not (await node.call("IsLocked", name="a")).is_locked
+        ended = await refusal(node.call("KeepAlive", session_id=session))
         assert (ended.code, ended.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "SESSION_ENDED")
 
     on_a_node(scenario)
@@ -160,7 +160,7 @@ def test_a_deadlock_is_an_answer_that_names_the_cycle():
         refused = await node.lock("a", session_id=bob, agent="t", owner="bob", wait_ms=-1)
         assert refused.outcome == pb.DEADLOCK
         assert [(link.owner, link.name) for link in refused.cycle] == [("bob", "a"), ("ann", "b")]
-        await node.ask("CloseSession", session_id=bob)
+        await node.call("CloseSession", session_id=bob)
         assert (await waiting).acquired
 
     on_a_node(scenario)
@@ -206,12 +206,12 @@ def test_cancel_ends_a_wait_and_forestalls_a_lock_that_has_not_come():
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", wait_ms=-1, request=request(1)))
         await node.waiters("a", 1)
-        assert (await node.ask("Cancel", request=request(1))).outcome == pb.CANCELLED
+        assert (await node.call("Cancel", request=request(1))).outcome == pb.CANCELLED
         assert (await waiting).outcome == pb.CANCELLED
-        await node.ask("Cancel", request=request(2))
+        await node.call("Cancel", request=request(2))
         assert (await node.lock("b", request=request(2))).outcome == pb.CANCELLED
-        await node.ask("Cancel", request=request(3))
-        cancelled = await refusal(node.ask("OpenSession", ttl_ms=5_000, request=request(3)))
+        await node.call("Cancel", request=request(3))
+        cancelled = await refusal(node.call("OpenSession", ttl_ms=5_000, request=request(3)))
         assert (cancelled.code, cancelled.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "CANCELLED")
 
     on_a_node(scenario)
@@ -266,7 +266,7 @@ def test_without_a_leader_nothing_is_done_and_that_is_said():
         assert "lockd-leader" not in refused.trailers
         status = await node.cluster.Status(pb.StatusRequest())
         assert (status.leader_id, status.leader_address) == (0, "")
-        stale = await node.ask("IsLocked", name="a", consistency=pb.STALE)
+        stale = await node.call("IsLocked", name="a", consistency=pb.STALE)
         assert stale.HasField("staleness"), "what the node itself knows can be asked for"
 
     on_a_node(scenario, leads=False, default_deadline_ms=300)
@@ -280,12 +280,12 @@ def test_stale_reads_say_how_old_they_are():
         await node.lock("a")
         for method in ("IsLocked", "Get"):
             before = node.replica.journal.applied  # The node may append entries of its own meanwhile.
-            answer = await node.ask(method, name="a", consistency=pb.STALE)
+            answer = await node.call(method, name="a", consistency=pb.STALE)
             assert [holder.name for holder in answer.holders] == ["a"]
             assert before <= answer.staleness.applied_index <= node.replica.journal.applied
             assert answer.staleness.news_age_ms == 0
-        assert len((await node.ask("List", consistency=pb.STALE)).holders) == 1
-        assert not (await node.ask("Get", name="a")).HasField("staleness")
+        assert len((await node.call("List", consistency=pb.STALE)).holders) == 1
+        assert not (await node.call("Get", name="a")).HasField("staleness")
 
     on_a_node(scenario)
 
@@ -312,7 +312,7 @@ def test_status_counts():
         assert (status.held_locks, status.waiters, status.sessions, status.revision) == (1, 1, 1, 2)
         assert (status.role, status.leader_id, status.leader_address) == ("leader", 1, "127.0.0.1:2080")
         assert (status.version_in_force, status.machine_version) == (VERSION, VERSION)
-        await node.ask("CloseSession", session_id=session)
+        await node.call("CloseSession", session_id=session)
         assert (await refusal(waiting)).reason == "SESSION_ENDED"
 
     on_a_node(scenario)
@@ -334,7 +334,7 @@ def test_status_counts():
 )
 def test_requests_out_of_bounds_are_refused(method, fields, message):
     async def scenario(node: Node) -> None:
-        refused = await refusal(node.ask(method, **fields))
+        refused = await refusal(node.call(method, **fields))
         assert (refused.code, refused.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_ARGUMENT")
         assert refused.message.startswith(message)
 

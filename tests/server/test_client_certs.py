@@ -10,9 +10,9 @@ import grpc
 import pytest
 
 from lockd.access.errors import Reason, Refused
-from lockd.daemon.reload import judged
+from lockd.daemon.reload import client_cert_status
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
-from lockd.server.client_certs import Guests, Standing
+from lockd.server.client_certs import CertStatus, ClientCertTracker
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls
 from tests.support.eventually import async_eventually
@@ -26,17 +26,17 @@ class Server:
     """Runs a server that requires client certificates. Ask returns the peer's address, and Watch never ends."""
 
     def __init__(self, ca: bytes) -> None:
-        self.tls = ServerTls(NODE.cert, NODE.key, ca, judged, asks_clients=True)
+        self.tls = ServerTls(NODE.cert, NODE.key, ca, client_cert_status, requires_client_certs=True)
         self.server = grpc.aio.server()
         methods: dict[str, Any] = {
             "Ask": grpc.unary_unary_rpc_method_handler(self._ask),
             "Watch": grpc.unary_stream_rpc_method_handler(self._watch),
         }
         self.server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("test", methods),))
-        self.port = self.tls.guests.port = self.server.add_secure_port("127.0.0.1:0", self.tls.credentials)
+        self.port = self.tls.client_certs.port = self.server.add_secure_port("127.0.0.1:0", self.tls.credentials)
 
     async def _ask(self, _: bytes, context: Any) -> bytes:
-        self.tls.guests.check(context.peer(), context.auth_context()["x509_pem_cert"][0])
+        self.tls.client_certs.check(context.peer(), context.auth_context()["x509_pem_cert"][0])
         return str(context.peer()).encode()
 
     async def _watch(self, _: bytes, context: Any) -> None:
@@ -84,11 +84,11 @@ def test_those_of_an_authority_that_was_taken_out_end_after_a_while(monkeypatch:
             for guest in (old, new):
                 assert await guest.watch.read() == b"begun"
             server.tls.renew(NODE.cert, NODE.key, NEW.cert)
-            server.tls.guests.look()
+            server.tls.client_certs.sweep()
             assert await old.ask() == old.place, "it has a while to come back by another"
 
             def has_ended() -> bool:
-                server.tls.guests.look()
+                server.tls.client_certs.sweep()
                 return bool(old.watch.done())
 
             await async_eventually(has_ended, WITHIN_S)
@@ -105,7 +105,7 @@ def test_a_renewal_of_the_nodes_certificate_alone_ends_none(monkeypatch: pytest.
     async def scenario() -> None:
         async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
             server.tls.renew(NODE.cert, NODE.key, OLD.cert)
-            server.tls.guests.look()
+            server.tls.client_certs.sweep()
             assert await ann.ask() == ann.place
             assert connected(server.port) == {peer_of(ann.place.decode())}
 
@@ -116,12 +116,12 @@ def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
     async def scenario() -> None:
         async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
             assert await ann.watch.read() == b"begun"
-            guests = server.tls.guests
-            guests._verify, guests._statuses = lambda _ca, _certificate: Standing(time.time() - 60, True), {}
+            guests = server.tls.client_certs
+            guests._verify, guests._statuses = lambda _ca, _certificate: CertStatus(time.time() - 60, True), {}
             with pytest.raises(Refused, match="has expired: reconnect") as refused:
                 guests.check(ann.place.decode(), b"")
             assert refused.value.reason is Reason.RECONNECT
-            guests.look()
+            guests.sweep()
             assert await asyncio.wait_for(ann.watch.code(), WITHIN_S) is grpc.StatusCode.UNAVAILABLE
 
     asyncio.run(scenario())
@@ -135,10 +135,10 @@ def test_what_the_authorities_say_of_a_certificate() -> None:
         (soon.cert, long, 5, True),
         (soon.cert, short, 5, False),
     ):
-        standing = judged(ca, certificate.cert)
+        standing = client_cert_status(ca, certificate.cert)
         assert standing.is_issued is is_issued
         assert standing.expires == pytest.approx(time.time() + days * 24 * 3600, abs=600)
-    damaged = judged(OLD.cert, short.cert.replace(b"M", b"N", 1))
+    damaged = client_cert_status(OLD.cert, short.cert.replace(b"M", b"N", 1))
     assert not damaged.is_issued
     assert damaged.expires > time.time()
 
@@ -160,10 +160,10 @@ def test_how_grpc_writes_the_other_end(text: str, peer: Peer | None) -> None:
 
 def test_those_that_have_gone_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.CONNECTIONS_MAX", 4)
-    guests = Guests(judged, OLD.cert)
+    guests = ClientCertTracker(client_cert_status, OLD.cert)
     certificate = make_client(OLD, "ann").cert
     for port in range(1, 6):
         guests.check(f"ipv4:127.0.0.1:{port}", certificate)
-    guests.look()
+    guests.sweep()
     assert not guests._certificates
     assert not guests._statuses

@@ -8,10 +8,10 @@ import pytest
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.server.test_access import ADMIN, READER, bearer, on_a_node
-from tests.support.node import Node, Refusal, Talk, running
+from tests.support.node import Node, Refusal, StreamClient, running
 
 
-async def opens(talk: Talk) -> bool:
+async def opens(talk: StreamClient) -> bool:
     try:
         await talk.read()
     except Refusal as refusal:
@@ -21,11 +21,11 @@ async def opens(talk: Talk) -> bool:
 
 def test_streams_and_watches_of_one_caller_leave_room_for_others():
     async def scenario(node: Node) -> None:
-        def watch(secret: str) -> Talk:
-            return Talk(node.locks.Watch(pb.WatchRequest(), metadata=bearer(secret)))
+        def watch(secret: str) -> StreamClient:
+            return StreamClient(node.locks.Watch(pb.WatchRequest(), metadata=bearer(secret)))
 
-        async def stream(secret: str) -> Talk:
-            talk = Talk(node.locks.Stream(metadata=bearer(secret)))
+        async def stream(secret: str) -> StreamClient:
+            talk = StreamClient(node.locks.Stream(metadata=bearer(secret)))
             await talk.send(pb.Operation(id=1, status=pb.StatusRequest()))
             return talk
 

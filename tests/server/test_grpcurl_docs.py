@@ -13,7 +13,7 @@ from grpc_health.v1 import health_pb2
 
 from lockd.access.rules import RULES
 from lockd.config import Limits
-from lockd.machine.commands import Call
+from lockd.machine.commands import CallId
 from lockd.server.services.dispatch import ACCESS_METHODS, METHODS, REGISTRY_METHODS
 from lockd.server.services.translate import RequestContext
 from lockd_client.proto import lockapi_pb2
@@ -49,7 +49,7 @@ def test_a_command_fits_its_call(command):
     message: Any = json_format.ParseDict(data, message_factory.GetMessageClass(method.input_type)())
     methods = TABLES.get(service, {})
     if name in methods:
-        command = methods[name].command(message, Call(1, 7, 1), RequestContext("", "", 1))
+        command = methods[name].command(message, CallId(1, 7, 1), RequestContext("", "", 1))
         RULES[type(command)].check(command, Limits())
 
 

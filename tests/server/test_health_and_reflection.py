@@ -10,11 +10,11 @@ from grpc_health.v1 import health_pb2 as health
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.send_buffers import Unsent
-from lockd.access.limits.shared import Room
+from lockd.access.limits.send_buffers import SendBuffers
+from lockd.access.limits.shared import SharedLimits
 from lockd.server.callers import Callers
 from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
-from lockd.server.rpc import Edge, generic_handler
+from lockd.server.rpc import FrontEnd, generic_handler
 from tests.support.eventually import async_eventually
 
 SERVICES = ("lockd.v1.LockService",)
@@ -30,7 +30,7 @@ def test_a_status_is_the_nodes_for_each_of_its_services():
     async def run() -> None:
         told = Health(SERVICES, 10)
         for serving, status in ((False, STATUS.NOT_SERVING), (True, STATUS.SERVING)):
-            told.tell(serving=serving)
+            told.set_status(serving=serving)
             for name in ("", *SERVICES):
                 assert (await told.Check(watched(name), CALLER)).status == status
             assert set((await told.List(None, CALLER)).statuses) == {"", *SERVICES}
@@ -54,7 +54,7 @@ def test_a_watcher_is_told_of_changes_and_one_that_does_not_read_holds_nobody_up
 
         watching = [asyncio.ensure_future(told.Watch(watched(), CALLER, each)) for each in (never, send)]
         await async_eventually(lambda: len(heard) == 1, 5.0)
-        told.tell(serving=True)
+        told.set_status(serving=True)
         await async_eventually(lambda: len(heard) == 2, 5.0)
         assert heard == [STATUS.NOT_SERVING, STATUS.SERVING]
         for task in watching:
@@ -103,7 +103,7 @@ def test_streams_that_ask_for_reflection_are_bounded():
 def test_what_does_not_decode_is_an_invalid_argument(path: str):
     async def run() -> None:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        edge = Edge(Callers(None), Refusals(), lambda: "", 16 * 1024, Room(Unsent(1024)))
+        edge = FrontEnd(Callers(None), Refusals(), lambda: "", 16 * 1024, SharedLimits(SendBuffers(1024)))
         server.add_generic_rpc_handlers(
             (
                 generic_handler(HEALTH, (Health(SERVICES, 10),), edge),

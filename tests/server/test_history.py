@@ -24,7 +24,7 @@ def test_it_tells_who_held_a_lock_and_how_that_ended():
         first = await node.lock("a", owner="stuck", reason="nightly", lock_delay_ms=1)
         await node.unlock(token=first.token, force=True, reason="hangs", owner="ops")
         second = await node.lock("a", owner="ann", mode=pb.SHARED, wait_ms=1000)
-        answer = await node.ask("History", name="a")
+        answer = await node.call("History", name="a")
         held, broken = answer.entries
         assert (held.token, held.owner, held.mode, held.end, held.ended_ms) == (second.token, "ann", pb.SHARED, 0, 0)
         assert (broken.token, broken.end, broken.why, broken.by) == (first.token, pb.EVENT_BROKEN, "hangs", "ops")
@@ -41,13 +41,13 @@ def test_pages_follow_one_another():
         for name in ("a", "b", "a/b", "c"):
             for _ in range(3):
                 await node.unlock(token=(await node.lock(name)).token)
-        whole = (await node.ask("History")).entries
+        whole = (await node.call("History")).entries
         assert [entry.name for entry in whole] == ["a"] * 3 + ["a/b"] * 3 + ["b"] * 3 + ["c"] * 3
-        assert [entry.name for entry in (await node.ask("History", prefix="a")).entries] == ["a"] * 3 + ["a/b"] * 3
+        assert [entry.name for entry in (await node.call("History", prefix="a")).entries] == ["a"] * 3 + ["a/b"] * 3
         found: list[pb.HistoryEntry] = []
         after = ""
         while True:
-            page = await node.ask("History", after=after, limit=5)
+            page = await node.call("History", after=after, limit=5)
             found += page.entries
             if not (after := page.next):
                 break
@@ -74,7 +74,7 @@ def test_pages_follow_one_another():
 def test_what_cannot_be_asked(asked: dict[str, Any], message: str):
     async def scenario(node: Node) -> None:
         with pytest.raises(Refusal, match="INVALID_ARGUMENT") as refusal:
-            await node.ask("History", **asked)
+            await node.call("History", **asked)
         assert refusal.value.message.endswith(message)
 
     on_a_node(scenario)

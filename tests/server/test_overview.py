@@ -39,19 +39,19 @@ def test_the_longest_wait_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
             for name in ("b", "a", "c", "free"):
                 await node.lock(name, owner=f"holder of {name}")
             tasks = [await waiting(node, *each) for each in (("b", 1), ("a", 1), ("b", 2), ("c", 1))]
-            found = await node.ask("ListAwaited")
+            found = await node.call("ListAwaited")
             assert [(each.name, each.waiters_count, each.holder.owner) for each in found.locks] == [
                 ("b", 2, "holder of b"),
                 ("a", 1, "holder of a"),
                 ("c", 1, "holder of c"),
             ]
             assert found.next == 0
-            first = await node.ask("ListAwaited", limit=1)
-            second = await node.ask("ListAwaited", limit=2, after=first.next)
+            first = await node.call("ListAwaited", limit=1)
+            second = await node.call("ListAwaited", limit=2, after=first.next)
             assert [each.name for each in (*first.locks, *second.locks)] == ["b", "a", "c"]
-            assert [each.name for each in (await node.ask("ListAwaited", prefix="a")).locks] == ["a"]
+            assert [each.name for each in (await node.call("ListAwaited", prefix="a")).locks] == ["a"]
             with pytest.raises(Refusal, match="limit is 1001"):
-                await node.ask("ListAwaited", limit=1001)
+                await node.call("ListAwaited", limit=1001)
             for task in tasks:
                 task.cancel()
 
@@ -64,9 +64,9 @@ def test_what_a_holder_waits_for_is_found_by_its_token() -> None:
             held = await node.lock("report", agent="bob")
             await node.lock("db")
             tasks = [await waiting(node, "db", 1, agent="eve"), await waiting(node, "db", 2, agent="bob")]
-            found = await node.ask("ListAwaited", token=held.token)
+            found = await node.call("ListAwaited", token=held.token)
             assert [(each.name, each.waiters_count) for each in found.locks] == [("db", 2)]
-            assert not (await node.ask("ListAwaited", token=10**6)).locks
+            assert not (await node.call("ListAwaited", token=10**6)).locks
             for task in tasks:
                 task.cancel()
 
@@ -79,9 +79,9 @@ def test_sessions_are_listed_with_what_hangs_on_them() -> None:
             ids = [await node.open_session(ttl_ms=WAIT_MS) for _ in range(3)]
             await node.lock("a", session_id=ids[1], agent="x")
             await node.lock("b", ttl_ms=WAIT_MS)
-            first = await node.ask("ListSessions", limit=2)
+            first = await node.call("ListSessions", limit=2)
             assert [(each.session_id, each.holds) for each in first.sessions] == [(ids[0], 0), (ids[1], 1)]
-            second = await node.ask("ListSessions", after=first.next)
+            second = await node.call("ListSessions", after=first.next)
             assert ([each.session_id for each in second.sessions], second.next) == ([ids[2]], 0)
 
     asyncio.run(go())

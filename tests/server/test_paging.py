@@ -9,7 +9,7 @@ import pytest
 
 from lockd.config import Auth, DeclaredToken
 from lockd.machine import outcomes as o
-from lockd.machine.commands import Kind, Role
+from lockd.machine.commands import RegistryKind, Role
 from lockd.machine.tables import Link
 from lockd.server.services import paging, registry, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
@@ -32,7 +32,7 @@ def on_a_node(scenario: Callable[[Node], Awaitable[None]]) -> None:
 async def listed(node: Node, **fields: Any) -> AsyncIterator[Any]:
     after = ""
     while True:
-        page = await node.ask("List", after=after, limit=1000, **fields)
+        page = await node.call("List", after=after, limit=1000, **fields)
         assert page.ByteSize() < BYTES_MAX
         yield page
         after = page.next
@@ -69,7 +69,7 @@ def test_a_lock_with_many_large_waiters_is_shown_with_the_first_of_them_and_coun
         await node.lock("a", metadata=LARGE)
         waiting = await wait_for(node, "a", 80)
         await node.lock("b")
-        found = await node.ask("Get", name="a", limit=1000)
+        found = await node.call("Get", name="a", limit=1000)
         assert found.ByteSize() < BYTES_MAX
         assert (found.waiters_count, [waiter.position for waiter in found.waiters]) == (80, list(range(17)))
         first, second = [page async for page in listed(node, with_waiters=True)]
@@ -96,7 +96,7 @@ def test_tokens_and_entries_of_the_registry_come_in_more_pages():
     answer = tokens.list_tokens_response(o.Credentials(shown, next=100), 1)
     assert (answer["next"], len(answer["tokens"])) == (31, 31)
     entries = tuple((id, "é" * 256) for id in range(1, 10_001))
-    answer = registry.list_registered_response(o.Registered(Kind.CLIENT, entries), 1)
+    answer = registry.list_registered_response(o.Registered(RegistryKind.CLIENT, entries), 1)
     assert pb.ListRegisteredResponse(**answer).ByteSize() < BYTES_MAX
     assert answer["next"] == answer["entries"][-1]["id"] == len(answer["entries"]) < 10_000
 

@@ -42,7 +42,7 @@ def test_they_end_with_it_in_a_session_too():
         waits = [await wait_for(node, "a"), await wait_for(node, "b", session_id=session, agent="x")]
         others = await wait_for(node, "c", ADMIN)
         await ask(node, ADMIN, "RevokeToken", token_id=id)
-        node.streams.end_unknown()
+        node.streams.end_revoked()
         for waiting in waits:
             await ends(waiting)
         await async_eventually(lambda: len(node.replica.state.waiters) == 1, 1.5)  # before a client might come back
@@ -61,7 +61,7 @@ def test_who_has_another_token_of_that_name_may_come_back():
         request = pb.RequestId(id=b"the same", not_after_ms=clock_ms + 240_000)
         waiting = await wait_for(node, "a", request=request, attempt=1)
         await ask(node, ADMIN, "RevokeToken", token_id=id)
-        node.streams.end_unknown()
+        node.streams.end_revoked()
         await ends(waiting)
         again = asyncio.ensure_future(ask(node, NEW, "Lock", name="a", wait_ms=-1, request=request, attempt=2))
         await async_eventually(lambda: node.admission.parked, WITHIN_S)
@@ -76,7 +76,7 @@ def test_they_end_with_a_token_that_was_taken_out_of_the_file():
         (token,) = await held(node, "ci/a")
         waiting = await wait_for(node, "ci/a", CI)
         node.authority.declare(Auth(tokens=(AUTH.tokens[0],)))
-        node.streams.end_unknown()
+        node.streams.end_revoked()
         await ends(waiting)
         await async_eventually(lambda: not node.replica.state.waiters, 1.5)
         await ask(node, ADMIN, "Unlock", token=token)

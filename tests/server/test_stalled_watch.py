@@ -9,7 +9,7 @@ from lockd.raft.replica import Replica
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
-from tests.support.node import Node, Refusal, Talk, running
+from tests.support.node import Node, Refusal, StreamClient, running
 
 
 @pytest.fixture(autouse=True)
@@ -18,11 +18,11 @@ def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STALLED_S", 0.02)
 
 
-def with_progress(node: Node, prefix: str = "") -> Talk:
-    return Talk(node.locks.Watch(pb.WatchRequest(prefix=prefix, progress=True)))
+def with_progress(node: Node, prefix: str = "") -> StreamClient:
+    return StreamClient(node.locks.Watch(pb.WatchRequest(prefix=prefix, progress=True)))
 
 
-async def refusal(watch: Talk) -> Refusal:
+async def refusal(watch: StreamClient) -> Refusal:
     async with asyncio.timeout(60):
         while True:
             try:

@@ -10,11 +10,11 @@ import grpc
 import pytest
 
 from lockd.access.audit import Refusals
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.limits.scheduler import STARTS_PER_ITERATION
-from lockd.access.limits.send_buffers import Unsent
-from lockd.access.limits.shared import Room
+from lockd.access.limits.send_buffers import SendBuffers
+from lockd.access.limits.shared import SharedLimits
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
@@ -24,7 +24,7 @@ from lockd.server.services import stream as module
 from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, Talk, running
+from tests.support.node import WITHIN_S, Node, Refusal, StreamClient, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
@@ -271,7 +271,7 @@ def test_a_grant_that_was_never_sent_is_taken_back():
         serving.cancel()
 
         async def held() -> Any:
-            page = await node.ask("List")
+            page = await node.call("List")
             return {holder.name for holder in page.holders} == {"sent", "in session"}
 
         await async_eventually(held, WITHIN_S)
@@ -282,7 +282,7 @@ def test_a_grant_that_was_never_sent_is_taken_back():
 def test_bytes_that_are_no_request_end_the_stream():
     async def scenario(node: Node) -> None:
         call: Any = node.channel.stream_stream("/lockd.v1.LockService/Stream")()
-        talk = Talk(call)
+        talk = StreamClient(call)
         await call.write(pb.StreamRequest(operations=[is_locked(1, "a")]).SerializeToString())
         assert pb.StreamResponse.FromString(await talk.read()).results[0].id == 1
         await call.write(b"\x0a\x01\xff")
@@ -301,7 +301,7 @@ def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
             await talk.result()
             node.admission.is_stopping = True
             node.streams.end()
-            node.replica.calls.send_away()
+            node.replica.calls.end_waiting_calls()
             assert error(await talk.result())[1] == "WAITS_ELSEWHERE"
             for each in (talk, idle, node.stream()):
                 with pytest.raises(Refusal) as raised:
@@ -375,7 +375,7 @@ def test_a_message_of_many_operations_leaves_others_their_turns():
             return pb.StatusResponse()
 
     class Roomy:
-        limits, authority = Limits(), Authority(None, State)
+        limits, policy = Limits(), AccessPolicy(None, State)
         clock_ms = 0
         replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), leader=1)
 
@@ -400,7 +400,7 @@ def test_a_message_of_many_operations_leaves_others_their_turns():
 
         no_admission: Any = Roomy()
         looking: Any = Looking()
-        streams = module.Streams(no_admission, looking, Refusals(), Room(Unsent(1024 * 1024)))
+        streams = module.Streams(no_admission, looking, Refusals(), SharedLimits(SendBuffers(1024 * 1024)))
         stream = asyncio.ensure_future(streams.Stream(receive, Caller("test"), send))
         while not stream.done():
             turns += 1

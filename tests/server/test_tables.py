@@ -68,7 +68,7 @@ def test_what_the_table_says_of_a_message_is_true(name):
 
 
 def test_every_kind_of_event_is_told():
-    assert set(translate.EVENT_KINDS) == set(o.What)
+    assert set(translate.EVENT_KINDS) == set(o.EventKind)
     assert set(translate.EVENT_KINDS.values()) == set(pb.EventKind.values()) - {pb.EVENT_UNSPECIFIED}
 
 
@@ -93,7 +93,7 @@ ANSWERS = (
     o.CredentialCreated(7),
     o.CredentialRevoked(found=True),
     o.Credentials(()),
-    o.Registered(c.Kind.CLIENT, ((7, "ann"),)),
+    o.Registered(c.RegistryKind.CLIENT, ((7, "ann"),)),
     o.Unregistered(found=True),
 )
 NEVER_TO_CALLERS = (o.Passed, o.Refusal)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from lockd.machine.members import Roster
+from lockd.machine.members import Configuration
 from tests.server.test_access import ADMIN, AUTH, CI, ask
 from tests.support.node import Refusal, running
 
@@ -38,7 +38,7 @@ def test_a_node_that_stands_by_does_not_lead():
     async def run() -> None:
         async with running(auth=AUTH) as node:
             members = node.replica.members
-            members.roster = Roster(voters={1: 1}, learners={2: 2})
+            members.config = Configuration(voters={1: 1}, learners={2: 2})
             with pytest.raises(Refusal, match="2 is a learner; the voters are 1") as refusal:
                 await ask(node, ADMIN, "Transfer", to_node=2)
             assert refusal.value.reason == "INVALID_ARGUMENT"

@@ -12,7 +12,7 @@ from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, Talk, running
+from tests.support.node import WITHIN_S, Node, Refusal, StreamClient, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
@@ -23,7 +23,7 @@ def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> N
     asyncio.run(run())
 
 
-async def events(talk: Talk, count: int) -> list[pb.Event]:
+async def events(talk: StreamClient, count: int) -> list[pb.Event]:
     found: list[pb.Event] = []
     while len(found) < count:
         found += (await talk.read()).events
@@ -48,7 +48,7 @@ def test_no_watcher_waits_for_a_tick_and_the_past_is_kept_without_one(monkeypatc
     async def scenario(node: Node) -> None:
         await node.lock("a")
         await async_eventually(lambda: node.feed.revision == 1, WITHIN_S)
-        monkeypatch.setattr(node.replica, "_look_around", lambda _now: None)
+        monkeypatch.setattr(node.replica, "_run_periodic_work", lambda _now: None)
         await node.lock("b")
         async with node.watch(from_revision=1) as watch:
             first = await watch.read()
@@ -71,7 +71,7 @@ def test_the_life_of_a_lock():
             await node.lock("a", wait_ms=1)
             await node.unlock(token=held.token, force=True, reason="stuck", owner="operator")
             await waiting
-            await node.ask("CloseSession", session_id=session)
+            await node.call("CloseSession", session_id=session)
             told = await events(watch, 8)
         kinds = [pb.EventKind.Name(event.kind).removeprefix("EVENT_") for event in told]
         assert kinds == ["GRANTED", "WAITING", "WAITING", "LEFT", "BROKEN", "DELAY_ENDED", "GRANTED", "RELEASED"]
@@ -202,7 +202,7 @@ def test_events_are_shown_to_each_as_they_may_see_them():
     async def scenario(node: Node) -> None:
         wants = [pb.Want(name="a"), pb.Want(name="b")]
         await node.lock(wants=wants)
-        node.replica.news.hand_on()
+        node.replica.event_buffer.flush()
         (event,) = node.feed._retained
         everything, some = (node.watches._encode(event, sees) for sees in (lambda _: True, lambda name: name == "a"))
         again = node.watches._encode(event, lambda _: True)

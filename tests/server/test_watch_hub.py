@@ -5,25 +5,25 @@ import asyncio
 import pytest
 
 from lockd.access.errors import Reason, Refused
-from lockd.access.watch_hub import Feed, Watcher
+from lockd.access.watch_hub import Watcher, WatchHub
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import Event, What
+from lockd.machine.outcomes import Event, EventKind
 
 
 def event(revision: int, *names: str) -> Event:
     wants = tuple(Want(name, Mode.EXCLUSIVE) for name in names)
-    return Event(revision=revision, what=What.GRANTED, wants=wants, clock_ms=0)
+    return Event(revision=revision, kind=EventKind.GRANTED, wants=wants, clock_ms=0)
 
 
-def fed(*names: str, kept_max: int = 100, watchers_max: int = 10) -> Feed:
+def fed(*names: str, kept_max: int = 100, watchers_max: int = 10) -> WatchHub:
     """Returns a hub that has published one grant for each of the names."""
-    feed = Feed(0, kept_max, watchers_max)
+    feed = WatchHub(0, kept_max, watchers_max)
     for name in names:
         publish(feed, name)
     return feed
 
 
-def publish(feed: Feed, *names: str) -> None:
+def publish(feed: WatchHub, *names: str) -> None:
     feed.publish((event(feed.revision + 1, *names),), feed.revision + 1)
 
 
@@ -64,7 +64,7 @@ def test_what_is_not_kept_any_more_is_compacted():
 
 
 def test_a_node_that_has_restarted_keeps_nothing_of_before():
-    feed = Feed(7, 100, 10)
+    feed = WatchHub(7, 100, 10)
     assert feed.first == 8
     with pytest.raises(Refused):
         feed.watch("", 7)

@@ -10,7 +10,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from lockd.machine import commands as c
-from lockd.machine.tables import Entry
+from lockd.machine.tables import RegistryEntry
 from lockd.machine.versions import IDENTITY
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
@@ -223,7 +223,7 @@ class Mistakes:
         node = self._rng.choice(self._nodes)
         if node.process.alive:
             self._sim.referee.may_diverge = True
-            node.replica.state.put_entry(Entry(10**9, c.Kind.CLIENT, "stray"))
+            node.replica.state.put_entry(RegistryEntry(10**9, c.RegistryKind.CLIENT, "stray"))
             self._watch_digests()
 
     def _watch_digests(self) -> None:

@@ -20,7 +20,7 @@ from lockd.raft.engine.adapter import _SENT, REGULAR, Engine
 from lockd.raft.engine.filters import FilteredAppend, Message, SequenceFilter, VoteTracker
 from lockd.raft.journal import LOG, Journal
 from lockd.raft.leader import Leader
-from lockd.raft.leader_term import Reign
+from lockd.raft.leader_term import LeaderTerm
 from lockd.raft.membership.catch_up import CatchUp
 from lockd.raft.membership.join import Joiner
 from lockd.raft.peer_messages import Content, Propose, SnapshotManifest
@@ -256,12 +256,12 @@ def the_clock_starts_at_propose() -> Off:
     This is harmless in lockd, which appends BeginEpoch immediately. It matters only if other leaders' entries can come
     in between and take effect, so this mutant allows that too.
     """
-    begin = Reign.begin
+    begin = LeaderTerm.begin
     proposed: dict[int, float] = {}
 
-    def earlier(self: Reign, clock_ms: int, now: float) -> None:
+    def earlier(self: LeaderTerm, clock_ms: int, now: float) -> None:
         begin(self, clock_ms, proposed.get(self.term, now))
-        self.cap_s = float("inf")
+        self.max_step_s = float("inf")
 
     with _begin_epoch_is_delayed():
         follow = Leader.update_role
@@ -271,7 +271,7 @@ def the_clock_starts_at_propose() -> Off:
             if self.active_term:
                 proposed.setdefault(self.active_term.term, self._clock.monotonic())
 
-        with patch.object(Leader, "update_role", noting), patch.object(Reign, "begin", earlier):
+        with patch.object(Leader, "update_role", noting), patch.object(LeaderTerm, "begin", earlier):
             yield
 
 

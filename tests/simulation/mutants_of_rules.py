@@ -14,15 +14,15 @@ from lockd.machine import dedup, locking
 from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import Record, Waiter
-from lockd.machine.transaction import Turn
-from lockd.raft.leader_term import Reign
+from lockd.machine.transaction import Transaction
+from lockd.raft.leader_term import LeaderTerm
 from lockd.raft.replica import Replica
 from tests.simulation.client import SimClient
 
 Off = Iterator[None]
 
 
-def patch_handler(kind: type[c.Command], handler: Callable[[Turn, Any], None]) -> Any:
+def patch_handler(kind: type[c.Command], handler: Callable[[Transaction, Any], None]) -> Any:
     """Replaces the state machine's handler for one kind of command. Fails if it has none."""
     assert kind in applying._CHANGES
     return patch.dict(applying._CHANGES, {kind: handler})
@@ -32,13 +32,13 @@ def patch_handler(kind: type[c.Command], handler: Callable[[Turn, Any], None]) -
 def a_repeated_grant_tells_the_whole_ttl() -> Off:
     """A repeated grant reports the whole TTL, so the client counts it again from when it sent the retry."""
 
-    def as_if_new(turn: Turn, record: Record) -> Outcome:
+    def as_if_new(turn: Transaction, record: Record) -> Outcome:
         hold = turn.state.holds.get(record.token)
         if hold is None:
             return Lost(record.token)
         return Granted(hold.token, turn.state.leases[hold.lease].ttl_ms if hold.lease else 0, count=hold.count)
 
-    with patch.object(dedup, "_granted_again", as_if_new):
+    with patch.object(dedup, "_replay_grant", as_if_new):
         yield
 
 
@@ -47,7 +47,7 @@ def a_withdrawal_names_no_call() -> Off:
     """A withdrawal takes effect even if another attempt has taken over the wait or the grant."""
     withdraw = locking.withdraw
 
-    def for_any_call(turn: Turn, ask: c.Withdraw) -> None:
+    def for_any_call(turn: Transaction, ask: c.Withdraw) -> None:
         state = turn.state
         hold = state.holds.get(state.records[ask.key].token) if ask.key in state.records else None
         present = state.waiters.get(ask.key) or hold
@@ -64,20 +64,20 @@ def a_withdrawal_names_no_call() -> Off:
 @contextlib.contextmanager
 def a_reelected_leader_keeps_its_clock() -> Off:
     """A re-elected leader reuses the clock of its first term, which also counted the time without a leader."""
-    begin = Reign.begin
+    begin = LeaderTerm.begin
     bases: dict[int, tuple[int, float]] = {}
     note = Replica._note_applied
 
     def noting(self: Replica, index: int, term: int, entry: c.Entry, applied: Applied) -> None:
         reign = self.leadership.active_term
-        before = reign.begun if reign else True
+        before = reign.has_begun if reign else True
         note(self, index, term, entry, applied)
-        if reign and reign.begun and not before:
+        if reign and reign.has_begun and not before:
             clock_ms, now = bases.setdefault(
                 self.calls.incarnation, (self.state.scalars.clock_ms, self._clock.monotonic())
             )
             begin(reign, clock_ms, now)
-            reign.cap_s = float("inf")
+            reign.max_step_s = float("inf")
 
     with patch.object(Replica, "_note_applied", noting):
         yield
@@ -86,15 +86,15 @@ def a_reelected_leader_keeps_its_clock() -> Off:
 @contextlib.contextmanager
 def the_stamp_is_read_before_the_commands_arrive() -> Off:
     """An entry gets the previous iteration's timestamp, so a lease can begin before it was requested."""
-    read = Reign.read
+    read = LeaderTerm.read_clock
     last: dict[int, int] = {}
 
-    def before(self: Reign, now: float) -> int:
+    def before(self: LeaderTerm, now: float) -> int:
         stamp_ms = last.get(self.term, read(self, now))
         last[self.term] = read(self, now)
         return stamp_ms
 
-    with patch.object(Reign, "read", before):
+    with patch.object(LeaderTerm, "read_clock", before):
         yield
 
 
@@ -113,25 +113,25 @@ def a_request_jumps_the_queue() -> Off:
 def a_waiting_set_is_overtaken() -> Off:
     """A waiting set has no place in the queues of free names, so later requests pass it."""
 
-    def alone(self: Turn, want: c.Want, waiter: Waiter) -> bool:
+    def alone(self: Transaction, want: c.Want, waiter: Waiter) -> bool:
         return self.state.lock(want.name).admits(want.mode)
 
-    with patch.object(Turn, "_is_first", alone):
+    with patch.object(Transaction, "_is_first", alone):
         yield
 
 
 @contextlib.contextmanager
 def records_of_grants_are_dropped() -> Off:
     """Records of grants are dropped, so a repeated request counts as a new one."""
-    keep = dedup.keep
+    keep = dedup.record_outcome
 
-    def forgetting(turn: Turn, request: c.Request, outcome: Outcome, **fields: Any) -> Outcome:
+    def forgetting(turn: Transaction, request: c.Request, outcome: Outcome, **fields: Any) -> Outcome:
         keep(turn, request, outcome, **fields)
         if isinstance(outcome, Granted):
             turn.state.drop_record(turn.state.records[request.key])
         return outcome
 
-    with patch.object(locking, "keep", forgetting):
+    with patch.object(locking, "record_outcome", forgetting):
         yield
 
 
@@ -140,7 +140,7 @@ def a_cancel_of_the_unseen_is_forgotten() -> Off:
     """A Cancel for an unknown id is forgotten, so a Lock that arrives later under this id is granted."""
     cancel = locking.cancel
 
-    def forgetting(turn: Turn, ask: c.Cancel) -> None:
+    def forgetting(turn: Transaction, ask: c.Cancel) -> None:
         unseen = ask.key not in turn.state.records
         cancel(turn, ask)
         if unseen and ask.key in turn.state.records:
@@ -153,7 +153,7 @@ def a_cancel_of_the_unseen_is_forgotten() -> Off:
 @contextlib.contextmanager
 def quotas_are_ignored() -> Off:
     """A new request is granted whatever the quotas say."""
-    with patch.object(locking, "refused", lambda *_: None):
+    with patch.object(locking, "check_quotas", lambda *_: None):
         yield
 
 

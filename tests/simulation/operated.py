@@ -4,9 +4,9 @@ from collections.abc import Callable
 from functools import partial
 
 from lockd.machine.commands import BeginEpoch, ChangeMember
-from lockd.machine.members import Roster
+from lockd.machine.members import Configuration
 from lockd.machine.outcomes import MemberChanged
-from lockd.machine.tables import GONE, LEARNS
+from lockd.machine.tables import LEARNER, REMOVED
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.errors import RaftError
@@ -53,7 +53,7 @@ class OperatedSimulation(Simulation):
         if self.rng.random() < 0.5:
             self._begin_all_faults()
         else:
-            self._when(lambda: self.roster.is_listed or self.world.now > 8.0, self._begin_all_faults, 10.0)
+            self._when(lambda: self.roster.is_replicated or self.world.now > 8.0, self._begin_all_faults, 10.0)
 
     def _begin_all_faults(self) -> None:
         super()._begin_faults()
@@ -61,7 +61,7 @@ class OperatedSimulation(Simulation):
     # -- the operator
 
     @property
-    def roster(self) -> Roster:
+    def roster(self) -> Configuration:
         return self.referee.roster
 
     def _operate(self) -> None:
@@ -84,15 +84,15 @@ class OperatedSimulation(Simulation):
         if self.calm:
             self.wanted = len(living)
         if gone and (len(roster.learners) or len(living) >= self.wanted):
-            self._ask(leader, GONE, gone[0])
+            self._ask(leader, REMOVED, gone[0])
         elif applying:
-            self._ask(leader, LEARNS, applying[0])
+            self._ask(leader, LEARNER, applying[0])
         elif len(living) < self.wanted or (gone and not self.calm):
             spares = [node for node in self.all if not node.in_service and node.id not in self.lost_hosts]
             if spares and not self.calm:
                 self._begin_service(self.rng.choice(spares))
         elif len(living) > self.wanted and not self.calm:
-            self._ask(leader, GONE, self.rng.choice(living))
+            self._ask(leader, REMOVED, self.rng.choice(living))
 
     def _ask(self, leader: SimNode, part: int, id: int) -> None:
         async def ask() -> None:
@@ -103,7 +103,7 @@ class OperatedSimulation(Simulation):
                 counts["no answer"] += 1
                 return
             assert isinstance(outcome, MemberChanged)
-            counts["refused" if outcome.refused else "let in" if part == LEARNS else "removal"] += 1
+            counts["refused" if outcome.refused else "let in" if part == LEARNER else "removal"] += 1
             self.unanswered.discard(number)
 
         number = len(self.referee.rosters), self.world.now
@@ -150,7 +150,7 @@ class OperatedSimulation(Simulation):
         voters = self.roster.voters
         by_id = {node.id: node for node in self.nodes if node.id not in self.lost_hosts}
         has_all = all(
-            id in by_id and by_id[id].has_joined and (not self.roster.is_listed or disk_of(by_id[id]) == disk)
+            id in by_id and by_id[id].has_joined and (not self.roster.is_replicated or disk_of(by_id[id]) == disk)
             for id, disk in voters.items()
         )
         return has_all and len(voters) >= 3 and self._has_settled() and not any(map(self._is_changing, self.nodes))
@@ -178,9 +178,9 @@ class OperatedSimulation(Simulation):
             return
         self.steady_from = self.world.now + 1.5
         node = self.rng.choice(self.nodes)
-        if self.roster.is_listed and self.rng.random() < 0.3:
+        if self.roster.is_replicated and self.rng.random() < 0.3:
             self._lose_host(node)
-        elif self.roster.is_listed and node.old_disk and self.rng.random() < 0.5:
+        elif self.roster.is_replicated and node.old_disk and self.rng.random() < 0.5:
             self._old_disk_returns(node)
         else:
             self._crash_node(node)
@@ -217,10 +217,10 @@ class OperatedSimulation(Simulation):
             self.world.later(0.001, self._when, condition, then, within_s - 0.001)
 
     def _was_replaced(self, node: SimNode) -> bool:
-        if not node.old_disk or not self.roster.is_listed:
+        if not node.old_disk or not self.roster.is_replicated:
             return False
         old = Journal(MemoryStore(node.old_disk), WriteBatch())
-        return old.joined and (old.storage_id or node.id) in self.roster.gone
+        return old.joined and (old.storage_id or node.id) in self.roster.removed
 
     def _replace_disk(self, node: SimNode) -> None:
         if self._is_intact():
@@ -243,7 +243,7 @@ class OperatedSimulation(Simulation):
         members = {**self.roster.voters, **self.roster.learners}
         if self.lost_hosts & members.keys():
             raise Violation(f"hosts {self.lost_hosts} are gone and still members: {self.roster}")
-        if unaware := [node.id for node in self.nodes if node.process.alive and disk_of(node) in self.roster.gone]:
+        if unaware := [node.id for node in self.nodes if node.process.alive and disk_of(node) in self.roster.removed]:
             raise Violation(f"nodes {unaware} were removed and go on")
         self.nodes = [node for node in self.all if node.id in members]
         self.referee.nodes = {node.id: node for node in self.nodes}

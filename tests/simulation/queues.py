@@ -1,7 +1,7 @@
 """Checks the lock queues against a simpler implementation: no waiter is overtaken, and none waits needlessly."""
 
 from lockd.machine.commands import Key, Mode, Want
-from lockd.machine.outcomes import Applied, What
+from lockd.machine.outcomes import Applied, EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Waiter
 
@@ -23,7 +23,7 @@ class Queues:
         """Finds a grant that passed an incompatible waiter who came first and still waits."""
         for event in applied.events:
             hold = state.holds.get(event.token)
-            if event.what is not What.GRANTED or hold is None:
+            if event.kind is not EventKind.GRANTED or hold is None:
                 continue
             place = before[hold.key].arrival if hold.key in before else None
             for waiter in before.values():

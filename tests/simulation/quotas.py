@@ -1,7 +1,7 @@
 """Checks quotas against a simpler count. Only requests that were already waiting may exceed a quota."""
 
-from lockd.machine.commands import Bound, Counted, Key, Want
-from lockd.machine.outcomes import Applied, Granted, Queued, What
+from lockd.machine.commands import Key, QuotaLimit, QuotaResource, Want
+from lockd.machine.outcomes import Applied, EventKind, Granted, Queued
 from lockd.machine.state import State
 from lockd.machine.tables import QuotaKey
 
@@ -10,7 +10,7 @@ class Quotas:
     """Checks the state after every entry, and remembers the usage before that entry."""
 
     def __init__(self) -> None:
-        self._bounds: dict[QuotaKey, tuple[Bound, ...]] = {}
+        self._bounds: dict[QuotaKey, tuple[QuotaLimit, ...]] = {}
         self._held: dict[QuotaKey, int] = {}
         self._waited: set[Key] = set()
 
@@ -22,9 +22,9 @@ class Quotas:
         self._waited = set(state.waiters) if state.quotas else set()
         for key, bounds in self._bounds.items():
             told = {used.counts: used.used for used in state.quota_usage(key)}
-            if told.get(Counted.HOLDS, self._held[key]) != self._held[key]:
-                return f"{key} counts {told[Counted.HOLDS]} holds, and there are {self._held[key]}"
-            if bounds_before.get(key) == bounds and (most := dict(bounds).get(Counted.HOLDS)) is not None:
+            if told.get(QuotaResource.HOLDS, self._held[key]) != self._held[key]:
+                return f"{key} counts {told[QuotaResource.HOLDS]} holds, and there are {self._held[key]}"
+            if bounds_before.get(key) == bounds and (most := dict(bounds).get(QuotaResource.HOLDS)) is not None:
                 in_turn = _granted_in_turn(applied, waited, key)
                 if self._held[key] - in_turn > max(most, held_before[key]):
                     return f"{key} bounds holds to {most}; {held_before[key]} became {self._held[key]}"
@@ -42,7 +42,7 @@ def _matching(wants: tuple[Want, ...], key: QuotaKey) -> int:
 def _granted_in_turn(applied: Applied, waited: set[Key], key: QuotaKey) -> int:
     """Returns the locks that were granted to waiting requests, which may exceed the limit."""
     waited = waited | {answer.key for answer in applied.answers if answer.key and isinstance(answer.outcome, Queued)}
-    grants = {event.token: event.wants for event in applied.events if event.what is What.GRANTED}
+    grants = {event.token: event.wants for event in applied.events if event.kind is EventKind.GRANTED}
     told = [(answer.key, answer.outcome) for answer in applied.answers]
     tokens = {outcome.token for key, outcome in told if isinstance(outcome, Granted) and key in waited}
     return sum(_matching(wants, key) for token, wants in grants.items() if token in tokens)

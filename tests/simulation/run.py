@@ -242,7 +242,7 @@ class Simulation:
         if self.is_truce:
             return
         node = node or self.rng.choice(self.nodes)
-        node.process.call(node.replica.hand_over)
+        node.process.call(node.replica.transfer_leadership)
         self.world.later(self.rng.uniform(0.05, 0.5), self._end_restart, node, node.process)
 
     def _end_restart(self, node: SimNode, handing_over: Process) -> None:

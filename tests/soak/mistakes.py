@@ -47,7 +47,7 @@ class CarelessOperator(Operator):
         own = node.data.rename(folder / "own")
         volume.rename(node.data)
         event = f"Node {id} does not belong here"
-        before = len(node.said(event))
+        before = len(node.log_events(event))
         self.cluster.start(id)
 
         message = self.cluster.wait_for_log(id, event, after=before)["event"]
@@ -79,7 +79,7 @@ class CarelessOperator(Operator):
         self.cluster.empty_data_directory(id)
         copy.rename(node.data)
         event = f"the data directory of node {id} has gone back in time"
-        before = len(node.said(event))
+        before = len(node.log_events(event))
         self.cluster.start(id)
 
         moved_to = Path(self.cluster.wait_for_log(id, event, after=before)["moved_to"])
@@ -93,7 +93,7 @@ class CarelessOperator(Operator):
         id = self._pick_node()
         stale = self._write_other_file({id: self.nodes[id]})
         assert self.cluster.stop(id) == [0]
-        refused = self.cluster.run_to_its_end(id, "--cluster", str(stale))
+        refused = self.cluster.run_until_exit(id, "--cluster", str(stale))
         assert refused.returncode == EXIT_CONFIG, refused.stderr
         assert "lockd member remove" in refused.stderr, refused.stderr
         assert '"leading"' not in refused.stderr, refused.stderr
@@ -131,7 +131,7 @@ class CarelessOperator(Operator):
             other.nodes = {each: other.nodes[each] for each in self.cluster.nodes}
             other.write_file(other.file)
             other.start()
-            other.wait_until_whole()
+            other.wait_until_healthy()
             their_id = eventually(lambda: cluster_id_of(other, id), WITHIN_S)
             other.stop(*other.nodes)
             return their_id, other.nodes[id].data

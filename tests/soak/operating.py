@@ -91,7 +91,7 @@ class Operator:
         self._configure(*range(1, MEMBERS_MIN + 1))
         self._under.update({id: as_released(self._released) for id in self.cluster.nodes})
         self.cluster.start()
-        self.cluster.wait_until_whole()
+        self.cluster.wait_until_healthy()
 
     def can(self, name: str) -> bool:
         size = len(self.cluster.nodes)
@@ -287,7 +287,7 @@ class Operator:
             run_ok("restore", "--check", str(file))
             run_ok("restore", str(file), *there, "--grace", "0")
             restored.start()
-            restored.wait_until_whole()
+            restored.wait_until_healthy()
             found = held_through(restored, 1, KEPT)
             assert found == held_through(self.cluster, self._pick_node(), KEPT) != {}
             assert restored.stop(1) == [0]
@@ -296,7 +296,7 @@ class Operator:
         return f"{size // 1024} KiB"
 
     def renew_certificates(self) -> str:
-        renewals = {id: len(node.said("certificates renewed")) for id, node in self.cluster.nodes.items()}
+        renewals = {id: len(node.log_events("certificates renewed")) for id, node in self.cluster.nodes.items()}
         for id in self.cluster.nodes:
             self.lockd("certs", "node", "--id", str(id), "--renew")
         for id, before in renewals.items():
@@ -309,7 +309,7 @@ class Operator:
         """Waits until the cluster is healthy, and asserts that `lockd doctor` finds only what the trial itself
         causes.
         """
-        self.cluster.wait_until_whole()
+        self.cluster.wait_until_healthy()
         self.lockd("status", "--wait", "120")
         wrong = [each for each in self._findings() if not _is_expected(each)]
         assert not wrong, wrong

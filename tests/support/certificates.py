@@ -14,7 +14,7 @@ def write(folder: Path, name: str, pair: Pair) -> tuple[Path, Path]:
     return cert, key
 
 
-class Authority:
+class CertificateAuthority:
     """A new CA that writes ca.crt, node-ID.crt, client-NAME.crt and their keys into a folder."""
 
     def __init__(self, folder: Path, name: str = "tests") -> None:

@@ -23,7 +23,7 @@ from typing import Any, Self
 
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, LockdError, Status
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -104,12 +104,12 @@ class Node:
         lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
         return [json.loads(line) if line.startswith("{") and line.endswith("}") else {"event": line} for line in lines]
 
-    def said(self, event: str) -> list[dict[str, Any]]:
+    def log_events(self, event: str) -> list[dict[str, Any]]:
         """Returns the log lines whose event starts with this text."""
         return [line for line in self.log_lines() if str(line["event"]).startswith(event)]
 
 
-class Secured:
+class ClusterSecrets:
     """Creates a cluster's certificates and secrets in a folder, under the names that `lockd certs init` uses.
 
     `grants` is the `auth` section of cluster.yml. Each token in it that has no `sha256` gets a secret in a file.
@@ -117,7 +117,7 @@ class Secured:
 
     def __init__(self, folder: Path, ids: Sequence[int], client_certificates: str, grants: Mapping[str, Any]) -> None:
         self.folder, self.client_certificates = folder, client_certificates
-        self.authority = Authority(folder, "the cluster's")
+        self.authority = CertificateAuthority(folder, "the cluster's")
         for id in ids:
             self.authority.node(id, days=DAYS)
         self.peer_secret = self.write("peer.secret", secrets.token_hex(16))
@@ -202,7 +202,7 @@ class Cluster:
     ) -> None:
         self.folder, self._under, self._options = folder, under, options
         folder.mkdir(parents=True, exist_ok=True)
-        self._secured = Secured(folder / "pki", range(1, size + 1), tls, auth) if tls else None
+        self._secured = ClusterSecrets(folder / "pki", range(1, size + 1), tls, auth) if tls else None
         self.nodes: dict[int, Node] = {}
         for id in range(1, size + 1):
             port = free_port(beside=GO_PEER_PORT_OFFSET)
@@ -214,7 +214,7 @@ class Cluster:
         self._asking = self.client(timeout=STATUS_WITHIN_S)
 
     @property
-    def secured(self) -> Secured:
+    def secured(self) -> ClusterSecrets:
         """The certificates and secrets of the cluster, which must have TLS."""
         assert self._secured is not None
         return self._secured
@@ -283,7 +283,7 @@ class Cluster:
                     start_new_session=True,  # Ctrl-C in the terminal must reach only the test.
                 )
 
-    def run_to_its_end(self, id: int, *options: str) -> subprocess.CompletedProcess[str]:
+    def run_until_exit(self, id: int, *options: str) -> subprocess.CompletedProcess[str]:
         """Runs a node that is expected to refuse to start. Its output is returned instead of being added to its log."""
         return subprocess.run(
             [*self._under(id), *self.command(id), *options],
@@ -383,7 +383,7 @@ class Cluster:
         assert leader is not None
         return leader
 
-    def wait_until_whole(self) -> int:
+    def wait_until_healthy(self) -> int:
         """Waits until every node has joined, is connected to its peers and knows the same leader, and returns that
         leader's ID.
         """
@@ -400,10 +400,10 @@ class Cluster:
         assert leader is not None
         return leader
 
-    def let_lead(self, id: int) -> None:
+    def make_leader(self, id: int) -> None:
         """Makes a node the leader, by pausing each other leader in turn until the node wins an election."""
         for _ in range(ELECTIONS_MAX):
-            leader = self.wait_until_whole()
+            leader = self.wait_until_healthy()
             if leader == id:
                 return
             with self.paused(leader):
@@ -423,7 +423,7 @@ class Cluster:
         """
 
         def line() -> dict[str, Any] | None:
-            return next((each for each in self.nodes[id].said(event)[after:]), None)
+            return next((each for each in self.nodes[id].log_events(event)[after:]), None)
 
         found = eventually(line, LEADER_WITHIN_S)
         assert found is not None
@@ -446,5 +446,5 @@ def running(folder: Path, size: int = 3, **options: Any) -> Iterator[Cluster]:
     """Starts a cluster, and yields it once every node knows the leader. The options are those of `Cluster`."""
     with Cluster(folder, size, **options) as cluster:
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         yield cluster

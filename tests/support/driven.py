@@ -17,7 +17,7 @@ from typing import Any, Self
 ROOT = Path(__file__).resolve().parents[2]
 
 
-class Driven:
+class JsonProcess:
     """A child process whose methods the test calls. Leaving the `with` block kills the process."""
 
     def __init__(

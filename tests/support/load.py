@@ -18,7 +18,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, n
 from dataclasses import asdict, dataclass, field
 from typing import Any, Self, TypeVar
 
-from tests.support.driven import Driven, serve
+from tests.support.driven import JsonProcess, serve
 from tests.support.eventually import eventually
 from tests.support.tally import Ledger, Tally
 
@@ -179,7 +179,9 @@ class LoadProcesses:
     def __enter__(self) -> Self:
         command = [sys.executable, "-m", "tests.support.load"]
         with ExitStack() as stack:
-            self._processes = [stack.enter_context(Driven(command, environment=each)) for each in self._environments]
+            self._processes = [
+                stack.enter_context(JsonProcess(command, environment=each)) for each in self._environments
+            ]
             for index, process in enumerate(self._processes):
                 self._kept |= process.call("start", workload=self._workload, index=index, interval_s=self._interval_s)
             self._cleanup = stack.pop_all()

@@ -17,7 +17,7 @@ import httpx
 from lockd.config import Auth, Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node as DaemonNode
 from lockd.machine.constants import VERSION
-from lockd.persistence.memory import MemoryShelf, MemoryStore
+from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd_client.proto import lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
@@ -49,11 +49,11 @@ class Node:
     def __init__(self, daemon: DaemonNode) -> None:
         self.daemon, self.replica, self.port = daemon, daemon.replica, daemon.port
         services = daemon.services
-        self.admission, self.authority = services.admission, services.admission.authority
-        self.feed, self.streams, self.watches = services.feed, services.streams, services.watches
+        self.admission, self.authority = services.admission, services.admission.policy
+        self.feed, self.streams, self.watches = services.watch_hub, services.streams, services.watches
         shared = services.http_context
         self.services, self.authentication, self.refusals = shared.services, shared.authentication, shared.refusals
-        self.room, self.unsent = shared.room, shared.room.unsent
+        self.room, self.unsent = shared.limits, shared.limits.send_buffers
         self.channel = self.connect()
         self.locks = lockd_pb2_grpc.LockServiceStub(self.channel)
         self.cluster = lockd_pb2_grpc.ClusterServiceStub(self.channel)
@@ -63,7 +63,7 @@ class Node:
         """Opens a channel with a TCP connection of its own."""
         return grpc.aio.insecure_channel(f"{HOST}:{self.port}", options=[("grpc.use_local_subchannel_pool", 1)])
 
-    async def ask(self, method: str, *, deadline_s: float | None = None, **fields: Any) -> Any:
+    async def call(self, method: str, *, deadline_s: float | None = None, **fields: Any) -> Any:
         """Makes a unary call of LockService, and raises Refusal if it fails."""
         request = getattr(pb, f"{method}Request")(**fields)
         try:
@@ -72,16 +72,16 @@ class Node:
             raise Refusal(error) from error
 
     async def lock(self, name: str = "", **fields: Any) -> Any:
-        return await self.ask("Lock", name=name, **fields)
+        return await self.call("Lock", name=name, **fields)
 
     async def unlock(self, **fields: Any) -> Any:
-        return await self.ask("Unlock", **fields)
+        return await self.call("Unlock", **fields)
 
     async def get(self, name: str) -> Any:
-        return await self.ask("Get", name=name)
+        return await self.call("Get", name=name)
 
     async def open_session(self, ttl_ms: int = 10_000) -> int:
-        session: int = (await self.ask("OpenSession", ttl_ms=ttl_ms)).session_id
+        session: int = (await self.call("OpenSession", ttl_ms=ttl_ms)).session_id
         return session
 
     async def waiters(self, name: str, count: int) -> Any:
@@ -93,16 +93,16 @@ class Node:
 
         return await async_eventually(has_waiters, WITHIN_S)
 
-    def stream(self, *operations: pb.Operation) -> "Talk":
-        talk = Talk(self.locks.Stream())
+    def stream(self, *operations: pb.Operation) -> "StreamClient":
+        talk = StreamClient(self.locks.Stream())
         talk.first = operations
         return talk
 
-    def watch(self, prefix: str = "", from_revision: int = 0) -> "Talk":
-        return Talk(self.locks.Watch(pb.WatchRequest(prefix=prefix, from_revision=from_revision)))
+    def watch(self, prefix: str = "", from_revision: int = 0) -> "StreamClient":
+        return StreamClient(self.locks.Watch(pb.WatchRequest(prefix=prefix, from_revision=from_revision)))
 
 
-class Talk:
+class StreamClient:
     """The client's end of a Stream or Watch call. Leaving the `async with` block cancels the call."""
 
     def __init__(self, call: Any) -> None:
@@ -111,7 +111,7 @@ class Talk:
         self._results: list[pb.Result] = []
         self.leader_address = ""
 
-    async def __aenter__(self) -> "Talk":
+    async def __aenter__(self) -> "StreamClient":
         if self.first:
             await self.send(*self.first)
         return self
@@ -186,8 +186,8 @@ async def running(
             limits=Limits(**limits),
             auth=auth,
         )
-        daemon = DaemonNode(config, MemoryStore(), MemoryShelf(), worker, lambda: config)
-        daemon.replica.gate.knows = machine_version
+        daemon = DaemonNode(config, MemoryStore(), MemorySnapshots(), worker, lambda: config)
+        daemon.replica.version_gate.supported = machine_version
         task = asyncio.ensure_future(daemon.run())
 
         def is_ready() -> bool:
@@ -195,7 +195,7 @@ async def running(
             listens = daemon.port and (daemon.http_port or not http)
             replica = daemon.replica
             # A new leader raises the machine version in a further entry, which a test must not race with.
-            has_settled = replica.reaches_leader and replica.state.scalars.version >= replica.gate.agreed(())
+            has_settled = replica.reaches_leader and replica.state.scalars.version >= replica.version_gate.agreed(())
             return bool(listens and (has_settled or not leads))
 
         try:
@@ -210,7 +210,7 @@ async def running(
 
 
 @asynccontextmanager
-async def whole(**options: Any) -> AsyncIterator[tuple[DaemonNode, httpx.AsyncClient]]:
+async def running_with_http(**options: Any) -> AsyncIterator[tuple[DaemonNode, httpx.AsyncClient]]:
     """Runs a node as `running` does, and yields the daemon's node together with a client of its HTTP port."""
     async with running(http_port=0, **options) as node:
         base = f"http://{HOST}:{node.daemon.http_port}"

@@ -12,7 +12,7 @@ from sqlalchemy import make_url
 from lockd import logs
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown
-from lockd.workflows.passwords import encode_credentials, has_password, hidden
+from lockd.workflows.passwords import encode_credentials, has_password, mask_passwords
 from tests.support.cluster import free_port
 
 
@@ -38,7 +38,7 @@ from tests.support.cluster import free_port
     ],
 )
 def test_a_password_is_masked(template: str, password: str) -> None:
-    assert hidden(template.format(password)) == template.format("***")
+    assert mask_passwords(template.format(password)) == template.format("***")
     assert has_password(template.format(password))
 
 
@@ -55,12 +55,12 @@ def test_a_password_is_masked(template: str, password: str) -> None:
     ],
 )
 def test_other_text_is_left_alone(text: str) -> None:
-    assert hidden(text) == text
+    assert mask_passwords(text) == text
 
 
 def test_fields_named_like_a_password_are_masked() -> None:
     event = {"db": {"-pass": "pw", "dbPassword": 1234, "password": ""}, "qc_pass": "yes"}
-    assert hidden(event) == {"db": {"-pass": "***", "dbPassword": "***", "password": ""}, "qc_pass": "yes"}
+    assert mask_passwords(event) == {"db": {"-pass": "***", "dbPassword": "***", "password": ""}, "qc_pass": "yes"}
 
 
 @given(st.text("aZ1 @:/?#&[]ü", min_size=1, max_size=12))
@@ -70,7 +70,7 @@ def test_any_password_is_masked_and_can_be_encoded(password: str) -> None:
     assert (parsed.username, parsed.password, parsed.host) == ("ann@corp", password, "db1")
     assert encode_credentials(encode_credentials(url)) == encode_credentials(url)
     if "://" not in f":{password}":
-        assert hidden(url) == "postgresql://ann@corp:***@db1:5432/jobs"
+        assert mask_passwords(url) == "postgresql://ann@corp:***@db1:5432/jobs"
 
 
 @pytest.mark.parametrize("form", ["ann:open@Sesame@127.0.0.1:{}/jobs", "ann@127.0.0.1:{}/jobs?password=open@Sesame"])
@@ -90,7 +90,7 @@ def test_the_log_masks_what_libraries_write() -> None:
     root, stream = logging.getLogger(), io.StringIO()
     handlers, level, config = root.handlers[:], root.level, structlog.get_config()
     try:
-        logs.configure("info", "json", stream, redact=hidden)
+        logs.configure("info", "json", stream, redact=mask_passwords)
         logging.getLogger("celery").error("no amqp://ann:Sesame@mq/", exc_info=OSError("at amqp://ann:Sesame@mq/"))
     finally:
         root.handlers[:] = handlers

@@ -10,7 +10,7 @@ import structlog
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine.state import State
-from lockd.rate_limited_log import Complaints
+from lockd.rate_limited_log import RateLimitedLog
 
 log = structlog.get_logger("lockd")
 
@@ -35,7 +35,7 @@ class MemoryLimit:
     def __init__(self, bytes_max: int) -> None:
         """Creates the limit. If `bytes_max` is 0, the size is unlimited."""
         self._bytes_max = bytes_max
-        self._log = Complaints(log)
+        self._log = RateLimitedLog(log)
         self._used = 0
         self._count_at = float("-inf")
 
@@ -52,9 +52,9 @@ class MemoryLimit:
             return
         detail = f"{used // _MIB} of {limit // _MIB} MiB"
         if used < limit:
-            self._log.say("the state is close to its memory limit", limit=LIMIT, detail=detail)
+            self._log.warning("the state is close to its memory limit", limit=LIMIT, detail=detail)
             return
-        self._log.say("the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail)
+        self._log.warning("the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail)
         if _frees(command, state) or (isinstance(command, c.Release | c.Cancel) and used < RESERVE * limit):
             return
         message = (

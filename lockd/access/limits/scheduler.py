@@ -52,7 +52,7 @@ class FairScheduler:
         """Deducts the cost of producing a response of this size from the budget."""
         self._left -= answered_bytes // BYTES_PER_START
 
-    def use_up(self) -> None:
+    def exhaust(self) -> None:
         """Exhausts the budget, so that nothing more starts in this iteration."""
         self._left = min(self._left, 0)
 

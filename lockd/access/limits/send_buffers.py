@@ -3,7 +3,7 @@
 from lockd.access.errors import Reason, Refused
 
 
-class Unsent:
+class SendBuffers:
     """Counts the bytes of responses that each caller has not read yet, and enforces `unsent_bytes_max`."""
 
     def __init__(self, bytes_max: int) -> None:

@@ -3,12 +3,12 @@
 from dataclasses import dataclass, field
 
 from lockd.access.limits.scheduler import FairScheduler
-from lockd.access.limits.send_buffers import Unsent
+from lockd.access.limits.send_buffers import SendBuffers
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class SharedLimits:
     """Holds the send buffer accounting and the scheduler that all front ends of a process share."""
 
-    unsent: Unsent
-    turns: FairScheduler = field(default_factory=FairScheduler)
+    send_buffers: SendBuffers
+    scheduler: FairScheduler = field(default_factory=FairScheduler)

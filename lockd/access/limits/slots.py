@@ -29,7 +29,7 @@ def check_share(name: str, own: int, used: int, limit: int) -> None:
         raise Refused(Reason.LIMIT_REACHED, message, limit=name)
 
 
-class Places:
+class FairSlots:
     """Shares a limited number of slots, such as open streams, fairly among the callers of a node."""
 
     def __init__(self, name: str, size: int) -> None:
@@ -39,7 +39,7 @@ class Places:
         self._count = 0
 
     @contextmanager
-    def one(self, key: str) -> Iterator[None]:
+    def slot(self, key: str) -> Iterator[None]:
         """Holds one slot for the caller while the context is open. Raises Refused if none is available
         to this caller.
         """

@@ -9,13 +9,13 @@ from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from itertools import chain
 from typing import NamedTuple
 
-from lockd.backup.format import Head, read_head
+from lockd.backup.format import BackupHeader, read_header
 from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster, several_clusters
 from lockd.cli.diagnosis.health import StatusResult
 from lockd.cli.output.terminal import print_stderr
 from lockd.escape import escaped
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
-from lockd_client._sync.operator import Part, backup
+from lockd_client._sync.operator import BackupChunk, backup
 
 PROMPT_S = 2.0
 """Endpoints are tried in the given order, but one that takes longer than this to answer moves to the end."""
@@ -24,9 +24,9 @@ PROMPT_S = 2.0
 class Source(NamedTuple):
     """A backup that a node has started to send. `first` is the part with the header, and `rest` follows it."""
 
-    head: Head
-    first: Part
-    rest: Generator[Part]
+    head: BackupHeader
+    first: BackupChunk
+    rest: Generator[BackupChunk]
 
 
 def open_backup(client: LockdClient, timeout: float) -> Source:
@@ -101,8 +101,8 @@ def _of_one_cluster(batches: Iterable[list[StatusResult]], endpoints: int) -> It
 
 def _start(client: LockdClient, endpoint: str, timeout: float) -> Source:
     parts = backup(client, endpoint, timeout)
-    first = next(parts, Part(b"", 0, 0))
-    return Source(read_head(first.data), first, parts)
+    first = next(parts, BackupChunk(b"", 0, 0))
+    return Source(read_header(first.data), first, parts)
 
 
 def _most_relevant_error(errors: list[LockdError]) -> LockdError:

@@ -30,7 +30,7 @@ from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.backup.format import Backup, Head
+    from lockd.backup.format import Backup, BackupHeader
 
 TIMEOUT_S = 60.0
 STDIN = "-"
@@ -79,7 +79,7 @@ def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> 
         click.echo(f"{escaped(file)}: {_counts(head)}, as of {head.taken}, from node {head.node}")
 
 
-def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, int]":
+def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[BackupHeader, int]":
     """Copies a backup from the cluster into the file, verifies its checksum, and returns its header and its size."""
     with connected(cluster, timeout) as client, Progress() as progress:
         from lockd.backup.format import BadBackup, Verifier
@@ -157,20 +157,20 @@ def restore_command(
     shown = "standard input" if file == STDIN else escaped(file)
     found = _read(file, shown)
     if check:
-        parts = {"file": str(Path(file)), **asdict(found.head)}
+        parts = {"file": str(Path(file)), **asdict(found.header)}
         click.echo(as_json(parts) if output == "json" else f"{shown} is valid: {_summary(found)}")
         return
-    from lockd.backup.rebase import ClockBehind, go_ahead
-    from lockd.backup.restore import NotEmpty, make_directory, refuse_if_used
+    from lockd.backup.rebase import ClockBehind, rebase_state
+    from lockd.backup.restore import NotEmpty, make_directory, require_empty
     from lockd.config import ConfigError, Flags, load
     from lockd.persistence.errors import StoreError
 
     try:
         config = load(Flags(cluster=cluster, id=id, data_dir=data_dir, insecure=True))
         assert config.data_dir is not None
-        refuse_if_used(config.data_dir)
+        require_empty(config.data_dir)
         now_ms = int(time.time() * 1000)
-        change = go_ahead(found.state, now_ms - found.head.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
+        change = rebase_state(found.state, now_ms - found.header.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
         grace_ms = change.longest_ttl_ms if grace is None else int(grace * 1000)
         make_directory(config.data_dir, found, config.me.id, grace_ms)
     except ConfigError as error:
@@ -179,14 +179,14 @@ def restore_command(
         exits.fail(escaped(str(error)), exits.IO)
     except ClockBehind:
         exits.fail(
-            f"the backup was taken at {found.head.taken}, which is in the future by this host's clock. Set the clock "
+            f"the backup was taken at {found.header.taken}, which is in the future by this host's clock. Set the clock "
             "first, because new fencing tokens depend on it",
             exits.DATA,
         )
     others = [node.id for node in config.nodes if node.id != config.me.id]
     if output == "json":
         parts = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
-        parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.head)}
+        parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.header)}
         click.echo(as_json(parts))
         return
     terminal.print_wrapped(
@@ -199,7 +199,7 @@ def _next_steps(
     found: "Backup", others: list[int], first_token: int, grace_s: float, without_tokens: bool
 ) -> Iterator[str]:
     yield f"Held locks stay held, and their leases restart. New fencing tokens start at {first_token}."
-    if found.head.tokens and not without_tokens:
+    if found.header.tokens and not without_tokens:
         yield "Access tokens that were revoked after the backup are valid again: see `lockd token list`."
     yield ""
     yield "Next steps:"
@@ -216,12 +216,12 @@ def _next_steps(
 
 
 def _summary(found: "Backup") -> str:
-    head = found.head
+    head = found.header
     missing = "" if head.is_complete else "; no leader was reachable, so the latest changes may be missing"
     return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
 
 
-def _counts(head: "Head") -> str:
+def _counts(head: "BackupHeader") -> str:
     counts = {"lock": head.locks, "waiter": head.waiters, "lease": head.leases, "access token": head.tokens}
     parts = [counted(count, noun) for noun, count in counts.items()]
     return f"{', '.join(parts[:-1])} and {parts[-1]}"

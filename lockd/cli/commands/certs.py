@@ -12,7 +12,7 @@ from lockd.cli.groups import OrderedGroup
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.pki.issuing import Place, Written
+    from lockd.pki.issuing import FileResult, PairPaths
 
 _CA_CERTIFICATE = "ca.crt"
 _DAYS_MAX = 3650
@@ -86,11 +86,11 @@ def init_command(folder: Path | None, cluster: Path | None) -> None:
 
             certificates = ClusterCertificates(cluster)
             _print_written(certificates.make_missing())
-            problems = certificates.wrong()
+            problems = certificates.errors()
         elif folder is not None:
-            from lockd.pki.issuing import Place, make_authority
+            from lockd.pki.issuing import PairPaths, create_ca
 
-            _print_written(make_authority(Place.of_authority(folder / _CA_CERTIFICATE)))
+            _print_written(create_ca(PairPaths.of_ca(folder / _CA_CERTIFICATE)))
     if problems:
         exits.fail("\n".join(map(escaped, problems)), exits.CONFIG)
 
@@ -119,7 +119,7 @@ def node_command(
     """
     from lockd.config.generate import ClusterCertificates
     from lockd.config.validate import check_host
-    from lockd.pki.issuing import Place, issue_node
+    from lockd.pki.issuing import PairPaths, issue_node
 
     with _reporting_errors():
         ca_paths = _ca_paths(cluster, ca)
@@ -128,13 +128,13 @@ def node_command(
             paths, own = certificates.node(id)
             hosts = (*own, *hosts)
         else:
-            paths = Place.named(ca_paths.cert.parent, f"node-{id}")
+            paths = PairPaths.named(ca_paths.cert.parent, f"node-{id}")
         if not hosts:
             raise click.UsageError("pass each of the node's names and addresses with --host HOST")
         for host in hosts:
             check_host("--host", host, "")
         if out is not None:
-            paths = Place(out / paths.cert.name, out / paths.key.name)
+            paths = PairPaths(out / paths.cert.name, out / paths.key.name)
         _print_written(issue_node(ca_paths, paths, id, tuple(dict.fromkeys(hosts)), days=days, renew=renew))
 
 
@@ -155,32 +155,30 @@ def client_command(name: str, cluster: Path | None, ca: Path | None, out: Path |
       lockd certs client backup --cluster cluster.yml --out .
       lockd certs client ci --ca pki --days 30
     """
-    from lockd.config.security import NAME, NAME_IS
-    from lockd.pki.issuing import Place, issue_client
+    from lockd.config.security import NAME, NAME_RULE
+    from lockd.pki.issuing import PairPaths, issue_client
 
     if not NAME.fullmatch(name):
-        exits.fail(f"NAME: {name!r} is not {NAME_IS}", exits.DATA)
+        exits.fail(f"NAME: {name!r} is not {NAME_RULE}", exits.DATA)
     with _reporting_errors():
         ca_paths = _ca_paths(cluster, ca)
-        paths = Place.named(ca_paths.cert.parent if out is None else out, f"client-{name}")
+        paths = PairPaths.named(ca_paths.cert.parent if out is None else out, f"client-{name}")
         _print_written(issue_client(ca_paths, paths, name, days=days, renew=renew))
 
 
-def _ca_paths(cluster: Path | None, ca: Path | None) -> "Place":
+def _ca_paths(cluster: Path | None, ca: Path | None) -> "PairPaths":
     """Returns the paths of the CA's certificate and key, from either --cluster or --ca."""
     from lockd.config.generate import ClusterCertificates
-    from lockd.pki.issuing import Place
+    from lockd.pki.issuing import PairPaths
 
     if (cluster is None) == (ca is None):
         raise click.UsageError("pass either --cluster FILE or --ca DIR")
     return (
-        Place.of_authority(ca / _CA_CERTIFICATE)
-        if ca is not None
-        else ClusterCertificates(cast(Path, cluster)).authority()
+        PairPaths.of_ca(ca / _CA_CERTIFICATE) if ca is not None else ClusterCertificates(cast(Path, cluster)).ca_paths()
     )
 
 
-def _print_written(written: "Iterable[Written]") -> None:
+def _print_written(written: "Iterable[FileResult]") -> None:
     for each in written:
         note = f" ({each.note})" if each.note else ""
         click.echo(f"{each.done:<10}  {escaped(str(each.path))}{note}")

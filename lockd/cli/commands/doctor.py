@@ -111,7 +111,7 @@ def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Findi
     from lockd.config import ConfigError, Flags
     from lockd.config.cluster_file import parse, read_cluster
     from lockd.config.hosts import HostLookups
-    from lockd.config.load import examined
+    from lockd.config.load import inspect_config
 
     up = {answer.status.node_id for answer in answers if answer.status}
     nodes, hosts = parse(read_cluster(file), str(file)).nodes, HostLookups()
@@ -121,7 +121,7 @@ def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Findi
             yield from _check_host_name(node.host, hosts)
             continue
         try:
-            config, warnings = examined(Flags(cluster=file, id=node.id), hosts=hosts)
+            config, warnings = inspect_config(Flags(cluster=file, id=node.id), hosts=hosts)
         except ConfigError as error:
             if "Permission denied" not in str(error):  # Only the node's user may read its keys and secrets.
                 yield Finding("cluster.yml", escaped(str(error)), "The node cannot start until you fix this.")

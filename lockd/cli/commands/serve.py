@@ -100,9 +100,9 @@ def _load_when_names_resolve(flags: "Flags") -> "Config":
 
     from lockd.config.hosts import UnresolvedHost
     from lockd.config.load import load_to_serve
-    from lockd.rate_limited_log import Complaints
+    from lockd.rate_limited_log import RateLimitedLog
 
-    complaints = Complaints(structlog.get_logger("lockd"))
+    complaints = RateLimitedLog(structlog.get_logger("lockd"))
     deadline = time.monotonic() + DNS_WAIT_S
     # The daemon installs its own handlers later. Process 1 of a container would ignore SIGTERM without one.
     on_term = signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
@@ -114,7 +114,7 @@ def _load_when_names_resolve(flags: "Flags") -> "Config":
             except UnresolvedHost as error:
                 if time.monotonic() >= deadline:
                     exits.fail(f"{escaped(str(error))}; gave up after {DNS_WAIT_S:.0f} s", exits.UNAVAILABLE)
-                complaints.say("waiting for this node's host name to resolve", reason=str(error))
+                complaints.warning("waiting for this node's host name to resolve", reason=str(error))
             time.sleep(DNS_RETRY_S)
     finally:
         signal.signal(signal.SIGTERM, on_term)

@@ -7,11 +7,11 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
 from lockd.gateway import console
-from lockd.gateway.calls import Edge
+from lockd.gateway.calls import HttpContext
 from lockd.gateway.compat import ensembl, go, terraform
 
 
-def routes(context: Edge) -> list[BaseRoute]:
+def routes(context: HttpContext) -> list[BaseRoute]:
     return [root(ensembl.info), *go.routes(context), *ensembl.routes(context), *terraform.routes(context)]
 
 

@@ -15,23 +15,23 @@ from starlette.types import Receive, Scope, Send
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.gateway import problems, requests
-from lockd.gateway.calls import Edge, query
+from lockd.gateway.calls import HttpContext, query
 from lockd.gateway.problems import Problem
 from lockd_client._config import files
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class CompatRequest:
     """An authenticated request to a compatibility API, whose body has been read."""
 
-    context: Edge
+    context: HttpContext
     caller: Caller
     scope: Scope
     body: bytes
 
-    async def ask(self, service: str, call: str, message: Message) -> Any:
+    async def invoke(self, service: str, call: str, message: Message) -> Any:
         """Calls an RPC on behalf of this request's caller, and returns the response. May raise Refused."""
-        return await self.context.ask(service, call, message, self.caller)
+        return await self.context.invoke(service, call, message, self.caller)
 
     def rest_of_path(self, before: str) -> str:
         """Returns the decoded part of the path that follows `before`. Raises Refused if it is not valid UTF-8."""
@@ -57,7 +57,7 @@ class Asked:
         value = self.json().get(name)
         if not isinstance(value, str):
             raise invalid(f"{name} is missing" if value is None else f"{name} must be a string")
-        return checked(name, value)
+        return check_unicode(name, value)
 
     def query(self, *known: str) -> dict[str, str]:
         """Returns the query parameters. Raises Refused if one is repeated or is not among `known`."""
@@ -73,10 +73,10 @@ class Asked:
         return parameters
 
 
-class Form:
+class CompatEndpoint:
     """An ASGI application that serves one path of a compatibility API, with a handler for each HTTP method."""
 
-    def __init__(self, context: Edge, **handlers: Callable[[Asked], Awaitable[Response]]) -> None:
+    def __init__(self, context: HttpContext, **handlers: Callable[[CompatRequest], Awaitable[Response]]) -> None:
         """Registers the handlers, each under the name of its HTTP method. A handler may raise Refused or Problem."""
         self._context, self._handlers = context, handlers
         self.methods = list(handlers)
@@ -87,7 +87,9 @@ class Form:
 
         async def handler(caller: Caller) -> Response:
             body = await requests.json_body(scope, receive, bytes_max)
-            return await requests.while_there(self._handlers[verb](Asked(self._context, caller, scope, body)), receive)
+            return await requests.cancel_on_disconnect(
+                self._handlers[verb](CompatRequest(self._context, caller, scope, body)), receive
+            )
 
         await self._context.serve(handler, scope, receive, send, error_response)
 
@@ -102,7 +104,7 @@ def error_response(error: Refused | Problem) -> Response:
     return JSONResponse(body, problem.status_code, headers)
 
 
-def checked(name: str, text: str) -> str:
+def check_unicode(name: str, text: str) -> str:
     """Returns `text`, or raises Refused if it cannot be encoded as UTF-8. JSON strings can contain lone surrogates."""
     try:
         text.encode()

@@ -11,8 +11,8 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from lockd.access.errors import Reason, Refused
-from lockd.gateway.calls import Edge
-from lockd.gateway.compat.base import Asked, Form, checked
+from lockd.gateway.calls import HttpContext
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode
 from lockd.gateway.problems import Problem
 from lockd_client._ensembl import resources
 from lockd_client._ensembl.resources import Client, LockException, Missing, Resource, ResourceLock
@@ -29,16 +29,16 @@ ID_DIGITS_MAX = 20
 T = TypeVar("T")
 
 
-def routes(context: Edge) -> list[BaseRoute]:
+def routes(context: HttpContext) -> list[BaseRoute]:
     endpoints = {
-        "/ping": Form(context, GET=_ping),
-        "/locks": Form(context, GET=_list_locks, POST=_lock),
-        "/locks/{id}": Form(context, GET=_get_lock, DELETE=_unlock),
+        "/ping": CompatEndpoint(context, GET=_ping),
+        "/locks": CompatEndpoint(context, GET=_list_locks, POST=_lock),
+        "/locks/{id}": CompatEndpoint(context, GET=_get_lock, DELETE=_unlock),
     }
     for path, kind, field in (("/clients", Kind.CLIENT, "client_name"), ("/resources", Kind.RESOURCE, "resource_uri")):
         entries = _Entries(path, kind, field)
-        endpoints[path] = Form(context, GET=entries.list, POST=entries.create)
-        endpoints[f"{path}/{{id}}"] = Form(context, GET=entries.get, DELETE=entries.delete)
+        endpoints[path] = CompatEndpoint(context, GET=entries.list, POST=entries.create)
+        endpoints[f"{path}/{{id}}"] = CompatEndpoint(context, GET=entries.get, DELETE=entries.delete)
     return [Route(path, endpoint, methods=endpoint.methods) for path, endpoint in endpoints.items()]
 
 
@@ -47,14 +47,14 @@ def info() -> Response:
     return JSONResponse({"title": TITLE})
 
 
-async def _ping(_request: Asked) -> Response:
+async def _ping(_request: CompatRequest) -> Response:
     return JSONResponse({"status": "ok"})
 
 
 # ---- locks
 
 
-async def _lock(request: Asked) -> Response:
+async def _lock(request: CompatRequest) -> Response:
     if not request.body:
         raise Problem(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "the body is empty; expected a lock request in JSON")
     arguments = request.json()
@@ -62,21 +62,21 @@ async def _lock(request: Asked) -> Response:
     abandoned: list[int] = []
     try:
         result = await _run(
-            request, resources.locking(client_name, resource_uri, arguments.get("lock_type"), abandoned.append)
+            request, resources.acquire_lock(client_name, resource_uri, arguments.get("lock_type"), abandoned.append)
         )
     finally:
         for token in abandoned:
-            _in_background(_run(request, resources.unlocking(token)))
+            _in_background(_run(request, resources.release_lock(token)))
     return JSONResponse(_to_json(result))
 
 
-async def _list_locks(request: Asked) -> Response:
+async def _list_locks(request: CompatRequest) -> Response:
     arguments = request.query("client_name", "resource_uri", "lock_type")
     flow = resources.locks_of(arguments.get("client_name"), arguments.get("resource_uri"), arguments.get("lock_type"))
     return JSONResponse([_to_json(item) for item in await _run(request, flow)])
 
 
-async def _get_lock(request: Asked) -> Response:
+async def _get_lock(request: CompatRequest) -> Response:
     id = _id(request, "/locks")
     result = await _run(request, resources.lock_of(id))
     if result is None:
@@ -84,9 +84,9 @@ async def _get_lock(request: Asked) -> Response:
     return JSONResponse(_to_json(result))
 
 
-async def _unlock(request: Asked) -> Response:
+async def _unlock(request: CompatRequest) -> Response:
     id = _id(request, "/locks")
-    await _run(request, resources.unlocking(id))
+    await _run(request, resources.release_lock(id))
     return JSONResponse({"id": id})
 
 
@@ -99,29 +99,29 @@ class _Entries:
     def __init__(self, path: str, kind: Kind, field: str) -> None:
         self._path, self._kind, self._field = path, kind, field
 
-    async def list(self, request: Asked) -> Response:
+    async def list(self, request: CompatRequest) -> Response:
         result = await _run(request, resources.entries(self._kind))
         return JSONResponse([self._to_json(item) for item in result])
 
-    async def create(self, request: Asked) -> Response:
+    async def create(self, request: CompatRequest) -> Response:
         check = resources.client_name_of if self._kind is Kind.CLIENT else resources.resource_uri_of
         name = request.query(self._field).get(self._field)
         result = await _run(request, resources.entry_of(self._kind, _valid(check, self._field, name)))
         return JSONResponse(self._to_json(result))
 
-    async def get(self, request: Asked) -> Response:
+    async def get(self, request: CompatRequest) -> Response:
         id = _id(request, self._path)
         result = await _run(request, resources.entry_by_id(self._kind, id))
         if result is None:
             raise _no_such(self._kind.lower(), id)
         return JSONResponse(self._to_json(result))
 
-    async def delete(self, request: Asked) -> Response:
+    async def delete(self, request: CompatRequest) -> Response:
         """Deletes an entry. An entry that has locks is kept, and the status is 400 rather than the 424 of a lock
         conflict.
         """
         id = _id(request, self._path)
-        await _run(request, resources.deleting(self._kind, id), HTTPStatus.BAD_REQUEST)
+        await _run(request, resources.delete_entry(self._kind, id), HTTPStatus.BAD_REQUEST)
         return JSONResponse({"id": id})
 
     def _to_json(self, entry: Entry) -> Any:
@@ -132,7 +132,7 @@ class _Entries:
 # ---- running the client library's flows
 
 
-async def _run(request: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_DEPENDENCY) -> T:
+async def _run(request: CompatRequest, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_DEPENDENCY) -> T:
     """Runs one of the client library's generator flows by making its calls in order on this node.
 
     `conflict` is the HTTP status for a LockException. Raises Refused or Problem if the flow fails.
@@ -157,13 +157,13 @@ async def _run(request: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILE
         raise Refused(Reason.INVALID_ARGUMENT, str(error)) from None
 
 
-async def _call(request: Asked, call: calls.Call[T]) -> T:
+async def _call(request: CompatRequest, call: calls.Call[T]) -> T:
     """Makes one call of a flow. A bad argument raises InvalidArgument, as in the client, and other errors raise
     Refused.
     """
     _, service, method = call.method.path.split("/")
     try:
-        result = await request.ask(service.rpartition(".")[2], method, call.message)
+        result = await request.invoke(service.rpartition(".")[2], method, call.message)
     except Refused as refused:
         if refused.reason is Reason.INVALID_ARGUMENT:
             raise InvalidArgument(str(refused)) from None
@@ -191,7 +191,7 @@ def _in_background(work: Awaitable[None]) -> None:
 # ---- parsing requests and formatting responses
 
 
-def _id(request: Asked, before: str) -> int:
+def _id(request: CompatRequest, before: str) -> int:
     """Returns the numeric ID at the end of the path. Raises a 404 Problem if it is not a number."""
     text = request.rest_of_path(before)
     if not (text.isascii() and text.isdecimal() and len(text) <= ID_DIGITS_MAX):
@@ -202,7 +202,7 @@ def _id(request: Asked, before: str) -> int:
 def _unicode(arguments: dict[str, Any], name: str) -> object:
     """Returns a field of the body, after checking that it is valid Unicode if it is a string."""
     result = arguments.get(name)
-    return checked(name, result) if isinstance(result, str) else result
+    return check_unicode(name, result) if isinstance(result, str) else result
 
 
 def _valid(check: Callable[[str, object], str], what: str, value: object) -> str:

@@ -11,8 +11,8 @@ from google.protobuf import json_format
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from lockd.gateway.calls import Edge
-from lockd.gateway.compat.base import Asked, Form, invalid
+from lockd.gateway.calls import HttpContext
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, invalid
 from lockd.gateway.requests import REST
 from lockd_client.proto.lockapi_pb2 import LockName
 from lockd_client.proto.lockd_pb2 import UnlockResponse
@@ -22,9 +22,12 @@ CONFLICT = {"error": "Lock conflict"}
 NOT_LOCKED = {"error": "Not Found"}
 
 
-def routes(context: Edge) -> list[BaseRoute]:
-    by_path = Form(context, GET=_get_by_path, POST=_lock_by_path, DELETE=_unlock_by_path)
-    lock, unlock = Form(context, GET=_get_by_query, POST=_lock_by_body), Form(context, POST=_unlock_by_body)
+def routes(context: HttpContext) -> list[BaseRoute]:
+    by_path = CompatEndpoint(context, GET=_get_by_path, POST=_lock_by_path, DELETE=_unlock_by_path)
+    lock, unlock = (
+        CompatEndpoint(context, GET=_get_by_query, POST=_lock_by_body),
+        CompatEndpoint(context, POST=_unlock_by_body),
+    )
     return [
         Route(f"{LOCK}/{{name:{REST}}}", by_path, methods=by_path.methods),
         *(Route(path, lock, methods=lock.methods) for path in ("/api/lock", "/lock")),
@@ -32,15 +35,15 @@ def routes(context: Edge) -> list[BaseRoute]:
     ]
 
 
-async def _get_by_path(request: Asked) -> Response:
+async def _get_by_path(request: CompatRequest) -> Response:
     return await _get(request, request.rest_of_path(LOCK))
 
 
-async def _lock_by_path(request: Asked) -> Response:
+async def _lock_by_path(request: CompatRequest) -> Response:
     return await _lock(request, request.rest_of_path(LOCK))
 
 
-async def _unlock_by_path(request: Asked) -> Response:
+async def _unlock_by_path(request: CompatRequest) -> Response:
     result = await _unlock(request, request.rest_of_path(LOCK))
     if result.released:
         return _response({})
@@ -49,36 +52,36 @@ async def _unlock_by_path(request: Asked) -> Response:
     return _response({"error": _conflict_message(result), "holders": _holders(result)}, HTTPStatus.CONFLICT)
 
 
-async def _get_by_query(request: Asked) -> Response:
+async def _get_by_query(request: CompatRequest) -> Response:
     name = request.query("name").get("name")
     if name is None:
         raise invalid("the query parameter name is missing")
     return await _get(request, name)
 
 
-async def _lock_by_body(request: Asked) -> Response:
+async def _lock_by_body(request: CompatRequest) -> Response:
     return await _lock(request, request.text("name"))
 
 
-async def _unlock_by_body(request: Asked) -> Response:
+async def _unlock_by_body(request: CompatRequest) -> Response:
     result = await _unlock(request, request.text("name"))
     if result.released:
         return _response({})
     return _response({"error": _conflict_message(result) if result.holders else "Not locked"}, HTTPStatus.CONFLICT)
 
 
-async def _get(request: Asked, name: str) -> Response:
-    result = await request.ask("Locking", "IsLocked", LockName(name=name))
+async def _get(request: CompatRequest, name: str) -> Response:
+    result = await request.invoke("Locking", "IsLocked", LockName(name=name))
     return _response({}) if result.is_locked else _response(NOT_LOCKED, HTTPStatus.NOT_FOUND)
 
 
-async def _lock(request: Asked, name: str) -> Response:
-    result = await request.ask("Locking", "Lock", LockName(name=name))
+async def _lock(request: CompatRequest, name: str) -> Response:
+    result = await request.invoke("Locking", "Lock", LockName(name=name))
     return _response({}) if result.success else _response(CONFLICT, HTTPStatus.CONFLICT)
 
 
-async def _unlock(request: Asked, name: str) -> UnlockResponse:
-    result: UnlockResponse = await request.ask("Locking", "Free", LockName(name=name))
+async def _unlock(request: CompatRequest, name: str) -> UnlockResponse:
+    result: UnlockResponse = await request.invoke("Locking", "Free", LockName(name=name))
     return result
 
 

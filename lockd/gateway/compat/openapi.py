@@ -1,6 +1,15 @@
 """Describes the compatibility APIs for the OpenAPI document."""
 
-from lockd.gateway.openapi.schemas import OLDER, Part, answer, content, errors, older_operation, parameter, schema
+from lockd.gateway.openapi.schemas import (
+    COMPAT_PREFIX,
+    JsonObject,
+    compat_operation,
+    content,
+    errors,
+    json_response,
+    parameter,
+    schema,
+)
 
 GO, ENSEMBL, TERRAFORM = "The Go lockd", "Ensembl's resource locks", "Terraform and OpenTofu"
 
@@ -21,7 +30,7 @@ _PLAIN = {"type": "string", "pattern": r"^[^\u0000-\u001F\u007F-\u009F]*$"}
 
 _NAME = {**_PLAIN, "minLength": 1, "maxLength": 512}
 
-SCHEMAS: Part = {
+SCHEMAS: JsonObject = {
     "Nothing": {"type": "object", "maxProperties": 0},
     "Name": {"type": "object", "required": ["name"], "properties": {"name": _NAME}},
     "KeptLock": {
@@ -78,33 +87,33 @@ SCHEMAS: Part = {
 }
 
 
-def paths() -> Part:
+def paths() -> JsonObject:
     return {**_go(), **_ensembl(), **_terraform()}
 
 
-def _error(description: str) -> Part:
-    return answer(description, schema("Error"))
+def _error(description: str) -> JsonObject:
+    return json_response(description, schema("Error"))
 
 
 # ---- the Go lockd
 
 
-def _go() -> Part:
+def _go() -> JsonObject:
     name = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
-    success = answer("Success.", schema("Nothing"))
-    locked, free = answer("The lock is held.", schema("Nothing")), _error("The lock is free.")
+    success = json_response("Success.", schema("Nothing"))
+    locked, free = json_response("The lock is held.", schema("Nothing")), _error("The lock is free.")
     already_held, not_released = _error("The lock is already held."), _error("Nothing was released.")
     paths = {
         "/lock/{name}": {
-            "get": older_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, name),
-            "post": older_operation(GO, "Acquire a lock", {"200": success, "409": already_held}, name),
-            "delete": older_operation(
+            "get": compat_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, name),
+            "post": compat_operation(GO, "Acquire a lock", {"200": success, "409": already_held}, name),
+            "delete": compat_operation(
                 GO,
                 "Release a lock",
                 {
                     "200": success,
                     "404": free,
-                    "409": answer("The lock was acquired through another API.", schema("KeptLock")),
+                    "409": json_response("The lock was acquired through another API.", schema("KeptLock")),
                 },
                 name,
             ),
@@ -113,11 +122,15 @@ def _go() -> Part:
     by_query = parameter("name", "query", _NAME, is_required=True)
     for base in ("/api", ""):
         paths[f"{base}/lock"] = {
-            "get": older_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, by_query),
-            "post": older_operation(GO, "Acquire a lock", {"200": success, "409": already_held}, asks=schema("Name")),
+            "get": compat_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, by_query),
+            "post": compat_operation(
+                GO, "Acquire a lock", {"200": success, "409": already_held}, request_body=schema("Name")
+            ),
         }
         paths[f"{base}/unlock"] = {
-            "post": older_operation(GO, "Release a lock", {"200": success, "409": not_released}, asks=schema("Name"))
+            "post": compat_operation(
+                GO, "Release a lock", {"200": success, "409": not_released}, request_body=schema("Name")
+            )
         }
     return paths
 
@@ -125,10 +138,10 @@ def _go() -> Part:
 # ---- Ensembl's resource locks
 
 
-def _ensembl() -> Part:
+def _ensembl() -> JsonObject:
     lock, conflict = schema("ResourceLock"), _error("Another client holds a conflicting lock.")
     filters = [parameter(name, "query", _TEXT) for name in ("client_name", "resource_uri", "lock_type")]
-    paths: Part = {
+    paths: JsonObject = {
         "/": {
             "get": {
                 "tags": [ENSEMBL],
@@ -137,18 +150,18 @@ def _ensembl() -> Part:
                 "responses": {
                     "200": _object({"title": _TEXT}),
                     "307": {"description": "A redirect to the console."},
-                    **errors((403, 421), OLDER),
+                    **errors((403, 421), COMPAT_PREFIX),
                 },
             }
         },
-        "/ping": {"get": older_operation(ENSEMBL, "Check that this node is up", {"200": _object({"status": _TEXT})})},
+        "/ping": {"get": compat_operation(ENSEMBL, "Check that this node is up", {"200": _object({"status": _TEXT})})},
         "/locks": {
-            "get": older_operation(ENSEMBL, "List the locks that match all filters", {"200": _list(lock)}, *filters),
-            "post": older_operation(
+            "get": compat_operation(ENSEMBL, "List the locks that match all filters", {"200": _list(lock)}, *filters),
+            "post": compat_operation(
                 ENSEMBL,
                 "Lock a resource",
-                {"200": answer("The lock was acquired.", lock), "424": conflict},
-                asks=schema("ResourceLockRequest"),
+                {"200": json_response("The lock was acquired.", lock), "424": conflict},
+                request_body=schema("ResourceLockRequest"),
             ),
         },
         "/locks/{id}": _by_id("lock", lock, {}),
@@ -160,44 +173,46 @@ def _ensembl() -> Part:
     ):
         name = parameter(field, "query", {**_NAME, "maxLength": 64 if path == "/clients" else 512}, is_required=True)
         what = path[1:-1]
-        created = answer("The entry with this name.", kind)
+        created = json_response("The entry with this name.", kind)
         paths[path] = {
-            "get": older_operation(ENSEMBL, f"List all {path[1:]}", {"200": _list(kind)}),
-            "post": older_operation(ENSEMBL, f"Get or create a {what} by name", {"200": created}, name),
+            "get": compat_operation(ENSEMBL, f"List all {path[1:]}", {"200": _list(kind)}),
+            "post": compat_operation(ENSEMBL, f"Get or create a {what} by name", {"200": created}, name),
         }
         paths[f"{path}/{{id}}"] = _by_id(what, kind, in_use)
     return paths
 
 
-def _by_id(what: str, kind: Part, delete_errors: Part) -> Part:
+def _by_id(what: str, kind: JsonObject, delete_errors: JsonObject) -> JsonObject:
     id, none = parameter("id", "path", _ID), {"404": _error(f"There is no such {what}.")}
     verb = "Release a lock by ID" if what == "lock" else f"Delete a {what}"
     return {
-        "get": older_operation(ENSEMBL, f"Get a {what}", {"200": answer("Success.", kind), **none}, id),
-        "delete": older_operation(
-            ENSEMBL, verb, {"200": answer("Success.", schema("Deleted")), **none, **delete_errors}, id
+        "get": compat_operation(ENSEMBL, f"Get a {what}", {"200": json_response("Success.", kind), **none}, id),
+        "delete": compat_operation(
+            ENSEMBL, verb, {"200": json_response("Success.", schema("Deleted")), **none, **delete_errors}, id
         ),
     }
 
 
-def _list(kind: Part) -> Part:
-    return answer("Success.", {"type": "array", "items": kind})
+def _list(kind: JsonObject) -> JsonObject:
+    return json_response("Success.", {"type": "array", "items": kind})
 
 
-def _object(fields: Part) -> Part:
-    return answer("Success.", {"type": "object", "required": list(fields), "properties": fields})
+def _object(fields: JsonObject) -> JsonObject:
+    return json_response("Success.", {"type": "object", "required": list(fields), "properties": fields})
 
 
 # ---- Terraform
 
 
-def _terraform() -> Part:
+def _terraform() -> JsonObject:
     name = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
-    success, info = answer("Success.", schema("Nothing")), schema("LockInfo")
+    success, info = json_response("Success.", schema("Nothing")), schema("LockInfo")
     held = {"description": "Someone else holds the lock.", "content": content({"anyOf": [info, schema("Error")]})}
     return {
         "/terraform/{name}": {
-            "post": older_operation(TERRAFORM, "Lock a state", {"200": success, "423": held}, name, asks=info),
-            "delete": older_operation(TERRAFORM, "Unlock a state", {"200": success, "409": held}, name, asks=info),
+            "post": compat_operation(TERRAFORM, "Lock a state", {"200": success, "423": held}, name, request_body=info),
+            "delete": compat_operation(
+                TERRAFORM, "Unlock a state", {"200": success, "409": held}, name, request_body=info
+            ),
         }
     }

@@ -14,8 +14,8 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.authentication import HEADER
-from lockd.gateway.calls import Edge
-from lockd.gateway.compat.base import Asked, Form, checked, invalid
+from lockd.gateway.calls import HttpContext
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode, invalid
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd_client.proto import lockd_pb2 as pb
@@ -27,22 +27,22 @@ INFO = "terraform"
 _INFO_FIELDS = ("ID", "Operation", "Info", "Who", "Version", "Created", "Path")
 
 
-def routes(context: Edge) -> list[BaseRoute]:
+def routes(context: HttpContext) -> list[BaseRoute]:
     """Returns the Terraform route.
 
     POST and DELETE are alternatives for proxies that block the LOCK and UNLOCK methods.
     """
-    endpoint = Form(context, LOCK=_lock, UNLOCK=_unlock, POST=_lock, DELETE=_unlock)
+    endpoint = CompatEndpoint(context, LOCK=_lock, UNLOCK=_unlock, POST=_lock, DELETE=_unlock)
     return [Route(f"{PATH}/{{name:{REST}}}", _BasicAuthAdapter(endpoint), methods=endpoint.methods)]
 
 
-async def _lock(request: Asked) -> Response:
+async def _lock(request: CompatRequest) -> Response:
     """Acquires the lock.
 
     This also succeeds if the same ID already holds it, because Terraform retries lost requests.
     """
     name, info = request.rest_of_path(PATH), _info(request)
-    result = await request.ask(
+    result = await request.invoke(
         "LockService",
         "Lock",
         pb.LockRequest(
@@ -59,14 +59,14 @@ async def _lock(request: Asked) -> Response:
     return JSONResponse(_conflict_info(result.holders[0]), HTTPStatus.LOCKED)
 
 
-async def _unlock(request: Asked) -> Response:
+async def _unlock(request: CompatRequest) -> Response:
     """Releases the lock. This also succeeds if the lock is free, because the request may be a retry.
 
     `terraform force-unlock` sends only the ID or, in Terraform 1.11, no body at all. An empty body releases whichever
     Terraform run holds the lock.
     """
     name, id = request.rest_of_path(PATH), _info(request)["ID"] if request.body else ""
-    holders = (await request.ask("LockService", "Get", pb.GetRequest(name=name))).holders
+    holders = (await request.invoke("LockService", "Get", pb.GetRequest(name=name))).holders
     for holder in holders:
         info = _info_of(holder)
         if info and id in ("", info["ID"]):
@@ -75,22 +75,22 @@ async def _unlock(request: Asked) -> Response:
     return JSONResponse(_conflict_info(holders[0]), HTTPStatus.CONFLICT) if holders else JSONResponse({})
 
 
-async def _release(request: Asked, name: str, token: int) -> None:
+async def _release(request: CompatRequest, name: str, token: int) -> None:
     """Releases a hold. If another identity owns it, the hold is broken for `terraform force-unlock`, which requires an
     admin.
     """
-    result = await request.ask("LockService", "Unlock", pb.UnlockRequest(token=token, name=name))
+    result = await request.invoke("LockService", "Unlock", pb.UnlockRequest(token=token, name=name))
     if any(holder.token == token for holder in result.holders):
-        await request.ask("LockService", "Unlock", pb.UnlockRequest(token=token, force=True, reason="force-unlock"))
+        await request.invoke("LockService", "Unlock", pb.UnlockRequest(token=token, force=True, reason="force-unlock"))
 
 
-def _info(request: Asked) -> dict[str, str]:
+def _info(request: CompatRequest) -> dict[str, str]:
     """Returns Terraform's lock info from the request body. Raises Refused if it is malformed or has no ID."""
     given = request.json()
     for key in _INFO_FIELDS:
         if not isinstance(given.get(key, ""), str):
             raise invalid(f"{key} must be a string")
-    info = {key: checked(key, given[key]) for key in _INFO_FIELDS if given.get(key)}
+    info = {key: check_unicode(key, given[key]) for key in _INFO_FIELDS if given.get(key)}
     if "ID" not in info:
         raise invalid("the body has no ID")
     return info
@@ -121,7 +121,7 @@ class _BasicAuthAdapter:
     bearer token.
     """
 
-    def __init__(self, app: Form) -> None:
+    def __init__(self, app: CompatEndpoint) -> None:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -15,13 +15,13 @@ from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescript
 from lockd import __version__
 from lockd.gateway.openapi.schemas import (
     COMMON_ERRORS,
-    Part,
-    answer,
+    JsonObject,
     body,
     content,
     error_responses,
     error_schemas,
     errors,
+    json_response,
     parameter,
     schema,
 )
@@ -32,12 +32,12 @@ _COMMENTS: dict[str, str] = json.loads(Path(__file__).with_name("comments.json")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Older:
+class CompatApis:
     """Holds the OpenAPI tags, paths and schemas of the compatibility APIs, which have no protobuf definition."""
 
-    tags: Sequence[Part]
-    paths: Part
-    schemas: Part
+    tags: Sequence[JsonObject]
+    paths: JsonObject
+    schemas: JsonObject
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,7 @@ class Api:
     introduction: str
     protocol: FileDescriptor
     routes: tuple[Route, ...]
-    older: Older
+    compat: CompatApis
 
 
 _ANY_OBJECT = "google.protobuf.Struct"
@@ -67,9 +67,9 @@ _INT64_NAMES = {
 }
 
 
-def document(api: Api) -> Part:
+def document(api: Api) -> JsonObject:
     schemas = _Schemas()
-    paths: dict[str, Part] = defaultdict(dict)
+    paths: dict[str, JsonObject] = defaultdict(dict)
     for route in api.routes:
         paths[route.template][route.verb.lower()] = _operation(api, route, schemas)
     services = dict.fromkeys(route.service for route in api.routes)
@@ -84,22 +84,22 @@ def document(api: Api) -> Part:
         },
         "servers": [{"url": "."}],  # relative to this document, which a proxy may serve under a path prefix
         "security": [{}, {"token": []}],
-        "tags": [*tags, *api.older.tags],
-        "paths": {**paths, **api.older.paths},
+        "tags": [*tags, *api.compat.tags],
+        "paths": {**paths, **api.compat.paths},
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "responses": error_responses(),
-            "schemas": {**schemas.by_name, **error_schemas(), **api.older.schemas},
+            "schemas": {**schemas.by_name, **error_schemas(), **api.compat.schemas},
         },
     }
 
 
-def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
+def _operation(api: Api, route: Route, schemas: "_Schemas") -> JsonObject:
     method = api.protocol.services_by_name[route.service].methods_by_name[route.call]
     description = _COMMENTS.get(method.full_name, "")
     fields = [field for field in method.input_type.fields if field.message_type is None]
     path_fields = [field for field in fields if field.name in route.fields]
-    operation: Part = {
+    operation: JsonObject = {
         "operationId": route.call,
         "tags": [route.service],
         "summary": description.partition(". ")[0].rstrip(".") or route.call,
@@ -120,33 +120,33 @@ def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
     return operation
 
 
-def _parameter(field: FieldDescriptor, where: str, schemas: "_Schemas") -> Part:
+def _parameter(field: FieldDescriptor, where: str, schemas: "_Schemas") -> JsonObject:
     name = field.name if where == "path" else field.json_name
     return parameter(name, where, schemas.for_field(field), _COMMENTS.get(field.full_name, ""))
 
 
-def _response(method: MethodDescriptor, schemas: "_Schemas") -> Part:
+def _response(method: MethodDescriptor, schemas: "_Schemas") -> JsonObject:
     message_schema = schemas.response(method.output_type)
     if method.server_streaming:
         id = ", and the event's ID is its `revision`" if "revision" in method.output_type.fields_by_name else ""
         description = f"Server-sent events. The data of each event is a {method.output_type.name}{id}."
         return {"description": description, "content": content({"type": "string"}, "text/event-stream")}
-    return answer("Success.", message_schema)
+    return json_response("Success.", message_schema)
 
 
 class _Schemas:
     """Builds JSON schemas for protobuf types on demand, and collects them by name in `by_name`."""
 
     def __init__(self) -> None:
-        self.by_name: Part = {}
+        self.by_name: JsonObject = {}
 
-    def request(self, kind: Descriptor) -> Part:
+    def request(self, kind: Descriptor) -> JsonObject:
         """Returns a reference to the schema of a request, in which every field is optional and unknown fields are
         errors.
         """
         return self._message(kind, {"additionalProperties": False})
 
-    def response(self, kind: Descriptor) -> Part:
+    def response(self, kind: Descriptor) -> JsonObject:
         """Returns a reference to the schema of a response.
 
         Every field except a nested message is always present, even with its default value. Later versions may add
@@ -155,7 +155,7 @@ class _Schemas:
         always = [field.json_name for field in kind.fields if field.is_repeated or field.message_type is None]
         return self._message(kind, {"required": always} if always else {})
 
-    def for_field(self, field: FieldDescriptor) -> Part:
+    def for_field(self, field: FieldDescriptor) -> JsonObject:
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             return {
                 "type": "object",
@@ -164,7 +164,7 @@ class _Schemas:
         one = self._item(field)
         return {"type": "array", "items": one} if field.is_repeated else one
 
-    def int64(self, name: str) -> Part:
+    def int64(self, name: str) -> JsonObject:
         """Returns a reference to the schema of a 64-bit integer. `name` is "int64" or "uint64"."""
         lowest, highest = _NUMBERS[next(type for type, type_name in _INT64_NAMES.items() if type_name == name)]
         self.by_name[name] = {
@@ -176,14 +176,14 @@ class _Schemas:
         }
         return schema(name)
 
-    def _message(self, kind: Descriptor, more: Part) -> Part:
+    def _message(self, kind: Descriptor, more: JsonObject) -> JsonObject:
         if kind.name not in self.by_name:
             self.by_name[kind.name] = {}  # A placeholder, because a message may refer to itself.
             fields = {field.json_name: _with_comment(self.for_field(field), field.full_name) for field in kind.fields}
             self.by_name[kind.name] = _with_comment({"type": "object", "properties": fields, **more}, kind.full_name)
         return schema(kind.name)
 
-    def _item(self, field: FieldDescriptor) -> Part:
+    def _item(self, field: FieldDescriptor) -> JsonObject:
         if field.message_type is not None:
             if field.message_type.full_name == _ANY_OBJECT:
                 return {"type": "object"}
@@ -201,7 +201,7 @@ class _Schemas:
             return {"type": "string", "contentEncoding": "base64"}
         return {"type": "boolean" if field.type == FieldDescriptor.TYPE_BOOL else "string"}
 
-    def _enum(self, kind: EnumDescriptor) -> Part:
+    def _enum(self, kind: EnumDescriptor) -> JsonObject:
         explained = [(value.name, _COMMENTS.get(f"{kind.full_name}.{value.name}", "")) for value in kind.values]
         description = "\n".join(f"- `{name}`: {comment}" for name, comment in explained if comment)
         enum_schema: dict[str, Any] = {"type": "string", "enum": [name for name, _ in explained]}
@@ -209,6 +209,6 @@ class _Schemas:
         return schema(kind.name)
 
 
-def _with_comment(part: Part, name: str) -> Part:
+def _with_comment(part: JsonObject, name: str) -> JsonObject:
     description = _COMMENTS.get(name)
     return {**part, "description": description} if description else part

@@ -1,7 +1,7 @@
 """Defines the title, introduction and routes of the OpenAPI document for lockd.v1."""
 
 from lockd.gateway.compat import openapi
-from lockd.gateway.openapi.document import Api, Older
+from lockd.gateway.openapi.document import Api, CompatApis
 from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -19,5 +19,5 @@ API = Api(
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
-    older=Older(tags=openapi.TAGS, paths=openapi.paths(), schemas=openapi.SCHEMAS),
+    compat=CompatApis(tags=openapi.TAGS, paths=openapi.paths(), schemas=openapi.SCHEMAS),
 )

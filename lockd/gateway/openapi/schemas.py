@@ -7,7 +7,7 @@ from typing import Any
 from lockd.access.errors import Reason
 from lockd.gateway import problems
 
-Part = dict[str, Any]
+JsonObject = dict[str, Any]
 
 _HTTP_ERRORS = {
     403: "the request comes from another site's web page",
@@ -23,32 +23,34 @@ COMMON_ERRORS = (400, 401, 403, 408, 413, 421, 429, 500, 503, 504)
 """The error statuses that any request can get."""
 
 
-def schema(name: str) -> Part:
+def schema(name: str) -> JsonObject:
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def content(kind: Part, media_type: str = "application/json") -> Part:
+def content(kind: JsonObject, media_type: str = "application/json") -> JsonObject:
     return {media_type: {"schema": kind}}
 
 
-def answer(description: str, kind: Part) -> Part:
+def json_response(description: str, kind: JsonObject) -> JsonObject:
     return {"description": description, "content": content(kind)}
 
 
-def body(kind: Part, *, is_required: bool = True, example: Part | None = None) -> Part:
+def body(kind: JsonObject, *, is_required: bool = True, example: JsonObject | None = None) -> JsonObject:
     media = content(kind)
     if example is not None:
         media["application/json"]["example"] = example
     return {"required": is_required, "content": media}
 
 
-def parameter(name: str, location: str, kind: Part, description: str = "", *, is_required: bool = False) -> Part:
+def parameter(
+    name: str, location: str, kind: JsonObject, description: str = "", *, is_required: bool = False
+) -> JsonObject:
     """Returns an OpenAPI parameter object. `location` is "path", "query" or "header"."""
-    result: Part = {"name": name, "in": location, "required": is_required or location == "path", "schema": kind}
+    result: JsonObject = {"name": name, "in": location, "required": is_required or location == "path", "schema": kind}
     return {**result, "description": description} if description else result
 
 
-def errors(statuses: Iterable[int], prefix: str = "") -> Part:
+def errors(statuses: Iterable[int], prefix: str = "") -> JsonObject:
     """Returns references to the shared error responses for these statuses.
 
     `prefix` selects the compatibility variants.
@@ -56,32 +58,37 @@ def errors(statuses: Iterable[int], prefix: str = "") -> Part:
     return {str(status): {"$ref": f"#/components/responses/{prefix}{status}"} for status in sorted(statuses)}
 
 
-def error_responses() -> Part:
+def error_responses() -> JsonObject:
     """Returns the shared error responses. Each status has one that lists its reasons, and a compatibility variant."""
-    responses: Part = {}
+    responses: JsonObject = {}
     for status in sorted({*problems.STATUS.values(), *_HTTP_ERRORS}):
         description = "\n".join(f"- {line}" for line in _reasons(status))
         problem = content(schema("Problem"), problems.MEDIA_TYPE)
         responses[str(status)] = {"description": description, "content": problem}
-        responses[f"{OLDER}{status}"] = {"description": description, "content": {**content(schema("Error")), **problem}}
+        responses[f"{COMPAT_PREFIX}{status}"] = {
+            "description": description,
+            "content": {**content(schema("Error")), **problem},
+        }
     return responses
 
 
-OLDER = "older-"
+COMPAT_PREFIX = "older-"
 """The name prefix of the error responses that the compatibility APIs use."""
 
 
-def older_operation(tag: str, summary: str, responses: Part, *parameters: Part, asks: Part | None = None) -> Part:
+def compat_operation(
+    tag: str, summary: str, responses: JsonObject, *parameters: JsonObject, request_body: JsonObject | None = None
+) -> JsonObject:
     """Returns an OpenAPI operation of a compatibility API.
 
-    The errors that any request can get are added to `responses`. `asks` is the schema of the request body, if there is
+    The errors that any request can get are added to `responses`. `request_body` is the schema of the request body, if there is
     one.
     """
-    common = errors({*COMMON_ERRORS, 415} if asks else COMMON_ERRORS, OLDER)
-    operation: Part = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}
+    common = errors({*COMMON_ERRORS, 415} if request_body else COMMON_ERRORS, COMPAT_PREFIX)
+    operation: JsonObject = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}
     if parameters:
         operation["parameters"] = list(parameters)
-    return {**operation, "requestBody": body(asks)} if asks else operation
+    return {**operation, "requestBody": body(request_body)} if request_body else operation
 
 
 def _reasons(status: int) -> Iterable[str]:
@@ -92,7 +99,7 @@ def _reasons(status: int) -> Iterable[str]:
             yield f"`{reason.name}`: {reason.value}"
 
 
-def error_schemas() -> Part:
+def error_schemas() -> JsonObject:
     reason = {"type": "string", "enum": [reason.name for reason in Reason], "description": "The same as over gRPC."}
     return {
         "Problem": {

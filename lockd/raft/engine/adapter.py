@@ -22,7 +22,7 @@ from lockd.raft.engine.prevote import PreVote
 from lockd.raft.errors import Fatal
 from lockd.raft.journal import NO_OP, Journal
 from lockd.raft.settings import Timing
-from lockd.rate_limited_log import Complaints
+from lockd.rate_limited_log import RateLimitedLog
 
 log = get_logger("lockd.raft.engine")
 
@@ -79,7 +79,7 @@ class Engine:
         """The messages to send, in order, as (peer, this node's term at the time, message)."""
         self._clock, self._apply = clock, apply
         self._votes = VoteTracker()
-        self._limited_log = Complaints(log)
+        self._limited_log = RateLimitedLog(log)
         self.accepts_leaders = journal.joined
         """Whether AppendEntries messages are accepted. A node with an empty store must first learn the highest term."""
         self.is_voter = True
@@ -251,7 +251,7 @@ class Engine:
     def deliver(self, peer: int, term: int, message: Message) -> None:
         """Handles a message that a peer sent in `term`. Raises Diverged if it contradicts a committed entry."""
         if term - self.journal.term > TERM_JUMP_MAX:
-            self._limited_log.say(
+            self._limited_log.warning(
                 "peer ignored: its term is too far ahead. It belongs to a cluster that was restored from a backup, and "
                 "this node does not. Check which data directory each node was started with",
                 peer=peer,

@@ -7,7 +7,7 @@ import structlog
 
 from lockd.raft.errors import CodecError, LinkError
 from lockd.raft.history.backfill import HISTORY_ID, backfill, export
-from lockd.raft.history.pruning import Bounds, Pruning
+from lockd.raft.history.pruning import Pruning, Retention
 from lockd.raft.history.recorder import History
 from lockd.raft.journal import WriteBatch
 from lockd.raft.ports import Link
@@ -28,7 +28,7 @@ class Maintenance:
         self,
         history: History,
         link: Link,
-        retention: Bounds,
+        retention: Retention,
         batch: WriteBatch,
         wake: Callable[[], None],
     ) -> None:

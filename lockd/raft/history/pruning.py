@@ -40,7 +40,7 @@ Changes = dict[bytes, bytes | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class Retention:
     """Sets how much history is retained. All nodes must use the same values."""
 
     window: int = 50_000
@@ -53,7 +53,7 @@ class Bounds:
     """The maximum number of rows in all thinned windows together."""
 
 
-IN_MEMORY = Bounds(window=2_000, recent=1, rows=2_000)
+IN_MEMORY = Retention(window=2_000, recent=1, rows=2_000)
 """The smaller retention limits of a node that keeps its data in memory."""
 
 
@@ -70,7 +70,7 @@ class Thinned:
 class Pruning:
     """Prunes the history whenever a new window or a new day begins."""
 
-    def __init__(self, history: History, retention: Bounds) -> None:
+    def __init__(self, history: History, retention: Retention) -> None:
         self._history, self._retention = history, retention
         self._pruned_period = self._period if history.head.revision == 0 else None
 

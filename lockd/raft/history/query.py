@@ -11,7 +11,7 @@ from typing import cast
 from google.protobuf.message import DecodeError
 
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import What
+from lockd.machine.outcomes import EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Hold
 from lockd.proto import log_pb2 as pb
@@ -23,7 +23,7 @@ from lockd.raft.history.records import (
     TIMES,
     WAITS,
     WALL,
-    Place,
+    Cursor,
     cursor_of_end,
     cursor_of_hold,
     decode_number,
@@ -41,17 +41,22 @@ EXAMINED_MAX = 5_000
 
 PAGE_BYTES = 512 * 1024
 
-_ENDS = {pb.RELEASED: What.RELEASED, pb.EXPIRED: What.EXPIRED, pb.BROKEN: What.BROKEN, pb.LEFT: What.LEFT}
+_ENDS = {
+    pb.RELEASED: EventKind.RELEASED,
+    pb.EXPIRED: EventKind.EXPIRED,
+    pb.BROKEN: EventKind.BROKEN,
+    pb.LEFT: EventKind.LEFT,
+}
 _MODES = {pb.EXCLUSIVE: Mode.EXCLUSIVE, pb.SHARED: Mode.SHARED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ask:
+class HistoryQuery:
     """Selects a page of the history of the lock `name`, or of all locks with `prefix`, starting `after` a cursor."""
 
     name: str = ""
     prefix: str = ""
-    after: Place | None = None
+    after: Cursor | None = None
     limit: int = 100
     from_wall_ms: int = 0
     until_wall_ms: int = 0
@@ -59,13 +64,13 @@ class Ask:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Past:
+class HistoryRow:
     """Describes one hold of a lock, or one wait that ended without a grant.
 
     Times are on the cluster's clock, except for the `*_wall_ms` fields, which are 0 if unknown.
     """
 
-    place: Place
+    cursor: Cursor
     wants: tuple[Want, ...]
     token: int
     owner: str
@@ -75,7 +80,7 @@ class Past:
     began_ms: int
     waited_ms: int = 0
     ended_ms: int = 0
-    end: What | None = None
+    end: EventKind | None = None
     """How the hold or wait ended, or None if the lock is still held."""
     why: str = ""
     by: str = ""
@@ -89,15 +94,15 @@ class Past:
 class HistoryPage:
     """Holds one page of history rows."""
 
-    rows: list[Past]
-    next: Place | None
+    rows: list[HistoryRow]
+    next: Cursor | None
     """The cursor after which the next page begins, or None if this is the last page."""
     complete_since_ms: int
     """No row that ended after this time is missing. It is 0 if the history is complete."""
     complete_since_wall_ms: int
 
 
-async def read(history: History, state: State, query: Ask) -> HistoryPage:
+async def read(history: History, state: State, query: HistoryQuery) -> HistoryPage:
     """Returns a page of the history as of now, including the current holds."""
     held, end = _held(state, query)
     with HistoryView(history) as view:
@@ -107,9 +112,9 @@ async def read(history: History, state: State, query: Ask) -> HistoryPage:
         return cast(HistoryPage, await history.offload(reader.page))
 
 
-def _held(state: State, query: Ask) -> tuple[list[Past], Place | None]:
+def _held(state: State, query: HistoryQuery) -> tuple[list[HistoryRow], Cursor | None]:
     """Returns the current holds in cursor order, and the cursor at which the list was cut off, or None."""
-    after, held = query.after, list[Past]()
+    after, held = query.after, list[HistoryRow]()
     names: Iterable[str] = (query.name,)
     if not query.name:
         names = chain((after.name,) if after else (), state.names_after(query.prefix, after.name if after else ""))
@@ -119,15 +124,15 @@ def _held(state: State, query: Ask) -> tuple[list[Past], Place | None]:
             if after is None or cursor > after:
                 held.append(_current_row(state.holds[token], cursor))
         if len(held) > query.limit:
-            return held, held[-1].place
+            return held, held[-1].cursor
         if examined == EXAMINED_MAX:
             return held, cursor_of_end(name, 0)
     return held, None
 
 
-def _current_row(hold: Hold, cursor: Place) -> Past:
-    return Past(
-        place=cursor,
+def _current_row(hold: Hold, cursor: Cursor) -> HistoryRow:
+    return HistoryRow(
+        cursor=cursor,
         wants=hold.wants,
         token=hold.token,
         owner=hold.owner,
@@ -141,13 +146,13 @@ def _current_row(hold: Hold, cursor: Place) -> Past:
 class _PageReader:
     """Builds one page by merging the current holds with the stored rows. It runs in the worker thread."""
 
-    def __init__(self, view: HistoryView, query: Ask, held: list[Past], end: Place | None) -> None:
+    def __init__(self, view: HistoryView, query: HistoryQuery, held: list[HistoryRow], end: Cursor | None) -> None:
         self._view, self._query, self._end = view, query, end
-        self._rows: list[Past] = []
-        self._next: Place | None = None
+        self._rows: list[HistoryRow] = []
+        self._next: Cursor | None = None
         self._examined = self._size = 0
         self._walls: list[tuple[int, int]] = []
-        present = ((row.place, row) for row in held)
+        present = ((row.cursor, row) for row in held)
         self._stream = merge(present, self._ended(), key=itemgetter(0))
 
     def step(self) -> bool:
@@ -179,10 +184,10 @@ class _PageReader:
     def _is_full(self) -> bool:
         return len(self._rows) >= self._query.limit or self._size >= PAGE_BYTES or self._examined >= EXAMINED_MAX
 
-    def _matches(self, row: Past) -> bool:
+    def _matches(self, row: HistoryRow) -> bool:
         return not self._query.until_wall_ms or row.began_wall_ms <= self._query.until_wall_ms
 
-    def _ended(self) -> Iterator[tuple[Place, Past | None]]:
+    def _ended(self) -> Iterator[tuple[Cursor, HistoryRow | None]]:
         """Yields the stored rows from the start of the page.
 
         A row that is too old is yielded as None, and the remaining rows of its lock are skipped because they are older.
@@ -194,7 +199,7 @@ class _PageReader:
             rows = self._view.scan(prefix, start)
             start = None
             for key, data in rows:
-                cursor = Place.of_key(key)
+                cursor = Cursor.of_key(key)
                 row = self._decoded(cursor, data)
                 is_kept = cursor.revision >= head.first and row.ended_ms >= head.clock_ms - KEPT_MS
                 if is_kept and (not row.ended_wall_ms or row.ended_wall_ms >= query.from_wall_ms):
@@ -205,7 +210,7 @@ class _PageReader:
                     start = ROWS + cursor.name.encode() + b"\1"
                     break
 
-    def _decoded(self, cursor: Place, data: bytes) -> Past:
+    def _decoded(self, cursor: Cursor, data: bytes) -> HistoryRow:
         try:
             stored = pb.Past.FromString(data)
             if stored.at:
@@ -213,8 +218,8 @@ class _PageReader:
         except DecodeError as error:
             raise CodecError(f"a row of the history of {cursor.name!r}: {error}") from error
         wants = tuple(Want(want.name, _MODES[want.mode]) for want in stored.wants)
-        return Past(
-            place=cursor,
+        return HistoryRow(
+            cursor=cursor,
             wants=wants or (Want(cursor.name, Mode.EXCLUSIVE),),
             token=stored.token,
             owner=stored.owner,
@@ -231,7 +236,7 @@ class _PageReader:
             ended_wall_ms=self._wall(stored.ended_ms),
         )
 
-    def _completed(self, row: Past) -> Past:
+    def _completed(self, row: HistoryRow) -> HistoryRow:
         since = self._view.get(number_key(WAITS, row.token)) if row.token else None
         waited_ms = row.began_ms - decode_number(since) if since else 0
         return replace(row, waited_ms=waited_ms, began_wall_ms=self._wall(row.began_ms))

@@ -8,7 +8,7 @@ lacks older rows gets them from a peer (backfill.py), and pruning.py removes old
 import asyncio
 import struct
 
-from lockd.machine.outcomes import Applied, What
+from lockd.machine.outcomes import Applied, EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Scalars
 from lockd.raft.errors import JournalCorrupt
@@ -100,7 +100,7 @@ class History:
         if is_hour or abs(drift_ms) > WALL_DRIFT_MS or scalars.epoch != before.epoch:
             buffered[number_key(WALL, clock_ms)] = encode_number(wall_ms)
         for event in applied.events:
-            if event.what is What.GRANTED and event.since_ms < clock_ms:
+            if event.kind is EventKind.GRANTED and event.since_ms < clock_ms:
                 buffered[number_key(WAITS, event.token)] = encode_number(event.since_ms)
         if applied.ended:
             keys = put_rows(applied.ended, buffered)

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from lockd.machine.commands import Mode
-from lockd.machine.outcomes import Ended, What
+from lockd.machine.outcomes import Ended, EventKind
 from lockd.proto import log_pb2 as pb
 
 HISTORY = b"p/"
@@ -28,7 +28,12 @@ _LAST = 2**64 - 1
 _TOKENS = 2**53
 
 _MODES = {Mode.EXCLUSIVE: pb.EXCLUSIVE, Mode.SHARED: pb.SHARED}
-_ENDS = {What.RELEASED: pb.RELEASED, What.EXPIRED: pb.EXPIRED, What.BROKEN: pb.BROKEN, What.LEFT: pb.LEFT}
+_ENDS = {
+    EventKind.RELEASED: pb.RELEASED,
+    EventKind.EXPIRED: pb.EXPIRED,
+    EventKind.BROKEN: pb.BROKEN,
+    EventKind.LEFT: pb.LEFT,
+}
 
 
 class Head(NamedTuple):
@@ -60,7 +65,7 @@ class Head(NamedTuple):
         return cls(*_HEAD.unpack(data))
 
 
-class Place(NamedTuple):
+class Cursor(NamedTuple):
     """A cursor is a row's position in the history. Rows sort by lock name, then current holds first, then newest
     first.
     """
@@ -77,18 +82,18 @@ class Place(NamedTuple):
         return _LAST - self.number
 
     @classmethod
-    def of_key(cls, key: bytes) -> "Place":
+    def of_key(cls, key: bytes) -> "Cursor":
         return cls(key[len(ROWS) : -9].decode(), _NUMBER.unpack(key[-8:])[0])
 
 
-def cursor_of_end(name: str, revision: int) -> Place:
+def cursor_of_end(name: str, revision: int) -> Cursor:
     """Returns the cursor of the row that ended at this revision."""
-    return Place(name, _LAST - revision)
+    return Cursor(name, _LAST - revision)
 
 
-def cursor_of_hold(name: str, token: int) -> Place:
+def cursor_of_hold(name: str, token: int) -> Cursor:
     """Returns the cursor of a current hold, which sorts before all ended rows of the same lock."""
-    return Place(name, _TOKENS - token)
+    return Cursor(name, _TOKENS - token)
 
 
 def number_key(table: bytes, number: int) -> bytes:
@@ -141,12 +146,12 @@ def _stored_row(ended: Ended) -> pb.Past:
         session=row.session,
         reason=row.reason,
         ended_ms=event.clock_ms,
-        end=_ENDS[event.what],
+        end=_ENDS[event.kind],
         why="session ended" if ended.with_session else event.reason,
     )
     if len(row.wants) > 1 or row.wants[0].mode is Mode.SHARED:
         stored.wants.extend(pb.Want(name=name, mode=_MODES[mode]) for name, mode in row.wants)
-    if event.what is What.BROKEN:
+    if event.kind is EventKind.BROKEN:
         stored.by, stored.by_identity, stored.by_credential = event.by, event.by_identity, event.by_credential
     return stored
 

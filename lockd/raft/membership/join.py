@@ -10,7 +10,7 @@ from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.membership.members import Members
 from lockd.raft.membership.peer_reports import QUERY_EVERY_S, PeerReports
 from lockd.raft.peer_messages import Content, LogQuery, LogReport
-from lockd.raft.pending_calls import Calls
+from lockd.raft.pending_calls import PendingCalls
 
 log = structlog.get_logger("lockd.raft.entering")
 
@@ -22,7 +22,7 @@ class Joiner:
         self,
         members: Members,
         engine: Engine,
-        calls: Calls,
+        calls: PendingCalls,
         send: Callable[[int, Content], None],
         start: Callable[[Coroutine[Any, Any, None]], None],
     ) -> None:
@@ -36,12 +36,12 @@ class Joiner:
     @property
     def missing(self) -> list[int]:
         """The IDs of the peers whose LogReport this node is still waiting for."""
-        return [] if self.waits else self.reports.missing
+        return [] if self.awaits_admission else self.reports.missing
 
     @property
-    def waits(self) -> bool:
+    def awaits_admission(self) -> bool:
         """Whether this node must be added by a log entry, because it cannot join by its node ID alone."""
-        return not self._journal.joined and (self._is_no_voter or self._members.roster.is_listed)
+        return not self._journal.joined and (self._is_no_voter or self._members.config.is_replicated)
 
     def accept_report(self, peer: int, report: LogReport) -> bool:
         """Learns the voters from a peer's report, and returns whether the report counts towards joining.
@@ -68,8 +68,8 @@ class Joiner:
         if now - self._queried_at >= QUERY_EVERY_S:
             self._queried_at = now
             for peer in sorted(connected.union(reports.missing)):  # missing peers may connect before this is sent
-                self._send(peer, LogQuery(self.waits, frozenset(connected)))
-        if self.waits:
+                self._send(peer, LogQuery(self.awaits_admission, frozenset(connected)))
+        if self.awaits_admission:
             self._engine.accepts_leaders = True
         elif reports.may_bootstrap and self._journal.last <= 1:
             self._engine.abstain_through(reports.highest_term)
@@ -91,7 +91,7 @@ class Joiner:
             return  # the next tick tries again
         finally:
             self._is_searching = False
-        if self._journal.joined or self.waits:
+        if self._journal.joined or self.awaits_admission:
             return  # a log entry has added this store, or must do so
         if self._members.scalars.epoch >= highest_term:
             self._members.join_by_node_id(self._voters)

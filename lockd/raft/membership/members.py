@@ -31,9 +31,9 @@ from msgspec.structs import replace
 
 from lockd.clock import Clock
 from lockd.machine import commands as c
-from lockd.machine.members import DRAWN, Roster
+from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration
 from lockd.machine.state import State
-from lockd.machine.tables import GONE, LEARNS, VOTES, Scalars
+from lockd.machine.tables import LEARNER, REMOVED, VOTER, Scalars
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import Removed, VotersDropped
 from lockd.raft.journal import Journal
@@ -86,7 +86,7 @@ class Members:
         self.journal, self.engine, self._clock, self._send = engine.journal, engine, clock, send
         self._responsive_within_s = timing.election_min
         if not self.journal.joined and not self.journal.storage_id:
-            self.journal.set_storage_id(rng.getrandbits(61) | DRAWN)
+            self.journal.set_storage_id(rng.getrandbits(61) | RANDOM_STORAGE_ID_MIN)
         self._last_seen_at: dict[int, float] = {}
         """The time of the last message from each storage ID."""
         self._voter_storage_ids: dict[int, int] = {}
@@ -98,12 +98,12 @@ class Members:
         """The latest join request of each node, by node ID."""
         self._removed_storage_id = 0
         self._is_file_checked = False
-        self.settled_config = Roster({})
+        self.settled_config = Configuration({})
         """The configuration that committed the last applied batch. A quorum knows it, and needs no removed node."""
         self.transfer_until = float("-inf")
         """The time until which this leader tries to transfer leadership to any other voter."""
         self._queried_at = self._elected_at = float("-inf")
-        self.roster = Roster({})
+        self.config = Configuration({})
         self.others: frozenset[int]
         """The IDs of all voters except this node."""
         self.followers: frozenset[int]
@@ -124,27 +124,27 @@ class Members:
     @property
     def is_member(self) -> bool:
         """Whether this node, with its current storage ID, is a voter or a learner."""
-        return self._is_among(self.me, self.storage_id, [*self.roster.voters, *self.roster.learners])
+        return self._is_among(self.me, self.storage_id, [*self.config.voters, *self.config.learners])
 
     def update_from(self, state: State) -> None:
         """Updates the configuration from the applied state."""
         self._state = state
-        self._set(Roster.of(state, initial_voters(self.journal, self.configured_nodes)))
+        self._set(Configuration.of(state, initial_voters(self.journal, self.configured_nodes)))
 
-    def _set(self, now: Roster) -> None:
-        before, self.roster = self.roster, now
+    def _set(self, now: Configuration) -> None:
+        before, self.config = self.config, now
         self.others = frozenset(now.voters) - {self.me}
         self.followers = self.others.union(now.learners)
         live = [*now.voters, *now.learners]
         self.engine.set_members(
-            now.voters, now.learners, [node for node in live if before.disk_of(node) != now.disk_of(node)]
+            now.voters, now.learners, [node for node in live if before.storage_id_of(node) != now.storage_id_of(node)]
         )
         self.engine.is_voter = self._is_among(self.me, self.storage_id, now.voters)
-        if now.is_listed:
+        if now.is_replicated:
             log.info("members", votes=[*now.voters], learns=[*now.learners])
-        if self.complaint:
-            log.warning(self.complaint)
-        if now.is_listed and self.is_member and not self.journal.joined:
+        if self.config_warning:
+            log.warning(self.config_warning)
+        if now.is_replicated and self.is_member and not self.journal.joined:
             self.engine.join()
         has_old_votes = self.engine.role == "candidate" and now.voters != before.voters
         if has_old_votes or (self.engine.is_leader and not self.engine.is_voter):
@@ -154,41 +154,45 @@ class Members:
         """Returns whether a node is in `among`, and uses the storage ID that the configuration expects of it."""
         if node not in among:
             return False
-        return self.roster.disk_of(node) == storage_id if self.roster.is_listed else storage_id < DRAWN
+        return (
+            self.config.storage_id_of(node) == storage_id
+            if self.config.is_replicated
+            else storage_id < RANDOM_STORAGE_ID_MIN
+        )
 
     def join_by_node_id(self, voters: frozenset[int]) -> None:
         """Makes a node with an empty store a voter by its node ID alone, while the log does not list the members."""
         self.journal.set_known_voters(voters)
-        self.journal.set_storage_id(self.storage_id % DRAWN | DRAWN >> 1)
+        self.journal.set_storage_id(self.storage_id % RANDOM_STORAGE_ID_MIN | RANDOM_STORAGE_ID_MIN >> 1)
         self.engine.join()
-        self._set(Roster({node: node for node in sorted(voters)}))
+        self._set(Configuration({node: node for node in sorted(voters)}))
 
     @property
-    def complaint(self) -> str:
+    def config_warning(self) -> str:
         """A warning that describes how cluster.yml and the log disagree about the members, or an empty string."""
-        members = self.roster.voters.keys() | self.roster.learners.keys()
-        if not self.roster.is_listed and (unnamed := members - self.configured_nodes):
+        members = self.config.voters.keys() | self.config.learners.keys()
+        if not self.config.is_replicated and (unnamed := members - self.configured_nodes):
             return (
                 f"cluster.yml does not name {name_nodes(unnamed)}, which this node still counts among the voters: "
                 "list all members in the file, and remove nodes with `lockd member remove`"
             )
-        if not self.roster.is_listed or self.configured_nodes == members:
+        if not self.config.is_replicated or self.configured_nodes == members:
             return ""
         if unknown := sorted(self.configured_nodes - members):
             return f"cluster.yml names node {unknown[0]}, which is not a member: delete it from the file, or add it"
         missing = min(members - self.configured_nodes)
         return f"cluster.yml does not name node {missing}, which is a member: this node cannot reach it"
 
-    def read(self, configured_nodes: frozenset[int]) -> None:
+    def set_configured_nodes(self, configured_nodes: frozenset[int]) -> None:
         """Records the nodes in a reloaded cluster.yml. This does not change the voters before the next start."""
         self.configured_nodes = configured_nodes
-        if self.complaint:
-            log.warning(self.complaint)
+        if self.config_warning:
+            log.warning(self.config_warning)
 
     def note_leader(self) -> None:
         """Remembers the voters in a store of an early release, now that the cluster is seen to work with them."""
-        if not self.journal.known_voters and self.journal.joined and not self.roster.is_listed:
-            self.journal.set_known_voters(frozenset(self.roster.voters))
+        if not self.journal.known_voters and self.journal.joined and not self.config.is_replicated:
+            self.journal.set_known_voters(frozenset(self.config.voters))
 
     def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
         """Remembers a change of the voters that cluster.yml has made, given whom each joined peer counts as voters.
@@ -196,8 +200,8 @@ class Members:
         A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
         voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.
         """
-        voters, known = frozenset(self.roster.voters), self.journal.known_voters
-        if voters == known or not known or not self.journal.joined or self.roster.is_listed:
+        voters, known = frozenset(self.config.voters), self.journal.known_voters
+        if voters == known or not known or not self.journal.joined or self.config.is_replicated:
             return
         if all(voters_of_peers.get(peer) == voters for peer in self.others):
             self.journal.set_known_voters(voters)
@@ -210,19 +214,19 @@ class Members:
         """Returns the content of a peer's envelope if the rules of membership allow it to be handled, or None."""
         content, storage_id, now = envelope.content, envelope.storage_id or peer, self._clock.monotonic()
         self._last_seen_at[storage_id] = now
-        if storage_id < DRAWN and envelope.term == self.journal.term:
+        if storage_id < RANDOM_STORAGE_ID_MIN and envelope.term == self.journal.term:
             self._voter_storage_ids[peer] = storage_id
         elif self._voter_storage_ids.get(peer) != storage_id:
             self._voter_storage_ids.pop(peer, None)
-        is_voter = self._is_among(peer, storage_id, self.roster.voters)
-        is_learner = not is_voter and self._is_among(peer, storage_id, self.roster.learners)
+        is_voter = self._is_among(peer, storage_id, self.config.voters)
+        is_learner = not is_voter and self._is_among(peer, storage_id, self.config.learners)
         if not is_voter and not is_learner:
             self.engine.reset_match_index(peer)
         if isinstance(content, RemovalNotice):
             self._removed_storage_id = content.storage_id
             return None
-        if storage_id in self.roster.gone:
-            if storage_id in self.settled_config.gone:  # until then the others may need its vote
+        if storage_id in self.config.removed:
+            if storage_id in self.settled_config.removed:  # until then the others may need its vote
                 self._send(peer, RemovalNotice(storage_id))
             return None
         if isinstance(content, LogQuery) and content.wants_admission:
@@ -231,14 +235,16 @@ class Members:
             return content
         if is_voter or (is_learner and content["type"] != "response_vote"):
             return content
-        if content["type"] == "response_vote" or self.roster.is_listed or peer not in self.roster.voters:
+        if content["type"] == "response_vote" or self.config.is_replicated or peer not in self.config.voters:
             return None
         return {**content, "success": False, "reset": True}  # a rejoining voter may only report its position
 
     def report(self) -> LogReport:
         """Returns this node's answer to a LogQuery."""
-        journal, config = self.journal, self.roster
-        return LogReport(not journal.joined, journal.last, is_listed=config.is_listed, members=frozenset(config.voters))
+        journal, config = self.journal, self.config
+        return LogReport(
+            not journal.joined, journal.last, is_listed=config.is_replicated, members=frozenset(config.voters)
+        )
 
     def query_if_removed(self, now: float, leader_contact_at: float, connected: Iterable[int]) -> None:
         """Sends a LogQuery to the peers if this node may have been removed, so that they can confirm it.
@@ -252,7 +258,7 @@ class Members:
             return
         self._queried_at = now
         commit = self.journal.commit
-        wants_admission = not self.is_member and self.storage_id not in self.roster.gone
+        wants_admission = not self.is_member and self.storage_id not in self.config.removed
         for peer in sorted(connected):
             self._send(peer, LogQuery(wants_admission, commit_index=commit, commit_term=self.journal.term_of(commit)))
 
@@ -268,11 +274,11 @@ class Members:
             self._check_file()
 
     def _check_file(self) -> None:
-        voters = self.roster.voters.keys()
+        voters = self.config.voters.keys()
         if not self.journal.joined or 2 * len(voters & self.configured_nodes) > len(voters):
             return
-        unknown = self.configured_nodes - voters - self.roster.learners.keys()
-        if self.roster.is_listed and (not self.is_member or unknown):
+        unknown = self.configured_nodes - voters - self.config.learners.keys()
+        if self.config.is_replicated and (not self.is_member or unknown):
             return  # the members may have changed while this node was down; it cannot win an election by this file
         raise VotersDropped(
             f"cluster.yml names only {name_nodes(self.configured_nodes)}, but the data directory of node {self.me} "
@@ -290,35 +296,39 @@ class Members:
         self.note_leader()
 
     @property
-    def is_due(self) -> bool:
+    def is_unsettled(self) -> bool:
         """Whether the last membership change still needs an entry to be committed by the new configuration."""
-        return self.roster.is_listed and self.settled_config != self.roster
+        return self.config.is_replicated and self.settled_config != self.config
 
     def next_change(self) -> c.ChangeMember | None:
         """Returns the change that the leader should make unasked, if any: replace a lost store or promote a learner."""
-        if not self.roster.is_listed:
+        if not self.config.is_replicated:
             return None
         return next((change for change in self._automatic_changes() if not change.refused), None)
 
     def _automatic_changes(self) -> Iterator[c.ChangeMember]:
-        config, call = self.roster, c.Call(self.me, 0, 0)
+        config, call = self.config, c.CallId(self.me, 0, 0)
         for node in self._join_requests:
-            if config.disk_of(node) and self.joining_storage_id(node) and self._silence_s(node) > REPLACED_AFTER_S:
-                yield self.decide(c.ChangeMember(call=call, part=LEARNS, node=node))
+            if (
+                config.storage_id_of(node)
+                and self.joining_storage_id(node)
+                and self._silence_s(node) > REPLACED_AFTER_S
+            ):
+                yield self.decide(c.ChangeMember(call=call, part=LEARNER, node=node))
         ready = [node for node in config.learners if self.engine.match_index(node) >= self.journal.applied]
         if ready and self._should_promote(ready):
-            yield self.decide(c.ChangeMember(call=call, part=VOTES, node=ready[0]))
+            yield self.decide(c.ChangeMember(call=call, part=VOTER, node=ready[0]))
 
     def _should_promote(self, ready: list[int]) -> bool:
         """Returns whether to promote a ready learner.
 
         An even number of voters tolerates no more failures than one voter fewer, so it is only passed through.
         """
-        return len(self.roster.voters) % 2 == 0 or len(ready) > 1
+        return len(self.config.voters) % 2 == 0 or len(ready) > 1
 
     def _silence_s(self, node: int) -> float:
         """Returns how long a member's listed store has been silent, counting at most from this leader's election."""
-        seen_at = self._last_seen_at.get(self.roster.disk_of(node), self._elected_at)
+        seen_at = self._last_seen_at.get(self.config.storage_id_of(node), self._elected_at)
         return self._clock.monotonic() - max(seen_at, self._elected_at)
 
     def decide(self, change: c.ChangeMember, *, is_busy: bool = False) -> c.ChangeMember:
@@ -328,12 +338,12 @@ class Members:
         """
         if is_busy:
             return replace(change, refused=BUSY, is_passing=True)
-        node, part, config = change.node, change.part, self.roster
-        if part == GONE and node == self.me and self.others:
+        node, part, config = change.node, change.part, self.config
+        if part == REMOVED and node == self.me and self.others:
             self.transfer_until = self._clock.monotonic() + TRANSFER_S
             return replace(change, refused=f"node {node} must transfer leadership first", is_passing=True)
-        founders = {} if config.is_listed else {voter: self._storage_id_of(voter) for voter in config.voters}
-        storage_id = self.joining_storage_id(node) if part == LEARNS else self._storage_id_of(node)
+        founders = {} if config.is_replicated else {voter: self._storage_id_of(voter) for voter in config.voters}
+        storage_id = self.joining_storage_id(node) if part == LEARNER else self._storage_id_of(node)
         if reason := self._refusal_reason(node, part, storage_id, founders):
             return replace(change, refused=reason)
         return replace(
@@ -345,19 +355,19 @@ class Members:
 
     def _refusal_reason(self, node: int, part: int, storage_id: int, founders: Mapping[int, int]) -> str:
         """Returns the reason why a change must be refused, or an empty string if it is safe."""
-        config = self.roster
-        if part == LEARNS and node in self.followers | {self.me} and self.is_responsive(node):
+        config = self.config
+        if part == LEARNER and node in self.followers | {self.me} and self.is_responsive(node):
             return f"node {node} is a member, and is still running with its data"
         if silent := [voter for voter, its_storage_id in founders.items() if not its_storage_id]:
             return f"node {silent[0]} has not responded since this leader was elected"
         if not storage_id:
-            return f"node {node} is not waiting to join" if part == LEARNS else f"node {node} is not a member"
-        if part == LEARNS and node not in self.followers:
+            return f"node {node} is not waiting to join" if part == LEARNER else f"node {node} is not a member"
+        if part == LEARNER and node not in self.followers:
             connected = self._join_requests[node].connected
             for peer in sorted(config.voters.keys() - connected):
                 if self.is_responsive(peer):
                     return f"node {node} and node {peer} cannot reach each other: check the cluster.yml of both"
-        after = {*config.voters, node} if part == VOTES else {*config.voters} - {node}
+        after = {*config.voters, node} if part == VOTER else {*config.voters} - {node}
         responsive = [voter for voter in sorted(after) if self.is_responsive(voter)]
         if 2 * len(responsive) > len(after):
             return ""
@@ -385,9 +395,9 @@ class Members:
 
     def _storage_id_of(self, node: int) -> int:
         """Returns a member's storage ID, or 0 if the node is not a member or its storage ID is not known yet."""
-        if self.roster.is_listed:
-            return self.roster.disk_of(node)
-        if node not in self.roster.voters:
+        if self.config.is_replicated:
+            return self.config.storage_id_of(node)
+        if node not in self.config.voters:
             return 0
         return self.storage_id if node == self.me else self._voter_storage_ids.get(node, 0)
 

@@ -19,7 +19,7 @@ from lockd.raft import codec
 from lockd.raft.journal import WriteBatch
 from lockd.raft.membership.members import Members
 from lockd.raft.ports import Offload, Store, View
-from lockd.raft.safeguards.problems import Kind, Problem
+from lockd.raft.safeguards.problems import Problem, ProblemKind
 from lockd.raft.tasks import Tasks
 
 SLICE_RECORDS, SLICE_PAUSE_S = 500, 0.005
@@ -119,7 +119,7 @@ class Digests:
             self._compare()
 
     def _compare(self) -> None:
-        voters, matching = self._members.roster.voters, {self._members.me}
+        voters, matching = self._members.config.voters, {self._members.me}
         for peer, digest in self._peer_digests.items():
             own = self._own.get(digest.log_index)
             if own == digest.value:
@@ -138,7 +138,7 @@ class Digests:
         me, mismatches = self._members.me, sorted(self.mismatches.keys() & self._members.followers)
         if self.is_outvoted:
             yield Problem(
-                Kind.DIVERGED,
+                ProblemKind.DIVERGED,
                 me,
                 f"The state of node {me} has diverged from that of the majority. It serves no clients. Stop it, move "
                 "its data directory aside, and start it again: it copies the state from the others.",
@@ -146,7 +146,7 @@ class Digests:
             return
         for peer in mismatches:
             yield Problem(
-                Kind.DIVERGED,
+                ProblemKind.DIVERGED,
                 peer,
                 f"The state of node {peer} has diverged from that of node {me}, although both applied the same log. "
                 "`lockd doctor` shows which nodes agree.",

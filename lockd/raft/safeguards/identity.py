@@ -31,7 +31,7 @@ from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import CodecError
 from lockd.raft.membership.members import Members
 from lockd.raft.peer_messages import Envelope, LogQuery, PeerStatus, RemovalNotice, SnapshotManifest
-from lockd.raft.safeguards.problems import Kind, Problem, name_nodes
+from lockd.raft.safeguards.problems import Problem, ProblemKind, name_nodes
 
 _BEGIN_BYTES_MAX = 64
 """No BeginEpoch entry is longer, so longer entries need not be decoded in the search for an ID."""
@@ -120,7 +120,7 @@ class Identity:
             return bool(claim.since) or claim.commit >= own.since or not claim.is_ready
         if not claim.since:
             return False
-        is_sole_voter = self._journal.joined and not self._members.others and not self._members.roster.is_listed
+        is_sole_voter = self._journal.joined and not self._members.others and not self._members.config.is_replicated
         if own.commit >= claim.since or not own.is_ready or is_sole_voter:
             return True
         counts = Counter(each.cluster_id for each in self._claims.values() if each.since)
@@ -148,7 +148,7 @@ class Identity:
         if other := self.outnumbered_by:
             nodes = name_nodes(peer for peer in foreign if self._claims[peer].cluster_id == other)
             yield Problem(
-                Kind.FOREIGN_NODE,
+                ProblemKind.FOREIGN_NODE,
                 me,
                 f"Node {me} does not belong here: its data directory is from {_describe(own)}, but {nodes} are "
                 f"cluster {format_id(other)}. It serves no clients. Restart it with the right data directory, or with "
@@ -162,7 +162,7 @@ class Identity:
             else:
                 message = f"Node {peer} is from {theirs}, and other nodes are not, so node {me} cannot join it."
             advice = "They ignore each other. Check which data directory each node was started with."
-            yield Problem(Kind.FOREIGN_NODE, peer, f"{message} {advice}")
+            yield Problem(ProblemKind.FOREIGN_NODE, peer, f"{message} {advice}")
 
 
 def _describe(claim: Claim) -> str:

@@ -12,7 +12,7 @@ from lockd.raft.membership.members import Members
 from lockd.raft.peer_messages import Envelope, Origin, PeerStatus
 from lockd.raft.safeguards.digests import Digest, Digests
 from lockd.raft.safeguards.identity import Identity
-from lockd.raft.safeguards.problems import Kind, Problem
+from lockd.raft.safeguards.problems import Problem, ProblemKind
 from lockd.raft.safeguards.rollback import RollbackDetector
 from lockd.raft.settings import Timing
 from lockd.raft.version_gate import VersionGate
@@ -41,7 +41,7 @@ class PeerMonitor:
     ) -> None:
         """Creates the monitor. `incarnation` is a random number that identifies this process."""
         self._members, self._journal, self._timing = members, members.journal, timing
-        self._incarnation = incarnation if version_gate.knows >= IDENTITY else 0
+        self._incarnation = incarnation if version_gate.supported >= IDENTITY else 0
         self.identity, self.digests, self._rollbacks = Identity(members), digests, RollbackDetector()
         self.statuses: dict[int, PeerStatus] = {}
         """The last status from each peer that has received a message from this process."""
@@ -143,7 +143,7 @@ class PeerMonitor:
             is_restoring=journal.restored is not None and not journal.joined,
             digest_index=digest.log_index,
             digest=digest.value,
-            voters=frozenset(self._members.roster.voters if journal.joined else ()),
+            voters=frozenset(self._members.config.voters if journal.joined else ()),
         )
 
     def _is_unchecked(self, now: float) -> bool:
@@ -163,11 +163,11 @@ class PeerMonitor:
         problems = [*self.identity.problems(), *self.digests.problems()]
         for peer in sorted(self._rollbacks.rolled_back):
             message = f"The data directory of node {peer} has gone back in time. It is ignored until it rejoins empty."
-            problems.append(Problem(Kind.ROLLED_BACK, peer, message))
+            problems.append(Problem(ProblemKind.ROLLED_BACK, peer, message))
         for node, (seen_at, detail) in sorted(self._duplicates.items()):
             if now - seen_at < DUPLICATE_FOR_S:
                 message = f"Two processes claim to be node {node}: {detail}. Stop one, or give it its own node ID."
-                problems.append(Problem(Kind.DUPLICATE_NODE, node, message))
+                problems.append(Problem(ProblemKind.DUPLICATE_NODE, node, message))
         self.problems = problems
         self._logged_at = {problem: at for problem, at in self._logged_at.items() if now - at < LOG_AGAIN_S}
         for problem in problems:

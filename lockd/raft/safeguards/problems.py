@@ -5,7 +5,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 
-class Kind(StrEnum):
+class ProblemKind(StrEnum):
     """The kinds of problems, as Status and the metrics name them."""
 
     FOREIGN_NODE = "foreign_node"
@@ -17,7 +17,7 @@ class Kind(StrEnum):
 class Problem(NamedTuple):
     """Describes one problem with one node. The message says what is wrong and what to do."""
 
-    kind: Kind
+    kind: ProblemKind
     node: int
     message: str
 

@@ -9,7 +9,7 @@ The counts of peers are kept in memory only, so a node notices a rollback if it 
 
 from dataclasses import dataclass, field
 
-from lockd.machine.members import DRAWN
+from lockd.machine.members import RANDOM_STORAGE_ID_MIN
 from lockd.raft.peer_messages import Origin
 
 
@@ -65,7 +65,7 @@ class RollbackDetector:
         if not is_member:
             return
         peer.writes[storage_id] = incarnation, origin.writes
-        if storage_id != peer.storage_id and storage_id < DRAWN:
+        if storage_id != peer.storage_id and storage_id < RANDOM_STORAGE_ID_MIN:
             if peer.storage_id:
                 peer.replaced_storage_ids.add(peer.storage_id)
             peer.storage_id = storage_id

@@ -13,7 +13,7 @@ import structlog
 from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.resolver import Resolver
 from lockd.raft.transport.tls import Security
-from lockd.rate_limited_log import Complaints
+from lockd.rate_limited_log import RateLimitedLog
 
 log = structlog.get_logger("lockd.raft.transport.node")
 
@@ -65,7 +65,7 @@ class LinkContext:
     random: random.Random
     security: Security | None
     events: LinkEvents
-    limited_log: Complaints
+    limited_log: RateLimitedLog
     process_of: Callable[[int], int]
     """Returns the process that this node is connected to at a peer's address, or 0."""
     process: int = field(default_factory=lambda: 1 + secrets.randbits(63))

@@ -64,7 +64,7 @@ class Claim:
         return hmac.digest(secret, b"".join(map(framed, fields)), hashlib.sha256)
 
 
-class Dialling:
+class DiallerHandshake:
     """Runs the dialler's side of one handshake. Both methods raise LinkError for an unacceptable frame."""
 
     def __init__(self, *, me: int, peer: int, secret: bytes, purpose: str, process: int = 0) -> None:
@@ -110,7 +110,7 @@ class Dialling:
         self.peer_process = welcome.process
 
 
-class Accepting:
+class AcceptorHandshake:
     """Runs the acceptor's side of one handshake."""
 
     def __init__(self, *, me: int, members: frozenset[int], secret: bytes, process: int = 0) -> None:
@@ -122,7 +122,7 @@ class Accepting:
     def challenge(self) -> bytes:
         return peers_pb2.Challenge(nonce=self._nonce, protocol=PROTOCOL).SerializeToString()
 
-    def judge(self, hello_frame: bytes) -> Claim:
+    def verify(self, hello_frame: bytes) -> Claim:
         """Checks a Hello and returns its claim. Raises RefusedError, or LinkError if the frame is no Hello.
 
         A claim may name this node itself as the dialler. It then comes from another process with this node's ID.

@@ -12,7 +12,7 @@ from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import LinkContext, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, framed, parse
-from lockd.raft.transport.handshake import RAFT_NEXT, SNAPSHOT, Accepting, Claim, RefusedError
+from lockd.raft.transport.handshake import RAFT_NEXT, SNAPSHOT, AcceptorHandshake, Claim, RefusedError
 from lockd.raft.transport.tls import NO_TLS
 from lockd.raft.transport.tls_stream import TlsStream, has_certificate_of, mark_authenticated
 
@@ -25,7 +25,7 @@ class InboundConnection(FramedConnection):
         super().__init__(context.limits, self._on_hello)
         self._acceptor = acceptor
         self._context = context
-        self._handshake = Accepting(
+        self._handshake = AcceptorHandshake(
             me=context.me, members=frozenset(context.addresses), secret=context.secret, process=context.process
         )
         self._loop = asyncio.get_running_loop()
@@ -124,13 +124,13 @@ class InboundConnection(FramedConnection):
 
     def _log_close(self, reason: str) -> None:
         peer = self.claim.from_node if self.claim else None
-        self._context.limited_log.say("connection closed", peer=peer, host=self._host, reason=reason)
+        self._context.limited_log.warning("connection closed", peer=peer, host=self._host, reason=reason)
 
     def _refuse(self, error: LinkError) -> None:
         if not isinstance(error, RefusedError):
             self.fail(str(error))
             return
-        self._context.limited_log.say("peer refused", peer=error.node, host=self._host, reason=str(error))
+        self._context.limited_log.warning("peer refused", peer=error.node, host=self._host, reason=str(error))
         self._ended = True
         self._write(peers_pb2.Welcome(refused=str(error), duplicate=self._is_duplicate))
         self._transport.close()  # the handshake timeout aborts it if the dialler does not read
@@ -142,7 +142,7 @@ class InboundConnection(FramedConnection):
         tune(self._transport.get_extra_info("socket"), silence_s)
 
     def _on_hello(self, frame: bytes) -> None:
-        claim = self._handshake.judge(frame)
+        claim = self._handshake.verify(frame)
         if not has_certificate_of(self._transport, claim.from_node):
             raise RefusedError(f"the certificate does not name node {claim.from_node}", claim.from_node)
         self._refuse_second_process(claim)

@@ -12,7 +12,7 @@ from lockd.raft.transport.inbound import Acceptor
 from lockd.raft.transport.outbound import Dialler, OutboundConnection
 from lockd.raft.transport.snapshot_fetch import SnapshotFetch
 from lockd.raft.transport.tls import Security
-from lockd.rate_limited_log import Complaints
+from lockd.rate_limited_log import RateLimitedLog
 
 
 class TcpLink:
@@ -66,7 +66,7 @@ class TcpLink:
             random=self._random,
             security=self._security,
             events=events,
-            limited_log=Complaints(log),
+            limited_log=RateLimitedLog(log),
             process_of=lambda peer: self._outbound[peer].peer_process if self.connected(peer) else 0,
         )
         self._acceptor = Acceptor(context)
@@ -108,7 +108,7 @@ class TcpLink:
         for dialler in self._diallers.values():
             dialler.renew()
 
-    def meet(self, addresses: Mapping[int, Address]) -> None:
+    def update_addresses(self, addresses: Mapping[int, Address]) -> None:
         """Updates the peers' addresses and dials new peers.
 
         A changed address applies from the next connection. Peers that are not listed are kept.

@@ -10,7 +10,7 @@ from typing import Any, cast
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, Outbound, framed
-from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, Dialling, DuplicateError
+from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, DiallerHandshake, DuplicateError
 from lockd.raft.transport.tls import Security, UntrustedCertificateError
 from lockd.raft.transport.tls_stream import TlsStream, mark_authenticated, require_certificate_of
 
@@ -76,7 +76,7 @@ class OutboundConnection(FramedConnection):
     def __init__(self, context: LinkContext, peer: int, purpose: str = RAFT) -> None:
         super().__init__(context.limits, self._on_challenge)
         self._context, self._peer = context, peer
-        self._handshake = Dialling(
+        self._handshake = DiallerHandshake(
             me=context.me, peer=peer, secret=context.secret, purpose=purpose, process=context.process
         )
         self._loop = asyncio.get_running_loop()
@@ -288,7 +288,7 @@ class Dialler:
                     connection.fail(reason)
             except (OSError, LinkError) as error:
                 reason, untrusted_since = describe(error), None
-            self._context.limited_log.say(
+            self._context.limited_log.warning(
                 "reconnecting to peer failed, keeping the old connection", peer=self._peer, reason=reason
             )
             await asyncio.wait([connection.closed], timeout=backoff.after_failure())
@@ -298,7 +298,7 @@ class Dialler:
         self._retired.discard(connection)
 
     def _lost(self, connection: OutboundConnection) -> None:
-        self._context.limited_log.say("peer link lost", peer=self._peer, reason=connection.closed.result())
+        self._context.limited_log.warning("peer link lost", peer=self._peer, reason=connection.closed.result())
         self._report_down()
 
     def _report_up(self) -> None:
@@ -306,7 +306,7 @@ class Dialler:
         self._context.events.link_up(self._peer)
 
     def _failed(self, reason: str) -> float:
-        self._context.limited_log.say("peer not reached", peer=self._peer, reason=reason)
+        self._context.limited_log.warning("peer not reached", peer=self._peer, reason=reason)
         self._report_down()
         return self._backoff.after_failure()
 

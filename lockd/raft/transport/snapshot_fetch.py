@@ -8,7 +8,7 @@ from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import LinkContext
 from lockd.raft.transport.frames import FrameDecoder, framed, parse
-from lockd.raft.transport.handshake import SNAPSHOT, Dialling
+from lockd.raft.transport.handshake import SNAPSHOT, DiallerHandshake
 from lockd.raft.transport.outbound import connect, locate
 from lockd.raft.transport.tls_stream import mark_authenticated, require_certificate_of
 
@@ -31,7 +31,7 @@ class SnapshotFetch:
         """Connects, authenticates and requests the snapshot from `offset`. Raises OSError or LinkError."""
         context, peer = self._context, self._peer
         addresses = await locate(context, peer)
-        handshake = Dialling(me=context.me, peer=peer, secret=context.secret, purpose=SNAPSHOT)
+        handshake = DiallerHandshake(me=context.me, peer=peer, secret=context.secret, purpose=SNAPSHOT)
         async with asyncio.timeout(context.limits.handshake_s):
             loop = asyncio.get_running_loop()
             self._reader = asyncio.StreamReader(limit=READ_BYTES, loop=loop)

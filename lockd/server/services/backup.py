@@ -7,11 +7,11 @@ from time import time
 from typing import TypeVar, cast
 
 from lockd.access import audit
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import Places
-from lockd.backup.format import Head, measured, written
+from lockd.access.limits.slots import FairSlots
+from lockd.backup.format import BackupHeader, encode_backup, header_fields
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
 from lockd.server.rpc import Send
@@ -26,17 +26,17 @@ CATCH_UP_S = 3.0
 T = TypeVar("T")
 
 
-class Backups:
-    def __init__(self, replica: Replica, policy: Authority, addresses: Mapping[int, str], version: str) -> None:
+class BackupService:
+    def __init__(self, replica: Replica, policy: AccessPolicy, addresses: Mapping[int, str], version: str) -> None:
         """Creates the service. `addresses` maps node IDs to client addresses, and `version` is this lockd's release."""
         self._replica, self._policy = replica, policy
         self._addresses, self._version = addresses, version
-        self._slots = Places("backups", BACKUPS_MAX)
+        self._slots = FairSlots("backups", BACKUPS_MAX)
 
     async def Backup(self, _message: pb.BackupRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Streams a backup to an unrestricted admin, and records that in the audit log."""
         self._policy.check_operator(caller.credential)
-        with self._slots.one(caller.key):
+        with self._slots.slot(caller.key):
             outcome = "interrupted"
             try:
                 await self._send_all(send)
@@ -49,7 +49,7 @@ class Backups:
         is_complete = await self._catch_up()
         snapshot, now = await replica.state_view(), time()
         try:
-            head = Head(
+            head = BackupHeader(
                 lockd=self._version,
                 taken=f"{datetime.fromtimestamp(now, UTC):%Y-%m-%d %H:%M:%S} UTC",
                 taken_unix_ms=int(now * 1000),
@@ -57,9 +57,9 @@ class Backups:
                 nodes={str(node): address for node, address in sorted(self._addresses.items())},
                 is_complete=is_complete,
                 index=snapshot.index,
-                **await self._in_worker(partial(measured, snapshot.view)),
+                **await self._in_worker(partial(header_fields, snapshot.view)),
             )
-            parts = written(head, snapshot.view)
+            parts = encode_backup(head, snapshot.view)
             while part := await self._in_worker(partial(next, parts, None)):
                 data, records = part
                 await send(pb.BackupResponse(data=data, records=records, records_all=head.records).SerializeToString())

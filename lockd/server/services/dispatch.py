@@ -26,7 +26,7 @@ class Method:
     response: type[Message]
     command_type: type[c.Command]
     """The class of the command that the RPC becomes."""
-    command: Callable[[Any, c.Call, RequestContext], c.Command]
+    command: Callable[[Any, c.CallId, RequestContext], c.Command]
     """The function that builds the command from the request. It raises Refused if the request is malformed."""
     encode: Callable[[Outcome, int], Fields]
     may_be_stale: bool = False

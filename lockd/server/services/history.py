@@ -6,9 +6,9 @@ from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import Places
-from lockd.raft.history.query import Ask, Past, read
-from lockd.raft.history.records import Place
+from lockd.access.limits.slots import FairSlots
+from lockd.raft.history.query import HistoryQuery, HistoryRow, read
+from lockd.raft.history.records import Cursor
 from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -19,10 +19,10 @@ READERS_MAX = 16
 AFTER_BYTES_MAX = 1024
 
 
-class Histories:
+class HistoryService:
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
-        self._slots = Places("history_readers", READERS_MAX)
+        self._slots = FairSlots("history_readers", READERS_MAX)
 
     async def History(self, message: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:  # noqa: N802 - gRPC's name
         """Returns one page of the history of a lock or a prefix. Raises Refused if the request is invalid or not
@@ -34,11 +34,11 @@ class Histories:
         else:
             validation.check_text("prefix", query.prefix, admission.limits.name_bytes, "name_bytes")
         validation.check_text("after", message.after, AFTER_BYTES_MAX)
-        admission.authority.check_read(caller.credential, query.name or query.prefix)
+        admission.policy.check_read(caller.credential, query.name or query.prefix)
         replica = admission.replica
-        with self._slots.one(caller.key):
+        with self._slots.slot(caller.key):
             page = await read(replica.history, replica.state, query)
-        may_see = admission.authority.sight(caller.credential)
+        may_see = admission.policy.name_filter(caller.credential)
         return pb.HistoryResponse(
             entries=[_entry(row, may_see) for row in page.rows],
             next=f"{page.next.number:x}/{page.next.name}" if page.next else "",
@@ -49,11 +49,11 @@ class Histories:
         )
 
 
-def _query(message: pb.HistoryRequest) -> Ask:
+def _query(message: pb.HistoryRequest) -> HistoryQuery:
     """Converts a History request into a query. Raises Refused if its fields conflict or are out of range."""
     if message.name and message.prefix:
         raise Refused(Reason.INVALID_ARGUMENT, "name cannot be combined with prefix; give one of them")
-    return Ask(
+    return HistoryQuery(
         name=message.name,
         prefix=message.prefix,
         after=_cursor(message),
@@ -63,14 +63,14 @@ def _query(message: pb.HistoryRequest) -> Ask:
     )
 
 
-def _cursor(message: pb.HistoryRequest) -> Place | None:
+def _cursor(message: pb.HistoryRequest) -> Cursor | None:
     """Parses the request's page cursor. Raises Refused if it cannot have come from a query for the same locks."""
     if not message.after:
         return None
     number, _, name = message.after.partition("/")
     is_ours = name == message.name if message.name else name.startswith(message.prefix)
     try:
-        cursor = Place(name, int(number, 16))
+        cursor = Cursor(name, int(number, 16))
         if is_ours and 0 <= cursor.number < 2**64:
             return cursor
     except ValueError:
@@ -78,12 +78,12 @@ def _cursor(message: pb.HistoryRequest) -> Place | None:
     raise Refused(Reason.INVALID_ARGUMENT, "after must be the `next` value of the previous page")
 
 
-def _entry(row: Past, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
+def _entry(row: HistoryRow, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
     """Converts a history row into its message, leaving out the hold's other locks that the caller may not see."""
     wants = dict(row.wants)
     return pb.HistoryEntry(
-        name=row.place.name,
-        mode=translate.mode_number(wants.pop(row.place.name)),
+        name=row.cursor.name,
+        mode=translate.mode_number(wants.pop(row.cursor.name)),
         others=[pb.Want(name=name, mode=translate.mode_number(mode)) for name, mode in wants.items() if may_see(name)],
         token=row.token,
         owner=row.owner,
@@ -100,5 +100,5 @@ def _entry(row: Past, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
         by=row.by,
         by_identity=row.by_identity,
         by_credential=row.by_credential,
-        revision=row.place.revision if row.end else 0,
+        revision=row.cursor.revision if row.end else 0,
     )

@@ -55,8 +55,8 @@ class Locking:
             log.info("unlock by name refused", name=message.name, peer=caller.peer, token=outcome.holders[0].token)
         return UnlockResponse(**translate.unlock_response(outcome, self._admission.clock_ms))
 
-    def _new_call(self) -> c.Call:
+    def _new_call(self) -> c.CallId:
         return self._admission.replica.calls.new_call()
 
-    def _request(self, call: c.Call, caller: Caller) -> c.Request:
+    def _request(self, call: c.CallId, caller: Caller) -> c.Request:
         return generate_request(call, caller.identity, self._admission.clock_ms)

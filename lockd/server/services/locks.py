@@ -14,7 +14,7 @@ from lockd.server.services.dispatch import METHODS, Method
 from lockd.server.services.translate import Fields, RequestContext
 
 
-class Service:
+class UnaryService:
     """Implements a gRPC service from a table of methods (see dispatch.py).
 
     Each row becomes a method that takes the request and its Caller, and returns the response or raises Refused.

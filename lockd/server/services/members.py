@@ -9,7 +9,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import is_in_force
-from lockd.machine.tables import GONE, LEARNS
+from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.membership.members import Members
 from lockd.server.services.dispatch import Method
 from lockd.server.services.locks import answer
@@ -18,7 +18,7 @@ from lockd_client.proto import lockd_pb2 as pb
 
 NOT_SUPPORTED = "some members run an older lockd that does not support this: upgrade all nodes first"
 
-_ROLES = {pb.LET_IN: LEARNS, pb.REMOVE: GONE}
+_ROLES = {pb.LET_IN: LEARNER, pb.REMOVE: REMOVED}
 
 
 class MemberService:
@@ -44,19 +44,19 @@ class MemberService:
         request IDs.
         """
         self._check_caller(message, caller)
-        await self._admission.unrepeatable.drain()
+        await self._admission.idless_calls.drain()
         response: Any = await answer(self._admission, CHANGE_MEMBER, message, caller)
         if response.refused and not response.passing:
-            self._admission.unrepeatable.resume()
+            self._admission.idless_calls.resume()
         return response
 
     def _check_caller(self, message: pb.ChangeMemberRequest, caller: Caller) -> None:
         """Raises Refused unless the caller may change the cluster's members."""
-        command = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=GONE, node=message.node_id)
-        self._admission.authority.check(caller.credential, command)
+        command = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=REMOVED, node=message.node_id)
+        self._admission.policy.check(caller.credential, command)
 
 
-def _command(message: pb.ChangeMemberRequest, call: c.Call, _context: RequestContext) -> c.ChangeMember:
+def _command(message: pb.ChangeMemberRequest, call: c.CallId, _context: RequestContext) -> c.ChangeMember:
     """Converts a ChangeMember request into its command. Raises Refused if the kind of change is unknown."""
     role = _ROLES.get(message.change)
     if role is None:
@@ -85,7 +85,7 @@ def list_members(members: Members, connected: set[int], addresses: Mapping[int, 
     """
     if not members.journal.joined:
         return []
-    configuration = members.roster
+    configuration = members.config
     roles = {
         **dict.fromkeys(members.waiting, pb.WAITS),
         **dict.fromkeys(configuration.learners, pb.LEARNS),

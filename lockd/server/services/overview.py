@@ -34,13 +34,13 @@ class Overview:
         If the request has a fencing token, it returns the locks for which that hold's agent is waiting.
         """
         admission, limit = self._admission, paging.page_size(message.limit)
-        policy, state = admission.authority, admission.replica.state
+        policy, state = admission.policy, admission.replica.state
         validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
         if message.token and not message.prefix:
-            policy.check_known(caller.credential)
+            policy.check_valid(caller.credential)
         else:
             policy.check_read(caller.credential, message.prefix)
-        may_see = policy.sight(caller.credential)
+        may_see = policy.name_filter(caller.credential)
         waiters = _waits_of_holder(state, message.token) if message.token else state.waiters.values()
         found: list[pb.AwaitedLock] = []
         last = next_ = 0
@@ -60,9 +60,9 @@ class Overview:
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
         """Returns a page of sessions in ID order. A caller that is restricted to prefixes sees only its own."""
         admission, limit = self._admission, paging.page_size(message.limit)
-        policy, state = admission.authority, admission.replica.state
-        policy.check_known(caller.credential)
-        is_restricted = policy.is_bound(caller.credential)
+        policy, state = admission.policy, admission.replica.state
+        policy.check_valid(caller.credential)
+        is_restricted = policy.is_restricted(caller.credential)
         found = [
             lease
             async for lease in _in_chunks(state.leases.values())

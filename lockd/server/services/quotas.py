@@ -6,7 +6,7 @@ from itertools import groupby
 from typing import Any, Literal
 
 from lockd.access.admission import Admission
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
@@ -32,7 +32,7 @@ class QuotaService:
 
     async def SetQuota(self, message: pb.SetQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Sets a quota, after enabling the state machine version with quotas if this is the cluster's first."""
-        if message.identity and self._admission.authority.is_open:
+        if message.identity and self._admission.policy.is_open:
             problem = "authentication is disabled, so no caller has that name; set a quota by prefix"
             raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {problem}")
         await self._bring_into_force(message, caller)
@@ -48,7 +48,7 @@ class QuotaService:
     async def ListQuotas(self, message: pb.ListQuotasRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Lists the quotas that the caller may see, with their usage."""
         if not self._is_in_force:
-            self._admission.authority.check_known(caller.credential)
+            self._admission.policy.check_valid(caller.credential)
             return pb.ListQuotasResponse(clock_ms=self._admission.clock_ms)
         return await answer(self._admission, LIST_QUOTAS, message, caller)
 
@@ -68,9 +68,9 @@ class QuotaService:
         self._check(_set(message, *self._new_call(caller)), caller)
         loop = asyncio.get_running_loop()
         replica, end = self._admission.replica, loop.time() + IN_FORCE_S
-        with replica.gate.wanting(QUOTAS):
+        with replica.version_gate.wanting(QUOTAS):
             while not self._is_in_force:
-                older = replica.gate.older(QUOTAS, replica.members.followers)
+                older = replica.version_gate.peers_below(QUOTAS, replica.members.followers)
                 if older or loop.time() > end:
                     raise Refused(Reason.OLDER_NODES, _older_nodes_message(older))
                 await asyncio.sleep(POLL_S)
@@ -78,10 +78,10 @@ class QuotaService:
     def _check(self, command: c.SetQuota, caller: Caller) -> None:
         """Raises Refused if the command is unauthorized or invalid, without submitting it."""
         admission = self._admission
-        admission.authority.check(caller.credential, command)
+        admission.policy.check(caller.credential, command)
         rule_of(command).check(command, admission.limits)
 
-    def _new_call(self, caller: Caller) -> tuple[c.Call, RequestContext]:
+    def _new_call(self, caller: Caller) -> tuple[c.CallId, RequestContext]:
         admission = self._admission
         return admission.replica.calls.new_call(), RequestContext(
             caller.identity, caller.credential, admission.clock_ms
@@ -98,20 +98,22 @@ def _older_nodes_message(nodes: list[int]) -> str:
 # -- messages
 
 
-def _set(message: pb.SetQuotaRequest, call: c.Call, context: RequestContext) -> c.SetQuota:
+def _set(message: pb.SetQuotaRequest, call: c.CallId, context: RequestContext) -> c.SetQuota:
     """Converts a SetQuota request into its command. Raises Refused if the request sets no limit."""
-    bounds = [c.Bound(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)]
+    bounds = [
+        c.QuotaLimit(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)
+    ]
     if not bounds:
         raise Refused(Reason.INVALID_ARGUMENT, "holds, waiters and sessions are missing; a quota requires at least one")
     return _command(message, call, context, tuple(bounds))
 
 
-def _removed(message: pb.RemoveQuotaRequest, call: c.Call, context: RequestContext) -> c.SetQuota:
+def _removed(message: pb.RemoveQuotaRequest, call: c.CallId, context: RequestContext) -> c.SetQuota:
     """Converts a RemoveQuota request into a SetQuota command without limits."""
     return _command(message, call, context, ())
 
 
-def _command(message: Any, call: c.Call, context: RequestContext, bounds: tuple[c.Bound, ...]) -> c.SetQuota:
+def _command(message: Any, call: c.CallId, context: RequestContext, bounds: tuple[c.QuotaLimit, ...]) -> c.SetQuota:
     return c.SetQuota(
         call=call,
         request=request(message, call, context),
@@ -121,10 +123,10 @@ def _command(message: Any, call: c.Call, context: RequestContext, bounds: tuple[
     )
 
 
-_FIELDS: dict[c.Counted, Literal["holds", "waiters", "sessions"]] = {
-    c.Counted.HOLDS: "holds",
-    c.Counted.WAITERS: "waiters",
-    c.Counted.SESSIONS: "sessions",
+_FIELDS: dict[c.QuotaResource, Literal["holds", "waiters", "sessions"]] = {
+    c.QuotaResource.HOLDS: "holds",
+    c.QuotaResource.WAITERS: "waiters",
+    c.QuotaResource.SESSIONS: "sessions",
 }
 
 
@@ -149,7 +151,7 @@ def _listed(outcome: o.Outcome, clock_ms: int) -> Fields:
     return {"quotas": list(_quotas(outcome.bounds)), "clock_ms": clock_ms}
 
 
-def nearly_used(policy: Authority, credential: str) -> list[Fields]:
+def nearly_used(policy: AccessPolicy, credential: str) -> list[Fields]:
     """Returns the quotas visible to this caller, each with only those limits that are nearly exhausted.
 
     A limit of 0 is left out, because it is meant to be full.

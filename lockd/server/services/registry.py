@@ -7,18 +7,18 @@ from lockd.server.services import paging
 from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext
 from lockd_client.proto import lockd_pb2 as pb
 
-_KINDS: dict[int, c.Kind] = {pb.CLIENT: c.Kind.CLIENT, pb.RESOURCE: c.Kind.RESOURCE}
+_KINDS: dict[int, c.RegistryKind] = {pb.CLIENT: c.RegistryKind.CLIENT, pb.RESOURCE: c.RegistryKind.RESOURCE}
 
 
-def register(message: pb.RegisterRequest, call: c.Call, _context: RequestContext) -> c.Register:
+def register(message: pb.RegisterRequest, call: c.CallId, _context: RequestContext) -> c.Register:
     return c.Register(call=call, kind=_kind(message.kind), name=message.name)
 
 
-def unregister(message: pb.UnregisterRequest, call: c.Call, _context: RequestContext) -> c.Unregister:
+def unregister(message: pb.UnregisterRequest, call: c.CallId, _context: RequestContext) -> c.Unregister:
     return c.Unregister(call=call, kind=_kind(message.kind), id=message.id)
 
 
-def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _context: RequestContext) -> c.ListRegistered:
+def list_registered(message: pb.ListRegisteredRequest, call: c.CallId, _context: RequestContext) -> c.ListRegistered:
     return c.ListRegistered(
         call=call,
         kind=_kind(message.kind),
@@ -29,7 +29,7 @@ def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _context: R
     )
 
 
-def _kind(number: int) -> c.Kind:
+def _kind(number: int) -> c.RegistryKind:
     """Converts a protobuf enum value to a kind of registry entry. Raises Refused if the value is unknown."""
     kind = _KINDS.get(number)
     if kind is None:

@@ -6,11 +6,11 @@ from time import time
 from typing import Any
 
 from lockd.access.audit import Refusals
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
-from lockd.metrics.disk import Disk, Room
-from lockd.metrics.writes import Writes
+from lockd.metrics.disk import Disk, DiskSpace
+from lockd.metrics.writes import WriteMetrics
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.identity import format_id
 from lockd.server.services.members import list_members
@@ -26,13 +26,13 @@ class ClusterService:
         replica: Replica,
         addresses: Mapping[int, str],
         version: str,
-        policy: Authority,
+        policy: AccessPolicy,
         refusals: Refusals,
         *,
         state_bytes_max: int = 0,
         expires: Callable[[], datetime | None] = lambda: None,
         web: Mapping[int, str] | None = None,
-        writes: Writes | None = None,
+        writes: WriteMetrics | None = None,
         disk: Disk | None = None,
     ) -> None:
         """Creates the service.
@@ -55,9 +55,9 @@ class ClusterService:
 
     def status(self, caller: Caller) -> pb.StatusResponse:
         """Builds the status response for a caller. Raises Refused if the caller's credential is not valid."""
-        self._policy.check_known(caller.credential)
+        self._policy.check_valid(caller.credential)
         grant = self._policy.grant(caller.credential)
-        totals = {} if self._policy.is_bound(caller.credential) else self._totals()
+        totals = {} if self._policy.is_restricted(caller.credential) else self._totals()
         replica, expires = self._replica, self._expires()
         engine, journal, scalars = replica.engine, replica.journal, replica.state.scalars
         return pb.StatusResponse(
@@ -87,7 +87,7 @@ class ClusterService:
                     address=self.addresses.get(peer, ""),
                     connected=peer in replica.connected,
                     match_index=engine.match_index(peer),
-                    machine_version=replica.gate.known_by(peer) if replica.is_leader else 0,
+                    machine_version=replica.version_gate.supported_by(peer) if replica.is_leader else 0,
                     http_address=self._web.get(peer, ""),
                 )
                 for peer in sorted(replica.others)
@@ -95,8 +95,8 @@ class ClusterService:
             unix_ms=int(time() * 1000),
             **self._disk_fields(),
             members=list_members(replica.members, replica.connected, self.addresses),
-            members_settled=not replica.members.is_due,
-            members_complaint=replica.members.complaint,
+            members_settled=not replica.members.is_unsettled,
+            members_complaint=replica.members.config_warning,
             cluster_id=replica.cluster_id,
             restored_from=[format_id(each) for each in scalars.restored_from if each],
             problems=[
@@ -107,8 +107,8 @@ class ClusterService:
         )
 
     def _disk_fields(self) -> dict[str, Any]:
-        room = self._disk.room() if self._disk else Room()
-        self._replica.news.hand_on()
+        room = self._disk.space() if self._disk else DiskSpace()
+        self._replica.event_buffer.flush()
         median_s, longest_s = self._writes.latest if self._writes else (0.0, 0.0)
         return {
             "disk_free_bytes": room.free,

@@ -16,10 +16,10 @@ from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.shared import Room
-from lockd.access.limits.slots import Places, check_limit
+from lockd.access.limits.shared import SharedLimits
+from lockd.access.limits.slots import FairSlots, check_limit
 from lockd.machine.outcomes import Queued
-from lockd.metrics.calls import LEFT, OK, Answered, Calls
+from lockd.metrics.calls import LEFT, OK, Answered, CallMetrics
 from lockd.raft.proposals import weight
 from lockd.server.rpc import Receive, Send
 from lockd.server.services import locks, translate
@@ -64,25 +64,25 @@ class Streams:
         admission: Admission,
         cluster: ClusterService,
         refusals: Refusals,
-        shared: Room,
-        calls: Calls | None = None,
+        shared: SharedLimits,
+        calls: CallMetrics | None = None,
     ) -> None:
         """Creates the service. Operations are counted for the metrics in `calls`."""
         self._admission, self._cluster, self._refusals, self._shared = admission, cluster, refusals, shared
-        self._calls = calls or Calls()
+        self._calls = calls or CallMetrics()
         self._open: set[_Stream] = set()
-        self._slots = Places("streams_max", admission.limits.streams_max)
+        self._slots = FairSlots("streams_max", admission.limits.streams_max)
         self._is_ending = False
 
     async def Stream(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Serves one stream until the client has sent its last operation and received every result."""
         if self._is_ending:
             raise Refused(Reason.STOPPING)
-        self._admission.authority.check_known(caller.credential)
+        self._admission.policy.check_valid(caller.credential)
         stream = _Stream(
             self._admission, self._cluster, self._refusals, self._shared, self._calls, caller, receive, send
         )
-        with self._slots.one(caller.key):
+        with self._slots.slot(caller.key):
             self._open.add(stream)
             try:
                 await stream.run()
@@ -98,16 +98,16 @@ class Streams:
         for stream in self._open:
             stream.end(Refused(Reason.STOPPING))
 
-    def end_unknown(self) -> None:
+    def end_revoked(self) -> None:
         """Aborts the streams and the waiting unary calls of revoked access tokens, as if their
         connections had broken.
         """
         for stream in self._open:
-            if not self._admission.authority.is_valid(stream.caller.credential):
+            if not self._admission.policy.is_valid(stream.caller.credential):
                 stream.abort(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
-        self._admission.end_unknown()
+        self._admission.end_revoked()
 
-    async def move(self, pace: Pace) -> None:
+    async def ask_to_reconnect(self, pace: Pace) -> None:
         """Tells all streaming clients to reconnect. Each stream ends once its operations are answered or waiting for
         locks.
         """
@@ -124,8 +124,8 @@ class _Stream:
         admission: Admission,
         cluster: ClusterService,
         refusals: Refusals,
-        shared: Room,
-        calls: Calls,
+        shared: SharedLimits,
+        calls: CallMetrics,
         caller: Caller,
         receive: Receive,
         send: Send,
@@ -180,7 +180,7 @@ class _Stream:
         unsent = [pending for _, ended in self._results for pending in ended if pending]
         self._in_flight.clear()
         self._results.clear()
-        self._shared.unsent.drop(self.caller.key, self._unsent)
+        self._shared.send_buffers.drop(self.caller.key, self._unsent)
         self._unsent = 0
         for pending in in_flight:
             self._calls.count(NAMES[pending.method.field], LEFT, now - pending.begun)
@@ -208,7 +208,7 @@ class _Stream:
 
     async def _begin_all(self, operations: Sequence[pb.Operation]) -> None:
         """Starts the operations of one request message, in batches as large as the limits and the scheduler allow."""
-        scheduler, index = self._shared.turns, 0
+        scheduler, index = self._shared.scheduler, 0
         while index < len(operations):
             if not (self._has_capacity(has_priority=False) and scheduler.try_take()):
                 method = BY_FIELD.get(operations[index].WhichOneof("what"))
@@ -224,7 +224,7 @@ class _Stream:
             self._unsent <= UNSENT_BYTES_MAX
             and self._refused < REFUSALS_PER_PAUSE
             and self._admission.caller_limits.capacity(self.caller.key, has_priority=has_priority) > 0
-            and self._shared.unsent.has_capacity(self.caller.key)
+            and self._shared.send_buffers.has_capacity(self.caller.key)
         )
 
     async def _wait_for_capacity(self, *, has_priority: bool) -> None:
@@ -294,7 +294,7 @@ class _Stream:
             command = method.command(message, admission.replica.calls.new_call(), context)
             self._put_local(id, method.field, locks.stale(admission, method, command, self.caller))
             if method is LIST:
-                self._shared.turns.use_up()  # it may have scanned thousands of names
+                self._shared.scheduler.exhaust()  # it may have scanned thousands of names
             return True
         limit = admission.limits.stream_operations_max * (2 if method.rule.has_priority else 1)
         check_limit("stream_operations_max", len(self._in_flight), limit)
@@ -326,7 +326,7 @@ class _Stream:
             if is_over:
                 answered.append((NAMES[method.field], fields, pending.begun))
         if answered:
-            self._calls.note((time.monotonic(), answered))
+            self._calls.record_batch((time.monotonic(), answered))
         try:
             self._put(results, ended)
         except (TypeError, ValueError):  # one result cannot be encoded, so encode each alone to find it
@@ -338,7 +338,7 @@ class _Stream:
         if isinstance(error, Refused):
             refused = error
             self._refused += refused.reason is Reason.LIMIT_REACHED
-            self._refusals.note(refused, self.caller.peer, self.caller.identity)
+            self._refusals.record(refused, self.caller.peer, self.caller.identity)
         else:
             log.error("an operation failed", operation=field, exc_info=error)
             refused = Refused(Reason.INTERNAL, f"{Reason.INTERNAL.value}: {type(error).__name__}")
@@ -357,7 +357,7 @@ class _Stream:
         before = self._unsent
         self._put([{"id": id, field: answer}])
         self._calls.count(_name(field), OK)
-        self._shared.turns.charge(self._unsent - before)
+        self._shared.scheduler.charge(self._unsent - before)
 
     def _put(self, results: Sequence[Fields], ended: Sequence[_Operation | None] = ()) -> None:
         """Encodes results and queues them for sending. `ended` has, for each result, the operation that it finishes or
@@ -373,7 +373,7 @@ class _Stream:
             _wake(self._wakeup)
         self._results.append((data, ended))
         self._unsent += len(data)
-        self._shared.unsent.add(self.caller.key, len(data))
+        self._shared.send_buffers.add(self.caller.key, len(data))
 
     async def _write_all(self) -> None:
         loop = asyncio.get_running_loop()
@@ -413,7 +413,7 @@ class _Stream:
             size += len(data)
         del results[: len(parts)]
         self._unsent -= size
-        self._shared.unsent.drop(self.caller.key, size)
+        self._shared.send_buffers.drop(self.caller.key, size)
         return b"".join(parts) + self._leader_part()
 
     def _leader_part(self) -> bytes:

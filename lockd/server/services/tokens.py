@@ -10,7 +10,7 @@ from lockd_client.proto import lockd_pb2 as pb
 _ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
 
 
-def create_token(message: pb.CreateTokenRequest, call: c.Call, context: RequestContext) -> c.CreateCredential:
+def create_token(message: pb.CreateTokenRequest, call: c.CallId, context: RequestContext) -> c.CreateCredential:
     """Converts a CreateToken request into its command. Raises Refused if the role is unknown."""
     role = _ROLES.get(message.role)
     if role is None:
@@ -25,11 +25,11 @@ def create_token(message: pb.CreateTokenRequest, call: c.Call, context: RequestC
     )
 
 
-def list_tokens(message: pb.ListTokensRequest, call: c.Call, _context: RequestContext) -> c.ListCredentials:
+def list_tokens(message: pb.ListTokensRequest, call: c.CallId, _context: RequestContext) -> c.ListCredentials:
     return c.ListCredentials(call=call, after=message.after, limit=message.limit or LIST_PAGE)
 
 
-def revoke_token(message: pb.RevokeTokenRequest, call: c.Call, _context: RequestContext) -> c.RevokeCredential:
+def revoke_token(message: pb.RevokeTokenRequest, call: c.CallId, _context: RequestContext) -> c.RevokeCredential:
     return c.RevokeCredential(call=call, id=message.token_id)
 
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from lockd.access import audit
-from lockd.access.authorization import Authority
+from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.raft.replica import Replica
@@ -21,8 +21,8 @@ LAG_MAX = 256
 POLL_S = 0.005
 
 
-class Leading:
-    def __init__(self, replica: Replica, policy: Authority) -> None:
+class TransferService:
+    def __init__(self, replica: Replica, policy: AccessPolicy) -> None:
         self._replica, self._policy = replica, policy
 
     async def Transfer(self, message: pb.TransferRequest, caller: Caller) -> pb.TransferResponse:  # noqa: N802 - gRPC's name
@@ -36,7 +36,7 @@ class Leading:
         members = sorted(replica.others | {replica.me})
         if to and to not in members:
             known = ", ".join(map(str, members))
-            if to in replica.members.roster.learners:
+            if to in replica.members.config.learners:
                 raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is a learner; the voters are {known}")
             raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is not a member; the voters are {known}")
         if not replica.is_leader:
@@ -64,11 +64,11 @@ class Leading:
             lambda: not replica.is_leader or is_ready(), CATCH_UP_S
         ):
             raise Refused(Reason.BUSY, f"node {who} is down or lags behind; node {replica.me} remains the leader")
-        replica.hand_over(transferees)
+        replica.transfer_leadership(transferees)
         try:
             is_done = await _wait_until(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
         finally:
-            replica.hand_over(frozenset())
+            replica.transfer_leadership(frozenset())
         if not is_done:
             raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for the leader")
 

@@ -31,13 +31,13 @@ _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
 
 EVENT_KINDS = {
-    o.What.GRANTED: pb.EVENT_GRANTED,
-    o.What.RELEASED: pb.EVENT_RELEASED,
-    o.What.EXPIRED: pb.EVENT_EXPIRED,
-    o.What.BROKEN: pb.EVENT_BROKEN,
-    o.What.WAITING: pb.EVENT_WAITING,
-    o.What.LEFT: pb.EVENT_LEFT,
-    o.What.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
+    o.EventKind.GRANTED: pb.EVENT_GRANTED,
+    o.EventKind.RELEASED: pb.EVENT_RELEASED,
+    o.EventKind.EXPIRED: pb.EVENT_EXPIRED,
+    o.EventKind.BROKEN: pb.EVENT_BROKEN,
+    o.EventKind.WAITING: pb.EVENT_WAITING,
+    o.EventKind.LEFT: pb.EVENT_LEFT,
+    o.EventKind.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
 }
 
 
@@ -68,7 +68,7 @@ def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refus
 # -- request ids
 
 
-def request(message: Any, call: c.Call, context: RequestContext) -> c.Request:
+def request(message: Any, call: c.CallId, context: RequestContext) -> c.Request:
     """Builds a command's Request from the message's `request` field, or generates a request ID if that is not set."""
     if not message.HasField("request"):
         return generate_request(call, context.identity, context.clock_ms)
@@ -103,7 +103,7 @@ def digest(message: Message) -> bytes:
 # -- commands
 
 
-def acquire(message: pb.LockRequest, call: c.Call, context: RequestContext) -> c.Acquire:
+def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) -> c.Acquire:
     return c.Acquire(
         call=call,
         request=request(message, call, context),
@@ -137,7 +137,7 @@ def _one_of(values: Sequence[Value], field: str, number: int) -> Value:
     return values[number]
 
 
-def release(message: pb.UnlockRequest, call: c.Call, context: RequestContext) -> c.Release:
+def release(message: pb.UnlockRequest, call: c.CallId, context: RequestContext) -> c.Release:
     return c.Release(
         call=call,
         request=request(message, call, context),
@@ -152,35 +152,35 @@ def release(message: pb.UnlockRequest, call: c.Call, context: RequestContext) ->
     )
 
 
-def open_session(message: pb.OpenSessionRequest, call: c.Call, context: RequestContext) -> c.OpenSession:
+def open_session(message: pb.OpenSessionRequest, call: c.CallId, context: RequestContext) -> c.OpenSession:
     return c.OpenSession(call=call, request=request(message, call, context), ttl_ms=message.ttl_ms, owner=message.owner)
 
 
-def cancel(message: pb.CancelRequest, call: c.Call, context: RequestContext) -> c.Cancel:
+def cancel(message: pb.CancelRequest, call: c.CallId, context: RequestContext) -> c.Cancel:
     return c.Cancel(call=call, key=key(message.request, context.identity))
 
 
-def keep_alive(message: pb.KeepAliveRequest, call: c.Call, context: RequestContext) -> c.KeepAlive:
+def keep_alive(message: pb.KeepAliveRequest, call: c.CallId, context: RequestContext) -> c.KeepAlive:
     return c.KeepAlive(call=call, caller=context.identity, session=message.session_id)
 
 
-def close_session(message: pb.CloseSessionRequest, call: c.Call, context: RequestContext) -> c.CloseSession:
+def close_session(message: pb.CloseSessionRequest, call: c.CallId, context: RequestContext) -> c.CloseSession:
     return c.CloseSession(call=call, caller=context.identity, session=message.session_id)
 
 
-def renew(message: pb.RenewRequest, call: c.Call, context: RequestContext) -> c.Renew:
+def renew(message: pb.RenewRequest, call: c.CallId, context: RequestContext) -> c.Renew:
     return c.Renew(call=call, caller=context.identity, token=message.token, ttl_ms=message.ttl_ms)
 
 
-def is_locked(message: pb.IsLockedRequest, call: c.Call, _context: RequestContext) -> c.IsLocked:
+def is_locked(message: pb.IsLockedRequest, call: c.CallId, _context: RequestContext) -> c.IsLocked:
     return c.IsLocked(call=call, name=message.name)
 
 
-def get(message: pb.GetRequest, call: c.Call, _context: RequestContext) -> c.Get:
+def get(message: pb.GetRequest, call: c.CallId, _context: RequestContext) -> c.Get:
     return c.Get(call=call, name=message.name, limit=message.limit or LIST_PAGE)
 
 
-def list_holds(message: pb.ListRequest, call: c.Call, _context: RequestContext) -> c.ListHolds:
+def list_holds(message: pb.ListRequest, call: c.CallId, _context: RequestContext) -> c.ListHolds:
     return c.ListHolds(
         call=call,
         prefix=message.prefix,
@@ -193,7 +193,7 @@ def list_holds(message: pb.ListRequest, call: c.Call, _context: RequestContext) 
     )
 
 
-def check_token(message: pb.CheckTokenRequest, call: c.Call, _context: RequestContext) -> c.CheckToken:
+def check_token(message: pb.CheckTokenRequest, call: c.CallId, _context: RequestContext) -> c.CheckToken:
     return c.CheckToken(call=call, name=message.name, token=message.token)
 
 
@@ -381,7 +381,7 @@ def event(found: o.Event, may_see: Callable[[str], bool]) -> Fields:
     """Converts a lock event into message fields, leaving out the lock names that the watcher may not see."""
     return {
         "revision": found.revision,
-        "kind": EVENT_KINDS[found.what],
+        "kind": EVENT_KINDS[found.kind],
         "wants": [{"name": name, "mode": mode_number(mode)} for name, mode in found.wants if may_see(name)],
         "clock_ms": found.clock_ms,
         "token": found.token,

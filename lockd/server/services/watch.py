@@ -13,8 +13,8 @@ from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.scheduler import BYTES_PER_START, FairScheduler
-from lockd.access.limits.slots import Places
-from lockd.access.watch_hub import Feed, Watcher
+from lockd.access.limits.slots import FairSlots
+from lockd.access.watch_hub import Watcher, WatchHub
 from lockd.machine.outcomes import Event
 from lockd.server.rpc import Send
 from lockd.server.services import translate
@@ -38,11 +38,11 @@ STALLED_S = 2.0
 class Watches:
     """Serves LockService.Watch, and tracks the watches that are open on this node."""
 
-    def __init__(self, hub: Feed, admission: Admission) -> None:
+    def __init__(self, hub: WatchHub, admission: Admission) -> None:
         self._hub, self._admission = hub, admission
         self._open: dict[Watcher, str] = {}
         """The open watchers, each with its caller's credential."""
-        self._slots = Places("watchers_max", admission.limits.watchers_max)
+        self._slots = FairSlots("watchers_max", admission.limits.watchers_max)
         self._scheduler = FairScheduler()
         """Watches have their own scheduler, so they do not use up the budget of other calls."""
         self._encoded: dict[int, bytes] = {}
@@ -53,17 +53,17 @@ class Watches:
 
         The first message is sent immediately, even if it has no events. It confirms that no later event will be missed.
         """
-        policy, credential = self._admission.authority, caller.credential
+        policy, credential = self._admission.policy, caller.credential
         validation.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
         policy.check_read(credential, message.prefix)
-        with self._slots.one(caller.key), self._admission.replica.news.watched():
+        with self._slots.slot(caller.key), self._admission.replica.event_buffer.watched():
             await self._watch(message, caller, send)
 
     async def _watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:
         await self._scheduler.take(caller.key)
         watcher = self._hub.watch(message.prefix, message.from_revision)
         if message.from_revision:
-            self._scheduler.use_up()  # every retained event was scanned
+            self._scheduler.exhaust()  # every retained event was scanned
         self._open[watcher] = caller.credential
         try:
             events, revision = watcher.take()
@@ -107,15 +107,15 @@ class Watches:
     def count(self) -> int:
         return len(self._open)
 
-    def end_unknown(self) -> None:
+    def end_revoked(self) -> None:
         """Ends the watches whose access token was revoked, or no longer covers their prefix."""
         for watcher, credential in self._open.items():
             try:
-                self._admission.authority.check_read(credential, watcher.prefix)
+                self._admission.policy.check_read(credential, watcher.prefix)
             except Refused as refused:
                 watcher.fail(refused)
 
-    async def move(self, pace: Pace) -> None:
+    async def ask_to_reconnect(self, pace: Pace) -> None:
         """Ends all watches with an error that tells their clients to reconnect."""
         for watcher in list(self._open):
             watcher.fail(Refused(Reason.RECONNECT))
@@ -128,15 +128,15 @@ class Watches:
 
         Every message but the last carries the revision of its own last event, so a client can resume after any of them.
         """
-        policy = self._admission.authority
-        may_see = policy.sight(caller.credential)
+        policy = self._admission.policy
+        may_see = policy.name_filter(caller.credential)
         parts: list[bytes] = []
         size = last = 0
         for index, event in enumerate(events):
             if index % EVENTS_PER_CHUNK == 0:
                 watcher.check()
                 await self._scheduler.take(caller.key)
-                may_see = policy.sight(caller.credential)
+                may_see = policy.name_filter(caller.credential)
                 self._scheduler.charge(min(EVENTS_PER_CHUNK, len(events) - index) // EVENTS_PER_START * BYTES_PER_START)
             part = self._encode(event, may_see)
             if parts and size + len(part) > MESSAGE_BYTES_MAX:

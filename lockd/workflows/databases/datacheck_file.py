@@ -25,7 +25,7 @@ from typing import Any
 
 from lockd.workflows.steps import Failed
 from lockd_client._config import files
-from lockd_client._config.strict_yaml import load, number
+from lockd_client._config.strict_yaml import as_number, load
 
 SECONDS = 3600.0
 SECONDS_MAX = 7 * 86_400.0
@@ -151,7 +151,7 @@ class _Reader:
     def _number(self, field: str) -> float | None:
         if field not in self._given:
             return None
-        value = number(self._given[field])
+        value = as_number(self._given[field])
         if value is None:
             raise self._bad(f"{field} must be a number")
         return value

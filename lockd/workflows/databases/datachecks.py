@@ -14,7 +14,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, translate_error
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
 from lockd.workflows.steps import TryAgain
-from lockd_client._config.strict_yaml import number
+from lockd_client._config.strict_yaml import as_number
 
 __all__ = ["BadDatachecks", "Datacheck", "problems", "read"]
 
@@ -106,7 +106,7 @@ def _is_same(value: object, wanted: str) -> bool:
     """Compares a query's value with `equals`. The number 1.0 equals "1", but the string "01" does not."""
     if _text(value) == wanted:
         return True
-    return not isinstance(value, str | bytes) and _amount(value) is not None and _amount(value) == number(wanted)
+    return not isinstance(value, str | bytes) and _amount(value) is not None and _amount(value) == as_number(wanted)
 
 
 def _amount(value: Any) -> float | None:

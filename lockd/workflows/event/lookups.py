@@ -24,7 +24,7 @@ from lockd.config.values import ConfigError
 from lockd.workflows.databases import Address, BadAddress
 from lockd_client._config import files
 from lockd_client._config.files import BadFile
-from lockd_client._config.strict_yaml import refuse_repeated
+from lockd_client._config.strict_yaml import check_unique_keys
 
 PROCESS_MAX: Final = 63
 TYPE_MAX: Final = 200
@@ -87,7 +87,7 @@ def _read(path: Path, what: str) -> Mapping[str, Any]:
 
 
 def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    refuse_repeated([key for key, _ in pairs])
+    check_unique_keys([key for key, _ in pairs])
     return dict(pairs)
 
 

@@ -8,7 +8,7 @@ import json
 import math
 from typing import Any, Final
 
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 
 EXACT_MAX: Final = 2**53  # a double, the only number in protobuf's Struct, holds every integer up to this one
 
@@ -43,7 +43,7 @@ def _convert(value: Any, depth_left: int, levels_left: int) -> Any:
             return [_convert(each, depth_left - 1, levels_left - _ARRAY_LEVELS) for each in value]
         case dict() | list():
             try:
-                return json.dumps(hidden(value))
+                return json.dumps(mask_passwords(value))
             except RecursionError:
                 return "(nested too deeply to be shown)"
     return value

@@ -10,7 +10,7 @@ from lockd.workflows.event.ehive import JobState
 from lockd.workflows.event.portable import portable
 from lockd.workflows.jobs import Job, WrongState
 from lockd.workflows.jobs import State as EngineState
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 
 KIND: Final = "event"
 ALL_LOCKS: Final = "event:"  # the prefix of the locks of all processes
@@ -68,7 +68,7 @@ def view_of(job: Job) -> EventJob:
         task=job.id,
         event=_displayable(job.spec.get("event"), "event"),
         state=_state(job),
-        message=hidden(job.damage or job.message),
+        message=mask_passwords(job.damage or job.message),
         waits_for=job.waits_for,
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
@@ -100,7 +100,7 @@ def view_of_foreign(process: str, id: str, remote: JobState, owners: Sequence[st
         id=id,
         event=_displayable(event, "event"),
         state=State[remote.status.name],
-        message=hidden(remote.message),
+        message=mask_passwords(remote.message),
         progress_complete=remote.complete,
         progress_total=remote.total,
         output=_displayable(remote.output, "output"),
@@ -122,7 +122,7 @@ def _unix_time(value: Any) -> float | None:
 
 
 def _displayable(value: Any, name: str) -> Any:
-    return hidden(portable(_as_object(value, name)))
+    return mask_passwords(portable(_as_object(value, name)))
 
 
 def _as_object(value: Any, name: str) -> Any:

@@ -23,7 +23,7 @@ from lockd.workflows.event.submit import hive_of
 from lockd.workflows.event.values import KIND, State, lock_of, name_of
 from lockd.workflows.jobs import IdConflict
 from lockd.workflows.jobs.values import Rejected
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
 AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive or for locks
@@ -113,7 +113,7 @@ def _run_command(process: Process, run: Run) -> None:
     if result.status:
         last_line = (result.stderr.strip() or result.stdout.strip()).rpartition("\n")[2]
         how = f"signal {-result.status}" if result.status < 0 else f"exit status {result.status}"
-        raise Failed(f"{process.name} ended with {how}{': ' if last_line else ''}{hidden(last_line)[:1000]}")
+        raise Failed(f"{process.name} ended with {how}{': ' if last_line else ''}{mask_passwords(last_line)[:1000]}")
 
 
 def _run_in_ehive(events: Events, run: Run) -> ehive.JobState:

@@ -18,7 +18,7 @@ import httpx
 from lockd.workflows.credentials import ServiceCredentials, is_local
 from lockd.workflows.databases import Address
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
 
 CONNECT_S = 10.0
@@ -134,7 +134,7 @@ def _submit_once(
             raise Failed(f"{service.name} accepted a job, but returned no job_id")
     since = time.time()
     run.remember(**{key: {"id": id, "since": since}})
-    run.report(f"Waiting for {service.name}, job {id}: {hidden(service.jobs)}/{id}")
+    run.report(f"Waiting for {service.name}, job {id}: {mask_passwords(service.jobs)}/{id}")
     return id, since
 
 
@@ -177,12 +177,12 @@ def call(service: Service, method: str, url: str, body: Mapping[str, Any] | None
         answer = None
     if response.is_success and answer is not None:
         return answer
-    reason = f"{service.name} at {hidden(url)} answered {response.status_code}: {_reason(answer, text)}"
+    reason = f"{service.name} at {mask_passwords(url)} answered {response.status_code}: {_reason(answer, text)}"
     if response.is_client_error and response.status_code not in _BUSY and _DATABASE_ERROR not in text:
         raise Failed(reason)
     if response.is_redirect:
         location = clean_message(response.headers.get("Location", "?"))
-        raise Failed(f"{service.name} at {hidden(url)} has moved to {location}")
+        raise Failed(f"{service.name} at {mask_passwords(url)} has moved to {location}")
     raise (ServerError if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR else TryAgain)(reason)
 
 
@@ -208,10 +208,12 @@ def _send(
     except httpx.HTTPError as error:
         if untrusted := _verification_error(error):
             raise Failed(
-                f"the certificate of {service.name} at {hidden(url)} is not trusted ({untrusted.verify_message}); "
+                f"the certificate of {service.name} at {mask_passwords(url)} is not trusted ({untrusted.verify_message}); "
                 "check the host name, or set services_cacert"
             ) from None
-        raise TryAgain(f"{service.name} at {hidden(url)} does not answer: {error or type(error).__name__}") from None
+        raise TryAgain(
+            f"{service.name} at {mask_passwords(url)} does not answer: {error or type(error).__name__}"
+        ) from None
 
 
 @cache
@@ -243,5 +245,5 @@ def _reason(answer: Any, text: str) -> str:
 
 def clean_message(text: str) -> str:
     """Prepares a service's message for a report: it masks passwords, joins the lines and limits the length."""
-    line = " ".join(hidden(text).split())
+    line = " ".join(mask_passwords(text).split())
     return line if len(line) <= REASON_MAX else f"{line[:REASON_MAX]}…"

@@ -13,7 +13,7 @@ from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
 from lockd.workflows.jobs.retry import backoff_delay
 from lockd.workflows.jobs.values import Job, Level, State
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Stopped
 from lockd_client.errors import LockdError
 
@@ -42,7 +42,7 @@ class Phase(Enum):
 
 def storable(message: str) -> str:
     """Returns a message without passwords, of limited length, and with only characters that every database stores."""
-    text = str(hidden(message)).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
+    text = str(mask_passwords(message)).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
     return text if len(text) <= MESSAGE_MAX else f"{text[: MESSAGE_MAX - 2]} …"
 
 
@@ -97,7 +97,7 @@ class JobRun:
         self.write({}, [self.new_report(message, Level(level))])
 
     def status(self, message: str) -> None:
-        self.write({"message": hidden(message)[:MESSAGE_MAX]})
+        self.write({"message": mask_passwords(message)[:MESSAGE_MAX]})
 
     def progress(self, complete: int, total: int) -> None:
         self.write({"progress_complete": complete, "progress_total": total})

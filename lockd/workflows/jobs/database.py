@@ -12,7 +12,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, InterfaceE
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from lockd.workflows.jobs import tables
-from lockd.workflows.passwords import encode_credentials, hidden
+from lockd.workflows.passwords import encode_credentials, mask_passwords
 
 DRIVERS = {
     "sqlite": "sqlite",
@@ -47,7 +47,7 @@ class Database:
         `address` is a SQLAlchemy URL, such as sqlite:////var/lib/lockd/jobs.db or postgresql://USER:PASSWORD@HOST/NAME.
         """
         url = _parse_url(address)
-        self.safe_uri: str = hidden(url.render_as_string(hide_password=True))
+        self.safe_uri: str = mask_passwords(url.render_as_string(hide_password=True))
         self._is_sqlite = url.get_backend_name() == "sqlite"
         options: dict[str, Any] = {"hide_parameters": True}  # keeps stored values out of error messages
         if self._is_sqlite:
@@ -154,7 +154,7 @@ def _translating_errors(safe_uri: str) -> Iterator[None]:
 
 
 def _reason(error: Exception) -> str:
-    return str(hidden(" ".join(str(getattr(error, "orig", None) or error).split())))
+    return str(mask_passwords(" ".join(str(getattr(error, "orig", None) or error).split())))
 
 
 def _prepare_sqlite(connection: sqlite3.Connection, _record: object) -> None:

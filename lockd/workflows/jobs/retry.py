@@ -9,7 +9,7 @@ import traceback
 from sqlalchemy.exc import DBAPIError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import TryAgain
 from lockd_client.errors import ClientClosed, InvalidArgument, LockdError, PermissionDenied
 
@@ -49,7 +49,7 @@ def backoff_delay(tries: int) -> float:
 def describe_error(error: Exception) -> str:
     """Returns an error's message on one line, with passwords masked."""
     text = " ".join(str(getattr(error, "orig", None) or error).split()) or type(error).__name__
-    return str(hidden(text))[:TEXT_MAX]
+    return str(mask_passwords(text))[:TEXT_MAX]
 
 
 def error_location(error: Exception) -> str:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from lockd.workflows.jobs.values import Level
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 
 SUBJECT_MAX = 120
 
@@ -47,7 +47,7 @@ def for_mail(*, kind: str, id: str, spec: Mapping[str, Any], to: str, message: s
 def _params(spec: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a job's input with passwords masked. For an event, that is its fields plus the process and job id."""
     event = _event(spec)
-    return dict(hidden({"process": spec["process"], "job": spec["job"], **event} if event else dict(spec)))
+    return dict(mask_passwords({"process": spec["process"], "job": spec["job"], **event} if event else dict(spec)))
 
 
 def _event(spec: Mapping[str, Any]) -> Mapping[str, Any] | None:

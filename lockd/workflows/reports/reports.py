@@ -13,7 +13,7 @@ import structlog
 from lockd.workflows.jobs.claims import Delivery, NewReport, enqueue_deliveries
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.values import Job, Level
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.reports.formats import for_amqp, for_mail
 from lockd.workflows.reports.sender import ReportSender
 from lockd.workflows.settings import CommonSettings
@@ -48,7 +48,7 @@ class Reports:
 
     def reject(self, kind: str, spec: Mapping[str, Any], message: str) -> None:
         """Reports a rejected submission, which has no job. Raises DatabaseDown."""
-        text = hidden(message)
+        text = mask_passwords(message)
         self._log(kind, "", Level.ERROR, text)
         if self._common.report_server:
             with self._database.writing() as connection:

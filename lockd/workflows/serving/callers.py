@@ -19,7 +19,7 @@ from lockd.machine.commands import Role
 from lockd.workflows.settings import LockdSettings
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
-from lockd_client._config.settings import Given, checked_token, resolve
+from lockd_client._config.settings import ClientArguments, checked_token, resolve
 from lockd_client._rpc.channels import grpc, make
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
@@ -150,7 +150,7 @@ class _Nodes:
 
     def __init__(self, lockd: LockdSettings) -> None:
         """Opens the channels. Raises InvalidArgument if tokens would be sent to another host without TLS."""
-        settings = resolve(Given(**lockd.client_kwargs()), os.environ)
+        settings = resolve(ClientArguments(**lockd.client_kwargs()), os.environ)
         pem = Credentials(settings).pem
         if pem is None and not settings.insecure and (remote := [e for e in settings.endpoints if not is_loopback(e)]):
             raise InvalidArgument(f"callers' tokens would be sent to {remote[0]} in clear text: set lockd_cacert")

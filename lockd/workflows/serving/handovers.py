@@ -11,7 +11,7 @@ import structlog
 from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import Places
+from lockd.access.limits.slots import FairSlots
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
@@ -21,7 +21,7 @@ from lockd.workflows.jobs import Job, Level, Page, Report, Submission, UnknownJo
 from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.store import PAGE_MAX, RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX
-from lockd.workflows.passwords import MASK, hidden
+from lockd.workflows.passwords import MASK, mask_passwords
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import JobApi, Reject, milliseconds, page_size, page_start, states_of
@@ -41,7 +41,7 @@ class HandoverService:
     ) -> None:
         self._api, self._settings, self._callers = api, settings, callers
         self._health, self._reject = health, reject
-        self._dry_runs = Places("dry_runs_max", DRY_RUNS_MAX)
+        self._dry_runs = FairSlots("dry_runs_max", DRY_RUNS_MAX)
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
@@ -53,7 +53,7 @@ class HandoverService:
     async def DryRun(self, message: pb.SubmitRequest, caller: Caller) -> pb.DryRunResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
         abort = threading.Event()
-        with self._dry_runs.one(caller.key):
+        with self._dry_runs.slot(caller.key):
             try:
                 forecast = await self._api.run_slow(lambda: self._dry_run(_fields(message), caller, abort))
             finally:
@@ -239,7 +239,7 @@ def _safe_uri(uri: Any) -> str:
     try:
         return Address.parse(uri).safe_uri
     except BadAddress:
-        text = str(hidden(str(uri)))
+        text = str(mask_passwords(str(uri)))
         return f"{MASK}@{text.rpartition('@')[2]}" if "@" in text else text
 
 
@@ -251,10 +251,10 @@ def handover_message(job: Job) -> pb.Handover:
         src_uri=_safe_uri(job.spec.get("src_uri", "")),
         tgt_uri=_safe_uri(job.spec.get("tgt_uri", "")),
         contact=job.labels.get("contact", ""),
-        comment=hidden(str(job.spec.get("comment", ""))),
+        comment=mask_passwords(str(job.spec.get("comment", ""))),
         state=job.state.name,
         step=job.step,
-        message=hidden(job.message),
+        message=mask_passwords(job.message),
         waits_for=job.waits_for,
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
@@ -277,5 +277,5 @@ def _newest(reports: Sequence[Report]) -> list[pb.Report]:
 
 
 def _report(report: Report) -> pb.Report:
-    message = hidden(report.message)
+    message = mask_passwords(report.message)
     return pb.Report(id=report.id, level=report.level, message=message, time_ms=milliseconds(report.time))

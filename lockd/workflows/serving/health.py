@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
 from lockd.access.caller import Caller
-from lockd.metrics.calls import Calls
+from lockd.metrics.calls import CallMetrics
 from lockd.metrics.health import Checks
 from lockd.metrics.prometheus import counter, histogram
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
@@ -41,7 +41,7 @@ class ServiceHealth:
     """Provides the liveness checks, readiness checks and metrics of one workflow service."""
 
     def __init__(
-        self, kind: str, jobs: Jobs, problem: Callable[[], str], calls: Calls, threads: Executor, callers: Callers
+        self, kind: str, jobs: Jobs, problem: Callable[[], str], calls: CallMetrics, threads: Executor, callers: Callers
     ) -> None:
         """Creates the monitor. `problem` returns the reason why jobs cannot run, or "", and may block."""
         self._kind, self._jobs, self._problem, self._threads = kind, jobs, problem, threads

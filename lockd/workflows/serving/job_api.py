@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import Places
+from lockd.access.limits.slots import FairSlots
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, JobUpdate, Report, State, UnknownJob, WrongState
 from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
 from lockd.workflows.steps import Failed, TryAgain
@@ -43,7 +43,7 @@ class JobApi:
         self.jobs = jobs
         self.threads = ThreadPoolExecutor(THREADS, "lockd-api")
         self._slow_threads = ThreadPoolExecutor(SLOW_THREADS, "lockd-api-slow")
-        self._watchers = Places("watchers_max", WATCHERS_MAX)
+        self._watchers = FairSlots("watchers_max", WATCHERS_MAX)
 
     def close(self) -> None:
         for threads in (self.threads, self._slow_threads):
@@ -68,7 +68,7 @@ class JobApi:
 
     async def watch(self, caller: Caller, kind: str, id: str) -> AsyncIterator[JobUpdate]:
         """Yields a job's current state, and then each change until the job ends or is deleted. Raises Refused."""
-        with self._watchers.one(caller.key):
+        with self._watchers.slot(caller.key):
             last, pause, began = 0, POLL_S[0], time.monotonic()
             before: Job | None = None
             while True:

@@ -20,7 +20,7 @@ from lockd.access.caller import Caller
 from lockd.config.values import address
 from lockd.listeners import CannotListen
 from lockd.machine.commands import Role
-from lockd.metrics.calls import Calls
+from lockd.metrics.calls import CallMetrics
 from lockd.workflows import event, handover, settings
 from lockd.workflows.databases import BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown, Jobs, WrongDatabase
@@ -192,7 +192,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     workers = workers_of_service(components.jobs, components.workflow, components.common, reports)
     api = JobApi(components.jobs)
     callers = TokenAuth(components.common.lockd) if listen.requires_tokens else NoAuth()
-    health = ServiceHealth(kind, components.jobs, lambda: workers.problem, Calls(), api.threads, callers)
+    health = ServiceHealth(kind, components.jobs, lambda: workers.problem, CallMetrics(), api.threads, callers)
 
     def reject(given: Mapping[str, Any], reason: str) -> None:
         reports.reject(kind, given, f"{kind.capitalize()} failed: {reason}")

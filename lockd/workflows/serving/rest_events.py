@@ -12,13 +12,21 @@ from starlette.types import Receive, Scope, Send
 
 from lockd.access.caller import Caller
 from lockd.gateway import messages, requests
-from lockd.gateway.calls import Edge
+from lockd.gateway.calls import HttpContext
 from lockd.gateway.compat import root
-from lockd.gateway.compat.base import Asked, Form, invalid
-from lockd.gateway.openapi.document import Api, Older
-from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_operation, parameter, schema
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, invalid
+from lockd.gateway.openapi.document import Api, CompatApis
+from lockd.gateway.openapi.schemas import (
+    COMPAT_PREFIX,
+    JsonObject,
+    compat_operation,
+    errors,
+    json_response,
+    parameter,
+    schema,
+)
 from lockd.gateway.routes import Route as ApiRoute
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.serving.event_messages import from_struct
 from lockd.workflows.serving.events import EventService
 from lockd_client.proto import event_pb2 as pb
@@ -54,14 +62,14 @@ _STATUS = {
 }
 
 
-def overrides(calls: EventService, edge: Edge) -> list[BaseRoute]:
+def overrides(calls: EventService, edge: HttpContext) -> list[BaseRoute]:
     return [Route("/v1/jobs", _Submit(calls, edge), methods=["POST"])]
 
 
 class _Submit:
     """Answers POST /v1/jobs. Unlike the generated route, it validates the event before protobuf parses it."""
 
-    def __init__(self, calls: EventService, edge: Edge) -> None:
+    def __init__(self, calls: EventService, edge: HttpContext) -> None:
         self._calls, self._edge = calls, edge
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -69,37 +77,37 @@ class _Submit:
         method, _ = edge.method(SERVICE, "Submit")
 
         async def answer(caller: Caller) -> Response:
-            with edge.calls.refusals("Submit"):
+            with edge.calls.count_refusals("Submit"):
                 body = await requests.json_body(scope, receive, edge.message_bytes)
-                given = Asked(edge, caller, scope, body.strip() or b"{}").json().get("event", {})
+                given = CompatRequest(edge, caller, scope, body.strip() or b"{}").json().get("event", {})
                 message = await self._calls.parse(
                     given, caller, partial(messages.from_json, method.input_type, body, {})
                 )
-            found = await requests.while_there(edge.ask(SERVICE, "Submit", message, caller), receive)
+            found = await requests.cancel_on_disconnect(edge.invoke(SERVICE, "Submit", message, caller), receive)
             return Response(messages.to_json(found), media_type="application/json")
 
         await edge.serve(answer, scope, receive, send)
 
 
-def routes(calls: EventService, edge: Edge) -> list[BaseRoute]:
+def routes(calls: EventService, edge: HttpContext) -> list[BaseRoute]:
     forms = {
-        "/ping": Form(edge, GET=_ping),
-        JOBS: Form(edge, POST=partial(_submit, calls)),
-        f"{JOBS}/{{process}}": Form(edge, GET=_list),
-        f"{JOBS}/{{process}}/{{id}}": Form(edge, GET=_get, DELETE=_delete),
-        f"{JOBS}/{{process}}/{{id}}/retry": Form(edge, POST=_retry),
-        "/events": Form(edge, GET=_events),
-        "/processes": Form(edge, GET=_processes),
+        "/ping": CompatEndpoint(edge, GET=_ping),
+        JOBS: CompatEndpoint(edge, POST=partial(_submit, calls)),
+        f"{JOBS}/{{process}}": CompatEndpoint(edge, GET=_list),
+        f"{JOBS}/{{process}}/{{id}}": CompatEndpoint(edge, GET=_get, DELETE=_delete),
+        f"{JOBS}/{{process}}/{{id}}/retry": CompatEndpoint(edge, POST=_retry),
+        "/events": CompatEndpoint(edge, GET=_events),
+        "/processes": CompatEndpoint(edge, GET=_processes),
     }
     found: list[BaseRoute] = [root(lambda: JSONResponse({"title": TITLE}))]
     return found + [Route(path, form, methods=form.methods) for path, form in forms.items()]
 
 
-async def _ping(_asked: Asked) -> Response:
+async def _ping(_asked: CompatRequest) -> Response:
     return JSONResponse({"status": "ok"})
 
 
-async def _submit(calls: EventService, asked: Asked) -> Response:
+async def _submit(calls: EventService, asked: CompatRequest) -> Response:
     """Answers POST /jobs. The response's `job_id`, which some clients read, is the id of the first process's job."""
     given, wanted = asked.json(), asked.query("id", "if_running")
     if_running = wanted.get("if_running", "wait").upper()
@@ -112,21 +120,21 @@ async def _submit(calls: EventService, asked: Asked) -> Response:
         return message
 
     message = await calls.parse(given, asked.caller, build)
-    found: pb.SubmitResponse = await asked.ask(SERVICE, "Submit", message)
+    found: pb.SubmitResponse = await asked.invoke(SERVICE, "Submit", message)
     processes = [{"process": job.process, "job": _id(job.id), "task": job.task} for job in found.jobs]
     return JSONResponse(
-        {"event": hidden(given), "processes": processes, "job_id": processes[0]["job"] if processes else None}
+        {"event": mask_passwords(given), "processes": processes, "job_id": processes[0]["job"] if processes else None}
     )
 
 
-async def _list(asked: Asked) -> Response:
+async def _list(asked: CompatRequest) -> Response:
     asked.query()
     process = asked.rest_of_path(JOBS)
     found: list[Any] = []
     page, size = "", 0
     while len(found) < LISTED_MAX and size < LISTED_BYTES_MAX:
         message = pb.ListRequest(process=process, page_size=1000, page_token=page)
-        listed: pb.ListResponse = await asked.ask(SERVICE, "List", message)
+        listed: pb.ListResponse = await asked.invoke(SERVICE, "List", message)
         found += map(_job_json, listed.jobs)
         page, size = listed.next_page_token, size + listed.ByteSize()
         if not page:
@@ -135,46 +143,46 @@ async def _list(asked: Asked) -> Response:
     return JSONResponse(found, headers={"Link": f'<../v1/jobs?{rest}>; rel="next"'})
 
 
-async def _get(asked: Asked) -> Response:
+async def _get(asked: CompatRequest) -> Response:
     wanted = asked.query("format", "email")
     form = wanted.get("format")
     if form not in (None, "email", "failures"):
         raise invalid(f"format is {form[:40]!r}; it must be email or failures, if given")
     process, id = _process_and_id(asked)
-    found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(process=process, id=id))
+    found: pb.GetResponse = await asked.invoke(SERVICE, "Get", pb.GetRequest(process=process, id=id))
     if form == "failures":
         return JSONResponse({"msg": found.job.message if found.job.state == pb.FAILED else ""})
     job_fields = _job_json(found.job)
     return JSONResponse({**job_fields, "email": wanted.get("email")} if form == "email" else job_fields)
 
 
-async def _delete(asked: Asked) -> Response:
+async def _delete(asked: CompatRequest) -> Response:
     """Deletes a job. The `kill` parameter of Ensembl's clients is accepted and ignored, as a deletion stops the job."""
     asked.query("kill")
     process, id = _process_and_id(asked)
-    await asked.ask(SERVICE, "Delete", pb.DeleteRequest(process=process, id=id))
+    await asked.invoke(SERVICE, "Delete", pb.DeleteRequest(process=process, id=id))
     return JSONResponse({"id": _id(id), "process": process})
 
 
-async def _retry(asked: Asked) -> Response:
+async def _retry(asked: CompatRequest) -> Response:
     request_id = asked.query("request_id").get("request_id", "")
     process, id = _process_and_id(asked)
     message = pb.RetryRequest(process=process, id=id.removesuffix("/retry"), request_id=request_id)
-    found: pb.RetryResponse = await asked.ask(SERVICE, "Retry", message)
+    found: pb.RetryResponse = await asked.invoke(SERVICE, "Retry", message)
     return JSONResponse(_job_json(found.job))
 
 
-async def _events(asked: Asked) -> Response:
-    found: pb.ListTypesResponse = await asked.ask(SERVICE, "ListTypes", pb.ListTypesRequest())
+async def _events(asked: CompatRequest) -> Response:
+    found: pb.ListTypesResponse = await asked.invoke(SERVICE, "ListTypes", pb.ListTypesRequest())
     return JSONResponse([each.type for each in found.types])
 
 
-async def _processes(asked: Asked) -> Response:
-    found: pb.ListTypesResponse = await asked.ask(SERVICE, "ListTypes", pb.ListTypesRequest())
+async def _processes(asked: CompatRequest) -> Response:
+    found: pb.ListTypesResponse = await asked.invoke(SERVICE, "ListTypes", pb.ListTypesRequest())
     return JSONResponse(list(found.processes))
 
 
-def _process_and_id(asked: Asked) -> tuple[str, str]:
+def _process_and_id(asked: CompatRequest) -> tuple[str, str]:
     process, _, id = asked.rest_of_path(JOBS).partition("/")
     return process, id
 
@@ -216,13 +224,13 @@ Starts the processes that are configured for each type of event, and tracks them
 """
 
 _TEXT, _OBJECT = {"type": "string"}, {"type": "object"}
-_ID: Part = {"type": ["integer", "string"]}
+_ID: JsonObject = {"type": ["integer", "string"]}
 _TAG = "Ensembl's event service"
 
 
-def _compat_description() -> Older:
+def _compat_description() -> CompatApis:
     started = {"type": "object", "properties": {"process": _TEXT, "job": _ID, "task": _TEXT}}
-    schemas: Part = {
+    schemas: JsonObject = {
         "Event": {"type": "object", "required": ["type", "genome"], "properties": {"type": _TEXT, "genome": _TEXT}},
         "EventStarted": {
             "type": "object",
@@ -243,9 +251,9 @@ def _compat_description() -> Older:
         },
     }
     process, id = parameter("process", "path", _TEXT), parameter("id", "path", _ID)
-    job, missing = schema("EventJob"), errors((404,), OLDER)
-    names = answer("A list of names.", {"type": "array", "items": _TEXT})
-    jobs = answer("A list of jobs.", {"type": "array", "items": job})
+    job, missing = schema("EventJob"), errors((404,), COMPAT_PREFIX)
+    names = json_response("A list of names.", {"type": "array", "items": _TEXT})
+    jobs = json_response("A list of jobs.", {"type": "array", "items": job})
     formats = [
         parameter("format", "query", {"type": "string", "enum": ["email", "failures"]}),
         parameter("email", "query", _TEXT, "With format=email."),
@@ -259,35 +267,37 @@ def _compat_description() -> Older:
         ),
         parameter("id", "query", _TEXT, "Repeating an event with the same id changes nothing."),
     ]
-    paths: Part = {
-        "/ping": {"get": older_operation(_TAG, "Check that the service is up", {"200": answer("It is up.", _OBJECT)})},
-        "/events": {"get": older_operation(_TAG, "List the event types", {"200": names})},
-        "/processes": {"get": older_operation(_TAG, "List the processes", {"200": names})},
+    paths: JsonObject = {
+        "/ping": {
+            "get": compat_operation(_TAG, "Check that the service is up", {"200": json_response("It is up.", _OBJECT)})
+        },
+        "/events": {"get": compat_operation(_TAG, "List the event types", {"200": names})},
+        "/processes": {"get": compat_operation(_TAG, "List the processes", {"200": names})},
         JOBS: {
-            "post": older_operation(
+            "post": compat_operation(
                 _TAG,
                 "Submit an event",
-                {"200": answer("The event's jobs were created.", schema("EventStarted"))},
+                {"200": json_response("The event's jobs were created.", schema("EventStarted"))},
                 *how,
-                asks=schema("Event"),
+                request_body=schema("Event"),
             )
         },
         f"{JOBS}/{{process}}": {
-            "get": older_operation(_TAG, "List the jobs of a process", {"200": jobs, **missing}, process)
+            "get": compat_operation(_TAG, "List the jobs of a process", {"200": jobs, **missing}, process)
         },
         f"{JOBS}/{{process}}/{{id}}": {
-            "get": older_operation(
-                _TAG, "Get a job", {"200": answer("The job.", job), **missing}, process, id, *formats
+            "get": compat_operation(
+                _TAG, "Get a job", {"200": json_response("The job.", job), **missing}, process, id, *formats
             ),
-            "delete": older_operation(
-                _TAG, "Delete a job", {"200": answer("The job was deleted.", _OBJECT), **missing}, process, id
+            "delete": compat_operation(
+                _TAG, "Delete a job", {"200": json_response("The job was deleted.", _OBJECT), **missing}, process, id
             ),
         },
         f"{JOBS}/{{process}}/{{id}}/retry": {
-            "post": older_operation(
+            "post": compat_operation(
                 _TAG,
                 "Retry a failed job",
-                {"200": answer("The job is queued again.", job), **errors((404, 409), OLDER)},
+                {"200": json_response("The job is queued again.", job), **errors((404, 409), COMPAT_PREFIX)},
                 process,
                 id,
                 parameter("request_id", "query", _TEXT, "Repeating the latest retry with the same id changes nothing."),
@@ -295,7 +305,7 @@ def _compat_description() -> Older:
         },
     }
     tag = {"name": _TAG, "description": "Routes for existing clients of Ensembl's event service."}
-    return Older(tags=[tag], paths=paths, schemas=schemas)
+    return CompatApis(tags=[tag], paths=paths, schemas=schemas)
 
 
 API = Api(
@@ -303,5 +313,5 @@ API = Api(
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
-    older=_compat_description(),
+    compat=_compat_description(),
 )

@@ -19,14 +19,22 @@ from starlette.types import Receive, Scope, Send
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.gateway import messages, requests
-from lockd.gateway.calls import Edge
+from lockd.gateway.calls import HttpContext
 from lockd.gateway.compat import root
-from lockd.gateway.compat.base import Asked, Form, checked, invalid
-from lockd.gateway.openapi.document import Api, Older
-from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_operation, parameter, schema
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode, invalid
+from lockd.gateway.openapi.document import Api, CompatApis
+from lockd.gateway.openapi.schemas import (
+    COMPAT_PREFIX,
+    JsonObject,
+    compat_operation,
+    errors,
+    json_response,
+    parameter,
+    schema,
+)
 from lockd.gateway.routes import Route as ApiRoute
 from lockd.workflows.jobs.store import RETRY_REQUESTED
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd_client.proto import handover_pb2 as pb
 
 SERVICE = "HandoverService"
@@ -73,10 +81,13 @@ class Rest:
         """Creates the API. A list shows the handovers of `release` by default, or all of them if it is None."""
         self._release, self._report = release, report
 
-    def routes(self, edge: Edge) -> list[BaseRoute]:
-        all, one = Form(edge, GET=self._list, POST=self._submit), Form(edge, GET=_get, DELETE=_delete)
-        ping = Form(edge, GET=_ping)
-        stop, restart = Form(edge, GET=_stop, POST=_stop), Form(edge, GET=_restart, POST=_restart)
+    def routes(self, edge: HttpContext) -> list[BaseRoute]:
+        all, one = (
+            CompatEndpoint(edge, GET=self._list, POST=self._submit),
+            CompatEndpoint(edge, GET=_get, DELETE=_delete),
+        )
+        ping = CompatEndpoint(edge, GET=_ping)
+        stop, restart = CompatEndpoint(edge, GET=_stop, POST=_stop), CompatEndpoint(edge, GET=_restart, POST=_restart)
         return [
             root(lambda: JSONResponse({"title": TITLE})),
             Route("/ping", ping, methods=ping.methods),
@@ -86,20 +97,20 @@ class Rest:
             *(Route(f"{base}/{{token}}{end}", one, methods=one.methods) for base in BASES for end in ("", "/")),
         ]
 
-    def overrides(self, edge: Edge) -> list[BaseRoute]:
+    def overrides(self, edge: HttpContext) -> list[BaseRoute]:
         """Returns a POST /v1/handovers that also reports a body it cannot read, like any other rejected submission."""
         method, _ = edge.method(SERVICE, "Submit")
 
         async def submit(scope: Scope, receive: Receive, caller: Caller) -> Response:
             body = await requests.json_body(scope, receive, edge.message_bytes)
             try:
-                with edge.calls.refusals("Submit"):
+                with edge.calls.count_refusals("Submit"):
                     message = messages.from_json(method.input_type, body, {})
             except Refused as refused:
-                reason = hidden(str(refused))
+                reason = mask_passwords(str(refused))
                 await self._report(caller, {}, reason)
                 raise invalid(reason) from None
-            found = await requests.while_there(edge.ask(SERVICE, "Submit", message, caller), receive)
+            found = await requests.cancel_on_disconnect(edge.invoke(SERVICE, "Submit", message, caller), receive)
             return Response(messages.to_json(found), media_type="application/json")
 
         class Submit:
@@ -108,7 +119,7 @@ class Rest:
 
         return [Route("/v1/handovers", Submit(), methods=["POST"])]
 
-    async def _list(self, asked: Asked) -> Response:
+    async def _list(self, asked: CompatRequest) -> Response:
         wanted = asked.query("release", "format")
         release = wanted.get("release", str(self._release or 0))
         if not (release.isascii() and release.isdecimal() and len(release) < 9):
@@ -117,14 +128,14 @@ class Rest:
         page = ""
         while len(found) < LISTED_MAX:
             message = pb.ListRequest(release=int(release), page_size=1000, page_token=page)
-            listed: pb.ListResponse = await asked.ask(SERVICE, "List", message)
+            listed: pb.ListResponse = await asked.invoke(SERVICE, "List", message)
             found += listed.handovers
             page = listed.next_page_token
             if not page:
                 break
         return JSONResponse([_handover_json(each, each.token, each.message, each.changed_ms) for each in found])
 
-    async def _submit(self, asked: Asked) -> Response:
+    async def _submit(self, asked: CompatRequest) -> Response:
         """Submits a handover. Unknown fields are ignored, because older clients send some."""
         fields: dict[str, str] = {}
         try:
@@ -137,15 +148,15 @@ class Rest:
             await self._report(asked.caller, fields, str(refused))
             raise
         if dry_run:
-            forecast = await asked.ask(SERVICE, "DryRun", pb.SubmitRequest(**fields))
+            forecast = await asked.invoke(SERVICE, "DryRun", pb.SubmitRequest(**fields))
             return JSONResponse(
                 MessageToDict(forecast, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
             )
-        found: pb.SubmitResponse = await asked.ask(SERVICE, "Submit", pb.SubmitRequest(**fields))
+        found: pb.SubmitResponse = await asked.invoke(SERVICE, "Submit", pb.SubmitRequest(**fields))
         return JSONResponse(found.handover.token)
 
 
-async def _ping(_asked: Asked) -> Response:
+async def _ping(_asked: CompatRequest) -> Response:
     return JSONResponse({"status": "ok"})
 
 
@@ -156,15 +167,15 @@ def _read_fields(body: Mapping[str, Any], fields: dict[str, str]) -> None:
         if name in fields:
             raise invalid(f"{name} is given twice")
         if isinstance(value, str):
-            fields[name] = checked(name, value)
+            fields[name] = check_unicode(name, value)
     if wrong := [name for name, value in known if not isinstance(value, str)]:
         raise invalid(f"{wrong[0]} must be a string")
 
 
-async def _get(asked: Asked) -> Response:
+async def _get(asked: CompatRequest) -> Response:
     """Returns a list of one element: the newest ERROR since the last retry, or else the newest INFO."""
     asked.query("format")
-    found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(token=_token(asked)))
+    found: pb.GetResponse = await asked.invoke(SERVICE, "Get", pb.GetRequest(token=_token(asked)))
     retries = [index for index, report in enumerate(found.reports) if report.message.startswith(RETRY_REQUESTED)]
     reports = found.reports[max(retries, default=0) :]
     for level in ("ERROR", "INFO"):
@@ -175,12 +186,12 @@ async def _get(asked: Asked) -> Response:
     return JSONResponse([_handover_json(handover, handover.token, handover.message, handover.created_ms)])
 
 
-async def _stop(asked: Asked) -> Response:
+async def _stop(asked: CompatRequest) -> Response:
     """Cancels a handover. As in Ensembl's service, stopping one that has already failed is not an error."""
     _refuse_unintended(asked)
     token = asked.query("handover_token", "format").get("handover_token") or asked.rest_of_path("/jobs/stop")
     try:
-        handover = (await asked.ask(SERVICE, "Cancel", pb.CancelRequest(token=token))).handover
+        handover = (await asked.invoke(SERVICE, "Cancel", pb.CancelRequest(token=token))).handover
     except Refused as refused:
         if refused.reason is not Reason.BUSY:
             raise
@@ -189,7 +200,7 @@ async def _stop(asked: Asked) -> Response:
     return _outcome(handover)
 
 
-async def _restart(asked: Asked) -> Response:
+async def _restart(asked: CompatRequest) -> Response:
     """Retries a handover, cancelling it first if it is running. No task_name skips a step that has not succeeded."""
     query = asked.query("handover_token", "task_name", "format")
     if not query.keys() & {"handover_token", "task_name"}:
@@ -200,7 +211,7 @@ async def _restart(asked: Asked) -> Response:
     if not token or task not in TASKS:
         raise invalid(f"handover_token and task_name are required; task_name is one of {', '.join(TASKS)}")
     if (await _handover(asked, token)).state not in _ENDED:
-        await asked.ask(SERVICE, "Cancel", pb.CancelRequest(token=token))
+        await asked.invoke(SERVICE, "Cancel", pb.CancelRequest(token=token))
         try:
             async with asyncio.timeout(ROLLBACK_S):
                 while (await _handover(asked, token)).state not in _ENDED:  # noqa: ASYNC110 - another process ends it
@@ -208,10 +219,10 @@ async def _restart(asked: Asked) -> Response:
         except TimeoutError:
             raise Refused(Reason.BUSY, "the handover is cancelled but still rolling back; restart it again") from None
     retry = pb.RetryRequest(token=token, recheck=task == "datacheck")
-    return _outcome((await asked.ask(SERVICE, "Retry", retry)).handover)
+    return _outcome((await asked.invoke(SERVICE, "Retry", retry)).handover)
 
 
-def _refuse_unintended(asked: Asked) -> None:
+def _refuse_unintended(asked: CompatRequest) -> None:
     """Refuses a HEAD, and a request caused by another site's page: Ensembl's API changes state on a plain GET."""
     if asked.scope["method"] == "HEAD":
         raise invalid("this path changes a handover, so it needs GET or POST")
@@ -219,8 +230,8 @@ def _refuse_unintended(asked: Asked) -> None:
         raise Refused(Reason.PERMISSION_DENIED, "a page of another site may not stop or restart a handover")
 
 
-async def _handover(asked: Asked, token: str) -> pb.Handover:
-    found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(token=token))
+async def _handover(asked: CompatRequest, token: str) -> pb.Handover:
+    found: pb.GetResponse = await asked.invoke(SERVICE, "Get", pb.GetRequest(token=token))
     return found.handover
 
 
@@ -229,13 +240,13 @@ def _outcome(handover: pb.Handover, error: str = "") -> Response:
     return JSONResponse({"status": not error, "error": error, "spec": spec})
 
 
-async def _delete(asked: Asked) -> Response:
+async def _delete(asked: CompatRequest) -> Response:
     token = _token(asked)
-    await asked.ask(SERVICE, "Delete", pb.DeleteRequest(token=token))
+    await asked.invoke(SERVICE, "Delete", pb.DeleteRequest(token=token))
     return JSONResponse(token)
 
 
-def _token(asked: Asked) -> str:
+def _token(asked: CompatRequest) -> str:
     base = next(base for base in BASES if asked.scope["path"].startswith(f"{base}/"))
     return asked.rest_of_path(base).removesuffix("/")
 
@@ -278,10 +289,10 @@ _TEXT, _NUMBER = {"type": "string"}, {"type": "integer"}
 _TAG = "Ensembl's handover service"
 
 
-def _compat_description() -> Older:
+def _compat_description() -> CompatApis:
     names = _handover_json(pb.Handover(), "", "", 0)
     properties = {name: _NUMBER if name.startswith("progress") else _TEXT for name in names}
-    schemas: Part = {
+    schemas: JsonObject = {
         "HandoverRequest": {
             "type": "object",
             "required": ["src_uri", "contact", "comment"],
@@ -289,25 +300,25 @@ def _compat_description() -> Older:
         },
         "HandoverDetail": {"type": "object", "required": list(properties), "properties": properties},
     }
-    details, missing = {"type": "array", "items": schema("HandoverDetail")}, errors((404,), OLDER)
-    listed, one = answer("A list of handovers.", details), answer("A list with one handover.", details)
-    token = answer("The handover ID.", _TEXT)
+    details, missing = {"type": "array", "items": schema("HandoverDetail")}, errors((404,), COMPAT_PREFIX)
+    listed, one = json_response("A list of handovers.", details), json_response("A list with one handover.", details)
+    token = json_response("The handover ID.", _TEXT)
     by_token = parameter("token", "path", _TEXT, "The handover ID.")
     release = parameter("release", "query", _NUMBER, "List only the handovers of this release, such as 100.")
-    pinged = answer("It is up.", {"type": "object"})
-    paths: Part = {"/ping": {"get": older_operation(_TAG, "Check that the service is up", {"200": pinged})}}
+    pinged = json_response("It is up.", {"type": "object"})
+    paths: JsonObject = {"/ping": {"get": compat_operation(_TAG, "Check that the service is up", {"200": pinged})}}
     for base in BASES:
         asks = schema("HandoverRequest")
         paths[base] = {
-            "get": older_operation(_TAG, "List handovers, newest first", {"200": listed}, release),
-            "post": older_operation(_TAG, "Submit a handover", {"200": token}, asks=asks),
+            "get": compat_operation(_TAG, "List handovers, newest first", {"200": listed}, release),
+            "post": compat_operation(_TAG, "Submit a handover", {"200": token}, request_body=asks),
         }
         paths[f"{base}/{{token}}"] = {
-            "get": older_operation(_TAG, "Get the last report of a handover", {"200": one, **missing}, by_token),
-            "delete": older_operation(_TAG, "Delete a handover", {"200": token, **missing}, by_token),
+            "get": compat_operation(_TAG, "Get the last report of a handover", {"200": one, **missing}, by_token),
+            "delete": compat_operation(_TAG, "Delete a handover", {"200": token, **missing}, by_token),
         }
-    outcome = answer("`status`, `error` and the handover as `spec`.", {"type": "object"})
-    conflict = errors((404, 409), OLDER)
+    outcome = json_response("`status`, `error` and the handover as `spec`.", {"type": "object"})
+    conflict = errors((404, 409), COMPAT_PREFIX)
     restarts = [
         parameter("handover_token", "query", {**_TEXT, "minLength": 1}, "The handover ID."),
         parameter("task_name", "query", {"type": "string", "enum": list(TASKS)}, "`datacheck` repeats the datachecks."),
@@ -317,12 +328,12 @@ def _compat_description() -> Older:
         ("/jobs/stop/{token}", "Cancel a handover", [by_token]),
         ("/jobs/restart", "Retry a handover, cancelling it first if it is running", restarts),
     ):
-        operation = older_operation(_TAG, summary, {"200": outcome, **conflict}, *parameters)
+        operation = compat_operation(_TAG, summary, {"200": outcome, **conflict}, *parameters)
         paths[path] = {"get": operation, "post": operation}
-    deletion = older_operation(_TAG, "Delete the handover whose ID is `restart`", {"200": token, **missing})
+    deletion = compat_operation(_TAG, "Delete the handover whose ID is `restart`", {"200": token, **missing})
     paths["/jobs/restart"]["delete"] = deletion
     tag = {"name": _TAG, "description": "Routes for existing clients of Ensembl's handover service."}
-    return Older(tags=[tag], paths=paths, schemas=schemas)
+    return CompatApis(tags=[tag], paths=paths, schemas=schemas)
 
 
 API = Api(
@@ -330,5 +341,5 @@ API = Api(
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
-    older=_compat_description(),
+    compat=_compat_description(),
 )

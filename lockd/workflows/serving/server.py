@@ -12,19 +12,19 @@ from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from lockd.access.audit import Refusals
-from lockd.access.limits.per_caller import Room, Unsent
+from lockd.access.limits.per_caller import SendBuffers, SharedLimits
 from lockd.fd_limit import connection_limits
 from lockd.gateway import console, monitoring
-from lockd.gateway.app_factory import calls, site
-from lockd.gateway.calls import Edge as HttpEdge
-from lockd.gateway.listener import Door
+from lockd.gateway.app_factory import api_routes, create_app
+from lockd.gateway.calls import HttpContext
+from lockd.gateway.listener import HttpListener
 from lockd.gateway.openapi import routes as openapi_routes
 from lockd.gateway.openapi.document import Api
 from lockd.listeners import Listeners
-from lockd.pki.files import Watched
+from lockd.pki.files import FileWatcher
 from lockd.server.callers import Callers as GrpcCallers
-from lockd.server.client_certs import Standing
-from lockd.server.rpc import Edge
+from lockd.server.client_certs import CertStatus
+from lockd.server.rpc import FrontEnd
 from lockd.server.tls import ServerTls
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
@@ -52,9 +52,9 @@ class ServiceDefinition:
 
     api: Api
     implementation: object
-    compat_routes: Callable[[HttpEdge], list[BaseRoute]]
+    compat_routes: Callable[[HttpContext], list[BaseRoute]]
     console: console.Console
-    overrides: Callable[[HttpEdge], list[BaseRoute]] | None = None
+    overrides: Callable[[HttpContext], list[BaseRoute]] | None = None
 
 
 class Server:
@@ -67,25 +67,27 @@ class Server:
         self._listen, self._callers, self._health = listen, callers, health
         (service,) = definition.api.protocol.services_by_name.values()
         services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (definition.implementation,)}
-        refusals, room = Refusals(), Room(Unsent(UNSENT_BYTES))
-        http = HttpEdge(services, callers, refusals, room, MESSAGE_BYTES, health.calls, health)
+        refusals, room = Refusals(), SharedLimits(SendBuffers(UNSENT_BYTES))
+        http = HttpContext(services, callers, refusals, room, MESSAGE_BYTES, health.calls, health)
         routes = [
             *(definition.overrides(http) if definition.overrides else ()),
-            *calls(definition.api.routes, http),
+            *api_routes(definition.api.routes, http),
             *console.routes(definition.console),
             *definition.compat_routes(http),
             *openapi_routes.routes(definition.api),
             *monitoring.routes(http),
         ]
         hosts = {socket.gethostname(), listen.grpc[0], listen.http[0]}
-        web = site(routes, hosts, listen.origins, asks_for_tokens=callers.requires_tokens, origins_in="http_origins")
+        web = create_app(
+            routes, hosts, listen.origins, requires_tokens=callers.requires_tokens, origins_in="http_origins"
+        )
         material = listen.material()
-        tls = ServerTls(*material, _accept_any_certificate, asks_clients=False) if material else None
-        self._files = Watched(listen.tls or ())
+        tls = ServerTls(*material, _accept_any_certificate, requires_client_certs=False) if material else None
+        self._files = FileWatcher(listen.tls or ())
         self._files.changed()
         limits = connection_limits(CONNECTIONS_MAX, serves_http=True, reserve=RESERVED_DESCRIPTORS)
-        listener = Door(_CollapseSlashes(web), listen.http, material, connections_max=limits.http)
-        edge = Edge(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, health.calls)
+        listener = HttpListener(_CollapseSlashes(web), listen.http, material, connections_max=limits.http)
+        edge = FrontEnd(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, health.calls)
         self._listeners = Listeners(
             services, edge, listener, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX
         )
@@ -108,7 +110,7 @@ class Server:
     async def stop(self) -> None:
         """Stops accepting calls, and gives those in flight DRAIN_S seconds to finish."""
         self._health.is_stopping = True
-        self._listeners.health.tell(serving=False)
+        self._listeners.health.set_status(serving=False)
         if self._watch:
             self._watch.cancel()
             with suppress(asyncio.CancelledError):
@@ -121,7 +123,7 @@ class Server:
         health = asyncio.ensure_future(self._health.watch())
         try:
             while not health.done():
-                self._listeners.health.tell(serving=not any(self._health.ready().values()))
+                self._listeners.health.set_status(serving=not any(self._health.ready().values()))
                 if self._files.changed():
                     self._reload_certificate()
                 await asyncio.sleep(POLL_S)
@@ -141,9 +143,9 @@ class Server:
             log.info("certificate renewed")
 
 
-def _accept_any_certificate(_ca: bytes, _certificate: bytes) -> Standing:
+def _accept_any_certificate(_ca: bytes, _certificate: bytes) -> CertStatus:
     """Accepts any client certificate. ServerTls requires this callback, but these servers request no certificates."""
-    return Standing(float("inf"), is_issued=True)
+    return CertStatus(float("inf"), is_issued=True)
 
 
 class _CollapseSlashes:

@@ -104,7 +104,7 @@ class AioTransport:
                     try:
                         await answered
                     except BaseException:
-                        with self.inside():
+                        with self.locked_engine():
                             engine.abandon(operation, now())
                         raise
                     result = operation.result
@@ -122,7 +122,7 @@ class AioTransport:
         finally:
             self._pending_calls.pop(flow, None)
 
-    def inside(self) -> AbstractContextManager[Engine]:
+    def locked_engine(self) -> AbstractContextManager[Engine]:
         """Returns a context manager that yields the engine, and performs the engine's actions on exit."""
         return self
 
@@ -166,7 +166,7 @@ class AioTransport:
         self._begin()
         if self._engine.is_closed:
             raise ClientClosed
-        version = self._credentials.look()
+        version = self._credentials.reload()
         pooled = self._channels.acquire(endpoint)
         try:
             yield pooled, version, self._credentials.metadata
@@ -236,7 +236,7 @@ class AioTransport:
                     await self._progress.wait()
 
     async def _end(self) -> None:
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             engine.close(now())
         self._run_callbacks()
         if self._timer is not None:
@@ -272,7 +272,7 @@ class AioTransport:
         try:
             self._run_callbacks()
         finally:
-            with self.inside() as engine:
+            with self.locked_engine() as engine:
                 engine.due(now())
 
     def _run_callbacks(self) -> None:
@@ -350,7 +350,7 @@ class AioTransport:
         failure = channels.closed(stream.link.endpoint) if reader.cancelled() else reader.result()
         self._channels.release(stream.pooled)
         self._channels.record_failure(stream.pooled, failure)
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             engine.broken(stream.link, failure, now())
 
     # ---- unary calls
@@ -382,7 +382,7 @@ class AioTransport:
     def _returned(self, ask: UnaryCall, task: asyncio.Task[Any]) -> None:
         self._unary.pop(ask.key, None)
         cancelled = channels.closed(ask.endpoint, sent=True)
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             engine.returned(ask.key, cancelled if task.cancelled() else task.result(), now())
 
 

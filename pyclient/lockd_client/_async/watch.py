@@ -16,7 +16,7 @@ from lockd_client.values import Event
 
 async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIterator[Event]:
     """Yields lock events, and reconnects to another node whenever the stream fails."""
-    route = cursor.route
+    route = cursor.picker
     cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
         await asyncio.sleep(max(0.0, route.not_before - now()))  # back off after a failure
@@ -56,5 +56,5 @@ async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:
     """Returns the ID of the client's cluster. With `asks`, it first makes a call, so that the choice is up to date."""
     if asks:
         await transport.ask(calls.status())
-    with transport.inside() as engine:
+    with transport.locked_engine() as engine:
         return engine.clusters.id

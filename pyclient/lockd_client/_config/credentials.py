@@ -75,17 +75,17 @@ class Credentials:
         self._token: _Reloadable[str | None] = _Reloadable(_given(settings.token_file), self._read_token)
         paths = _given(settings.cacert, settings.cert, settings.key)
         self._pem: _Reloadable[Pem | None] = _Reloadable(paths, self._read_pem)
-        self.edition = 0
+        self.version = 0
         self.has_files = bool(_given(settings.token_file) + paths)
         for endpoint in settings.endpoints:
             self.check(endpoint)
 
-    def look(self) -> int:
+    def reload(self) -> int:
         """Reloads the files that have changed, and returns the current version of the credentials."""
         if self.has_files:
             changed = [self._token.renew(), self._pem.renew()]
-            self.edition += any(changed)
-        return self.edition
+            self.version += any(changed)
+        return self.version
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
@@ -119,7 +119,7 @@ class Credentials:
 
         The rejected call had no effect, and the node may accept the new credentials.
         """
-        if failure.code != "UNAUTHENTICATED" or self.look() <= edition:
+        if failure.code != "UNAUTHENTICATED" or self.reload() <= edition:
             return failure
         return replace(failure, code="UNAVAILABLE", reason=RECONNECT)
 

@@ -47,7 +47,7 @@ def text(content: bytes) -> str:
     return found.removeprefix(_MARK).replace("\r\n", "\n").replace("\r", "\n")
 
 
-def pasted(text: str) -> str:
+def paste_hint(text: str) -> str:
     """Returns a hint to append to a syntax error if the text has artifacts of a web page or a word processor."""
     if text.lstrip().startswith("```"):
         return "; remove the ``` around the text"
@@ -65,7 +65,7 @@ def json_hint(text: str, position: int) -> str:
     if text.startswith("'", position):
         return "; JSON strings need double quotes"
     line = text.count("\n", 0, position)
-    return pasted("\n".join(text.split("\n", line + 1)[max(0, line - 1) : line + 1]))
+    return paste_hint("\n".join(text.split("\n", line + 1)[max(0, line - 1) : line + 1]))
 
 
 def secret(content: bytes) -> bytes:
@@ -118,7 +118,7 @@ def load_chain(
         context.load_cert_chain(cert_path, key_path, password)
 
 
-def how_to_close(path: Path) -> str:
+def permission_hint(path: Path) -> str:
     """Returns advice on how to restrict the permissions of a secret file that other users can read."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return "it is mounted read-only: mount it with mode 0400, or 0440 for a group (Kubernetes: defaultMode)"

@@ -47,7 +47,7 @@ class Settings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Given:
+class ClientArguments:
     """The connection arguments that the caller passed to the client. None means that an argument was omitted."""
 
     host: str | None = None
@@ -81,7 +81,7 @@ def checked_token(token: object, name: str) -> str:
     return token
 
 
-def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
+def resolve(given: ClientArguments, environment: Mapping[str, str]) -> Settings:
     """Combines the arguments, the environment and client.toml. Raises InvalidArgument if a setting is invalid."""
     has_endpoints = any(item is not None for item in (given.host, given.port, given.endpoints))
     has_endpoints |= bool(environment.get(ENVIRONMENT, "").strip())
@@ -120,7 +120,7 @@ def _check(values: Mapping[str, Any], names: Mapping[str, str]) -> None:
         raise InvalidArgument(f"{names['cert']} is given without {names['cacert']}, which enables TLS")
 
 
-def _from_arguments(given: Given) -> _Layer:
+def _from_arguments(given: ClientArguments) -> _Layer:
     values: dict[str, Any] = {"token": given.token}
     for name in _PATHS:
         path = getattr(given, name)
@@ -184,7 +184,7 @@ def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
         raise InvalidArgument(f"{path}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
         # The decoder's message may quote the offending text, which could be an access token.
-        raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.pasted(text)}") from None
+        raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.paste_hint(text)}") from None
     except files.BadFile as error:
         raise InvalidArgument(f"{path}: {error}") from None
     return _Layer(_checked_content(content, path, mode, names), names)
@@ -220,7 +220,7 @@ def _checked_content(content: dict[str, Any], path: Path, mode: int, names: Mapp
     if "token" in content and mode & _OTHERS:
         raise InvalidArgument(
             f"{path}: the file contains a token but is open to every user (mode {stat.S_IMODE(mode):04o}); "
-            f"{files.how_to_close(path)}"
+            f"{files.permission_hint(path)}"
         )
     endpoints = content.get("endpoints")
     if endpoints is not None and not (isinstance(endpoints, list) and all(isinstance(item, str) for item in endpoints)):

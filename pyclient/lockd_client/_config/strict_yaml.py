@@ -50,7 +50,7 @@ def load(text: str) -> Any:
         raise BadFile(f"is not YAML: {what}") from None
 
 
-def refuse_repeated(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
+def check_unique_keys(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
     """Raises RepeatedKey if a key appears twice, because parsers silently keep the last one.
 
     `lines` optionally has the line number of each key, for the message.
@@ -60,39 +60,39 @@ def refuse_repeated(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
             raise RepeatedKey(f"{f'line {lines[position]}: ' if lines else ''}{key} appears twice")
 
 
-def whole(value: object) -> int | None:
+def as_int(value: object) -> int | None:
     """Returns a YAML value as an integer, or None if it is not a plain decimal integer."""
     if isinstance(value, str):
         return int(value) if _INTEGER.fullmatch(value.strip()) else None
     return value if isinstance(value, int) and not isinstance(value, bool) else None
 
 
-def number(value: object) -> int | float | None:
+def as_number(value: object) -> int | float | None:
     """Returns a YAML value as an integer or a float, or None if it is not a plain decimal number."""
     if isinstance(value, float):
         return value
-    found = whole(value)
+    found = as_int(value)
     if found is None and isinstance(value, str) and _DECIMAL.fullmatch(value.strip()):
         return float(value)
     return found
 
 
-def truth(value: object) -> bool | None:
+def as_bool(value: object) -> bool | None:
     """Returns a YAML value as a boolean, or None if it is not a word such as `true`, `no` or `on`."""
     return (
         _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else value if isinstance(value, bool) else None
     )
 
 
-def native(value: Any) -> Any:
+def infer_types(value: Any) -> Any:
     """Converts, recursively, each unquoted scalar that looks like a number or a boolean to that type."""
     if isinstance(value, dict):
-        return {native(key): native(item) for key, item in value.items()}
+        return {infer_types(key): infer_types(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [native(item) for item in value]
+        return [infer_types(item) for item in value]
     if not isinstance(value, Plain):
         return value
-    found = next((found for read in (number, truth) if (found := read(value)) is not None), None)
+    found = next((found for read in (as_number, as_bool) if (found := read(value)) is not None), None)
     return str(value) if found is None else found
 
 
@@ -100,7 +100,7 @@ def _hint(text: str, mark: Any) -> str:
     """Returns the likely cause of a syntax error, judging by the failing line and the last non-empty line before it."""
     lines = text.split("\n")[: mark.line + 1] if mark else [""]
     before = [line for line in lines[:-1] if line.lstrip(" ")[:1] not in ("", "#")]
-    pasted = files.pasted("\n".join([*before[-1:], lines[-1]]))
+    pasted = files.paste_hint("\n".join([*before[-1:], lines[-1]]))
     return pasted or ("; indent with spaces, not tabs" if "\t" in lines[-1] else "")
 
 
@@ -108,7 +108,7 @@ class _Loader(yaml.SafeLoader):
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         node = super().compose_mapping_node(anchor)
         keys = [key for key, _ in node.value if isinstance(key, yaml.ScalarNode)]
-        refuse_repeated([key.value for key in keys], [key.start_mark.line + 1 for key in keys])
+        check_unique_keys([key.value for key in keys], [key.start_mark.line + 1 for key in keys])
         return node
 
 

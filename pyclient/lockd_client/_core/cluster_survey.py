@@ -119,7 +119,7 @@ class ClusterSurvey(Recovery):
             self._warn(clusters.conflict)
         if decision in (Decision.MOVE, Decision.START_AFRESH):
             self._clock = None
-            self.links.route.rested()
+            self.links.picker.reset_backoff()
             self.disconnect(time)
         self._dispatch(time)
 

@@ -70,7 +70,7 @@ class EndpointPicker:
         """Avoids a leader address for a while, because it did not respond."""
         self._avoid_until[endpoint] = time + AVOID_S
 
-    def rested(self) -> None:
+    def reset_backoff(self) -> None:
         """Clears the backoff, so that a call after an idle period does not wait because of earlier failures."""
         self._failures = 0
         self.not_before = 0.0

@@ -96,7 +96,7 @@ class Engine(ClusterSurvey):
         timeout = self.timeout if call.timeout is None else call.timeout
         operation = Operation(call, done, time, timeout)
         if not self._operations and self.links.current is None:
-            self.links.route.rested()
+            self.links.picker.reset_backoff()
         self._operations[operation] = None
         if operation.deadline < self._alarm:
             self._alarm = operation.deadline
@@ -173,7 +173,7 @@ class Engine(ClusterSurvey):
             operation, wire = outbox.popleft(), operations.add()
             wire.id = key = next(self.links.keys)
             wire.timeout_ms = operation.node_timeout_ms(time)
-            link.flying[key] = operation
+            link.in_flight[key] = operation
             message = getattr(wire, operation.call.method.field)
             operation.write_attempt(message, key, time, link.credentials_version, requests)
             if operation.request is not None:
@@ -192,7 +192,7 @@ class Engine(ClusterSurvey):
         link.last_response = time
         is_first = True
         for result in response.results[:]:
-            operation, what = link.flying.get(result.id), result.WhichOneof("what")
+            operation, what = link.in_flight.get(result.id), result.WhichOneof("what")
             if operation is None or what != operation.call.method.field:
                 self._other_result(link, result, time)
                 continue
@@ -266,7 +266,7 @@ class Engine(ClusterSurvey):
         for lease in self.leases.take_all():
             lease.is_inherited = True
             lease.lose()
-        self.links = Links(EndpointPicker(self.links.route.endpoints, self.links.route.rng), self.links.credentials)
+        self.links = Links(EndpointPicker(self.links.picker.endpoints, self.links.picker.rng), self.links.credentials)
         self._requests = RequestIds(self._random_bytes(CLIENT_BYTES))
         self.clusters.abandon_survey()
         self._probes.clear()
@@ -286,7 +286,7 @@ class Engine(ClusterSurvey):
             return
         self.links.ensure_link(time)
         if self.links.ready is None:
-            opens = self.links.route.not_before if self.links.current is None else time + CONNECT_S
+            opens = self.links.picker.not_before if self.links.current is None else time + CONNECT_S
             self._alarm = min(self._alarm, opens)
             return
         for _ in range(len(self._queue)):
@@ -317,7 +317,7 @@ class Engine(ClusterSurvey):
             return True
         if not link.outbox:
             self.links.actions.append(link)
-        if call.method in methods.KEEPING:
+        if call.method in methods.RENEWALS:
             link.outbox.appendleft(operation)
         else:
             link.outbox.append(operation)
@@ -328,10 +328,12 @@ class Engine(ClusterSurvey):
         call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
         self._unary_calls[key] = operation
         message = call.method.request()
-        operation.write_attempt(message, key, time, credentials.edition if link else credentials.look(), self._requests)
+        operation.write_attempt(
+            message, key, time, credentials.version if link else credentials.reload(), self._requests
+        )
         if call.wait:
             operation.park()  # a unary call gets no notice that it was queued
-        timeout = operation.unary_timeout(time, len(self.links.route.endpoints)) if link else operation.timeout
+        timeout = operation.unary_timeout(time, len(self.links.picker.endpoints)) if link else operation.timeout
         endpoint, cluster_id = (link.endpoint, self.clusters.id) if link else (call.endpoint, "")
         self.links.actions.append(UnaryCall(key, endpoint, call.method, message, timeout, cluster_id))
 
@@ -342,8 +344,8 @@ class Engine(ClusterSurvey):
         key, is_error = result.id, result.WhichOneof("what") == "error"
         if key == link.ping_key:
             self._on_status(link, link.failure(result.error) if is_error else result.status, time)
-        elif is_error and key in link.flying:
-            self._failed(link.flying.pop(key), link.failure(result.error), time)
+        elif is_error and key in link.in_flight:
+            self._failed(link.in_flight.pop(key), link.failure(result.error), time)
 
     def _on_status(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
         link.last_response = time
@@ -369,8 +371,8 @@ class Engine(ClusterSurvey):
             if operation.call.method.field:
                 self._clock = (message.clock_ms, time)
             link.last_response = time
-            if link is self.links.current and link.endpoint != self.links.route.last_working:
-                self.links.route.succeeded(link.endpoint)
+            if link is self.links.current and link.endpoint != self.links.picker.last_working:
+                self.links.picker.succeeded(link.endpoint)
                 if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
                     self.links.ask_status(link, time)
         self._finish(operation, Answer(message, operation.sent), time)
@@ -383,7 +385,7 @@ class Engine(ClusterSurvey):
             self.links.actions.append(CancelCall(key))
         elif link is not None:
             if key:
-                link.flying.pop(key, None)
+                link.in_flight.pop(key, None)
             else:
                 link.outbox.remove(operation)
             if link.state is LinkState.DRAINING:

@@ -91,7 +91,7 @@ class Links:
     """Tracks a client's links to nodes, and chooses the one that carries new calls."""
 
     def __init__(self, route: EndpointPicker, credentials: Credentials) -> None:
-        self.route = route
+        self.picker = route
         self.credentials = credentials
         self.actions: list[Action] = []
         self.current: Link | None = None
@@ -113,8 +113,8 @@ class Links:
 
     def ensure_link(self, time: float) -> None:
         """Opens a link if there is none and the backoff has ended."""
-        if self.current is None and time >= self.route.not_before:
-            endpoint, self._reconnect_to = self._reconnect_to or self.route.endpoint, ""
+        if self.current is None and time >= self.picker.not_before:
+            endpoint, self._reconnect_to = self._reconnect_to or self.picker.endpoint, ""
             if self.standby is not None and self.standby.endpoint == endpoint:
                 self.current, self.standby = self.standby, None
             else:
@@ -125,7 +125,7 @@ class Links:
         if not self.credentials.has_files or time < self._reload_at:
             return
         self._reload_at = time + RELOAD_S
-        credentials_version, link = self.credentials.look(), self.ready
+        credentials_version, link = self.credentials.reload(), self.ready
         if (
             link is None
             or link.credentials_version >= credentials_version
@@ -167,7 +167,7 @@ class Links:
         if status.leader_address:
             link.leader_address = status.leader_address if status.leader_id == status.node_id else ""
             self.prefer(link, status.leader_address, time)
-        return link.leaderless < LEADERLESS_MAX or len(self.route.endpoints) == 1
+        return link.leaderless < LEADERLESS_MAX or len(self.picker.endpoints) == 1
 
     def prefer(self, link: Link, leader_address: str, time: float) -> None:
         """Opens a link to the leader, if the current link's node has reported that another node leads."""
@@ -176,7 +176,7 @@ class Links:
         if leader_address in (link.endpoint, link.leader_address):
             return
         link.leader_address = ""
-        endpoint = self.route.leader(leader_address, time)
+        endpoint = self.picker.leader(leader_address, time)
         if endpoint is not None and endpoint != link.endpoint and self.credentials.may_send_to(endpoint):
             self.standby = self._open(endpoint, time)
 
@@ -196,11 +196,11 @@ class Links:
             if self.current is not None and link.endpoint == self.current.endpoint:
                 self._refresh_at = time + REFRESH_PAUSE_S
             else:
-                self.route.avoid(link.endpoint, time)
+                self.picker.avoid(link.endpoint, time)
         elif link is self.current:
-            self.route.failed(link.endpoint, time, failure.patience)
+            self.picker.failed(link.endpoint, time, failure.give_up_after)
             if failure.is_unresponsive and link.state is LinkState.OPENING and has_name(link.endpoint):
-                self._warm_up(time, but=(link.endpoint, self.route.endpoint))
+                self._warm_up(time, but=(link.endpoint, self.picker.endpoint))
         return self.drop(link)
 
     def _warm_up(self, time: float, but: tuple[str, ...]) -> None:
@@ -212,7 +212,7 @@ class Links:
         if time < self._warm_up_at:
             return
         self._warm_up_at = time + WARM_UP_PAUSE_S
-        for endpoint in self.route.endpoints:
+        for endpoint in self.picker.endpoints:
             if endpoint not in but and has_name(endpoint):
                 request = lockd_pb2.StatusRequest()
                 self.actions.append(UnaryCall(next(self.keys), endpoint, methods.STATUS, request, CONNECT_S))
@@ -221,7 +221,7 @@ class Links:
         """Makes the next link go to the same node, if `link` is the current link."""
         if link is self.current:
             self._reconnect_to = link.endpoint
-            self.route.reconnecting(time)
+            self.picker.reconnecting(time)
 
     def drop(self, link: Link) -> list[Operation]:
         """Closes a link, and returns the calls that were on it."""
@@ -233,15 +233,15 @@ class Links:
             self.standby = None
         if link.is_stream:
             self.actions.append(Close(link))
-        back = [*link.flying.values(), *link.outbox]
-        link.flying.clear()
+        back = [*link.in_flight.values(), *link.outbox]
+        link.in_flight.clear()
         link.outbox.clear()
         return back
 
     def fail_over(self, link: Link, time: float) -> list[Operation]:
         """Leaves a node that failed a call, and returns the calls to resend. With only one endpoint, the link stays."""
-        self.route.failed(link.endpoint, time)
-        if len(self.route.endpoints) == 1 and link.endpoint in self.route.endpoints:
+        self.picker.failed(link.endpoint, time)
+        if len(self.picker.endpoints) == 1 and link.endpoint in self.picker.endpoints:
             return []
         return self.drop(link)
 
@@ -277,7 +277,7 @@ class Links:
         return found
 
     def _open(self, endpoint: str, time: float) -> Link:
-        credentials_version = self.credentials.look()
+        credentials_version = self.credentials.reload()
         link = Link(
             endpoint, is_stream=endpoint not in self._no_stream, time=time, credentials_version=credentials_version
         )

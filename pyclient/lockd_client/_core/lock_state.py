@@ -250,7 +250,7 @@ class LockState(LeaseOwner):
     def progress(self) -> None:
         """Records progress so that renewals continue, after making the same checks as `check()`."""
         lease = self._require_held()
-        with self.driver.inside() as engine:
+        with self.driver.locked_engine() as engine:
             lease.progress(now())
             if lease in engine.leases:
                 engine.leases.keep(lease)
@@ -293,7 +293,7 @@ class LockState(LeaseOwner):
         Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
         lease, token = self.lease, self.token
-        with self.driver.inside() as engine:
+        with self.driver.locked_engine() as engine:
             if lease is None or self.lease is not lease or self.token != token:  # another thread released it first
                 raise NotOwned(self._names())
             was_lost = self._has_ended or lease.has_expired(now())
@@ -314,7 +314,7 @@ class LockState(LeaseOwner):
             self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
             raise
         if not answer.released:
-            with self.driver.inside():
+            with self.driver.locked_engine():
                 if self.token == token:
                     self._mark_ended(lease)
             raise LockLost(self._names())
@@ -340,7 +340,7 @@ class LockState(LeaseOwner):
         lease = self.lease
         if lease is None or self.token != token or self.count <= count:
             return False
-        with self.driver.inside() as engine:
+        with self.driver.locked_engine() as engine:
             engine.background(calls.unlock(self.token).issued_at(lease.opened), now())
             self.count = count
             if not count:
@@ -371,7 +371,7 @@ class LockState(LeaseOwner):
                 if lease.is_expiring(now()) and not (yield from renew_if_short(lease)):
                     self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
                     return False
-            with self.driver.inside() as engine:
+            with self.driver.locked_engine() as engine:
                 if lease.is_lost:
                     raise SessionLost
                 if self.count and self.token != answer.token:  # the earlier hold ended unnoticed

@@ -10,7 +10,7 @@ from typing import Any
 from lockd_client._core.request_ids import NOT_AFTER_MS, RequestIds, write_id
 from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, CODES, AttemptLog, Failure, Repeat
 from lockd_client._rpc.calls import Call, OnAbandon
-from lockd_client._rpc.methods import KEEPING, LOCK
+from lockd_client._rpc.methods import LOCK, RENEWALS
 from lockd_client.errors import LockdError
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
@@ -55,7 +55,7 @@ class Operation:
             if self.last < self.deadline:
                 self.deadline = self.last
         self.attempt_s = ATTEMPT_S  # the time limit of one attempt on a stream
-        if call.method in KEEPING:  # leave time for a second attempt
+        if call.method in RENEWALS:  # leave time for a second attempt
             self.attempt_s = min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, timeout / 2))
         self.request: RequestId | None = call.request
         self.attempts = call.request.attempts if call.request else 0  # with the current request id
@@ -206,7 +206,7 @@ class Link:
         self.is_stream = is_stream
         self.state = LinkState.OPENING
         self.outbox: deque[Operation] = deque()
-        self.flying: dict[int, Operation] = {}
+        self.in_flight: dict[int, Operation] = {}
         self.opened = time
         self.last_response = time
         self.ping_key = 0  # the key of the pending Status call, or 0
@@ -217,7 +217,7 @@ class Link:
 
     @property
     def is_idle(self) -> bool:
-        return not self.flying and not self.outbox
+        return not self.in_flight and not self.outbox
 
     def failure(self, error: lockd_pb2.Error) -> Failure:
         """Converts the error that a node returned for one operation on the stream."""
@@ -235,7 +235,7 @@ class Link:
             return self.opened + CONNECT_S
         if self.ping_key or self.wants_ping:
             return self.ping_sent + ATTEMPT_S
-        if self.is_stream and any(operation.is_parked for operation in self.flying.values()):
+        if self.is_stream and any(operation.is_parked for operation in self.in_flight.values()):
             return self.last_response + PING_S
         return float("inf")
 

@@ -68,7 +68,7 @@ class Recovery(ABC):
         if self._queue and not self.is_paused:
             pauses = [operation.not_before for operation in self._queue]
             if self.links.current is None:
-                pauses.append(self.links.route.not_before)
+                pauses.append(self.links.picker.not_before)
             found = min(found, min((pause for pause in pauses if pause > time), default=math.inf))
         return found
 
@@ -117,7 +117,7 @@ class Recovery(ABC):
                 self._requeue(self.links.fail_over(link, time), failure, time)
                 if failure.reason == NO_LEADER:
                     self.links.ask_status(link, time)  # find out how many nodes it reaches
-            self._retry(operation, time, self.links.route.not_before)
+            self._retry(operation, time, self.links.picker.not_before)
         self._dispatch(time)
 
     def _reconnect(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
@@ -128,7 +128,7 @@ class Recovery(ABC):
         if link is not None and link.is_stream and operation.call.method.field:
             self.links.reconnect(link, time)
             self._requeue(self.links.drop(link), failure, time)
-        self._retry(operation, time, self.links.route.not_before)
+        self._retry(operation, time, self.links.picker.not_before)
 
     def _fail_link(self, link: Link, failure: Failure, time: float) -> None:
         """Drops a failed link, and retries or fails the calls that were on it."""
@@ -156,7 +156,7 @@ class Recovery(ABC):
         Those calls fail now if the node rejected this client, or if no endpoint is usable.
         """
         unsent = replace(failure, sent=failure.is_refusal)
-        is_hopeless = self.links.route.is_hopeless(time)
+        is_hopeless = self.links.picker.is_hopeless(time)
         for operation in list(self._queue):
             if operation.result is None and not operation.key:
                 error = operation.attempt_log.failed(unsent)
@@ -167,7 +167,7 @@ class Recovery(ABC):
 
     def _retry(self, operation: Operation, time: float, not_before: float) -> None:
         operation.not_before = not_before
-        self._alarm = min(self._alarm, operation.deadline, max(not_before, self.links.route.not_before))
+        self._alarm = min(self._alarm, operation.deadline, max(not_before, self.links.picker.not_before))
         if operation.has_time(max(time, not_before)):
             self._queue.append(operation)
         else:

@@ -91,7 +91,7 @@ class Failure:
     reason: str = ""
     details: str = ""
     sent: bool = True
-    patience: float = math.inf
+    give_up_after: float = math.inf
     is_unusable: bool = False
     is_unresponsive: bool = False
 

@@ -22,7 +22,7 @@ RENEWALS_MAX = 3
 class Driver(Protocol):
     """The interface that locks and sessions need from a transport."""
 
-    def inside(self) -> AbstractContextManager[Engine]:
+    def locked_engine(self) -> AbstractContextManager[Engine]:
         """Returns a context manager that locks and yields the engine. The block must not wait or await."""
 
     def schedule_callback(self, callback: Callable[[], object]) -> None:
@@ -44,18 +44,18 @@ class LeaseOwner:
         self._was_lost = False
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        with self.driver.inside():
+        with self.driver.locked_engine():
             self._callbacks += (callback,)
             if self._was_lost:
                 self.driver.schedule_callback(callback)
 
     def on_state(self, callback: Callable[[State], object]) -> None:
-        with self.driver.inside():
+        with self.driver.locked_engine():
             self._observers += (callback,)
 
     def in_background(self, call: Call[Any]) -> None:
         """Starts a call that nobody waits for, and that is retried in the background."""
-        with self.driver.inside() as engine:
+        with self.driver.locked_engine() as engine:
             engine.background(call, now())
 
     def on_lease_state(self, lease: Lease, state: State) -> None:
@@ -103,7 +103,7 @@ class SessionState(LeaseOwner):
         )
         if not (yield from renew_if_short(lease)):
             raise SessionLost("It expired before it could be used.")
-        with self.driver.inside() as engine:
+        with self.driver.locked_engine() as engine:
             self.id, self.lease = opened.session_id, lease
             lease.listen(partial(self.on_lease_state, lease))
             engine.leases.keep(lease)
@@ -139,7 +139,7 @@ class SessionState(LeaseOwner):
         if self.lease is None or self.is_closed:
             return
         self.is_closed = True
-        with self.driver.inside() as engine:
+        with self.driver.locked_engine() as engine:
             engine.leases.forget(self.lease)
             was_lost = self.lease.is_lost
             self.lease.is_lost = True
@@ -166,7 +166,7 @@ class ManagedSessions:
             return session
         opened = SessionState(self._driver, ttl, None, _no_signal, is_managed=True)
         yield from opened.open()
-        with self._driver.inside() as engine:
+        with self._driver.locked_engine() as engine:
             session = self._open_session(ttl)
             if session is None:
                 self._sessions[ttl] = session = opened
@@ -176,7 +176,7 @@ class ManagedSessions:
 
     def close(self) -> None:
         """Closes all managed sessions in the background."""
-        with self._driver.inside() as engine:
+        with self._driver.locked_engine() as engine:
             for session in self._sessions.values():
                 self._end(engine, session)
             self._sessions.clear()

@@ -33,7 +33,7 @@ class WatchCursor:
     """
 
     def __init__(self, prefix: str, from_revision: int, route: EndpointPicker, timeout: float, time: float) -> None:
-        self.route = route
+        self.picker = route
         self._prefix = prefix
         self._next = from_revision
         self._timeout = timeout
@@ -55,11 +55,11 @@ class WatchCursor:
         This never ends the watch with an error. The delay may have been a slow DNS lookup or a pause of this process.
         """
         self._is_connected, self._without_since = False, time
-        self.route.failed(endpoint, time)
+        self.picker.failed(endpoint, time)
 
     def new_events(self, response: lockd_pb2.WatchResponse, endpoint: str) -> list[Event]:
         """Advances past a response, and returns those of its events that have not been seen before."""
-        self.route.succeeded(endpoint)
+        self.picker.succeeded(endpoint)
         self._is_connected, self._expects_progress = True, response.progress
         self._attempt_log = AttemptLog(Repeat.READ)
         events = [event_of(event) for event in response.events if event.revision >= self._next]
@@ -77,10 +77,10 @@ class WatchCursor:
         if failure.reason == Compacted.default_reason:
             return Compacted(str(failure), endpoints=(failure.endpoint,))
         if failure.reason == RECONNECT:
-            self.route.reconnecting(time)
+            self.picker.reconnecting(time)
         else:
-            self.route.failed(failure.endpoint, time, failure.patience)
+            self.picker.failed(failure.endpoint, time, failure.give_up_after)
         error = self._attempt_log.failed(as_lost_connection(failure))
-        if error is None and (time - self._without_since >= self._timeout or self.route.is_hopeless(time)):
+        if error is None and (time - self._without_since >= self._timeout or self.picker.is_hopeless(time)):
             return self._attempt_log.exhausted()
         return error

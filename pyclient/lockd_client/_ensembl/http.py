@@ -21,7 +21,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from lockd_client._config import files
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
-from lockd_client._config.settings import Given, resolve
+from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._rpc.arguments import seconds
 from lockd_client.errors import InvalidArgument, LimitReached, LockdError, PermissionDenied, Unauthenticated
 
@@ -101,7 +101,7 @@ class Service:
         if self._timeout > 86_400:
             raise InvalidArgument(f"timeout must be at most 86400 seconds, not {self._timeout:g}")
         parts = urlsplit(self.uri)
-        settings = resolve(Given(host="localhost", **asdict(access)), os.environ)
+        settings = resolve(ClientArguments(host="localhost", **asdict(access)), os.environ)
         if parts.scheme == "http":  # ignore the TLS settings, which may be meant for lockd itself
             settings = replace(settings, cacert=None, cert=None, key=None)
         endpoint = f"{parts.hostname}:{parts.port or 80}"
@@ -155,7 +155,7 @@ class Service:
 
     def _attempt(self, method: str, url: str, body: bytes | None, timeout: float) -> Any:
         """Sends one request and parses its JSON response. Network and HTTP errors are left to the caller."""
-        self._credentials.look()
+        self._credentials.reload()
         headers = {
             "Accept": "application/json",
             **{name.title(): value for name, value in self._credentials.metadata or ()},

@@ -111,7 +111,7 @@ class ResourceLock:
         }
 
 
-def locking(
+def acquire_lock(
     client_name: object, resource_uri: object, lock_type: object, roll_back: Callable[[int], None]
 ) -> Flow[ResourceLock]:
     """Takes a resource lock without waiting, and then registers its client and its resource.
@@ -139,7 +139,7 @@ def locking(
     return ResourceLock(answer.token, lock_type, created, client, resource)
 
 
-def unlocking(lock_id: int) -> Flow[None]:
+def release_lock(lock_id: int) -> Flow[None]:
     """Releases a resource lock. Raises Missing if it does not exist, or LockException if another identity holds it."""
     if 0 < lock_id <= TOKEN_MAX:
         answer: UnlockAnswer = yield calls.unlock(lock_id)
@@ -234,7 +234,7 @@ def entries(kind: Kind) -> Flow[list[Entry]]:
             return found
 
 
-def deleting(kind: Kind, which: int | str) -> Flow[None]:
+def delete_entry(kind: Kind, which: int | str) -> Flow[None]:
     """Deletes a registry entry by id or name. Raises Missing if there is none, or LockException if it is in use.
 
     It looks the entry up first. If the entry is then missing at removal, an attempt whose response was lost has removed

@@ -106,7 +106,7 @@ def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
             details = f"TLS handshake failed: if the node requires a client certificate, set cert and key ({details})"
         else:
             details = f"TLS handshake failed: the node may not accept this client's certificate: check cert ({details})"
-    return Failure(endpoint=endpoint, code="UNAVAILABLE", details=details, sent=False, patience=give_up_after)
+    return Failure(endpoint=endpoint, code="UNAVAILABLE", details=details, sent=False, give_up_after=give_up_after)
 
 
 def restore_lost_status(failure: Failure) -> Failure:

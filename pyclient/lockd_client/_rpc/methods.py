@@ -39,7 +39,7 @@ KEEP_ALIVE = Method(f"{_SERVICE}/KeepAlive", lockd_pb2.KeepAliveRequest, lockd_p
 CLOSE_SESSION = Method(
     f"{_SERVICE}/CloseSession", lockd_pb2.CloseSessionRequest, lockd_pb2.CloseSessionResponse, "close_session"
 )
-KEEPING = (RENEW, KEEP_ALIVE)
+RENEWALS = (RENEW, KEEP_ALIVE)
 """The methods that renew leases. They are sent first, so that a burst of lock requests cannot make held locks expire.
 """
 

@@ -44,7 +44,7 @@ class Forkable(ABC):
     _was_used: bool
 
     @abstractmethod
-    def inside(self) -> AbstractContextManager["Engine"]: ...
+    def locked_engine(self) -> AbstractContextManager["Engine"]: ...
 
     @abstractmethod
     def close_channels(self) -> None: ...
@@ -62,7 +62,7 @@ class Forkable(ABC):
         """Waits up to `timeout` seconds for the calls in flight, and then breaks their connections."""
         with self._mutex:
             self._changed.wait_for(lambda: self._engine.is_quiet, timeout)
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             engine.disconnect(now())
         if not self._wait_until_idle(STREAM_END_S):
             self.close_channels()
@@ -84,7 +84,7 @@ class Forkable(ABC):
     def thaw(self) -> None:
         """Unlocks the transport and resumes its calls in the parent after a fork."""
         self._mutex.release()
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             engine.resume(now())
             self._changed.notify_all()
 

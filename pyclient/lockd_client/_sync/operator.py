@@ -12,7 +12,7 @@ from lockd_client.client import LockdClient
 from lockd_client.errors import CallFailed
 
 
-class Part(NamedTuple):
+class BackupChunk(NamedTuple):
     """One chunk of a backup stream, with the number of records received so far and in total."""
 
     data: bytes
@@ -20,7 +20,7 @@ class Part(NamedTuple):
     records_all: int
 
 
-def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None) -> Generator[Part]:
+def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None) -> Generator[BackupChunk]:
     """Streams a backup from `endpoint`, or else from the first of the client's endpoints that starts to send one.
 
     `timeout` is how many seconds a node may take for each chunk. Raises LockdError, also if the stream is interrupted.
@@ -40,7 +40,7 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
                 responses = transport.responses(call)
                 while (response := _next_within(responses, call, timeout)) is not None:
                     pooled.has_responded = has_begun = True
-                    yield Part(response.data, response.records, response.records_all)
+                    yield BackupChunk(response.data, response.records, response.records_all)
                 return
             except grpc.RpcError as error:
                 failure = channels.failure_of(target, error, pooled.pem)

@@ -123,7 +123,7 @@ class Transport(Forkable):
             defer_signals.acquire(answered)
         except BaseException:
             if operation is not None:
-                with self.inside() as engine:
+                with self.locked_engine() as engine:
                     engine.abandon(operation, now())
             raise
         result = operation.result
@@ -153,7 +153,7 @@ class Transport(Forkable):
             finally:
                 self._pending_calls.pop(flow, None)
 
-    def inside(self) -> AbstractContextManager[Engine]:
+    def locked_engine(self) -> AbstractContextManager[Engine]:
         """Returns a context manager that locks and yields the engine, and performs the engine's actions on exit.
 
         The code in the block must not wait for anything.
@@ -199,7 +199,7 @@ class Transport(Forkable):
             self._changed.wait_for(lambda: not self._engine.is_paused)
             if self._engine.is_closed:
                 raise ClientClosed
-            version = self._credentials.look()
+            version = self._credentials.reload()
             pooled = self._channels.acquire(endpoint)
             metadata = self._credentials.metadata
         try:
@@ -235,7 +235,7 @@ class Transport(Forkable):
 
     def close(self) -> None:
         """Closes all connections, and fails calls in progress with ClientClosed. It is safe to call this twice."""
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             engine.close(now())
             self._changed.notify_all()
         self.close_channels()
@@ -431,7 +431,7 @@ class Transport(Forkable):
 
     def _ended(self, link: Link, pooled: PooledChannel, failure: Failure) -> None:
         self._channels.release(pooled)
-        with self.inside() as engine:
+        with self.locked_engine() as engine:
             self._channels.record_failure(pooled, failure)
             engine.broken(link, failure, now())
         self._leave()

@@ -18,7 +18,7 @@ from lockd_client.values import Event
 
 def stream_events(transport: Transport, cursor: WatchCursor) -> Iterator[Event]:
     """Yields lock events, and reconnects to another node whenever the stream fails."""
-    route = cursor.route
+    route = cursor.picker
     cluster_id = _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
         time.sleep(max(0.0, route.not_before - now()))  # back off after a failure
@@ -57,5 +57,5 @@ def _cluster_id(transport: Transport, *, asks: bool) -> str:
     """Returns the ID of the client's cluster. With `asks`, it first makes a call, so that the choice is up to date."""
     if asks:
         transport.ask(calls.status())
-    with transport.inside() as engine:
+    with transport.locked_engine() as engine:
         return engine.clusters.id

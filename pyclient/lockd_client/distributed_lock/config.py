@@ -15,7 +15,7 @@ from kazoo.client import KazooClient  # type: ignore[import-untyped]  # kazoo sh
 from redis import Redis
 
 from lockd_client._config import files, strict_yaml
-from lockd_client._config.strict_yaml import Plain, RepeatedKey, native, number, truth, whole
+from lockd_client._config.strict_yaml import Plain, RepeatedKey, as_bool, as_int, as_number, infer_types
 from lockd_client.client import LockdClient
 from lockd_client.distributed_lock import by_file, by_lockd, by_redis, by_zookeeper
 from lockd_client.distributed_lock.servers import Opening
@@ -126,7 +126,7 @@ def _entry(given: object, place: str) -> Entry:
     _check_known(given, frozenset({"type", "config"}), place)
     kind = KINDS.get(given["type"]) if isinstance(given.get("type"), str) else None
     if kind is None:
-        problem = f"the type is {native(given['type'])!r}" if "type" in given else "there is no type"
+        problem = f"the type is {infer_types(given['type'])!r}" if "type" in given else "there is no type"
         raise BadLockingConfig(f"{place}: {problem}; it must be one of {', '.join(KINDS)}")
     place = f"{place} ({given['type']})"
     config = given.get("config")
@@ -145,31 +145,31 @@ def _check_known(given: Mapping[Any, object], fields: frozenset[str], place: str
         if field not in fields:
             near = difflib.get_close_matches(str(field), sorted(fields), n=1)
             hint = f"; did you mean {near[0]}?" if near else ""
-            raise BadLockingConfig(f"{place}: {native(field)!r} is not one of its fields{hint}")
+            raise BadLockingConfig(f"{place}: {infer_types(field)!r} is not one of its fields{hint}")
 
 
 def _value(field: str, value: Any, kind: Kind, place: str) -> Any:
     """Converts a field's value to the type that the backend's library takes, or raises BadLockingConfig."""
     what = _BOOLEAN if field in kind.boolean_fields else _VALUES.get(field)
     if what is None:
-        return str(value) if isinstance(value, Plain) and _AS_WRITTEN.search(field) else native(value)
+        return str(value) if isinstance(value, Plain) and _AS_WRITTEN.search(field) else infer_types(value)
     found = _READ[what](value)
     if found is None:
-        raise BadLockingConfig(f"{place}: {field} is {native(value)!r}; it must be {what}")
+        raise BadLockingConfig(f"{place}: {field} is {infer_types(value)!r}; it must be {what}")
     return found
 
 
 def _boolean(value: Any) -> bool | None:
-    return bool(whole(value)) if whole(value) in (0, 1) else truth(value)
+    return bool(as_int(value)) if as_int(value) in (0, 1) else as_bool(value)
 
 
 def _seconds(value: Any) -> int | float | None:
-    found = number(value)
+    found = as_number(value)
     return found if found is not None and found > 0 else None
 
 
 def _text(value: Any) -> str | None:
-    is_text = isinstance(value, str) and value != "" and isinstance(native(value), str)
+    is_text = isinstance(value, str) and value != "" and isinstance(infer_types(value), str)
     return str(value) if is_text else None
 
 
@@ -179,7 +179,7 @@ def _texts(value: Any) -> list[str] | None:
 
 
 _READ: Mapping[str, Callable[[Any], Any]] = {
-    _NUMBER: whole,
+    _NUMBER: as_int,
     _SECONDS: _seconds,
     _TEXT: _text,
     _TEXTS: _texts,

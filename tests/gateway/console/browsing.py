@@ -40,7 +40,7 @@ class Nodes(Cluster):
 def nodes(folder: Path, size: int, **options: Any) -> Iterator[Nodes]:
     with Nodes(folder, size, **options) as cluster:
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         yield cluster
 
 

@@ -209,5 +209,5 @@ def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
         cluster.kill(1)
         expect(page.get_by_text("This node is not responding.")).to_be_visible()
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         expect(page.get_by_role("alert")).to_be_hidden()

@@ -15,13 +15,13 @@ from structlog.testing import capture_logs
 from lockd.proto import peers_pb2
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Accepting, Claim, Dialling, RefusedError
+from lockd.raft.transport.handshake import RAFT, SNAPSHOT, AcceptorHandshake, Claim, DiallerHandshake, RefusedError
 from tests.raft.transport.wire import SECRET, Events, Raw, addresses_of, links, raw_listener
 from tests.support.eventually import async_eventually
 
 
 def hello(challenge: bytes, *, secret=SECRET, me=2, peer=1, purpose=RAFT) -> bytes:
-    return Dialling(me=me, peer=peer, secret=secret, purpose=purpose).hello(challenge)
+    return DiallerHandshake(me=me, peer=peer, secret=secret, purpose=purpose).hello(challenge)
 
 
 def altered(frame: bytes, **fields) -> bytes:
@@ -213,35 +213,35 @@ def test_strangers_are_bounded_and_keep_nobody_out():
 # --- the dialler does not trust whom it dials either
 
 
-async def no_proof(raw: Raw, challenge: Accepting) -> None:
+async def no_proof(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(framed(challenge.challenge()))
     await raw.frame()
     raw.write(framed(b""))
 
 
-async def reflected_proof(raw: Raw, challenge: Accepting) -> None:
+async def reflected_proof(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(framed(challenge.challenge()))
     proof = peers_pb2.Hello.FromString(await raw.frame()).proof
     raw.write(framed(peers_pb2.Welcome(proof=proof).SerializeToString()))
 
 
-async def welcome_without_challenge(raw: Raw, challenge: Accepting) -> None:
+async def welcome_without_challenge(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(framed(peers_pb2.Welcome(proof=bytes(32)).SerializeToString()))
 
 
-async def short_nonce(raw: Raw, challenge: Accepting) -> None:
+async def short_nonce(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(framed(peers_pb2.Challenge(nonce=b"", protocol=1).SerializeToString()))
 
 
-async def garbage(raw: Raw, challenge: Accepting) -> None:
+async def garbage(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(b"SSH-2.0-OpenSSH_9.6\r\n")
 
 
-async def other_protocol(raw: Raw, challenge: Accepting) -> None:
+async def other_protocol(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(framed(peers_pb2.Challenge(nonce=bytes(32), protocol=2).SerializeToString()))
 
 
-async def refusal(raw: Raw, challenge: Accepting) -> None:
+async def refusal(raw: Raw, challenge: AcceptorHandshake) -> None:
     raw.write(framed(challenge.challenge()))
     await raw.frame()
     raw.write(framed(peers_pb2.Welcome(refused="not today").SerializeToString()))
@@ -251,14 +251,14 @@ async def refusal(raw: Raw, challenge: Accepting) -> None:
     "impostor",
     [no_proof, reflected_proof, welcome_without_challenge, short_nonce, garbage, other_protocol, refusal],
 )
-def test_an_impostor_that_is_dialled_gets_no_frame(impostor: Callable[[Raw, Accepting], Awaitable[None]]):
+def test_an_impostor_that_is_dialled_gets_no_frame(impostor: Callable[[Raw, AcceptorHandshake], Awaitable[None]]):
     async def scenario():
         async with raw_listener() as (address, accepted):
             link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
             await link.start(events)
             for _ in range(2):  # and it is dialled again
                 raw = await accepted()
-                await impostor(raw, Accepting(me=2, members=frozenset({1, 2}), secret=b"guess"))
+                await impostor(raw, AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=b"guess"))
                 link.send(2, b"for node 2 only")
                 assert b"for node 2" not in await raw.ended()
             assert ("up", 2) not in events.told
@@ -274,7 +274,7 @@ def test_a_peer_that_answers_on_our_connection_loses_it():
             link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
             await link.start(events)
             raw = await accepted()
-            await raw.welcome(Accepting(me=2, members=frozenset({1, 2}), secret=SECRET))
+            await raw.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
             await async_eventually(lambda: link.connected(2), 5.0)
             raw.write(framed(b"uninvited"))
             await raw.ended()
@@ -304,10 +304,10 @@ def test_proofs_cover_each_field_unambiguously():
 
 
 def test_both_halves_meet():
-    dialler = Dialling(me=1, peer=2, secret=SECRET, purpose=SNAPSHOT)
-    acceptor = Accepting(me=2, members=frozenset({1, 2}), secret=SECRET)
-    claim = acceptor.judge(dialler.hello(acceptor.challenge()))
+    dialler = DiallerHandshake(me=1, peer=2, secret=SECRET, purpose=SNAPSHOT)
+    acceptor = AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET)
+    claim = acceptor.verify(dialler.hello(acceptor.challenge()))
     assert (claim.from_node, claim.to_node, claim.purpose) == (1, 2, SNAPSHOT)
     dialler.verify(acceptor.welcome(claim))
     with pytest.raises(RefusedError):
-        Accepting(me=2, members=frozenset({2, 3}), secret=SECRET).judge(dialler.hello(acceptor.challenge()))
+        AcceptorHandshake(me=2, members=frozenset({2, 3}), secret=SECRET).verify(dialler.hello(acceptor.challenge()))

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from lockd.raft.errors import LinkError
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, Accepting, Dialling
+from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, AcceptorHandshake, DiallerHandshake
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import (
     CHUNK,
@@ -29,18 +29,18 @@ from tests.raft.transport.wire import (
     security_of,
     started,
 )
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
 
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("authority"))
+    return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
 @pytest.fixture(scope="module")
 def successor(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("successor"), "the next one")
+    return CertificateAuthority(tmp_path_factory.mktemp("successor"), "the next one")
 
 
 IMPATIENT: dict[str, Any] = {"renewal_grace_s": 1.5, "redial_s_max": 0.1}
@@ -315,7 +315,7 @@ def test_a_connection_that_was_being_made_at_a_renewal_is_made_anew(loop, author
                 for _ in range(2):
                     raw = await accepted()
                     link.renew(security_of(authority.ca, pair=authority.node(1)))
-                    await raw.welcome(Accepting(me=2, members=frozenset({1, 2}), secret=SECRET))
+                    await raw.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
                 await accepted()
 
     run_on(loop, scenario())
@@ -392,7 +392,7 @@ def test_one_that_takes_over_sends_nothing_before_its_welcome(loop):
             link, events = nodes[1]
             old = await Raw.authenticated(link, 2)
             new = await Raw.dial(link)
-            hello = Dialling(me=2, peer=1, secret=SECRET, purpose=RAFT_NEXT).hello(await new.frame())
+            hello = DiallerHandshake(me=2, peer=1, secret=SECRET, purpose=RAFT_NEXT).hello(await new.frame())
             new.write(framed(hello) + framed(b"overtakes"))
             await new.ended()
             await old.ended()
@@ -410,7 +410,7 @@ def test_one_that_was_shaking_hands_at_a_renewal_is_asked_to_dial_anew(loop, aut
             raw = await Raw.dial(link, security[2].client)
             challenge = await raw.frame()
             link.renew(security_of(authority.ca, pair=authority.node(1)))
-            handshake = Dialling(me=2, peer=1, secret=SECRET, purpose=RAFT)
+            handshake = DiallerHandshake(me=2, peer=1, secret=SECRET, purpose=RAFT)
             raw.write(framed(handshake.hello(challenge)))
             handshake.verify(await raw.frame())
             assert await raw.frame() == b""

@@ -15,7 +15,7 @@ from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 from lockd.raft.transport import LinkLimits, TcpLink, contexts
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Accepting, Dialling
+from lockd.raft.transport.handshake import RAFT, SNAPSHOT, AcceptorHandshake, DiallerHandshake
 from lockd.raft.transport.tls import names_in
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import (
@@ -31,18 +31,18 @@ from tests.raft.transport.wire import (
     security_of,
     started,
 )
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
 
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("authority"))
+    return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
 @pytest.fixture(scope="module")
 def foreign(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("foreign"))
+    return CertificateAuthority(tmp_path_factory.mktemp("foreign"))
 
 
 @pytest.fixture(scope="module")
@@ -153,7 +153,7 @@ def test_a_certificate_without_the_secret_and_the_secret_without_a_certificate(l
         async with links(1, members=2, security=security) as nodes:
             link, events = nodes[1]
             raw = await Raw.dial(link, security(2).client)
-            hello = Dialling(me=2, peer=1, secret=b"guess", purpose=RAFT).hello(await raw.frame())
+            hello = DiallerHandshake(me=2, peer=1, secret=b"guess", purpose=RAFT).hello(await raw.frame())
             raw.write(framed(hello) + framed(b"smuggled"))
             assert peers_pb2.Welcome.FromString(await raw.frame()).refused == "no proof of the secret"
             await raw.ended()
@@ -211,7 +211,7 @@ def test_a_dialler_says_nothing_to_one_that_its_certificate_does_not_name(loop, 
         async with dialled_by_node_1(security, security(3)) as (events, accepted):
             with capture_logs() as lines:
                 raw = await accepted()
-                raw.write(framed(Accepting(me=2, members=frozenset({1, 2}), secret=SECRET).challenge()))
+                raw.write(framed(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET).challenge()))
                 assert await raw.ended() == b""
                 await async_eventually(lambda: "its certificate does not name node 2" in reasons(lines, 2), 5.0)
             assert ("up", 2) not in events.told

@@ -18,7 +18,7 @@ from lockd.raft.errors import LinkError
 from lockd.raft.ports import Link
 from lockd.raft.transport import LinkLimits, TcpLink
 from lockd.raft.transport.frames import FrameDecoder, framed
-from lockd.raft.transport.handshake import Accepting
+from lockd.raft.transport.handshake import AcceptorHandshake
 from lockd.raft.transport.outbound import Backoff, OutboundConnection
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import (
@@ -133,7 +133,7 @@ def test_a_frame_leaves_before_its_sender_does_anything_else(loop):
             link = TcpLink(1, {**addresses_of(1), 2: address}, SECRET)
             async with started(link, Events()):
                 peer = await accepted()
-                await peer.welcome(Accepting(me=2, members=frozenset({1, 2}), secret=SECRET))
+                await peer.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
                 await async_eventually(lambda: link.connected(2), 5.0)
                 link.send(2, b"an entry")
                 assert peer.has_more(), "what a leader writes to its disk now would hold up the loop"
@@ -165,7 +165,7 @@ def test_a_peer_that_does_not_read_loses_its_connection():
             addresses = {**addresses_of(1), 2: address}
             link, events = TcpLink(1, addresses, SECRET, limits=limits), Events()
             await link.start(events)
-            await (await accepted()).welcome(Accepting(me=2, members=frozenset({1, 2}), secret=SECRET))
+            await (await accepted()).welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
             await async_eventually(lambda: link.connected(2), 5.0)
             for _ in range(1000):
                 link.send(2, bytes(64 * 1024))

@@ -16,13 +16,13 @@ from lockd.raft.transport.frames import framed
 from lockd.raft.transport.tls_stream import TlsStream
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import Raw, links, security_of
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
 
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("authority"))
+    return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
 @pytest.fixture(scope="module")

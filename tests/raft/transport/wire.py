@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from lockd.pki.names import names_node
+from lockd.pki.names import identifies_node
 from lockd.raft.transport import Address, LinkLimits, Security, TcpLink, contexts
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.handshake import RAFT, Accepting, Dialling
+from lockd.raft.transport.handshake import RAFT, AcceptorHandshake, DiallerHandshake
 from tests.support.eventually import async_eventually
 
 SECRET = b"a secret between these tests"
@@ -62,7 +62,7 @@ def security_of(*ca: Path, pair: tuple[Path, Path]) -> Security:
     cert, key = pair
     server, client = contexts(b"".join(path.read_bytes() for path in ca), cert.read_bytes(), key.read_bytes())
     return Security(
-        server=server, client=client, names=lambda node, uris, hosts: names_node(node, "127.0.0.1", uris, hosts)
+        server=server, client=client, names=lambda node, uris, hosts: identifies_node(node, "127.0.0.1", uris, hosts)
     )
 
 
@@ -142,7 +142,7 @@ class Raw:
         cls, link: TcpLink, me: int, purpose: str = RAFT, tls: ssl.SSLContext | None = None
     ) -> "Raw":
         raw = await cls.dial(link, tls)
-        handshake = Dialling(me=me, peer=link._me, secret=SECRET, purpose=purpose)
+        handshake = DiallerHandshake(me=me, peer=link._me, secret=SECRET, purpose=purpose)
         try:
             raw.write(framed(handshake.hello(await raw.frame())))
             handshake.verify(await raw.frame())
@@ -151,9 +151,9 @@ class Raw:
             raise
         return raw
 
-    async def welcome(self, handshake: Accepting) -> None:
+    async def welcome(self, handshake: AcceptorHandshake) -> None:
         self.write(framed(handshake.challenge()))
-        self.write(framed(handshake.welcome(handshake.judge(await self.frame()))))
+        self.write(framed(handshake.welcome(handshake.verify(await self.frame()))))
 
     def write(self, data: bytes) -> None:
         self._writer.write(data)

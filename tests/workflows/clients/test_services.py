@@ -16,7 +16,7 @@ import pytest
 from lockd_client import InvalidArgument, LimitReached, PermissionDenied, Unauthenticated
 from lockd_client.event import EventClient
 from lockd_client.handover import Conflict, HandoverClient, NoAnswer, NotFound, ServiceError
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import free_port
 
 TOKEN = "t" * 40
@@ -164,7 +164,7 @@ def test_a_token_travels_to_the_service_and_nowhere_else(server: Server, monkeyp
 
 
 def test_a_service_with_tls_is_checked_by_its_certificate(server: Server, tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     cert, key = authority.node(1)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(cert, key)

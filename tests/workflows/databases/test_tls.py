@@ -9,18 +9,18 @@ from lockd.workflows.databases import Address, copy, finalize, replace, tables
 from lockd.workflows.databases.mysql.tools import run
 from lockd.workflows.steps import TryAgain
 from tests.support import databases
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import free_port
 from tests.workflows.databases.rich import create, described
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("authority"))
+def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
 @pytest.fixture(scope="module")
-def port(authority: Authority) -> Iterator[int]:
+def port(authority: CertificateAuthority) -> Iterator[int]:
     """Yields the port of a server whose certificate is valid only for 127.0.0.1."""
     port = free_port()
     cert, key = authority.node(1, "127.0.0.1")
@@ -28,7 +28,7 @@ def port(authority: Authority) -> Iterator[int]:
         yield port
 
 
-def test_a_database_is_copied_over_tls(authority: Authority, port: int) -> None:
+def test_a_database_is_copied_over_tls(authority: CertificateAuthority, port: int) -> None:
     source = create(Address.of(f"mysql://root@127.0.0.1:{port}/source?ssl_ca={authority.ca}"))
     target = source.with_name("target")
     copy(source, target, "token")
@@ -39,11 +39,11 @@ def test_a_database_is_copied_over_tls(authority: Authority, port: int) -> None:
 
 @pytest.mark.parametrize("act", [tables, lambda address: run(address, b"SELECT 1")])
 def test_an_untrusted_server_never_gets_the_password(
-    authority: Authority, port: int, tmp_path: Path, act: object
+    authority: CertificateAuthority, port: int, tmp_path: Path, act: object
 ) -> None:
     """This includes a server whose certificate is from the right CA but for another host."""
     assert callable(act)
-    of_another = Authority(tmp_path).ca
+    of_another = CertificateAuthority(tmp_path).ca
     for place, ca in (("127.0.0.1", of_another), ("localhost", authority.ca)):
         with pytest.raises(TryAgain, match=r"(?i)certificate|hostname"):
             act(Address.of(f"mysql://root@{place}:{port}/guarded?ssl_ca={ca}"))

@@ -73,18 +73,20 @@ class Hive:
                 connection.execute(text("INSERT INTO analysis_base VALUES (:id, :name)"), {"id": id, "name": name})
                 connection.execute(text("INSERT INTO analysis_stats (analysis_id) VALUES (:id)"), {"id": id})
 
-    def say(self, statement: str, **values: Any) -> Any:
+    def execute(self, statement: str, **values: Any) -> Any:
         """Runs a statement, and returns its rows or the id of the row that it inserted."""
         with connected(self.address, write=True) as connection:
             return _say(connection, statement, values)
 
     def jobs(self) -> Mapping[int, str]:
         """Maps the id of each job to its status."""
-        return {row.job_id: row.status for row in self.say("SELECT job_id, status FROM job ORDER BY job_id")}
+        return {row.job_id: row.status for row in self.execute("SELECT job_id, status FROM job ORDER BY job_id")}
 
     def set(self, id: int, status: str) -> None:
         ended = "CURRENT_TIMESTAMP" if status == "DONE" else "NULL"
-        self.say(f"UPDATE job SET status = :status, when_completed = {ended} WHERE job_id = :id", status=status, id=id)
+        self.execute(
+            f"UPDATE job SET status = :status, when_completed = {ended} WHERE job_id = :id", status=status, id=id
+        )
 
     def job(self, analysis: str, status: str, led_by: int | None = None, controls: int | None = None) -> int:
         """Inserts a job and returns its id."""
@@ -112,7 +114,7 @@ class Hive:
         """
         funnel = self.job("merge", "SEMAPHORED", led_by=factory)
         parts = list(parts)
-        semaphore = self.say(
+        semaphore = self.execute(
             "INSERT INTO semaphore (local_jobs_counter, dependent_job_id) VALUES (:count, :funnel)",
             count=sum(part != "DONE" for part in parts),
             funnel=funnel,

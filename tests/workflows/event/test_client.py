@@ -10,12 +10,12 @@ import pytest
 from lockd.workflows.event import Rejected, Settings
 from lockd.workflows.event.client import post
 from lockd.workflows.steps import TryAgain
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.workflows.serving.test_callers import secret
 
 
 def test_an_event_is_sent_with_the_configured_ca_and_token(tmp_path: Path) -> None:
-    authority, token, lookup = Authority(tmp_path / "pki"), tmp_path / "token", tmp_path / "lookup.json"
+    authority, token, lookup = CertificateAuthority(tmp_path / "pki"), tmp_path / "token", tmp_path / "lookup.json"
     token.touch(mode=0o600)
     token.write_text(secret("service"))
     lookup.write_text("{}")

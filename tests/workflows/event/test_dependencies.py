@@ -13,12 +13,12 @@ from tests.workflows.event.hives import ANALYSES, Hive
 
 
 def log(hive: Hive, id: int, message: str) -> None:
-    hive.say("INSERT INTO log_message (job_id, msg) VALUES (:id, :message)", id=id, message=message)
+    hive.execute("INSERT INTO log_message (job_id, msg) VALUES (:id, :message)", id=id, message=message)
 
 
 def collide(hive: Hive, emitter: int, existing: int, input: str = "") -> None:
     """Logs what eHive logs when `emitter` tries to create a duplicate of `existing`."""
-    (row,) = hive.say("SELECT * FROM job WHERE job_id = :id", id=existing)
+    (row,) = hive.execute("SELECT * FROM job WHERE job_id = :id", id=existing)
     job = f"Job( analysis_id={row.analysis_id}, {input or row.input_id} )"
     log(hive, emitter, f"JobAdaptor failed to store the local {job}, possibly due to a collision")
 
@@ -55,8 +55,8 @@ def test_a_job_that_reuses_a_plain_job_shares_its_outcome(either_hive, is_long):
     input = f'{{"files" => "{"x" * 300}"}}' if is_long else ""
     if is_long:
         digest = hashlib.md5(input.encode()).hexdigest()
-        hive.say("INSERT INTO analysis_data VALUES (7, :digest, :input)", digest=digest, input=input)
-        hive.say("UPDATE job SET input_id = '_extended_data_id 7' WHERE job_id = :id", id=part)
+        hive.execute("INSERT INTO analysis_data VALUES (7, :digest, :input)", digest=digest, input=input)
+        hive.execute("UPDATE job SET input_id = '_extended_data_id 7' WHERE job_id = :id", id=part)
     second = hive.job("dump_dna", "DONE")
     collide(hive, second, part, input)
     for status, expected in (("READY", Status.RUNNING), ("FAILED", Status.FAILED), ("DONE", Status.COMPLETE)):
@@ -69,8 +69,8 @@ def test_a_job_that_collides_with_its_own_child_reuses_nothing(hive):
     unrelated = hive.job("part", "FAILED")
     root = hive.job("dump_dna", "DONE")
     child = hive.job("part", "DONE", led_by=root)
-    hive.say("UPDATE job SET param_id_stack = :stack WHERE job_id = :id", stack=str(root), id=child)
-    hive.say("UPDATE job SET input_id = '{}' WHERE job_id IN (:one, :other)", one=unrelated, other=child)
+    hive.execute("UPDATE job SET param_id_stack = :stack WHERE job_id = :id", stack=str(root), id=child)
+    hive.execute("UPDATE job SET input_id = '{}' WHERE job_id IN (:one, :other)", one=unrelated, other=child)
     collide(hive, root, child)
     seen = ehive.read_state(hive.address, root)
     assert (seen.status, seen.reused) == (Status.COMPLETE, 0)
@@ -80,16 +80,18 @@ def test_only_the_failed_dependencies_are_reset(either_hive):
     hive = either_hive
     unrelated, root = hive.job("part", "FAILED"), hive.job("dump_dna", "DONE")
     funnel, (done, failed) = hive.fan_out(root, ["DONE", "FAILED"])
-    hive.say("UPDATE analysis_stats SET failed_job_count = 2, status = 'FAILED'")
+    hive.execute("UPDATE analysis_stats SET failed_job_count = 2, status = 'FAILED'")
     assert [ehive.reset_failed(hive.address, root) for _ in range(2)] == [1, 0]
     assert hive.jobs() == {unrelated: "FAILED", root: "DONE", funnel: "SEMAPHORED", done: "DONE", failed: "READY"}
-    (stats,) = hive.say("SELECT * FROM analysis_stats WHERE analysis_id = :id", id=ANALYSES.index("part") + 1)
+    (stats,) = hive.execute("SELECT * FROM analysis_stats WHERE analysis_id = :id", id=ANALYSES.index("part") + 1)
     assert (stats.status, stats.failed_job_count, stats.ready_job_count) == ("LOADING", 1, 1)
 
 
 @pytest.mark.parametrize("shape", ["wide", "chain", "tree"])
 def test_the_work_of_the_database_is_linear_in_the_number_of_jobs(hive, shape):
-    hive.say("CREATE INDEX log_message_job_idx ON log_message (job_id)")  # eHive has this one, but none on prev_job_id
+    hive.execute(
+        "CREATE INDEX log_message_job_idx ON log_message (job_id)"
+    )  # eHive has this one, but none on prev_job_id
     parent = {"wide": lambda _id: 1, "chain": lambda id: id - 1, "tree": lambda id: id // 2}[shape]
 
     def instructions(size: int) -> int:
@@ -118,11 +120,11 @@ def test_text_is_read_in_either_encoding(either_hive, encoding):
 
     id = hive.job("dump_dna", "RUN")
     input, output = stored("{'by' => 'José'}"), stored('{"unit": "µl"}')
-    hive.say(f"UPDATE job SET input_id = {input}")
-    hive.say(f"INSERT INTO job_progress (job_id, message) VALUES ({id}, {stored('5 µl')})")
-    hive.say(f"INSERT INTO result VALUES ({id}, {output})")
+    hive.execute(f"UPDATE job SET input_id = {input}")
+    hive.execute(f"INSERT INTO job_progress (job_id, message) VALUES ({id}, {stored('5 µl')})")
+    hive.execute(f"INSERT INTO result VALUES ({id}, {output})")
     error = stored("größe\0")
-    hive.say(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, {error}, 'WORKER_ERROR')")
+    hive.execute(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, {error}, 'WORKER_ERROR')")
     seen = ehive.read_state(hive.address, id)
     assert (seen.input, seen.message) == ({"by": "José"}, "5 µl")
     hive.set(id, "FAILED")

@@ -28,7 +28,7 @@ def test_ehive_finds_its_counts_right(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_dna", EVENT | {"timestamp": 2})])
     ehive.start(either_hive.address, first)
     ehive.withdraw(either_hive.address, [second])
-    stats = either_hive.say("SELECT * FROM analysis_stats WHERE analysis_id = 1")[0]
+    stats = either_hive.execute("SELECT * FROM analysis_stats WHERE analysis_id = 1")[0]
     assert (stats.status, stats.total_job_count, stats.semaphored_job_count, stats.ready_job_count) == (
         "LOADING",
         1,
@@ -38,15 +38,15 @@ def test_ehive_finds_its_counts_right(either_hive):
 
 
 def test_a_hive_that_counts_by_triggers_is_left_to_it(hive):
-    hive.say("INSERT INTO hive_meta VALUES ('hive_use_triggers', '1')")
+    hive.execute("INSERT INTO hive_meta VALUES ('hive_use_triggers', '1')")
     ehive.add(hive.address, [("dump_dna", EVENT)])
-    assert hive.say("SELECT total_job_count FROM analysis_stats WHERE analysis_id = 1")[0].total_job_count == 0
+    assert hive.execute("SELECT total_job_count FROM analysis_stats WHERE analysis_id = 1")[0].total_job_count == 0
 
 
 def test_a_long_input_stands_in_a_table_of_its_own(either_hive):
     event = EVENT | {"comment": "ü$@" * 400}
     (id,) = ehive.add(either_hive.address, [("dump_dna", event)])
-    assert either_hive.say("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
+    assert either_hive.execute("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
     assert ehive.read_state(either_hive.address, id).input == event
 
 
@@ -81,7 +81,7 @@ def test_a_job_is_done_once_all_that_it_led_to_is(either_hive):
     assert seen() == (Status.RUNNING, 3, 6, 2, 0)
     for each in (other, again, funnel):
         either_hive.set(each, "DONE")
-    either_hive.say("INSERT INTO result VALUES (:id, :output)", id=id, output='{"files": 3}')
+    either_hive.execute("INSERT INTO result VALUES (:id, :output)", id=id, output='{"files": 3}')
     assert seen() == (Status.COMPLETE, 6, 6, 0, 0)
     done = ehive.read_state(address, id)
     assert done.output == {"files": 3}
@@ -93,7 +93,7 @@ def test_a_failure_deep_in_a_fan_out_is_one_of_the_job(either_hive):
     outer, (part, _) = either_hive.fan_out(root, ["DONE", "READY"])
     inner, (lost, *_) = either_hive.fan_out(part, ["FAILED", "READY", "DONE"])
     for message, kind in (("disk full", "PIPELINE_ERROR"), ("gave up", "INFO")):
-        either_hive.say(
+        either_hive.execute(
             "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, :m, :k)", id=lost, m=message, k=kind
         )
     for id in (root, part, inner, outer, lost):
@@ -112,9 +112,9 @@ def test_a_pipeline_that_was_converted_may_have_lost_who_waits_for_whom(hive, co
     """A funnel without that link waits for its siblings."""
     root = hive.job("dump_dna", "DONE")
     funnel, (part, _) = hive.fan_out(root, ["DONE", "READY"])
-    hive.say("UPDATE job SET controlled_semaphore_id = NULL")
+    hive.execute("UPDATE job SET controlled_semaphore_id = NULL")
     if controls_itself:
-        hive.say("UPDATE job SET controlled_semaphore_id = 1 WHERE job_id = :id", id=funnel)
+        hive.execute("UPDATE job SET controlled_semaphore_id = 1 WHERE job_id = :id", id=funnel)
     assert ehive.read_state(hive.address, funnel).status is Status.SUBMITTED
     lost = hive.job("part", "FAILED", led_by=part)
     assert ehive.read_state(hive.address, funnel).message == f"job {lost} of part failed"
@@ -131,14 +131,14 @@ def test_many_failures_are_summarized(hive):
 def test_a_job_says_how_far_it_is(hive):
     root = hive.job("dump_dna", "RUN")
     for message in ("chromosome 1", "chromosome 2"):
-        hive.say("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
+        hive.execute("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
     assert ehive.read_state(hive.address, root).message == "chromosome 2"
 
 
 def test_a_password_at_the_length_limit_of_a_message_stays_hidden(hive):
     root = hive.job("dump_dna", "RUN")
     message = f"{'x' * 980} mysql://ada:S3cret-pa55@db/x"
-    hive.say("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
+    hive.execute("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
     assert "S3cret" not in ehive.read_state(hive.address, root).message
 
 
@@ -149,10 +149,10 @@ def test_one_job_is_deleted_and_nothing_else(either_hive):
     either_hive.set(funnel, "DONE")
     before = either_hive.jobs()
     for id in (factory, funnel):
-        either_hive.say("INSERT INTO result VALUES (:id, '{}')", id=id)
+        either_hive.execute("INSERT INTO result VALUES (:id, '{}')", id=id)
         ehive.remove(either_hive.address, id)
     assert either_hive.jobs() == {id: before[id] for id in (root, *parts)}
-    assert either_hive.say("SELECT * FROM result") == []
+    assert either_hive.execute("SELECT * FROM result") == []
     with pytest.raises(ehive.NoSuchJob, match=f"has no job {factory}"):
         ehive.remove(either_hive.address, factory)
 

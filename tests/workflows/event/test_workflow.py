@@ -108,7 +108,7 @@ def test_a_job_in_ehive_is_followed_to_its_end(events, hive, serve, jobs, lockd_
     funnel, parts = hive.fan_out(1, ["READY", "DONE"])
     hive.set(1, "DONE")
     eventually(lambda: events.get("dump_dna", "1").progress_total == 4, SOON_S)
-    hive.say("INSERT INTO result VALUES (1, :output)", output='{"files": 2, "at": "ftp://ada:S3cret@x/"}')
+    hive.execute("INSERT INTO result VALUES (1, :output)", output='{"files": 2, "at": "ftp://ada:S3cret@x/"}')
     for id in (*parts, funnel):
         hive.set(id, "DONE")
     done = is_now(events, job, State.COMPLETE)
@@ -123,7 +123,7 @@ def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_clie
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
     _, (part, _) = hive.fan_out(1, ["DONE", "RUN"])
     _, (lost, other) = hive.fan_out(part, ["FAILED", "RUN"])
-    hive.say(
+    hive.execute(
         "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, 'disk full', 'PIPELINE_ERROR')", id=lost
     )
     hive.set(1, "DONE")
@@ -172,7 +172,7 @@ def test_two_runs_for_a_genome_never_overlap(events, hive, serve, done):
     for job in roots[:-1]:
         assert is_now(events, job, State.COMPLETE).progress_total == 4
     assert "No space left on device" in is_now(events, roots[-1], State.FAILED).message
-    led_by = {row.job_id: row.prev_job_id for row in hive.say("SELECT job_id, prev_job_id FROM job")}
+    led_by = {row.job_id: row.prev_job_id for row in hive.execute("SELECT job_id, prev_job_id FROM job")}
 
     def root(id: int) -> int:
         return root(led_by[id]) if led_by[id] else id
@@ -303,7 +303,7 @@ def test_a_command_whose_job_is_deleted_ends(events, serve, jobs, lockd_client, 
 def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
     monkeypatch.setattr(workflow, "OUTPUT_MAX", 5)
     (job,) = events.submit(EVENT)
-    hive.say("INSERT INTO result VALUES (1, '[1, 2, 3]')")
+    hive.execute("INSERT INTO result VALUES (1, '[1, 2, 3]')")
     serve(events)
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
     hive.set(1, "DONE")
@@ -354,7 +354,7 @@ def test_a_retry_runs_a_failed_command_again(events, serve, jobs):
 def test_an_output_that_json_cannot_hold_does_not_fail_the_job(events, hive, serve):
     serve(events)
     (job,) = events.submit(EVENT)
-    hive.say("INSERT INTO result VALUES (1, :output)", output='{"mean": NaN}')
+    hive.execute("INSERT INTO result VALUES (1, :output)", output='{"mean": NaN}')
     hive.set(1, "DONE")
     assert is_now(events, job, State.COMPLETE).output == {"mean": "NaN"}
 

@@ -12,8 +12,8 @@ from lockd.workflows.handover.ensembl_services import Service, call
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd.workflows.steps import Failed
-from tests.gateway.monitored import whole
-from tests.support.certificates import Authority
+from tests.gateway.monitored import running_with_http
+from tests.support.certificates import CertificateAuthority
 from tests.workflows.serving.service import serving
 from tests.workflows.serving.test_callers import secret, token
 
@@ -29,7 +29,7 @@ def token_file(tmp_path: Path) -> str:
 
 
 def test_a_service_with_tls_and_tokens_is_reached(tmp_path: Path, token_file: str) -> None:
-    authority = Authority(tmp_path / "pki")
+    authority = CertificateAuthority(tmp_path / "pki")
     place = dict(zip(("tls_cert", "tls_key"), authority.node(1), strict=True))
     ca = str(authority.ca)
 
@@ -40,7 +40,7 @@ def test_a_service_with_tls_and_tokens_is_reached(tmp_path: Path, token_file: st
             return str(error)
 
     async def go() -> None:
-        async with whole(auth=Auth(tokens=(token("service", "lock"),))) as (node, _):
+        async with running_with_http(auth=Auth(tokens=(token("service", "lock"),))) as (node, _):
             callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
             async with serving(tmp_path, callers=callers, place=place) as service:
                 url = f"https://127.0.0.1:{service.server.http_port}/v1/status"

@@ -12,7 +12,7 @@ import httpx
 import structlog
 from sqlalchemy import insert, update
 
-from lockd.metrics.calls import Calls
+from lockd.metrics.calls import CallMetrics
 from lockd.workflows import handover
 from lockd.workflows.jobs import Database, Jobs, Level, tables
 from lockd.workflows.serving.callers import Callers, NoAuth
@@ -60,7 +60,7 @@ async def serving(
     rejected: list[str] = []
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
     desk, callers = JobApi(jobs), callers or NoAuth()
-    condition = ServiceHealth(kind, jobs, lambda: "", Calls(), desk.threads, callers)
+    condition = ServiceHealth(kind, jobs, lambda: "", CallMetrics(), desk.threads, callers)
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))
     server = Server(offer, ListenSettings.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0), callers, condition)
     await server.start()

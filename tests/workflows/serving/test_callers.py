@@ -14,7 +14,7 @@ from lockd.config import Auth, DeclaredToken, RoleName
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
-from tests.gateway.monitored import whole
+from tests.gateway.monitored import running_with_http
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 
@@ -35,7 +35,7 @@ def run(test: Coroutine[Any, Any, None]) -> None:
 @asynccontextmanager
 async def with_tokens(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Service]:
     """Runs a service that requires access tokens, and a lockd node that has these tokens."""
-    async with whole(auth=Auth(tokens=tokens) if tokens else None) as (node, _):
+    async with running_with_http(auth=Auth(tokens=tokens) if tokens else None) as (node, _):
         callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
         async with serving(folder, callers=callers) as service:
             yield service
@@ -117,7 +117,7 @@ def test_only_cached_tokens_are_accepted_while_lockd_is_down(tmp_path: Path, mon
     monkeypatch.setattr("lockd.workflows.serving.callers.CACHE_S", 0.0)
 
     async def go() -> None:
-        async with whole(auth=Auth(tokens=(token("ann", "read"), token("bob", "read")))) as (node, _):
+        async with running_with_http(auth=Auth(tokens=(token("ann", "read"), token("bob", "read")))) as (node, _):
             callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
             context = serving(tmp_path, callers=callers)
             service = await context.__aenter__()

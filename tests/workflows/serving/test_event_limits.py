@@ -134,9 +134,9 @@ def test_what_is_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form
 def test_whatever_other_programs_left_in_ehive_can_be_listed(http, stub, hive: Hive):  # noqa: F811
     outputs = ['{"p": NaN}', f'{{"p": {10**400}}}', '{"p": "\\ud800"}', nested(100_000, "[%s]"), nested(200)]
     for output in outputs:
-        hive.say("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=output)
-    hive.say("""UPDATE job SET input_id = '{"timestamp" => "1900-01-01"}' WHERE job_id = 1""")
-    hive.say("UPDATE job SET input_id = :input WHERE job_id = 2", input=nested(90, "{a => %s}"))
+        hive.execute("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=output)
+    hive.execute("""UPDATE job SET input_id = '{"timestamp" => "1900-01-01"}' WHERE job_id = 1""")
+    hive.execute("UPDATE job SET input_id = :input WHERE job_id = 2", input=nested(90, "{a => %s}"))
     assert len(stub.List(pb.ListRequest(process="dump_dna")).jobs) == len(outputs)
     listed = http.get("/jobs/dump_dna").json()[::-1]
     assert [job["output"]["p"] for job in listed[:3]] == ["NaN", str(10**400), "\\ud800"]
@@ -156,7 +156,9 @@ def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: 
     monkeypatch.setattr(paging, "BATCH", 7)
     event = {"type": "assembled", "genome": "g", "genes": "x" * 99_000}
     for _ in range(12):
-        hive.say("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=json.dumps(event))
+        hive.execute(
+            "INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=json.dumps(event)
+        )
     for _ in range(12):
         http.post("/jobs", json=event).raise_for_status()
     found = pages(stub, process="dump_dna")

@@ -8,7 +8,7 @@ from lockd.workflows.event import Events
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.settings import LockdSettings
-from tests.gateway.monitored import whole
+from tests.gateway.monitored import running_with_http
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.event.hives import Hive
 from tests.workflows.serving.service import serving
@@ -24,7 +24,7 @@ TOKENS = (
 def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Events, hive: Hive) -> None:  # noqa: F811
     dna, peptide = (job.id for job in events.submit({"type": "new_assembly", "genome": "secret_fish"}))
     part = hive.job("part", "FAILED", led_by=int(peptide))
-    hive.say("""UPDATE job SET input_id = '{"genome" => "secret_fish"}' WHERE job_id = :id""", id=part)
+    hive.execute("""UPDATE job SET input_id = '{"genome" => "secret_fish"}' WHERE job_id = :id""", id=part)
     forbidden = [
         *(("ann", process, id) for process in ("dump_dna", "dump_peptide") for id in (peptide, part)),
         *(("bob", process, id) for process in ("dump_dna", "dump_peptide") for id in (dna, peptide, part)),
@@ -33,7 +33,7 @@ def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Ev
     routes = [("GET", ""), ("DELETE", ""), ("POST", "/retry")]
 
     async def go() -> None:
-        async with whole(auth=Auth(tokens=TOKENS)) as (node, _):
+        async with running_with_http(auth=Auth(tokens=TOKENS)) as (node, _):
             callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
             async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
                 for name, process, id in forbidden:

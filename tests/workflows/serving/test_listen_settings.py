@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from lockd.cli import main
 from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.settings import BadSetting
-from tests.support.certificates import Authority
+from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
 from tests.workflows.serving.service import WITHIN_S, serving
 
@@ -24,7 +24,7 @@ def test_the_default_is_loopback_without_tokens() -> None:
 
 
 def test_other_addresses_require_tls_and_tokens(tmp_path: Path) -> None:
-    cert, key = Authority(tmp_path).node(1)
+    cert, key = CertificateAuthority(tmp_path).node(1)
     files = {"tls_cert": str(cert), "tls_key": str(key)}
     with pytest.raises(BadSetting, match="set tls_cert and tls_key"):
         ListenSettings.of({"grpc_listen": "0.0.0.0:2180"}, 2180)
@@ -37,7 +37,7 @@ def test_other_addresses_require_tls_and_tokens(tmp_path: Path) -> None:
 
 
 def test_files_that_do_not_fit_are_named(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     (cert, _), (_, other) = authority.node(1), authority.node(2)
     with pytest.raises(BadSetting, match=f"{other} is not the key of the certificate in {cert}"):
         ListenSettings.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
@@ -49,10 +49,10 @@ def test_files_that_do_not_fit_are_named(tmp_path: Path) -> None:
 
 
 def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> None:
-    old, new = Authority(tmp_path / "old"), Authority(tmp_path / "new")
+    old, new = CertificateAuthority(tmp_path / "old"), CertificateAuthority(tmp_path / "new")
     cert, key = old.node(1)
 
-    def believes(authority: Authority, port: int) -> bool:
+    def believes(authority: CertificateAuthority, port: int) -> bool:
         try:
             context = ssl.create_default_context(cafile=str(authority.ca))
             httpx.get(f"https://127.0.0.1:{port}/ping", verify=context, trust_env=False).raise_for_status()

@@ -28,7 +28,7 @@ def lockd(tmp_path: Path) -> Iterator[str]:
     """Starts a lockd node and yields its address."""
     with Cluster(tmp_path / "lockd", 1) as cluster:
         cluster.start()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         yield cluster.nodes[1].endpoint
 
 

@@ -72,7 +72,7 @@ class World:
         self.victims |= {"rabbitmq": partial(_killed, self.broker.kill, self.broker.start), "leader": self._kill_leader}
 
     def _kill_leader(self) -> Callable[[], None]:
-        leader = self.cluster.wait_until_whole()
+        leader = self.cluster.wait_until_healthy()
         return _killed(lambda: self.cluster.kill(leader), lambda: self.cluster.start(leader))
 
 

@@ -74,8 +74,8 @@ async function acquireOrCancel(wanted, closed) {
   const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
   const request = { id, notAfterMs: Math.round(clock()) + REQUEST_LIFETIME_MS };
   try {
-    const silenceMs = Number(wanted.waitMs) + 15_000;
-    return await ask("POST", "lock", { body: { ...wanted, request }, silenceMs, signal: closed });
+    const timeoutMs = Number(wanted.waitMs) + 15_000;
+    return await ask("POST", "lock", { body: { ...wanted, request }, timeoutMs, signal: closed });
   } catch (problem) {
     if (problem.status === 0 || problem.status === 504) ask("POST", "cancel", { body: { request } }).catch(() => {});
     throw problem;

@@ -27,14 +27,14 @@ export class Problem extends Error {
 const TIMEOUT_MS = 15_000;
 
 /** Makes an API call and returns the response, or throws a Problem. `signal` lets the caller abort it. */
-export async function ask(verb, path, { query = {}, body, silenceMs = TIMEOUT_MS, signal } = {}) {
+export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS, signal } = {}) {
   const fields = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== undefined));
   const headers = bearer();
   if (body) headers["Content-Type"] = "application/json";
   const url = `../v1/${path}${fields.size ? `?${fields}` : ""}`;
   let answer, found;
   try {
-    signal = AbortSignal.any([AbortSignal.timeout(silenceMs), ...(signal ? [signal] : [])]);
+    signal = AbortSignal.any([AbortSignal.timeout(timeoutMs), ...(signal ? [signal] : [])]);
     answer = await fetch(url, { method: verb, headers, body: body && JSON.stringify(body), signal, cache: "no-store" });
     found = await answer.json();
   } catch {

@@ -28,7 +28,7 @@ from lockd.workflows.event.ehive.tables import (
     log_message,
     result,
 )
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed
 
 MESSAGE_MAX: Final = 1000  # characters of an eHive job's message
@@ -165,7 +165,7 @@ def _last(
 ) -> str:
     found = connection.scalar(select(undecoded(connection, message)).where(where).order_by(order.desc()).limit(1))
     # Passwords are masked first, because one that has been cut short is no longer recognized.
-    return str(hidden(decode(found).replace("\0", "").strip()[:_MESSAGE_READ_MAX]))[:MESSAGE_MAX]
+    return str(mask_passwords(decode(found).replace("\0", "").strip()[:_MESSAGE_READ_MAX]))[:MESSAGE_MAX]
 
 
 def _input(connection: Connection, stored: str) -> Any:

@@ -17,7 +17,7 @@ from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.datachecks import CHECKED, check_data, is_as_checked
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
 
 COPY = "copy"
@@ -168,7 +168,7 @@ def _copy_with_service(settings: Settings, run: Run, key: str, source: Address, 
     id = run.recall(key)["id"]
     if job["overall_status"] == "Failed":
         reason = clean_message(str((job.get("detailed_status") or {}).get("status") or "no reason was given"))
-        raise Failed(f"the copy service could not copy {source}: {reason}; see {hidden(settings.copies)}/{id}")
+        raise Failed(f"the copy service could not copy {source}: {reason}; see {mask_passwords(settings.copies)}/{id}")
     missing = set(databases.tables(source)) - set(databases.tables(scratch) if databases.exists(scratch) else ())
     if missing:
         # While this handover was stalled, another one may have locked the target and removed the copy beside it.

@@ -20,7 +20,7 @@ from lockd.workflows.handover.ensembl_services import (
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import state_of
 from lockd.workflows.handover.spec import Plan
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run
 
 KEY = "datachecks"
@@ -104,13 +104,13 @@ def _check_with_service(settings: Settings, run: Run, plan: Plan) -> None:
     output = part_of(job, "output")
     id = run.recall(KEY)["id"]
     if _count(output, "failed_total"):
-        results = f"{hidden(settings.datachecks)}/download_datacheck_outputs/{id}"
+        results = f"{mask_passwords(settings.datachecks)}/download_datacheck_outputs/{id}"
         raise Failed(f"datachecks found problems in {plan.source}; the results are at {results}")
     if _count(output, "passed_total") == 0:
-        raise Failed(f"the datacheck service ran no datachecks on {plan.source}: {hidden(service.jobs)}/{id}")
+        raise Failed(f"the datacheck service ran no datachecks on {plan.source}: {mask_passwords(service.jobs)}/{id}")
     if job["status"] != "complete":
         status = "their pipeline has failed" if job["status"] in IN_PROGRESS else job["status"]
-        raise Failed(f"datachecks did not finish ({status}): {hidden(service.jobs)}/{id}")
+        raise Failed(f"datachecks did not finish ({status}): {mask_passwords(service.jobs)}/{id}")
 
 
 def _tag(job: Mapping[str, Any]) -> Any:

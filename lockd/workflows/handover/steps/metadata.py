@@ -26,7 +26,7 @@ from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import copy, datachecks
-from lockd.workflows.passwords import hidden
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run
 
 KEY = "metadata"
@@ -104,7 +104,7 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
         token=run.job_id,
         release=plan.name.release,
         contact=run.spec["contact"],
-        comment=hidden(run.spec["comment"]),
+        comment=mask_passwords(run.spec["comment"]),
         source=plan.source,
     )
     if settings.metadata:
@@ -114,7 +114,9 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
 
 def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
     service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
-    comment = f"{hidden(run.spec['comment'])} (handover {run.job_id})"  # identifies the job in the service's list
+    comment = (
+        f"{mask_passwords(run.spec['comment'])} (handover {run.job_id})"  # identifies the job in the service's list
+    )
     request = {
         "database_uri": shared_uri(plan.target, settings.read_only_user),
         "e_release": None,
@@ -133,7 +135,7 @@ def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str,
     if job.get("status") != "complete":
         url = f"{service.jobs}/{run.recall(KEY)['id']}?format=failures"
         reason = _failure_reason(service, url)
-        raise Failed(f"metadata of {plan.target} could not be loaded: {reason}; see {hidden(url)}")
+        raise Failed(f"metadata of {plan.target} could not be loaded: {reason}; see {mask_passwords(url)}")
     # The metadata are loaded now, so a malformed event must not fail the step and roll the target back.
     listed = part_of(job, "output").get("events") or []
     events = [each for each in (listed if isinstance(listed, list) else ()) if _is_event(each)]

@@ -64,7 +64,7 @@ byId("submit").onclick = async () => {
   ];
   dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }) => {
     const body = { event: { ...rest(more), type, genome }, ifRunning };
-    const { jobs } = await ask("POST", "jobs", { body, silenceMs: 60_000 });
+    const { jobs } = await ask("POST", "jobs", { body, timeoutMs: 60_000 });
     tell(jobs.length ? `Submitted: ${jobs.map((job) => `${job.process} ${job.id}`).join(", ")}.` : "No process is configured for this event type.");
     refresh();
   });

@@ -64,7 +64,7 @@ byId("submit").onclick = () => {
   ];
   dialog("Hand over a database", fields, "Submit", async ({ password, ...given }) => {
     const srcUri = withPassword(given.srcUri, password);
-    const { handover } = await ask("POST", "handovers", { body: { ...given, srcUri }, silenceMs: 120_000 });
+    const { handover } = await ask("POST", "handovers", { body: { ...given, srcUri }, timeoutMs: 120_000 });
     localStorage.setItem(MAIL, given.contact);
     tell([said(handover.database), " was accepted. The handover continues if you close this page."]);
     refresh();
