@@ -22,8 +22,8 @@ for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
 FIRST = (
-    "simulation/test_simulation",
-    "workflows/databases/test_mysql_places",
+    "simulation/",
+    "workflows/databases/test_mysql_swap",
     "bench/test_bench_runs",
     "gateway/console/test_pages",
 )

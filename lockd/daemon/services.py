@@ -13,7 +13,6 @@ from lockd.access.authentication import Authentication
 from lockd.access.authorization import AccessPolicy
 from lockd.access.limits.per_caller import SendBuffers, SharedLimits
 from lockd.access.read_barrier import ReadBarrier
-from lockd.access.watch_hub import WatchHub
 from lockd.config import Config, NodeAddress, address
 from lockd.gateway.application import application
 from lockd.gateway.calls import HttpContext
@@ -34,14 +33,15 @@ from lockd.server.services.backup import BackupService
 from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
 from lockd.server.services.history import HistoryService
 from lockd.server.services.lockapi import Locking
-from lockd.server.services.locks import UnaryService
 from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Pace, Streams
 from lockd.server.services.transfer import TransferService
+from lockd.server.services.unary import UnaryService
 from lockd.server.services.watch import Watches
+from lockd.server.services.watch_hub import WatchHub
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 
 _LOCKD = lockd_pb2.DESCRIPTOR.services_by_name

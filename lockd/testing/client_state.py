@@ -10,8 +10,7 @@ from typing import NamedTuple
 
 from lockd_client import now
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import Link
-from lockd_client._core.operation import Operation
+from lockd_client._core.operation import Link, Operation
 
 Reaches = Callable[[str], bool]
 """A function that returns whether an endpoint currently leads to the node."""

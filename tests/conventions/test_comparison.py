@@ -93,12 +93,12 @@ EVIDENCE = {
     "asyncio": [
         "tests/client/test_async.py::test_a_lock_is_held_inside_and_free_after",
         "tests/client/test_async.py::test_a_client_belongs_to_one_loop",
-        "tests/client/test_greens.py::test_everything_works_and_other_greenlets_run_meanwhile",
+        "tests/client/test_greenlets.py::test_everything_works_and_other_greenlets_run_meanwhile",
     ],
     "Shows who holds a lock": [
         "tests/cli/test_explain.py::test_who_holds_it_why_until_when_and_who_is_next",
         "tests/cli/test_explain.py::test_the_chain_of_waits_across_names",
-        "tests/machine/test_reading.py::test_get_lists_holders_and_waiters_in_order",
+        "tests/machine/test_queries.py::test_get_lists_holders_and_waiters_in_order",
     ],
     "Leader election": [
         "tests/client/test_elections.py::test_whoever_is_elected_says_where_it_is",

@@ -18,7 +18,7 @@ from lockd_client.distributed_lock import (
     get_read_lock,
     get_write_lock,
 )
-from tests.support.driven import JsonProcess, serve
+from tests.support.json_process import JsonProcess, serve
 
 WITHIN_S = 60.0
 GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}

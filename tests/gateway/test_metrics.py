@@ -11,7 +11,7 @@ from lockd.config import Auth, DeclaredToken
 from lockd.daemon.node import Node
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
-from tests.gateway.monitored import metrics, running_with_http, until
+from tests.support.metrics import metrics, running_with_http, until
 from tests.support.node import StreamClient
 
 SECRET = "a" * 40

@@ -8,8 +8,8 @@ import pytest
 
 from lockd.config import Auth
 from lockd.metrics.health import all_pass
-from tests.gateway.monitored import running_with_http
 from tests.support.eventually import async_eventually
+from tests.support.metrics import running_with_http
 from tests.support.node import WITHIN_S
 
 

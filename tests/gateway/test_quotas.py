@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.gateway.monitored import metrics, running_with_http
+from tests.support.metrics import metrics, running_with_http
 
 WHOSE = {"prefix": "ci/", "identity": "", "counted": "holds"}
 

@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from lockd_client import DeadlockError, Lock, LockdClient, LockdError, Session
 from tests.support import retry
-from tests.support.driven import JsonProcess, serve
+from tests.support.json_process import JsonProcess, serve
 from tests.support.tally import Grant, Tally
 
 TTL_S = 30.0

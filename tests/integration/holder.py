@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from lockd_client import LockdClient, LockLost
-from tests.support.driven import JsonProcess, serve
+from tests.support.json_process import JsonProcess, serve
 
 POLL_S = 0.002
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from lockd.access.errors import Reason, Refused
-from lockd.access.watch_hub import Watcher, WatchHub
 from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import Event, EventKind
+from lockd.server.services.watch_hub import Watcher, WatchHub
 
 
 def event(revision: int, *names: str) -> Event:

@@ -14,7 +14,7 @@ from random import Random
 
 from lockd_client import LockdError, Status
 from tests.promises.data import wire_to
-from tests.soak.operating import MEMBERS_MAX, WITHIN_S, Operator, nodes
+from tests.soak.operations import MEMBERS_MAX, WITHIN_S, Operator, nodes
 from tests.support.cluster import Cluster, Node, free_port
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy

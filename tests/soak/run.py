@@ -23,7 +23,7 @@ from tests.integration.checks import check_holds, milliseconds
 from tests.promises.released import unpack_code
 from tests.soak.hosts import Clock
 from tests.soak.mistakes import CarelessOperator
-from tests.soak.operating import RELEASE, UPGRADE, Operator
+from tests.soak.operations import RELEASE, UPGRADE, Operator
 from tests.support.load import LoadProcesses
 from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.soak.hosts import Clock
-from tests.soak.operating import RELEASE
+from tests.soak.operations import RELEASE
 from tests.soak.run import started
 
 

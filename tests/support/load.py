@@ -18,8 +18,8 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, n
 from dataclasses import asdict, dataclass, field
 from typing import Any, Self, TypeVar
 
-from tests.support.driven import JsonProcess, serve
 from tests.support.eventually import eventually
+from tests.support.json_process import JsonProcess, serve
 from tests.support.tally import Ledger, Tally
 
 T = TypeVar("T")

@@ -11,8 +11,6 @@ from typing import Any, Protocol
 from lockd.access.caller import Caller
 from lockd.access.errors import Refused
 from lockd.access.limits.memory import MemoryLimit
-from lockd.access.limits.send_buffers import SendBuffers as SendBuffers  # reexport
-from lockd.access.limits.shared import SharedLimits as SharedLimits  # reexport
 from lockd.access.limits.slots import check_limit, check_share, limit_reached
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits

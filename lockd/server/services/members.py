@@ -12,8 +12,8 @@ from lockd.machine.apply import is_in_force
 from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.membership.members import Members
 from lockd.server.services.dispatch import Method
-from lockd.server.services.locks import answer
 from lockd.server.services.translate import Fields, RequestContext
+from lockd.server.services.unary import answer
 from lockd_client.proto import lockd_pb2 as pb
 
 NOT_SUPPORTED = "some members run an older lockd that does not support this: upgrade all nodes first"

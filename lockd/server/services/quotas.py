@@ -15,8 +15,8 @@ from lockd.machine import outcomes as o
 from lockd.machine.apply import is_in_force
 from lockd.machine.versions import QUOTAS
 from lockd.server.services.dispatch import Method
-from lockd.server.services.locks import answer
 from lockd.server.services.translate import Fields, RequestContext, request
+from lockd.server.services.unary import answer
 from lockd_client.proto import lockd_pb2 as pb
 
 IN_FORCE_S, POLL_S = 3.0, 0.02

@@ -22,7 +22,7 @@ from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, CallMetrics
 from lockd.raft.proposals import weight
 from lockd.server.rpc import Receive, Send
-from lockd.server.services import locks, translate
+from lockd.server.services import translate, unary
 from lockd.server.services.dispatch import BY_FIELD, METHODS, NAMES, Method
 from lockd.server.services.status import ClusterService
 from lockd.server.services.translate import Fields, RequestContext
@@ -292,7 +292,7 @@ class _Stream:
         message = getattr(operation, method.field)
         if method.may_be_stale and translate.is_stale(message):
             command = method.command(message, admission.replica.calls.new_call(), context)
-            self._put_local(id, method.field, locks.stale(admission, method, command, self.caller))
+            self._put_local(id, method.field, unary.stale(admission, method, command, self.caller))
             if method is LIST:
                 self._shared.scheduler.exhaust()  # it may have scanned thousands of names
             return True

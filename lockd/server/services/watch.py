@@ -14,11 +14,11 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.scheduler import BYTES_PER_START, FairScheduler
 from lockd.access.limits.slots import FairSlots
-from lockd.access.watch_hub import Watcher, WatchHub
 from lockd.machine.outcomes import Event
 from lockd.server.rpc import Send
 from lockd.server.services import translate
 from lockd.server.services.stream import Pace
+from lockd.server.services.watch_hub import Watcher, WatchHub
 from lockd_client.proto import lockd_pb2 as pb
 
 MESSAGE_BYTES_MAX = 1024 * 1024

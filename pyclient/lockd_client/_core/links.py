@@ -17,8 +17,7 @@ from typing import Any
 from lockd_client._config.credentials import RELOAD_S, Credentials
 from lockd_client._config.endpoints import has_name
 from lockd_client._core.endpoint_picker import EndpointPicker
-from lockd_client._core.operation import CONNECT_S, LinkState, Operation
-from lockd_client._core.operation import Link as Link  # reexport
+from lockd_client._core.operation import CONNECT_S, Link, LinkState, Operation
 from lockd_client._core.quorum_hint import QuorumHint
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client._rpc import methods

@@ -12,8 +12,8 @@ from lockd.workflows.handover.ensembl_services import Service, call
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd.workflows.steps import Failed
-from tests.gateway.monitored import running_with_http
 from tests.support.certificates import CertificateAuthority
+from tests.support.metrics import running_with_http
 from tests.workflows.serving.service import serving
 from tests.workflows.serving.test_callers import secret, token
 

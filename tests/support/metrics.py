@@ -8,7 +8,6 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.eventually import async_eventually
 from tests.support.node import WITHIN_S
-from tests.support.node import running_with_http as running_with_http  # reexport
 
 Labels = frozenset[tuple[str, str]]
 
