@@ -11,7 +11,8 @@ from lockd.access.admission import Admission
 from lockd.access.audit import Refusals
 from lockd.access.authentication import Authentication
 from lockd.access.authorization import AccessPolicy
-from lockd.access.limits.per_caller import SendBuffers, SharedLimits
+from lockd.access.limits.send_buffers import SendBuffers
+from lockd.access.limits.shared import SharedLimits
 from lockd.access.read_barrier import ReadBarrier
 from lockd.config import Config, NodeAddress, address
 from lockd.gateway.application import application

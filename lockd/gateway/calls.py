@@ -18,7 +18,7 @@ from lockd.access.audit import Refusals
 from lockd.access.authentication import HEADER, Authenticator, Certificate
 from lockd.access.caller import Caller
 from lockd.access.errors import THROTTLED, Reason, Refused
-from lockd.access.limits.per_caller import SharedLimits
+from lockd.access.limits.shared import SharedLimits
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import ClientDisconnected

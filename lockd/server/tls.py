@@ -9,8 +9,9 @@ class ServerTls:
     """Supplies the current certificate, key and trusted CAs to each new TLS connection."""
 
     def __init__(self, cert: bytes, key: bytes, ca: bytes, verify: VerifyCert, *, requires_client_certs: bool) -> None:
-        """Creates the credentials from PEM data. If `requires_client_certs` is set, clients need a certificate issued by a CA in
-        `ca`.
+        """Creates the credentials from PEM data.
+
+        If `requires_client_certs` is set, clients need a certificate issued by a CA in `ca`.
         """
         self._requires_client_certs = requires_client_certs
         self.client_certs = ClientCertTracker(verify, ca)

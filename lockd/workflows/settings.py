@@ -239,7 +239,8 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
             )
     if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
-            f"{path} contains a password and is accessible to all users (mode {mode:04o}); {files.permission_hint(path)}"
+            f"{path} contains a password and is accessible to all users (mode {mode:04o}); "
+            f"{files.permission_hint(path)}"
         )
     return {name: value for name, value in found.items() if value not in (None, "")}
 

@@ -15,7 +15,7 @@ EVIDENCE = {
         "tests/client/test_locks.py::test_a_body_never_runs_without_the_lock",
         "tests/client/test_elections.py::test_without_the_lock_the_function_does_not_run",
     ],
-    "Limits the wait": [
+    "Waiting can time out": [
         "tests/cli/test_real_node.py::test_a_wait_that_is_over_says_who_holds_it",
         "tests/client/test_async.py::test_a_wait_that_is_over",
         "tests/machine/test_waiting.py::test_a_bounded_wait_ends_when_the_clock_has_passed_its_bound_and_not_at_it",
@@ -32,7 +32,7 @@ EVIDENCE = {
         "tests/client/test_states.py::test_work_that_stops_reporting_loses_the_lock",
         "tests/client/test_states.py::test_work_that_goes_on_keeps_the_lock",
     ],
-    "Notices a loss without a network": [
+    "Detects a lost lock even when the network is down": [
         "tests/client/test_locks.py::test_it_is_lost_by_the_clients_own_clock",
         "tests/client/test_locks.py::test_it_is_lost_when_a_node_says_so",
         "tests/integration/losses.py::holders_without_a_network",
@@ -55,7 +55,7 @@ EVIDENCE = {
         "tests/machine/test_granting.py::test_many_share_or_one_excludes",
         "tests/integration/turns.py::readers_let_writers_through",
     ],
-    "Several locks atomically": [
+    "Acquires several locks atomically": [
         "tests/client/test_locks.py::test_a_set_is_one_hold",
         "tests/machine/test_granting.py::test_a_set_of_which_one_name_is_held_takes_none",
         "tests/integration/turns.py::singles_let_sets_through",
@@ -74,7 +74,7 @@ EVIDENCE = {
         "tests/machine/test_deadlock.py::test_five_agents_in_a_ring",
         "tests/client/test_locks.py::test_the_same_object_in_the_same_thread_is_a_deadlock",
     ],
-    "Cleans up after an interrupt": [
+    "Ctrl-C during acquire leaves no lock behind": [
         "tests/client/test_locks.py::test_an_interrupted_acquire_leaves_nothing_behind",
         "tests/client/test_interrupts.py::test_an_interrupt_at_any_line_leaves_nothing_behind",
         "tests/integration/test_cancelled.py::test_ctrl_c_in_the_middle_of_an_acquisition",
@@ -82,7 +82,7 @@ EVIDENCE = {
         "tests/client/test_async.py::test_a_grant_whose_answer_is_not_awaited_is_undone",
         "tests/integration/test_cancelled.py::test_tasks_that_are_cancelled",
     ],
-    "A retried acquire acts once": [
+    "A retried acquire takes effect only once": [
         "tests/client/test_failover.py::test_an_answer_that_was_lost_is_asked_for_again_and_acts_once",
         "tests/integration/repeats.py::a_lost_answer_is_asked_for_again",
         "tests/machine/test_request_ids.py::test_no_retry_acts_twice_whenever_it_comes",

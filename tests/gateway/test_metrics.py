@@ -11,8 +11,8 @@ from lockd.config import Auth, DeclaredToken
 from lockd.daemon.node import Node
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
-from tests.support.metrics import metrics, running_with_http, until
-from tests.support.node import StreamClient
+from tests.support.metrics import metrics, until
+from tests.support.node import StreamClient, running_with_http
 
 SECRET = "a" * 40
 READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hashlib.sha256(SECRET.encode()).digest())

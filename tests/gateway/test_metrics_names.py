@@ -7,7 +7,8 @@ import pytest
 
 from lockd.config import Auth, DeclaredToken
 from lockd.metrics.labels import CHARACTERS_MAX, OTHER, NameTemplates, fixed_prefix, template
-from tests.support.metrics import metrics, running_with_http, until
+from tests.support.metrics import metrics, until
+from tests.support.node import running_with_http
 
 ADMIN, CI = "a" * 40, "b" * 40
 TOKENS = (

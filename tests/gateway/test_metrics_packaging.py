@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from tests.conventions.sources import ROOT
-from tests.support.metrics import running_with_http
+from tests.support.node import running_with_http
 
 RULES = ROOT / "packaging/prometheus/lockd.rules.yml"
 DASHBOARD = ROOT / "packaging/grafana/lockd.json"

@@ -9,8 +9,7 @@ import pytest
 from lockd.config import Auth
 from lockd.metrics.health import all_pass
 from tests.support.eventually import async_eventually
-from tests.support.metrics import running_with_http
-from tests.support.node import WITHIN_S
+from tests.support.node import WITHIN_S, running_with_http
 
 
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])

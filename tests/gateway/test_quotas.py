@@ -2,7 +2,8 @@
 
 import asyncio
 
-from tests.support.metrics import metrics, running_with_http
+from tests.support.metrics import metrics
+from tests.support.node import running_with_http
 
 WHOSE = {"prefix": "ci/", "identity": "", "counted": "holds"}
 

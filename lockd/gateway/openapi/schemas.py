@@ -81,8 +81,7 @@ def compat_operation(
 ) -> JsonObject:
     """Returns an OpenAPI operation of a compatibility API.
 
-    The errors that any request can get are added to `responses`. `request_body` is the schema of the request body, if there is
-    one.
+    The errors that any request can get are added to `responses`. `request_body` is the body's schema, if it has one.
     """
     common = errors({*COMMON_ERRORS, 415} if request_body else COMMON_ERRORS, COMPAT_PREFIX)
     operation: JsonObject = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}

@@ -208,7 +208,8 @@ def _send(
     except httpx.HTTPError as error:
         if untrusted := _verification_error(error):
             raise Failed(
-                f"the certificate of {service.name} at {mask_passwords(url)} is not trusted ({untrusted.verify_message}); "
+                f"the certificate of {service.name} at {mask_passwords(url)} is not trusted "
+                f"({untrusted.verify_message}); "
                 "check the host name, or set services_cacert"
             ) from None
         raise TryAgain(

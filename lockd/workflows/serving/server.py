@@ -12,7 +12,8 @@ from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from lockd.access.audit import Refusals
-from lockd.access.limits.per_caller import SendBuffers, SharedLimits
+from lockd.access.limits.send_buffers import SendBuffers
+from lockd.access.limits.shared import SharedLimits
 from lockd.fd_limit import connection_limits
 from lockd.gateway import console, monitoring
 from lockd.gateway.app_factory import api_routes, create_app

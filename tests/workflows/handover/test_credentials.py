@@ -13,7 +13,7 @@ from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd.workflows.steps import Failed
 from tests.support.certificates import CertificateAuthority
-from tests.support.metrics import running_with_http
+from tests.support.node import running_with_http
 from tests.workflows.serving.service import serving
 from tests.workflows.serving.test_callers import secret, token
 

@@ -14,7 +14,7 @@ from lockd.config import Auth, DeclaredToken, RoleName
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
-from tests.support.metrics import running_with_http
+from tests.support.node import running_with_http
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 

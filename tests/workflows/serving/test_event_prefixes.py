@@ -8,7 +8,7 @@ from lockd.workflows.event import Events
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.settings import LockdSettings
-from tests.support.metrics import running_with_http
+from tests.support.node import running_with_http
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.event.hives import Hive
 from tests.workflows.serving.service import serving
