@@ -59,7 +59,7 @@ class Upgrade:
         self.cluster.wait_for_exit(gone)
         self.cluster.empty_data_directory(gone)
         self.cluster.start(gone)
-        eventually(lambda: "waits" in self.lockd("member", "list"), WITHIN_S)
+        eventually(lambda: "waiting" in self.lockd("member", "list"), WITHIN_S)
         self.lockd("member", "add", str(gone))
         self.load.check()
 
