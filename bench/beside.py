@@ -1,18 +1,16 @@
-"""Measures the cost of an idle HTTP port, and compares this checkout of lockd with others.
+"""Measures the cost of an idle HTTP port, and compares this checkout of lockd with others, both nodes and client.
 
 It starts a three-node cluster for each row on free loopback ports. The clusters are called in short alternating rounds,
 so background load affects them equally: ratios are comparable between runs, but times are not.
 """
 
 import argparse
-import asyncio
 import contextlib
-import itertools
+import os
 import random
 import signal
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -24,45 +22,12 @@ sys.path.insert(0, str(ROOT))
 import psutil  # noqa: E402
 
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # These imports need the path set above.
-from lockd_client import AsyncLockdClient, LockdClient  # noqa: E402
 from tests.support.cluster import Cluster, free_port  # noqa: E402
+from tests.support.json_process import JsonProcess  # noqa: E402
 
-TTL_S = 30.0
-CALL_S = 10.0
 WARM_UP = 50
 
 ON, OFF = "HTTP on, nobody asks", "HTTP off"
-
-_numbers = itertools.count(1)
-
-
-def one_by_one(client: LockdClient, calls: int) -> list[float]:
-    """Locks and unlocks `calls` times in sequence, and returns the seconds that each pair took."""
-    times = []
-    for _ in range(calls):
-        began = time.perf_counter()
-        assert client.unlock(client.try_lock(f"bench/{next(_numbers):012}", ttl=TTL_S).token).released
-        times.append(time.perf_counter() - began)
-    return times
-
-
-def by_tasks(endpoint: str, tasks: int, calls: int) -> list[float]:
-    """Returns the seconds of each pair when this many tasks share one client."""
-
-    async def pairs(client: AsyncLockdClient) -> list[float]:
-        times = []
-        for _ in range(calls):
-            began = time.perf_counter()
-            answer = await client.try_lock(f"bench/{next(_numbers):012}", ttl=TTL_S)
-            assert (await client.unlock(answer.token)).released
-            times.append(time.perf_counter() - began)
-        return times
-
-    async def run() -> list[float]:
-        async with AsyncLockdClient(endpoints=[endpoint], timeout=CALL_S) as client:
-            return [each for one in await asyncio.gather(*(pairs(client) for _ in range(tasks))) for each in one]
-
-    return asyncio.run(run())
 
 
 @dataclass(eq=False)
@@ -106,6 +71,12 @@ def of_checkout(folder: Path) -> Callable[[int], list[str]]:
     return lambda _: ["env", "-C", str(folder), f"PYTHONPATH={folder}:{folder / 'pyclient'}"]
 
 
+def caller(checkout: Path, cluster: Cluster) -> JsonProcess:
+    """Starts a process that calls the cluster with the client of this checkout."""
+    environment = os.environ | {"PYTHONPATH": str(checkout / "pyclient")}
+    return JsonProcess([sys.executable, "-m", "bench.pairs", *cluster.endpoints()], environment=environment)
+
+
 def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls: int) -> dict[str, dict[str, Row]]:
     """Runs the benchmark, and returns the results by kind of client and then by cluster."""
     clusters = {ON: WithHttp(folder / "on"), OFF: Cluster(folder / "off")}
@@ -116,15 +87,17 @@ def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls
             stack.enter_context(cluster).start()
             cluster.wait_until_healthy()
         found = {kind: {row: Row.new(row) for row in clusters} for kind in ("one thread", f"{tasks} tasks")}
-        clients = {row: stack.enter_context(each.client()) for row, each in clusters.items()}
-        for client in clients.values():
-            one_by_one(client, WARM_UP)
+        code = {ON: ROOT, OFF: ROOT} | {str(checkout): checkout.resolve() for checkout in checkouts}
+        callers = {row: stack.enter_context(caller(code[row], cluster)) for row, cluster in clusters.items()}
+        for process in callers.values():
+            process.call("in_one_thread", calls=WARM_UP)
         for _ in range(rounds):
             for row in random.sample(list(clusters), len(clusters)):
                 cluster = clusters[row]
                 endpoint = cluster.nodes[cluster.wait_until_healthy()].endpoint
-                found["one thread"][row].measure(cluster, partial(one_by_one, clients[row], calls))
-                found[f"{tasks} tasks"][row].measure(cluster, partial(by_tasks, endpoint, tasks, calls))
+                found["one thread"][row].measure(cluster, partial(callers[row].call, "in_one_thread", calls=calls))
+                in_tasks = partial(callers[row].call, "in_tasks", endpoint=endpoint, tasks=tasks, calls=calls)
+                found[f"{tasks} tasks"][row].measure(cluster, in_tasks)
         return found
 
 
