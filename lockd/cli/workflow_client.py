@@ -4,9 +4,11 @@ import json
 import os
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -28,6 +30,8 @@ RESTART_WAIT_S = 60.0
 
 STARTUP_WAIT_S = 3.0
 """How long a call waits for a service that refuses connections, because it may be starting."""
+
+PAGE_SIZE = 500
 
 _REFUSALS = {
     "FAILED_PRECONDITION": exits.ANSWER_IS_NO,
@@ -77,21 +81,21 @@ class Connection:
     _channel: Any = field(repr=False)
     _credentials: Any = field(repr=False)
 
-    def call(self, method: str, message: Any, response: Any) -> Any:
-        """Makes a unary call, and decodes the reply as the message class `response`.
+    def call(self, method: str, /, **fields: Any) -> Any:
+        """Makes a unary call whose request has these fields, and returns the reply.
 
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
         idempotent.
         """
+        from lockd_client._rpc.channels import grpc
+
+        send = self._prepare("unary_unary", method, fields)
         began = time.monotonic()
         end = began + self.access.timeout
         while True:
-            left = max(0.01, end - time.monotonic())
             try:
-                return self._method("unary_unary", method, response)(
-                    message, timeout=left, metadata=self._credentials.metadata
-                )
-            except _rpc_error() as error:
+                return send(timeout=max(0.01, end - time.monotonic()), metadata=self._credentials.metadata)
+            except grpc.RpcError as error:
                 failure = self._failure(error)
                 is_transient = failure.code == "UNAVAILABLE" and failure.give_up_after and failure.reason != "OUTAGE"
                 if not failure.sent:  # Nothing is listening, or not yet.
@@ -100,23 +104,33 @@ class Connection:
                     self._exit(failure)
                 time.sleep(RETRY_PAUSE_S)
 
-    def watch(self, method: str, message: Any, response: Any) -> Iterator[Any]:
+    def pages(self, items: str, limit: int, /, **filters: Any) -> Iterator[Any]:
+        """Yields the replies of List until their repeated field `items` has had `limit` elements, or none are left."""
+        token = ""
+        while limit > 0:
+            page = self.call("List", page_size=min(PAGE_SIZE, limit), page_token=token, **filters)
+            yield page
+            limit, token = limit - len(getattr(page, items)), page.next_page_token
+            if not token:
+                return
+
+    def watch(self, method: str, /, **fields: Any) -> Iterator[Any]:
         """Yields the replies of a streaming call.
 
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
         has seen.
         """
         from lockd_client._core.watch_cursor import as_lost_connection
+        from lockd_client._rpc.channels import grpc
 
+        send = self._prepare("unary_stream", method, fields)
         failing_since: float | None = None
         while True:
             try:
-                for each in self._method("unary_stream", method, response)(
-                    message, metadata=self._credentials.metadata
-                ):
+                for each in send(metadata=self._credentials.metadata):
                     failing_since = None
                     yield each
-            except _rpc_error() as error:
+            except grpc.RpcError as error:
                 failure = as_lost_connection(self._failure(error))
                 failing_since = failing_since or time.monotonic()
                 has_timed_out = time.monotonic() - failing_since > max(self.access.timeout, RESTART_WAIT_S)
@@ -126,12 +140,16 @@ class Connection:
             else:
                 return
 
-    def _method(self, kind: str, method: str, response: Any) -> Any:
-        return getattr(self._channel, kind)(
-            f"/{self.access.service.protocol}/{method}",
-            request_serializer=lambda message: message.SerializeToString(),
-            response_deserializer=response.FromString,
-        )
+    def _prepare(self, kind: str, method: str, fields: dict[str, Any]) -> Callable[..., Any]:
+        """Builds the request of a method, and returns a function that sends it. `kind` is the channel's method."""
+        from google.protobuf.descriptor_pool import Default
+        from google.protobuf.message_factory import GetMessageClass
+
+        protocol = self.access.service.protocol
+        described = Default().FindMethodByName(f"{protocol}.{method}")
+        request, reply = GetMessageClass(described.input_type), GetMessageClass(described.output_type)
+        send = getattr(self._channel, kind)(f"/{protocol}/{method}", request.SerializeToString, reply.FromString)
+        return partial(send, request(**fields))
 
     def _failure(self, error: Any) -> "Failure":
         from lockd_client._rpc.channels import failure_of
@@ -164,14 +182,6 @@ class Connection:
         exits.fail(f"the call failed in the service: {details}", exits.SOFTWARE)
 
 
-def _rpc_error() -> type[Exception]:
-    """Returns `grpc.RpcError`. It is imported here because loading gRPC is slow."""
-    from lockd_client._rpc.channels import grpc
-
-    found: type[Exception] = grpc.RpcError
-    return found
-
-
 @contextmanager
 def connected(access: Access) -> Iterator[Connection]:
     """Yields a connection to the workflow service that the options or the environment name."""
@@ -182,6 +192,7 @@ def connected(access: Access) -> Iterator[Connection]:
     from lockd_client.errors import InvalidArgument
 
     service = access.service
+    import_module(f"lockd_client.proto.{service.name}_pb2")  # This registers the methods that `Connection` looks up.
     address = access.address or os.environ.get(service.variable) or service.default
     try:
         given = ClientArguments(

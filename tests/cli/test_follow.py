@@ -20,6 +20,6 @@ def test_a_reset_stream_is_opened_again(code: grpc.StatusCode) -> None:
         connection = workflow_client.Connection(
             access, node.endpoint, channel, SimpleNamespace(metadata=None, pem=None)
         )
-        responses = connection.watch("Watch", lockd_pb2.WatchRequest(from_revision=8), lockd_pb2.WatchResponse)
+        responses = connection.watch("Watch", from_revision=8)
         assert next(responses).revision == 7
         assert len(node.calls(lockd_pb2.WatchRequest)) == 2

@@ -39,7 +39,6 @@ from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
 SUBMIT_TIMEOUT_S = 60.0
-PAGE = 500
 EXACT_MAX = 2**53
 STATES = ("queued", "running", "waiting", "succeeded", "failed", "cancelled")
 
@@ -128,12 +127,9 @@ def submit_command(
       lockd event submit new_assembly homo_sapiens
       lockd event submit new_genebuild mus_musculus --field event_id=17 --follow
     """
-    from lockd_client.proto import event_pb2 as pb
-
-    message = pb.SubmitRequest(if_running=if_running.upper(), id=new_request_id())
-    message.event.update({**dict(map(_field, fields)), "type": type, "genome": genome})
+    event = {**dict(map(_field, fields)), "type": type, "genome": genome}
     with connected(access) as service:
-        jobs = service.call("Submit", message, pb.SubmitResponse).jobs
+        jobs = service.call("Submit", event=event, if_running=if_running.upper(), id=new_request_id()).jobs
         if follow and jobs:
             _follow(service, jobs, output)
             return
@@ -205,10 +201,8 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
 
 def _watch(service: Connection, process: str, id: str, updates: "queue.SimpleQueue[Any]") -> None:
     """Puts the job into the queue after each change, then None once it has finished, or the error if the call fails."""
-    from lockd_client.proto import event_pb2 as pb
-
     try:
-        for each in service.watch("Watch", pb.WatchRequest(process=process, id=id), pb.WatchResponse):
+        for each in service.watch("Watch", process=process, id=id):
             updates.put(each.job)
         updates.put(None)
     except exits.Failure as error:  # The main thread raises it, which ends the command.
@@ -228,10 +222,8 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
     Example:
       lockd event get dump_dna 21
     """
-    from lockd_client.proto import event_pb2 as pb
-
     with connected(access) as service:
-        job = service.call("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
+        job = service.call("Get", process=process, id=id).job
         if follow:
             _follow(service, [job], output)
             return
@@ -297,23 +289,14 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
       lockd event list
       lockd event list dump_dna --state failed
     """
-    from lockd_client.proto import event_pb2 as pb
-
     in_protocol = {shown: name for name, shown in _SHOWN_AS.items()}
-    wanted: Any = [in_protocol.get(state, state).upper() for state in states]
+    wanted = [in_protocol.get(state, state).upper() for state in states]
     found: list[Any] = []
-    page = ""
     with connected(access) as service:
-        while len(found) < limit:
-            size = min(PAGE, limit - len(found))
-            message = pb.ListRequest(process=process, genome=genome, states=wanted, page_size=size, page_token=page)
-            answer = service.call("List", message, pb.ListResponse)
-            found += answer.jobs
-            if answer.missing:
-                print_stderr(escaped(answer.missing))
-            page = answer.next_page_token
-            if not page:
-                break
+        for page in service.pages("jobs", limit, process=process, genome=genome, states=wanted):
+            found += page.jobs
+            if page.missing:
+                print_stderr(escaped(page.missing))
     if output == "json":
         click.echo(as_json({"jobs": list(map(as_dict, found))}))
     elif found:
@@ -352,11 +335,8 @@ def retry_command(process: str, id: str, follow: bool, output: str, access: Acce
     Example:
       lockd event retry dump_dna 21 --follow
     """
-    from lockd_client.proto import event_pb2 as pb
-
     with connected(access) as service:
-        message = pb.RetryRequest(process=process, id=id, request_id=new_request_id())
-        job = service.call("Retry", message, pb.RetryResponse).job
+        job = service.call("Retry", process=process, id=id, request_id=new_request_id()).job
         if follow:
             _follow(service, [job], output)
             return
@@ -377,11 +357,9 @@ def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
     Example:
       lockd event delete dump_dna 21
     """
-    from lockd_client.proto import event_pb2 as pb
-
     with connected(access) as service:
         if not yes:
-            job = service.call("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
+            job = service.call("Get", process=process, id=id).job
             print_stderr("\n".join(_details(job)))
             terminal.confirm("Delete it?")
-        service.call("Delete", pb.DeleteRequest(process=process, id=id), pb.DeleteResponse)
+        service.call("Delete", process=process, id=id)

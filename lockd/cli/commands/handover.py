@@ -39,7 +39,6 @@ from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
 DRY_RUN_TIMEOUT_S = 3600.0  # A dry run includes the datachecks, which can take long.
-PAGE = 500
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
 
 _HEADINGS = ("DATABASE", "STATE", "PROGRESS", "AGE", "CONTACT", "MESSAGE", "ID")
@@ -139,14 +138,12 @@ def submit_command(
         refuse_password(name, each, _USE_THE_PROMPT)
     if password:
         uri = _with_password(uri)
-    from lockd_client.proto import handover_pb2 as pb
-
-    message = pb.SubmitRequest(src_uri=uri, tgt_uri=target, contact=contact, comment=comment, token=new_request_id())
+    fields = {"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment, "token": new_request_id()}
     if dry_run:
-        _dry_run(message, output, access)
+        _dry_run(fields, output, access)
         return
     with connected(access) as service:
-        found = service.call("Submit", message, pb.SubmitResponse).handover
+        found = service.call("Submit", **fields).handover
         if not follow:
             click.echo(as_json(as_dict(found)) if output == "json" else found.token)
             if output == "text" and terminal.is_terminal(sys.stderr):
@@ -157,13 +154,11 @@ def submit_command(
         _follow(service, found.token, output)
 
 
-def _dry_run(message: Any, output: str, access: Access) -> None:
-    from lockd_client.proto import handover_pb2 as pb
-
+def _dry_run(fields: dict[str, str], output: str, access: Access) -> None:
     if not is_given("timeout"):
         access = replace(access, timeout=DRY_RUN_TIMEOUT_S)
     with connected(access) as service:
-        forecast = service.call("DryRun", message, pb.DryRunResponse)
+        forecast = service.call("DryRun", **fields)
     if output == "json":
         click.echo(as_json(as_dict(forecast)))
     else:
@@ -208,18 +203,14 @@ def _follow(service: Connection, token: str, output: str, *, after: int = 0, exp
     """Prints a handover's reports whose IDs are above `after`, until it finishes. Exits with 1 unless its final state
     is `expected`.
     """
-    from lockd_client.proto import handover_pb2 as pb
-
     last, handover = after, None
     try:
         with Progress() as progress:
-            for response in service.watch("Watch", pb.WatchRequest(token=token), pb.WatchResponse):
+            for response in service.watch("Watch", token=token):
                 handover = response.handover
                 new_reports = [report for report in response.reports if report.id > last]
                 last = new_reports[-1].id if new_reports else last
                 if output == "json":
-                    del response.reports[:]
-                    response.reports.extend(new_reports)
                     progress.print_line(
                         as_json({"handover": as_dict(handover), "reports": list(map(as_dict, new_reports))})
                     )
@@ -269,14 +260,12 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
       lockd handover get homo_sapiens_core_100_38
       lockd handover get 0a2b6c1e-54f8-4b7d-9f7e-3f1f2c9d8e01 --follow
     """
-    from lockd_client.proto import handover_pb2 as pb
-
     with connected(access) as service:
         token = _resolve_id(service, id_or_database)
         if follow:
             _follow(service, token, output)
             return
-        found = service.call("Get", pb.GetRequest(token=token), pb.GetResponse)
+        found = service.call("Get", token=token)
     if output == "json":
         click.echo(as_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))}))
         return
@@ -289,9 +278,7 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
 
 def _resolve_id(service: Connection, id_or_database: str) -> str:
     """Resolves a database name to the ID of its latest handover. Anything else is taken to be a handover ID."""
-    from lockd_client.proto import handover_pb2 as pb
-
-    found = service.call("List", pb.ListRequest(database=id_or_database, page_size=1), pb.ListResponse).handovers
+    found = service.call("List", database=id_or_database, page_size=1).handovers
     return str(found[0].token) if found else id_or_database
 
 
@@ -352,19 +339,8 @@ def list_command(
     _show(found, output)
 
 
-def _list_handovers(service: Connection, limit: int, **fields: Any) -> list[Any]:
-    from lockd_client.proto import handover_pb2 as pb
-
-    found: list[Any] = []
-    page = ""
-    while len(found) < limit:
-        message = pb.ListRequest(page_size=min(PAGE, limit - len(found)), page_token=page, **fields)
-        answer = service.call("List", message, pb.ListResponse)
-        found += answer.handovers
-        page = answer.next_page_token
-        if not page:
-            break
-    return found
+def _list_handovers(service: Connection, limit: int, **filters: Any) -> list[Any]:
+    return [handover for page in service.pages("handovers", limit, **filters) for handover in page.handovers]
 
 
 def _show(found: Sequence[Any], output: str) -> None:
@@ -430,13 +406,10 @@ def retry_command(id_or_database: str, recheck: bool, follow: bool, output: str,
     Example:
       lockd handover retry homo_sapiens_core_100_38 --follow
     """
-    from lockd_client.proto import handover_pb2 as pb
-
     with connected(access) as service:
         token = _resolve_id(service, id_or_database)
         known = _last_report(service, token) if follow else 0
-        message = pb.RetryRequest(token=token, recheck=recheck, request_id=new_request_id())
-        found = service.call("Retry", message, pb.RetryResponse).handover
+        found = service.call("Retry", token=token, recheck=recheck, request_id=new_request_id()).handover
         if follow:
             _follow(service, token, output, after=known)
         else:
@@ -457,12 +430,10 @@ def cancel_command(id_or_database: str, follow: bool, output: str, access: Acces
     Example:
       lockd handover cancel homo_sapiens_core_100_38 --follow
     """
-    from lockd_client.proto import handover_pb2 as pb
-
     with connected(access) as service:
         token = _resolve_id(service, id_or_database)
         known = _last_report(service, token) if follow else 0
-        found = service.call("Cancel", pb.CancelRequest(token=token), pb.CancelResponse).handover
+        found = service.call("Cancel", token=token).handover
         if follow:
             _follow(service, token, output, after=known, expected="CANCELLED")
         else:
@@ -470,9 +441,7 @@ def cancel_command(id_or_database: str, follow: bool, output: str, access: Acces
 
 
 def _last_report(service: Connection, token: str) -> int:
-    from lockd_client.proto import handover_pb2 as pb
-
-    reports = service.call("Get", pb.GetRequest(token=token), pb.GetResponse).reports
+    reports = service.call("Get", token=token).reports
     return int(reports[-1].id) if reports else 0
 
 
@@ -490,15 +459,13 @@ def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
     Example:
       lockd handover delete homo_sapiens_core_100_38
     """
-    from lockd_client.proto import handover_pb2 as pb
-
     with connected(access) as service:
         token = _resolve_id(service, id_or_database)
         if not yes:
-            found = service.call("Get", pb.GetRequest(token=token), pb.GetResponse).handover
+            found = service.call("Get", token=token).handover
             print_stderr("\n".join(_details(found)))
             terminal.confirm("Delete it?")
-        service.call("Delete", pb.DeleteRequest(token=token), pb.DeleteResponse)
+        service.call("Delete", token=token)
 
 
 handover_command.add_command(bulk_command)

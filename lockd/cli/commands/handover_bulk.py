@@ -96,8 +96,7 @@ def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
     from lockd_client.proto import handover_pb2 as pb
 
     for attempt in itertools.count(1):
-        message = pb.SubmitRequest(token=line.token(attempt), **line.fields)
-        found = service.call("Submit", message, pb.SubmitResponse)
+        found = service.call("Submit", token=line.token(attempt), **line.fields)
         if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
             break
     return found.handover, not found.existed
