@@ -2,24 +2,24 @@
 
 import os
 import sys
-from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from lockd.cli import exits
-from lockd.cli.options import Command, Decorator, combined, log_options
+from lockd.cli.options import Decorator, combined, log_options
 from lockd.cli.workflow_client import Service
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password, mask_passwords
 
 if TYPE_CHECKING:
     from lockd.logs import Format, Level
+    from lockd.workflows.serving.main import Kind
 
 MISSING_PACKAGES = "this command requires extra packages: pip install 'lockd[workflows]'"
 
-_options = combined(
+server_options = combined(
     click.option(
         "--config",
         type=click.Path(path_type=Path),
@@ -37,32 +37,7 @@ _options = combined(
     click.option("--settings", is_flag=True, help="Print a YAML template of all settings, and exit."),
     log_options,
 )
-
-
-def server_options(command: Command) -> Command:
-    """Adds the options of `serve` and `worker`, and sets up logging.
-
-    The command receives the settings from --set and from its own options as one dict, `options`.
-    """
-
-    @wraps(command)
-    def gathered(
-        config: Path | None,
-        given: tuple[str, ...],
-        data_dir: Path | None,
-        settings: bool,
-        log_level: "Level",
-        log_format: "Format",
-        **rest: Any,
-    ) -> object:
-        if not settings:
-            _configure_logging(log_level, log_format)
-        options = dict(map(_parse_setting, given)) | {
-            name: value for name, value in rest.items() if value not in (None, "")
-        }
-        return command(config=config, options=options, data_dir=data_dir, settings=settings)
-
-    return _options(gathered)
+"""Adds the options of `serve` and `worker`. The command passes their values on to `run()`."""
 
 
 def listen_options(service: Service) -> Decorator:
@@ -79,12 +54,26 @@ def listen_options(service: Service) -> Decorator:
 
 
 def run(
-    kind: str, command: str, config: Path | None, options: dict[str, Any], data_dir: Path | None, settings: bool
+    kind: "Kind",
+    command: str,
+    config: Path | None,
+    given: tuple[str, ...],
+    data_dir: Path | None,
+    settings: bool,
+    log_level: "Level",
+    log_format: "Format",
+    **addresses: str | None,
 ) -> None:
     """Runs the server or a worker (`command`) of the service `kind`, and exits with its exit code.
 
-    With `settings`, it prints a template of the settings instead.
+    With `settings`, it prints a template of the settings instead. `addresses` has the values of `listen_options()`.
     """
+    if not settings:
+        from lockd import logs
+
+        logs.configure(log_level, log_format, redact=mask_passwords)
+        os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    options = dict(map(_parse_setting, given)) | {name: value for name, value in addresses.items() if value}
     try:
         from lockd.workflows.serving import main
     except ModuleNotFoundError as error:
@@ -92,17 +81,10 @@ def run(
             raise
         exits.fail(f"{MISSING_PACKAGES} ({error.name} is missing)", exits.CONFIG)
     if settings:
-        for name, help in main.names(kind).items():  # type: ignore[arg-type]  # kind is "handover" or "event"
+        for name, help in main.names(kind).items():
             click.echo(f"# {help}\n#{name}:\n")
         return
     sys.exit(getattr(main, command)(kind, config, options, data_dir))
-
-
-def _configure_logging(level: "Level", format: "Format") -> None:
-    from lockd import logs
-
-    logs.configure(level, format, redact=mask_passwords)
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 
 def _parse_setting(text: str) -> tuple[str, str]:

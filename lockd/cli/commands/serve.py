@@ -4,8 +4,7 @@ import os
 import signal
 import sys
 import time
-from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,7 +16,7 @@ from lockd.cli.options import (
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.config import Config, Flags, Persistence
+    from lockd.config import Config, Flags
     from lockd.logs import Format, Level
 
 DNS_WAIT_S = 120.0
@@ -43,18 +42,7 @@ DNS_RETRY_S = 1.0
 )
 @click.option("--insecure", is_flag=True, help="Allow listening beyond loopback without TLS or without authentication.")
 @log_options
-def serve_command(
-    cluster: Path | None,
-    id: int | None,
-    listen: str | None,
-    peer_listen: str | None,
-    http: str | None,
-    data_dir: Path | None,
-    persistence: "Persistence",
-    insecure: bool,
-    log_level: "Level",
-    log_format: "Format",
-) -> None:
+def serve_command(log_level: "Level", log_format: "Format", **options: Any) -> None:
     """Run a node.
 
     Without options, this runs a single durable node on 127.0.0.1:2080, which keeps its state in your user's data
@@ -71,16 +59,7 @@ def serve_command(
     from lockd.config.load import load_again
 
     logs.configure(log_level, log_format)
-    flags = Flags(
-        cluster=cluster,
-        id=id,
-        listen=listen,
-        peer_listen=peer_listen,
-        http=http,
-        data_dir=data_dir,
-        persistence=persistence,
-        insecure=insecure,
-    )
+    flags = Flags(**options)
     try:
         config = _load_when_names_resolve(flags)
     except ConfigError as error:
