@@ -32,15 +32,6 @@ def parse_units(text: str) -> float | None:
     return sum(float(number) * _UNITS_S[unit] for number, unit in _TERM.findall(text))
 
 
-def _is_utf8(text: str) -> bool:
-    """Returns whether an argument was valid UTF-8. Python decodes invalid bytes in arguments as surrogates."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
-
-
 def _label(param: click.Parameter | None, ctx: click.Context | None) -> str:
     """Returns the name by which an error message refers to a parameter."""
     return "a value" if param is None or ctx is None else param.get_error_hint(ctx)
@@ -50,25 +41,27 @@ class Text(TextType):
     """Accepts any valid UTF-8, which is all that can be sent to a node. The node checks the length and characters."""
 
     name = "text"
+    error_suffix = ""
+    """This text ends every error message."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if not _is_utf8(value):
-            exits.fail(f"{_label(param, ctx)} is not valid UTF-8: {escaped(value)}", exits.DATA)
+        try:
+            value.encode()
+        except UnicodeEncodeError:  # Python decodes invalid bytes in arguments as surrogates.
+            exits.fail(f"{_label(param, ctx)} is not valid UTF-8: {escaped(value)}{self.error_suffix}", exits.DATA)
         return value
 
 
-class Name(TextType):
+class Name(Text):
     """Parses a lock name. It refuses an empty one, which some calls give another meaning."""
 
     name = "name"
-    rule = "A name must be 1 to 512 bytes of UTF-8 without control characters."
+    error_suffix = ". A name must be 1 to 512 bytes of UTF-8 without control characters."
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         if not value:
-            exits.fail(f"{_label(param, ctx)} is empty. {self.rule}", exits.DATA)
-        if not _is_utf8(value):
-            exits.fail(f"{_label(param, ctx)} is not valid UTF-8: {escaped(value)}. {self.rule}", exits.DATA)
-        return value
+            exits.fail(f"{_label(param, ctx)} is empty{self.error_suffix}", exits.DATA)
+        return super().convert(value, param, ctx)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
         return candidates.names(ctx, param, incomplete)

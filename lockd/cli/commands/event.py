@@ -24,7 +24,7 @@ from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import aligned, duration, timestamp
+from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     EVENT,
@@ -300,8 +300,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     if output == "json":
         click.echo(as_json({"jobs": list(map(as_dict, found))}))
     elif found:
-        rows = list(map(_row, found))
-        click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)))
+        terminal.print_table(_HEADINGS, map(_row, found), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)
     else:
         print_stderr("no matching jobs")
 

@@ -24,7 +24,7 @@ from lockd.cli.output.hints import command_line, is_given
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import aligned, duration, timestamp
+from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     HANDOVER,
@@ -346,13 +346,10 @@ def _list_handovers(service: Connection, limit: int, **filters: Any) -> list[Any
 def _show(found: Sequence[Any], output: str) -> None:
     if output == "json":
         click.echo(as_json({"handovers": list(map(as_dict, found))}))
-        return
-    if not found:
+    elif found:
+        terminal.print_table(_HEADINGS, map(_row, found), flexible=_FLEXIBLE, spare=_SPARE)
+    else:
         print_stderr("no matching handovers")
-        return
-    click.echo(
-        "\n".join(aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE, spare=_SPARE))
-    )
 
 
 def _row(handover: Any) -> tuple[str, ...]:

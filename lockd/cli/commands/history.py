@@ -20,7 +20,7 @@ from lockd.cli.output import terminal
 from lockd.cli.output.hints import SHORTENED, note_wildcard, with_options
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, print_stderr
-from lockd.cli.output.text import CUT, aligned, duration
+from lockd.cli.output.text import CUT, aligned, duration, local_time
 from lockd.cli.params import NAME, NumberType, parse_units
 from lockd.escape import escaped
 
@@ -131,7 +131,7 @@ def history_command(
         if name and name.endswith("/") and not prefix:
             print_stderr(f"To include all locks that begin with it:\n  {with_options('--prefix')}")
     if found.complete_since is not None and found.is_whole and begin < found.complete_since:
-        print_stderr(f"Entries before {_time(found.complete_since)} may be missing.")
+        print_stderr(f"Entries before {local_time(found.complete_since)} may be missing.")
     if lines and is_terminal(sys.stdout):
         if not found.is_whole:
             print_stderr(f"There are more entries. To see them, pass -n {min(10 * limit, 100_000)}.")
@@ -162,7 +162,7 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
     rows = [
         (
             escaped(each.name) if names else "",
-            _time(each.began) if each.began is not None else "?",
+            local_time(each.began) if each.began is not None else "?",
             duration(each.lasted) if each.token else "",
             duration(each.waited if each.token else each.lasted) if each.waited or not each.token else "",
             str(each.token or ""),
@@ -187,9 +187,3 @@ def _describe_end(each: "HistoryEntry") -> str:
     if each.by or each.by_identity:
         word += f" by {escaped(each.by or each.by_identity)}"
     return f"{word}: {escaped(each.why)}" if each.why else word
-
-
-def _time(moment: float) -> str:
-    """Formats a Unix time as a local time of day, with the date if it is not today."""
-    then, today = time.localtime(moment), time.localtime()
-    return time.strftime("%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S", then)

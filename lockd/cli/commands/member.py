@@ -20,7 +20,6 @@ from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import aligned
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
@@ -72,8 +71,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     if output == "json":
         click.echo(as_json({"members": [asdict(member) for member in status.members]}))
         return
-    rows = [_row(member) for member in status.members]
-    click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=("ADDRESS",))))
+    terminal.print_table(_HEADINGS, map(_row, status.members), flexible=("ADDRESS",))
     if status.members_complaint:
         print_stderr(f"node {status.node_id}: {escaped(status.members_complaint)}")
 

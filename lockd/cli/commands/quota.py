@@ -18,7 +18,6 @@ from lockd.cli.output import terminal
 from lockd.cli.output.hints import note_wildcard, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import aligned
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
 
@@ -105,8 +104,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     if output == "json":
         click.echo(as_json({"quotas": [asdict(quota) for quota in quotas]}))
     elif quotas:
-        rows = [_row(quota) for quota in quotas]
-        click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=("PREFIX", "IDENTITY"))))
+        terminal.print_table(_HEADINGS, map(_row, quotas), flexible=("PREFIX", "IDENTITY"))
     else:
         print_stderr("there are no quotas")
 

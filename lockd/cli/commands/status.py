@@ -29,7 +29,7 @@ from lockd.cli.options import (
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import aligned, duration
+from lockd.cli.output.text import duration
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
@@ -102,8 +102,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     if output == "json":
         click.echo(as_json([_json(answer) for answer in answers]))
     else:
-        rows = [_row(answer) for answer in answers]
-        click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)))
+        terminal.print_table(_HEADINGS, map(_row, answers), flexible=_FLEXIBLE, spare=_SPARE)
     statuses = [answer.status for answer in answers if answer.status is not None]
     for line in filter(
         None, [several_clusters(answers), *(escaped(each.message) for each in reported_problems(statuses))]

@@ -134,9 +134,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     if output == "json":
         click.echo(as_json({"tokens": [asdict(token) for token in tokens]}))
     elif tokens:
-        click.echo(
-            "\n".join(aligned(_HEADINGS, [_row(token) for token in tokens], terminal.width(), flexible=_FLEXIBLE))
-        )
+        terminal.print_table(_HEADINGS, map(_row, tokens), flexible=_FLEXIBLE)
     else:
         print_stderr("no access tokens have been created")
 

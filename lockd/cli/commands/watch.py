@@ -20,6 +20,7 @@ from lockd.cli.options import (
 from lockd.cli.output.hints import command_line, note_wildcard
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, print_stderr
+from lockd.cli.output.text import local_time
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
 
@@ -99,9 +100,7 @@ def _formatter_with_local_time(status: "Status") -> "Callable[[Event], str]":
 
     def line(event: "Event") -> str:
         moment = time.time() if event.revision > status.revision else began + event.clock_ms / 1000
-        then, today = time.localtime(moment), time.localtime()
-        day = "" if then[:3] == today[:3] else time.strftime("%d %b ", then)
-        return _format(event, day + time.strftime("%H:%M:%S", then))
+        return _format(event, local_time(moment))
 
     return line
 

@@ -8,14 +8,14 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TextIO
 
 import click
 
 from lockd.cli import exits
-from lockd.cli.output.text import wrapped
+from lockd.cli.output.text import aligned, wrapped
 
 _TTY_OUTPUT_SIGNALS = {signal.SIGTTOU}
 """Unless it is blocked, this signal stops a background process that writes to a terminal with `stty tostop`."""
@@ -46,6 +46,11 @@ def print_wrapped(*lines: str, err: bool = False) -> None:
     """Prints lines of prose on stdout, or with `err` on stderr. On a terminal, long lines are broken between words."""
     limit = width(sys.stderr if err else sys.stdout)
     click.echo("\n".join(part for line in lines for part in wrapped(line, limit)), err=err)
+
+
+def print_table(headings: Sequence[str], rows: Iterable[Sequence[str]], **columns: Sequence[str]) -> None:
+    """Prints a table on stdout, fitted to the terminal. `columns` takes the keyword arguments of `aligned()`."""
+    click.echo("\n".join(aligned(headings, list(rows), width(), **columns)))
 
 
 def print_stderr(text: str) -> None:

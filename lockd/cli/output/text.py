@@ -3,6 +3,7 @@
 import math
 import re
 import shlex
+import time
 import unicodedata
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -37,6 +38,12 @@ def since(age: float) -> str:
     today = datetime.now().astimezone()
     then = today - timedelta(seconds=age)
     return f"{then:%H:%M %Z}" if then.date() == today.date() else f"{then.day} {then:%b %H:%M %Z}"
+
+
+def local_time(moment: float) -> str:
+    """Formats a Unix time as a local time of day, with the date if it is not today."""
+    then, today = time.localtime(moment), time.localtime()
+    return time.strftime("%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S", then)
 
 
 def timestamp(unix_ms: int) -> str:
