@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -39,27 +39,16 @@ class Cluster:
     token_file: Path | None = None
     insecure: bool = False
 
-    def with_cluster_file(self) -> "Cluster":
-        """Returns these options with the missing ones taken from the --cluster file. Exits if that is invalid."""
-        if self.cluster is None:
-            return self
-        resolved = _read_cluster_file(self.cluster)
-        return replace(
-            self,
-            endpoints=self.endpoints or resolved.endpoints,
-            cacert=self.cacert or resolved.cacert,
-            token_file=self.token_file or resolved.token_file,
-        )
-
     def client(self, timeout: float) -> "LockdClient":
-        """Creates a client with these options. It ignores --cluster, so call `with_cluster_file()` first."""
+        """Creates a client with these options, taking missing ones from the --cluster file. Exits if that is invalid."""
         from lockd_client import LockdClient
 
+        from_file = Cluster() if self.cluster is None else _read_cluster_file(self.cluster)
         return LockdClient(
-            endpoints=self.endpoints or None,
+            endpoints=self.endpoints or from_file.endpoints or None,
             timeout=timeout,
-            token_file=self.token_file,
-            cacert=self.cacert,
+            token_file=self.token_file or from_file.token_file,
+            cacert=self.cacert or from_file.cacert,
             cert=self.cert,
             key=self.key,
             insecure=self.insecure,
@@ -67,7 +56,7 @@ class Cluster:
 
 
 @contextmanager
-def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdClient]":
+def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
     """Yields a client for the cluster. If the block raises a client error, the command exits with a matching code."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     import lockd_client as client
@@ -90,9 +79,8 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
         client.Unauthenticated: (exits.NOPERM, f"refused, and nothing was changed: {unknown}"),
         client.Unavailable: (exits.UNAVAILABLE, f"nothing was changed; {see('status')}"),
     }
-    resolved = cluster.with_cluster_file()
     try:
-        with client_warnings_shown(), resolved.client(timeout) as connection:
+        with client_warnings_shown(), cluster.client(timeout) as connection:
             try:
                 yield connection
             finally:

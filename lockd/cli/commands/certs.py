@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -79,20 +79,18 @@ def init_command(folder: Path | None, cluster: Path | None) -> None:
     """
     if (folder is None) == (cluster is None):
         raise click.UsageError("pass either --cluster FILE or a directory")
-    problems: list[str] = []
     with _reporting_errors():
         if cluster is not None:
             from lockd.config.generate import ClusterCertificates
 
             certificates = ClusterCertificates(cluster)
             _print_written(certificates.make_missing())
-            problems = certificates.errors()
+            if problems := certificates.errors():
+                exits.fail("\n".join(map(escaped, problems)), exits.CONFIG)
         elif folder is not None:
             from lockd.pki.issuing import PairPaths, create_ca
 
             _print_written(create_ca(PairPaths.of_ca(folder / _CA_CERTIFICATE)))
-    if problems:
-        exits.fail("\n".join(map(escaped, problems)), exits.CONFIG)
 
 
 @certs_command.command("node", short_help="Create or renew a node's certificate.")
@@ -171,11 +169,11 @@ def _ca_paths(cluster: Path | None, ca: Path | None) -> "PairPaths":
     from lockd.config.generate import ClusterCertificates
     from lockd.pki.issuing import PairPaths
 
-    if (cluster is None) == (ca is None):
-        raise click.UsageError("pass either --cluster FILE or --ca DIR")
-    return (
-        PairPaths.of_ca(ca / _CA_CERTIFICATE) if ca is not None else ClusterCertificates(cast(Path, cluster)).ca_paths()
-    )
+    if ca is not None and cluster is None:
+        return PairPaths.of_ca(ca / _CA_CERTIFICATE)
+    if cluster is not None and ca is None:
+        return ClusterCertificates(cluster).ca_paths()
+    raise click.UsageError("pass either --cluster FILE or --ca DIR")
 
 
 def _print_written(written: "Iterable[FileResult]") -> None:

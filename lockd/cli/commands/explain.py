@@ -73,7 +73,7 @@ def _lines(found: "Explanation") -> list[str]:
 def _describe_lock(lock: "LockInfo") -> list[str]:
     lines = []
     for holder in lock.holders[:HOLDERS_SHOWN]:
-        lines += [describe_holder(holder), *(f"  {line}" for line in describe_lease(holder))]
+        lines += [describe_holder(holder), f"  {describe_lease(holder)}"]
     lines += describe_blockers(lock)[min(len(lock.holders), HOLDERS_SHOWN) :]
     for waiter in lock.waiters[:WAITERS_SHOWN]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
@@ -95,13 +95,11 @@ def _remedies(found: "Explanation") -> list[str]:
     for lock in (found.lock, *(each.lock for each in found.chain)):
         for holder in lock.holders[:HOLDERS_SHOWN]:
             pending_waits = [each for each in found.chain if _is_same(each.holder, holder)]
-            for line in _remedy(holder, pending_waits):
-                if line not in lines:
-                    lines.append(line)
+            lines += _remedy(holder, pending_waits)
     if not lines:
         delayed = found.lock.delayed_until_ms > 0
         lines.append("the end of its lock delay" if delayed else "nothing is blocking it: the first waiter is next")
-    return lines
+    return list(dict.fromkeys(lines))
 
 
 def _is_same(one: "Holder", other: "Holder") -> bool:

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -98,7 +99,7 @@ def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout
         deadline = time.monotonic() + wait_s
         for node in nodes:
             if not _is_member(_status(client), node):
-                _change(client, node, deadline, _has_joined(node), lets_in=True)
+                _change(client, node, deadline, partial(_is_member, node=node), lets_in=True)
         _await(client, deadline, lambda status: _are_voters(status, nodes), f"still catching up; {see('member list')}")
         status = _status(client)
     for node in nodes:
@@ -226,11 +227,6 @@ def _request_own_removal(client: "LockdClient", status: "Status", node: int, dea
             time.sleep(_POLL_S)
 
 
-def _has_joined(node: int) -> "Callable[[Status], bool]":
-    """Returns a predicate that tests whether a node is a member."""
-    return lambda status: _is_member(status, node)
-
-
 def _request_change(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
     from lockd_client import CallFailed
 
@@ -243,7 +239,7 @@ def _request_change(client: "LockdClient", node: int, *, lets_in: bool) -> "Memb
 
 
 def _await(client: "LockdClient", deadline: float, is_done: "Callable[[Status], bool]", timeout_message: str) -> None:
-    """Polls the status until `is_done` accepts it. At the deadline `until`, exits with the message `or_else`."""
+    """Polls the status until `is_done` accepts it. At the deadline, it exits with `timeout_message`."""
     while not is_done(_status(client)):
         if time.monotonic() > deadline:
             exits.fail(timeout_message, exits.TEMPFAIL)

@@ -155,15 +155,12 @@ def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> No
     note_wildcard(name, "list")
     began = time.monotonic()
     with connected(cluster, max(NODE_TIMEOUT_MIN_S, min(timeout, TIMEOUT_S))) as client:
-        report = WaitReporter().report if timeout and is_terminal(sys.stderr) else _report_nothing
+        report = WaitReporter().report if timeout and is_terminal(sys.stderr) else lambda _info: None
         info = _wait_until_free(client, name, began + timeout, report)
     if output == "json":
         click.echo(as_json({**info_json(info), "waited": round(time.monotonic() - began, 3)}))
     if not is_free(info):
         exits.fail("\n".join([f"{escaped(name)} is not free", *describe_blockers(info)]), exits.ANSWER_IS_NO)
-
-
-def _report_nothing(_info: "LockInfo") -> None: ...
 
 
 def _wait_until_free(client: "LockdClient", name: str, end: float, report: "Callable[[LockInfo], None]") -> "LockInfo":

@@ -181,15 +181,14 @@ def run_command(
             supervisor = Supervisor(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
             minimum = _MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
-                with _explaining_ranges(ctx, "--ttl"), _explaining_timeout(names, timeout, quiet=quiet):
+                with _explaining_timeout(names, timeout, quiet=quiet):
                     attempt.acquire(client, lock)
                 warn_if_cluster_changed(client)
                 if not attempt.token:
                     if quiet:
                         return conflict_code
                     exits.fail(attempt.refusal(), conflict_code)
-                with _explaining_ranges(ctx, "--at-least"):
-                    minimum.begin(ttl)
+                minimum.begin(ttl)
                 lock.on_lost(signals.wake)
                 with signals.job_control():
                     child.start({"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)})
@@ -246,20 +245,6 @@ def _explaining_timeout(names: tuple[str, ...], timeout: float, *, quiet: bool) 
         timer.cancel()
 
 
-@contextmanager
-def _explaining_ranges(ctx: click.Context, ttl_option: str) -> Iterator[None]:
-    """Rewords a node's rejection of a duration in terms of the option that set it."""
-    from lockd_client import InvalidArgument
-
-    try:
-        yield
-    except InvalidArgument as error:
-        text = hints.explain_range(hints.arguments_of(ctx), error.last_error, ttl_option=ttl_option)
-        if text is None:
-            raise
-        exits.fail(text, exits.DATA)
-
-
 @dataclass(slots=True)
 class _MinimumHold:
     """Implements --at-least, which keeps a lock held for a minimum time even if the command finishes sooner.
@@ -280,12 +265,18 @@ class _MinimumHold:
 
         It extends the lease to cover that time, so the lock stays held even if this process or its host dies.
         """
-        from lockd_client import now
+        from lockd_client import InvalidArgument, now
 
         if self.seconds:
             self._until = now() + self.seconds
         if self.seconds > ttl:
-            self.client.renew(self.lock.token, self.seconds)
+            try:
+                self.client.renew(self.lock.token, self.seconds)
+            except InvalidArgument as error:  # The node rejects a TTL, but the user typed --at-least.
+                arguments = hints.arguments_of(click.get_current_context())
+                if text := hints.explain_range(arguments, error.last_error, ttl_option="--at-least"):
+                    exits.fail(text, exits.DATA)
+                raise
 
     def left(self) -> float:
         """Returns the seconds that remain of the minimum hold time."""

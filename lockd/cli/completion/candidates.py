@@ -80,7 +80,7 @@ def _query(ctx: click.Context, query: "Callable[[LockdClient], list[T]]") -> "li
 
     given: dict[str, Any] = {each.name: ctx.params[each.name] for each in fields(Cluster) if ctx.params.get(each.name)}
     try:
-        with Cluster(**given).with_cluster_file().client(TIMEOUT_S) as client:
+        with Cluster(**given).client(TIMEOUT_S) as client:
             return query(client)
     except (LockdError, click.ClickException, OSError):
         return []

@@ -64,9 +64,7 @@ def nodes(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
                 f"node {answer.status.node_id} has not joined the cluster yet, and grants no locks",
                 "Start all other nodes, because it must hear from each of them. Its log lists the missing ones.",
             )
-    if any(answer.status for answer in answers) and not any(
-        answer.status and answer.status.leader_id for answer in answers
-    ):
+    if statuses and not any(status.leader_id for status in statuses):
         do = "Start the nodes that are down. No lock is lost in the meantime."
         if all(answer.status for answer in answers):
             do = "If this persists, the network between the nodes is slow or partitioned. Check their logs."
@@ -146,16 +144,14 @@ def versions(statuses: Statuses) -> Iterator[Finding]:
 
 
 def clocks(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
-    readings = [
-        (each.status, each.queried_at, each.uncertainty_s) for each in answers if each.status and each.status.unix_time
-    ]
-    least = {
-        status.node_id: status.unix_time - queried_at - uncertainty_s for status, queried_at, uncertainty_s in readings
+    offsets = {
+        each.status.node_id: (each.status.unix_time - each.queried_at, each.uncertainty_s)
+        for each in answers
+        if each.status and each.status.unix_time
     }
-    most = {
-        status.node_id: status.unix_time - queried_at + uncertainty_s for status, queried_at, uncertainty_s in readings
-    }
-    if readings and (apart := max(least.values()) - min(most.values())) > CLOCKS_APART_S:
+    least = {node: offset - uncertainty for node, (offset, uncertainty) in offsets.items()}
+    most = {node: offset + uncertainty for node, (offset, uncertainty) in offsets.items()}
+    if offsets and (apart := max(least.values()) - min(most.values())) > CLOCKS_APART_S:
         first, last = max(least, key=least.__getitem__), min(most, key=most.__getitem__)
         yield Finding(
             "clocks",

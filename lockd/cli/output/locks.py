@@ -49,14 +49,14 @@ def _describe_expiry(holder: "Holder") -> str:
     return f"{remain} unless its session is kept alive" if holder.session_id else remain
 
 
-def describe_lease(holder: "Holder") -> list[str]:
+def describe_lease(holder: "Holder") -> str:
     """Returns a line that gives a holder's TTL and the time of its last renewal."""
     since = max(0.0, holder.ttl - holder.lease_remaining)
     if not holder.ttl:
-        return ["it never expires, even if its holder dies"]
+        return "it never expires, even if its holder dies"
     if holder.age - since < RENEWED_S:
-        return [f"TTL {duration(holder.ttl)}, never renewed"]
-    return [f"TTL {duration(holder.ttl)}, renewed {duration(since)} ago"]
+        return f"TTL {duration(holder.ttl)}, never renewed"
+    return f"TTL {duration(holder.ttl)}, renewed {duration(since)} ago"
 
 
 def describe_blockers(info: "LockInfo") -> list[str]:

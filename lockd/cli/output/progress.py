@@ -3,7 +3,6 @@
 import sys
 import threading
 import time
-from types import TracebackType
 
 import click
 
@@ -45,9 +44,7 @@ class Progress:
             self._thread.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_exception: object) -> None:
         self._stopped.set()
         with self._lock:
             self._clear()

@@ -23,45 +23,38 @@ HOLDERS_SHOWN = 2
 def showing_wait_status(client: "LockdClient", lock: "Lock", names: Sequence[str]) -> Iterator[None]:
     """Prints the status of the wait on stderr while the block waits in `lock.acquire()`, and whenever it changes."""
     done = threading.Event()
-    reporter = _QueueReporter(client, lock.agent, names, done)
-    threading.Thread(target=reporter.report, name="lockd-queue", daemon=True).start()
+    agent = lock.agent  # The label belongs to the calling thread.
+
+    def report() -> None:
+        last, pause = None, FIRST_POLL_S
+        while not done.wait(pause):
+            now, line = _poll(client, agent, names)
+            if now != last and not done.is_set():
+                print_stderr(line)
+            last, pause = now, POLL_S
+
+    threading.Thread(target=report, name="lockd-queue", daemon=True).start()
     try:
         yield
     finally:
         done.set()
 
 
-class _QueueReporter:
-    """Polls the wanted locks from a background thread, and prints a line whenever their state changes."""
+def _poll(client: "LockdClient", agent: str, names: Sequence[str]) -> tuple[object, str]:
+    """Returns a value that differs whenever a new status line is due, and that line."""
+    from lockd_client import LockdError
 
-    def __init__(self, client: "LockdClient", agent: str, names: Sequence[str], done: threading.Event) -> None:
-        self._client, self._agent, self._names, self._done = client, agent, names, done
-
-    def report(self) -> None:
-        last = None
-        pause = FIRST_POLL_S
-        while not self._done.wait(pause):
-            now, line = self._poll()
-            if now != last and not self._done.is_set():
-                print_stderr(line)
-            last, pause = now, POLL_S
-
-    def _poll(self) -> tuple[object, str]:
-        """Returns a value that differs whenever a new status line is due, and that line."""
-        from lockd_client import LockdError
-
-        try:
-            infos = [self._client.get(name) for name in self._names]
-        except LockdError as error:
-            return type(error), f"still waiting, but the cluster is not responding: {escaped(error.last_error)}"
-        blocked = [info for info in infos if not is_free(info)]
-        info = next((each for each in blocked if each.holders), blocked[0] if blocked else infos[0])
-        position = self._position(info)
-        return _state(info, position), _line(info, position)
-
-    def _position(self, info: "LockInfo") -> int | None:
-        """Returns the number of waiters ahead of ours, or None if ours is not among those that the node returned."""
-        return next((each.position for each in info.waiters if each.agent == self._agent), None)
+    try:
+        infos = [client.get(name) for name in names]
+    except LockdError as error:
+        return type(error), f"still waiting, but the cluster is not responding: {escaped(error.last_error)}"
+    blocked = [info for info in infos if not is_free(info)]
+    info = next((each for each in blocked if each.holders), blocked[0] if blocked else infos[0])
+    position = next((each.position for each in info.waiters if each.agent == agent), None)
+    if position is None:  # Our request is not among the waiters that the node returned.
+        return _state(info, None), _line(info)
+    ahead = f"{position} ahead of you" if position else "you are next"
+    return _state(info, position), f"{_line(info)}; {ahead}"
 
 
 class WaitReporter:
@@ -73,11 +66,8 @@ class WaitReporter:
     def report(self, info: "LockInfo") -> None:
         now = _state(info, info.waiters_count)
         if now != self._last and not is_free(info):
-            print_stderr(
-                f"{_line(info, None)}; {counted(info.waiters_count, 'waiter')}"
-                if info.waiters_count
-                else _line(info, None)
-            )
+            waiters = f"; {counted(info.waiters_count, 'waiter')}" if info.waiters_count else ""
+            print_stderr(_line(info) + waiters)
         self._last = now
 
 
@@ -86,23 +76,17 @@ def _state(info: "LockInfo", position: int | None) -> object:
     return info.name, [holder.token for holder in info.holders], position
 
 
-def _line(info: "LockInfo", position: int | None) -> str:
+def _line(info: "LockInfo") -> str:
     name = escaped(info.name)
     if info.holders:
         more = info.holders_count - HOLDERS_SHOWN
         held = ", ".join(map(_holder, info.holders[:HOLDERS_SHOWN])) + (f", and {more} more" if more > 0 else "")
-        line = f"waiting for {name}, which is held by {held}"
-    elif info.delayed_until_ms:
-        line = f"waiting for {name}, which is blocked by a lock delay for another {duration(delay_remaining(info))}"
-    else:
-        line = f"waiting for {name}"
-    return f"{line}; {_describe_position(position)}" if position is not None else line
+        return f"waiting for {name}, which is held by {held}"
+    if info.delayed_until_ms:
+        return f"waiting for {name}, which is blocked by a lock delay for another {duration(delay_remaining(info))}"
+    return f"waiting for {name}"
 
 
 def _holder(holder: "Holder") -> str:
     why = f" ({escaped(holder.reason)})" if holder.reason else ""
     return f"{escaped(holder.owner)} since {since(holder.age)}{why}"
-
-
-def _describe_position(position: int) -> str:
-    return "you are next" if position == 0 else f"{position} ahead of you"

@@ -97,9 +97,10 @@ class Child:
     def signal_all(self, number: int) -> bool:
         """Works like `signal()`, but also reaches tracked processes that have left the group, as `timeout` does."""
         allowed = self.signal(number)
-        if self.code is None:
-            for process in self._outside_group():
-                _try_signal(os.kill, process.pid, number)
+        if self.code is None and _IS_LINUX:
+            for process in self.tracked():
+                if process.group != self.pid:
+                    _try_signal(os.kill, process.pid, number)
         return allowed
 
     def end(self, number: int) -> bool:
@@ -182,12 +183,6 @@ class Child:
                 raise
             return None
         return (pid, status) if pid else None
-
-    def _outside_group(self) -> list[Process]:
-        """Returns the tracked processes outside of the command's process group, as long as the command is running."""
-        if self.code is not None or not _IS_LINUX:
-            return []
-        return [process for process in self.tracked() if process.group != self.pid]
 
     def _attached(self) -> list[Process]:
         """Returns the tracked processes, plus those in new sessions whose parents are still running."""

@@ -7,7 +7,7 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any, Self
 
 from lockd.cli.run.child import Child
@@ -51,9 +51,7 @@ class Signals:
         self._wakeup = signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_exception: object) -> None:
         signal.set_wakeup_fd(self._wakeup)
         for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
