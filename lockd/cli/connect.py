@@ -40,7 +40,7 @@ class Cluster:
     insecure: bool = False
 
     def client(self, timeout: float) -> "LockdClient":
-        """Creates a client with these options, taking missing ones from the --cluster file. Exits if that is invalid."""
+        """Creates a client, taking any missing options from the --cluster file. Exits if that file is invalid."""
         from lockd_client import LockdClient
 
         from_file = Cluster() if self.cluster is None else _read_cluster_file(self.cluster)

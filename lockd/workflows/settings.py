@@ -234,16 +234,11 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
     for name in found:
         if name not in names:
             near = difflib.get_close_matches(str(name), names, n=1)
-            raise BadSetting(
-                f"{path}: unknown setting {name}; " + (f"did you mean {near[0]}?" if near else _list_names(names))
-            )
+            hint = f"did you mean {near[0]}?" if near else f"the settings are {', '.join(sorted(names))}"
+            raise BadSetting(f"{path}: unknown setting {name}; {hint}")
     if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
             f"{path} contains a password and is accessible to all users (mode {mode:04o}); "
             f"{files.permission_hint(path)}"
         )
     return {name: value for name, value in found.items() if value not in (None, "")}
-
-
-def _list_names(names: Mapping[str, str]) -> str:
-    return f"the settings are {', '.join(sorted(names))}"

@@ -36,12 +36,6 @@ def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
 
     Without a broker, the worker polls the job database.
     """
-    if common.jobs_uri.startswith("sqlite"):
-        log.warning(
-            "this worker sees only the jobs of its own machine, because they are in SQLite; set jobs_uri to "
-            "the service's PostgreSQL, MySQL or MariaDB database",
-            jobs=jobs.database.safe_uri,
-        )
     reports = Reports(jobs.database, common)
     reports.start()
     try:

@@ -14,12 +14,12 @@ TYPES = (*SPECIES_TYPES, "compara", "ancestral")
 
 _SINGLE_SPECIES = re.compile(
     rf"(?P<species>[A-Za-z0-9_]+)_(?P<type>{'|'.join(SPECIES_TYPES)})"
-    r"(_(?P<genomes_release>\d{1,6}))?_(?P<release>\d{1,6})_(?P<assembly>\d{1,6})",
+    r"(_\d{1,6})?_(?P<release>\d{1,6})_(?P<assembly>\d{1,6})",
     re.ASCII,
 )
 _MULTI_SPECIES = re.compile(
     r"ensembl_((?P<compara>compara)(_(?P<division>[a-z]+)(_homology)?)?|ancestral(_(?P<ancestral_division>[a-z]+))?)"
-    r"(_(?P<genomes_release>\d{1,6}))?_(?P<release>\d{1,6})",
+    r"(_\d{1,6})?_(?P<release>\d{1,6})",
     re.ASCII,
 )
 _FORMS = "SPECIES_TYPE_RELEASE_ASSEMBLY, such as homo_sapiens_core_100_38, or ensembl_compara_RELEASE"
@@ -40,7 +40,6 @@ class DatabaseName:
     text: str
     type: str
     release: int
-    genomes_release: int | None = None
     species: str = ""
     assembly: str = ""
     division: str = ""
@@ -53,7 +52,6 @@ class DatabaseName:
                 text=text,
                 type=found["type"],
                 release=int(found["release"]),
-                genomes_release=_number(found["genomes_release"]),
                 species=found["species"],
                 assembly=found["assembly"],
             )
@@ -62,7 +60,6 @@ class DatabaseName:
                 text=text,
                 type="compara" if found["compara"] else "ancestral",
                 release=int(found["release"]),
-                genomes_release=_number(found["genomes_release"]),
                 division=found["division"] or found["ancestral_division"] or "vertebrates",
             )
         raise BadName(f"{text} is not the name of an Ensembl database: {_FORMS}")
@@ -84,7 +81,3 @@ class DatabaseName:
         """The name of the core database of the same species, release and assembly."""
         head, _, numbers = self.text.rpartition(f"_{self.type}_")
         return f"{head}_core_{numbers}"
-
-
-def _number(digits: str | None) -> int | None:
-    return int(digits) if digits else None

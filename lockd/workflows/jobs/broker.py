@@ -97,17 +97,13 @@ class BrokerNotifier:
         self._new: Counter[str] = Counter()
         self._changed = threading.Condition()
         self._stopping = False
-        self._problem = ""
+        self.problem = ""
+        """The reason why messages cannot be sent to the broker, or an empty string if they can."""
         self._thread = threading.Thread(target=self._run, name="lockd-broker-notifier", daemon=True)
         jobs.on_submit(self._on_submit)
 
     def start(self) -> None:
         self._thread.start()
-
-    @property
-    def problem(self) -> str:
-        """The reason why messages cannot be sent to the broker, or an empty string if they can."""
-        return self._problem
 
     def stop(self, timeout: float = STOP_S) -> bool:
         with self._changed:
@@ -136,12 +132,12 @@ class BrokerNotifier:
             except (BrokerDown, KombuError, AMQPError, MessageNacked, OSError) as error:
                 tries += 1
                 problem = f"RabbitMQ does not accept messages, so workers find new jobs late: {describe_error(error)}"
-                if not self._problem:
+                if not self.problem:
                     log.warning(problem)
-                self._problem = problem
+                self.problem = problem
                 with self._changed:
                     self._changed.wait_for(lambda: self._stopping, min(backoff_delay(tries), BACKOFF_MAX_S))
             else:
-                tries, self._problem = 0, ""
+                tries, self.problem = 0, ""
                 with self._changed:
                     self._new[kind] -= 1

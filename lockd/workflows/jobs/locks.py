@@ -177,9 +177,8 @@ class JobLocks:
         for name in sorted(self._doubtful):
             found = self._client.get(name, limit=SEARCHED_MAX)
             if any(waiter.session_id == self._session.id for waiter in found.waiters):
-                raise TryAgain(
-                    f"an earlier request for {name} has not been withdrawn yet"
-                )  # the client is already withdrawing it
+                # The client is already withdrawing it.
+                raise TryAgain(f"an earlier request for {name} has not been withdrawn yet")
             for holder in found.holders:
                 if holder.session_id == self._session.id and holder.token not in known:
                     self._client.unlock(holder.token)

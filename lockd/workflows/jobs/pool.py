@@ -56,17 +56,14 @@ class WorkerPool:
         self._threads: dict[int, tuple[str, threading.Thread]] = {}  # maps a job's number to its kind and thread
         self._skipped: dict[int, float] = {}  # maps a job's number to the time until which it is skipped
         self._stopping = self._woken = False
-        self._tries, self._backoff_until, self._problem = 0, 0.0, ""
+        self._tries, self._backoff_until = 0, 0.0
+        self.problem = ""
+        """The reason why no jobs can be started, or an empty string if they can."""
         self._thread = threading.Thread(target=self._run, name="lockd-workers", daemon=True)
         jobs.on_submit(lambda _job: self.wake())
 
     def start(self) -> None:
         self._thread.start()
-
-    @property
-    def problem(self) -> str:
-        """The reason why no jobs can be started, or an empty string if they can."""
-        return self._problem
 
     def stop(self, timeout: float = STOP_S) -> bool:
         """Stops each running step at its next check(), releases its locks, and queues its job again.
@@ -162,7 +159,7 @@ class WorkerPool:
         try:
             if not self._worker.work_on(ref):
                 self._skip(ref, SKIP_TAKEN_S)
-            self._tries, self._problem = 0, ""
+            self._tries, self.problem = 0, ""
         except (DatabaseDown, LockdError) as error:
             self._on_error(error, ref)
         except Exception as error:  # noqa: BLE001 - the job could not even be marked FAILED; let the others run
@@ -188,9 +185,9 @@ class WorkerPool:
         self._tries += 1
         self._backoff_until = time.monotonic() + min(backoff_delay(self._tries), BACKOFF_MAX_S)
         problem = _describe_problem(error)
-        if problem != self._problem:
+        if problem != self.problem:
             log.warning("cannot start jobs", reason=problem)
-        self._problem = problem
+        self.problem = problem
         if ref is not None:
             try:
                 claims.warn_queued(self._jobs.database, [ref], f"Waiting to start: {problem}")

@@ -124,7 +124,11 @@ class Jobs:
     def reports(self, kind: str, id: str, *, after: int = 0) -> tuple[Report, ...]:
         """Returns up to 1000 of a job's reports with ids greater than `after`, oldest first. Raises UnknownJob."""
         with self.database.reading() as connection:
-            return _reports_of(connection, _get(connection, kind, id).number, after)
+            query = select(_reports).where(_reports.c.job == _get(connection, kind, id).number, _reports.c.id > after)
+            return tuple(
+                Report(id=row.id, level=Level(row.level), message=row.message, time=row.time_ms / 1000)
+                for row in connection.execute(query.order_by(_reports.c.id).limit(REPORTS_MAX))
+            )
 
     def delete(self, kind: str, id: str) -> None:
         """Deletes a job with its reports. Raises UnknownJob.
@@ -313,11 +317,3 @@ def _get(connection: Connection, kind: str, id: str) -> Job:
     if row is None:
         raise UnknownJob(f"there is no job {id}")
     return job_of(row)
-
-
-def _reports_of(connection: Connection, number: int, after: int) -> tuple[Report, ...]:
-    query = select(_reports).where(_reports.c.job == number, _reports.c.id > after).order_by(_reports.c.id)
-    return tuple(
-        Report(id=row.id, level=Level(row.level), message=row.message, time=row.time_ms / 1000)
-        for row in connection.execute(query.limit(REPORTS_MAX))
-    )

@@ -19,13 +19,8 @@ from lockd_client import LockdClient
 log = structlog.get_logger("lockd.workflows")
 
 
-def job_lock(ref: JobRef) -> str:
-    """Returns the name of the lock that a worker must hold to run this job."""
-    return f"{job_lock_prefix(ref.kind)}{ref.id}"
-
-
 def job_lock_prefix(kind: str) -> str:
-    """Returns the prefix of the lock names of all jobs of one kind."""
+    """Returns the prefix of the job locks of one kind. A worker must hold PREFIX + ID to run a job."""
     return f"job:{kind}:"
 
 
@@ -55,14 +50,15 @@ class Worker:
         Raises DatabaseDown or LockdError if the job cannot be started.
         """
         workflow = self._workflows[ref.kind]
+        job_lock = job_lock_prefix(ref.kind) + ref.id
         locks = JobLocks(self._client, workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST))
         try:
-            token = locks.acquire_job_lock(job_lock(ref))
+            token = locks.acquire_job_lock(job_lock)
             if not token:
                 return False
             highest = last_token(self._database, ref.number)
             # A higher token belongs to a later worker, unless lockd has lost its state and restarted its count.
-            if highest >= token and not self._client.check_token(job_lock(ref), token):
+            if highest >= token and not self._client.check_token(job_lock, token):
                 return False
             claim = Claim(self._database, ref.number, token)
             job, failure = claim.take(highest)

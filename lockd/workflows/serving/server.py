@@ -55,7 +55,7 @@ class ServiceDefinition:
     implementation: object
     compat_routes: Callable[[HttpContext], list[BaseRoute]]
     console: console.Console
-    overrides: Callable[[HttpContext], list[BaseRoute]] | None = None
+    overrides: Callable[[HttpContext], list[BaseRoute]]
 
 
 class Server:
@@ -71,7 +71,7 @@ class Server:
         refusals, room = Refusals(), SharedLimits(SendBuffers(UNSENT_BYTES))
         http = HttpContext(services, callers, refusals, room, MESSAGE_BYTES, health.calls, health)
         routes = [
-            *(definition.overrides(http) if definition.overrides else ()),
+            *definition.overrides(http),
             *api_routes(definition.api.routes, http),
             *console.routes(definition.console),
             *definition.compat_routes(http),

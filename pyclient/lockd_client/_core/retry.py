@@ -166,12 +166,12 @@ def _verdict(failure: Failure) -> _Verdict:
 class AttemptLog:
     """Records the failed attempts of one call, to tell whether the call may have taken effect.
 
-    `request` is the id to attach to OutcomeUnknown. Pass `in_doubt` if an earlier call with that id may have taken
-    effect.
+    The caller sets `request` to the id to attach to OutcomeUnknown. Pass `in_doubt` if an earlier call with that id may
+    have taken effect.
     """
 
-    def __init__(self, repeat: Repeat, *, request: RequestId | None = None, in_doubt: bool = False) -> None:
-        self.request = request
+    def __init__(self, repeat: Repeat, *, in_doubt: bool = False) -> None:
+        self.request: RequestId | None = None
         self.in_doubt = in_doubt
         self._repeat = repeat
         self._last: Failure | None = None

@@ -5,27 +5,27 @@ import pytest
 from lockd.workflows.handover.names import BadName, DatabaseName
 
 SPECIES = [
-    # name, species, type, release of Ensembl Genomes, release, assembly
-    ("homo_sapiens_core_100_38", "homo_sapiens", "core", None, 100, "38"),
-    ("homo_sapiens_core_96_101", "homo_sapiens", "core", None, 96, "101"),
-    ("homo_sapiens_variation_100_37", "homo_sapiens", "variation", None, 100, "37"),
-    ("mus_musculus_rnaseq_99_38", "mus_musculus", "rnaseq", None, 99, "38"),
-    ("mus_musculus_cdna_99_38", "mus_musculus", "cdna", None, 99, "38"),
-    ("mus_musculus_otherfeatures_99_38", "mus_musculus", "otherfeatures", None, 99, "38"),
-    ("bacteria_0_collection_core_47_100_1", "bacteria_0_collection", "core", 47, 100, "1"),
-    ("canis_lupus_familiarisbasenji_funcgen_100_11", "canis_lupus_familiarisbasenji", "funcgen", None, 100, "11"),
-    ("arabidopsis_thaliana_core_48_101_11", "arabidopsis_thaliana", "core", 48, 101, "11"),
-    ("a_core_core_100_1", "a_core", "core", None, 100, "1"),
+    # name, species, type, release, assembly
+    ("homo_sapiens_core_100_38", "homo_sapiens", "core", 100, "38"),
+    ("homo_sapiens_core_96_101", "homo_sapiens", "core", 96, "101"),
+    ("homo_sapiens_variation_100_37", "homo_sapiens", "variation", 100, "37"),
+    ("mus_musculus_rnaseq_99_38", "mus_musculus", "rnaseq", 99, "38"),
+    ("mus_musculus_cdna_99_38", "mus_musculus", "cdna", 99, "38"),
+    ("mus_musculus_otherfeatures_99_38", "mus_musculus", "otherfeatures", 99, "38"),
+    ("bacteria_0_collection_core_47_100_1", "bacteria_0_collection", "core", 100, "1"),
+    ("canis_lupus_familiarisbasenji_funcgen_100_11", "canis_lupus_familiarisbasenji", "funcgen", 100, "11"),
+    ("arabidopsis_thaliana_core_48_101_11", "arabidopsis_thaliana", "core", 101, "11"),
+    ("a_core_core_100_1", "a_core", "core", 100, "1"),
 ]
 
 OF_MANY = [
-    # name, type, division, release of Ensembl Genomes, release
-    ("ensembl_compara_100", "compara", "vertebrates", None, 100),
-    ("ensembl_compara_plants_47_100", "compara", "plants", 47, 100),
-    ("ensembl_compara_pan_homology_47_100", "compara", "pan", 47, 100),
-    ("ensembl_compara_metazoa_100", "compara", "metazoa", None, 100),
-    ("ensembl_ancestral_100", "ancestral", "vertebrates", None, 100),
-    ("ensembl_ancestral_plants_47_100", "ancestral", "plants", 47, 100),
+    # name, type, division, release
+    ("ensembl_compara_100", "compara", "vertebrates", 100),
+    ("ensembl_compara_plants_47_100", "compara", "plants", 100),
+    ("ensembl_compara_pan_homology_47_100", "compara", "pan", 100),
+    ("ensembl_compara_metazoa_100", "compara", "metazoa", 100),
+    ("ensembl_ancestral_100", "ancestral", "vertebrates", 100),
+    ("ensembl_ancestral_plants_47_100", "ancestral", "plants", 100),
 ]
 
 BAD = [
@@ -52,18 +52,18 @@ BAD = [
 ]
 
 
-@pytest.mark.parametrize(("text", "species", "of_type", "genomes", "release", "assembly"), SPECIES)
-def test_a_species_database(text, species, of_type, genomes, release, assembly):
+@pytest.mark.parametrize(("text", "species", "of_type", "release", "assembly"), SPECIES)
+def test_a_species_database(text, species, of_type, release, assembly):
     name = DatabaseName.parse(text)
     assert (name.species, name.type, name.assembly, name.division) == (species, of_type, assembly, "")
-    assert (name.genomes_release, name.release) == (genomes, release)
+    assert name.release == release
 
 
-@pytest.mark.parametrize(("text", "of_type", "division", "genomes", "release"), OF_MANY)
-def test_a_database_of_many_species(text, of_type, division, genomes, release):
+@pytest.mark.parametrize(("text", "of_type", "division", "release"), OF_MANY)
+def test_a_database_of_many_species(text, of_type, division, release):
     name = DatabaseName.parse(text)
     assert (name.species, name.type, name.assembly, name.division) == ("", of_type, "", division)
-    assert (name.genomes_release, name.release) == (genomes, release)
+    assert name.release == release
 
 
 @pytest.mark.parametrize("text", BAD)
