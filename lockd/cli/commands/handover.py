@@ -95,9 +95,6 @@ def worker_command(**given: Any) -> None:
     run("handover", "worker", **given)
 
 
-# ---- submit
-
-
 @handover_command.command("submit", short_help="Submit a database for handover.")
 @click.argument("uri", type=TEXT)
 @click.option("--target", type=TEXT, default="", metavar="URI", help="Destination. Default: the staging server.")
@@ -192,9 +189,6 @@ def _with_password(uri: str) -> str:
     return f"{scheme}://{user}:{quote(secret, safe='')}@{location}"
 
 
-# ---- following
-
-
 def _follow_line(token: str) -> str:
     return command_line("handover get", token, "--follow")
 
@@ -240,9 +234,6 @@ def _activity(handover: Any) -> str:
 def _report_line(report: Any) -> str:
     level = "" if report.level == "INFO" else f"{report.level}: "
     return f"{timestamp(report.time_ms)}  {level}{escaped(report.message)}"
-
-
-# ---- inspecting and managing
 
 
 @handover_command.command("get", short_help="Show one handover and its reports.")

@@ -110,9 +110,6 @@ def _print_result(line: Line, found: Any, output: str, *, is_new: bool) -> None:
         click.echo(f"{word:9}  {escaped(found.token)}  {escaped(found.database)}")
 
 
-# ---- the file
-
-
 def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
     """Yields the handovers in a file, with `defaults` for any fields that they lack. Exits if a line is invalid."""
     from lockd_client._config import files

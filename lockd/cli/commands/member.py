@@ -164,9 +164,6 @@ def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -
         _warn_if_two_voters(_status(client))
 
 
-# ---- steps
-
-
 def _status(client: "LockdClient") -> "Status":
     """Returns the leader's status if possible, and otherwise the best available one.
 
@@ -265,9 +262,6 @@ def _is_member(status: "Status", node: int) -> bool:
 
 def _role(status: "Status", node: int) -> str:
     return next((member.part for member in status.members if member.node_id == node), "")
-
-
-# ---- output
 
 
 def _row(member: "Member") -> tuple[str, ...]:

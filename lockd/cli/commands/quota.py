@@ -148,9 +148,6 @@ def _requiring_quota_support() -> Iterator[None]:
         exits.fail(f"nothing was changed: {escaped(why)}", exits.ANSWER_IS_NO)
 
 
-# ---- output
-
-
 def _row(quota: "Quota") -> tuple[str, ...]:
     limits = [getattr(quota, field) for field in _LIMIT_FIELDS]
     used = [f"{limit.used} of {limit.most}" if limit else "" for limit in limits]

@@ -162,9 +162,6 @@ def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None
             exits.fail(_not_found(id), exits.ANSWER_IS_NO)
 
 
-# ---- writing the secret
-
-
 class _SecretWriter:
     """Writes a new token's secret to a file descriptor, or to stdout, and remembers whether that succeeded."""
 
@@ -204,9 +201,6 @@ def _destination(out: Path | None) -> Iterator[_SecretWriter]:
         os.close(descriptor)
         if not secret.is_written:
             out.unlink(missing_ok=True)
-
-
-# ---- output
 
 
 def _how_to_use(made: "NewToken", out: Path | None) -> str:

@@ -25,9 +25,6 @@ SHARED = "SHARED"
 """The value of `lockd_client.Mode.SHARED`. Importing that would load gRPC."""
 
 
-# ---- sentences
-
-
 def describe_holder(holder: "Holder") -> str:
     """Returns a line that says who holds a lock, for how long, until when and why."""
     shared = " shared" if holder.mode == SHARED else ""

@@ -60,8 +60,6 @@ class Signals:
             os.close(self._read_fd)
             os.close(self._write_fd)
 
-    # ---- sleep
-
     def sleep(self, seconds: float) -> None:
         """Sleeps until a signal arrives, `wake()` is called, or `seconds` have passed."""
         if select.select([self._read_fd], [], [], max(0.0, seconds))[0]:
@@ -72,8 +70,6 @@ class Signals:
         with self._writing, contextlib.suppress(BlockingIOError):  # A full pipe wakes the sleeper anyway.
             if self._is_open:
                 os.write(self._write_fd, b"\0")
-
-    # ---- job control
 
     @contextlib.contextmanager
     def job_control(self) -> Iterator[None]:
@@ -118,8 +114,6 @@ class Signals:
         """Cancels a pending stop, and sends SIGCONT to this process's whole group."""
         self.pending_stop = 0
         os.kill(0, signal.SIGCONT)
-
-    # ---- handlers
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if not self._child.is_started:

@@ -167,8 +167,6 @@ class EventService:
             jobs=counts(self._health.counts) if self._callers.covers(caller, [ALL_LOCKS]) else {},
         )
 
-    # ---- helpers
-
     async def _add_foreign_jobs(
         self, page: PageBuilder[pb.Job], process: str, before: int, convert: Callable[[event.EventJob], pb.Job | None]
     ) -> pb.ListResponse:
