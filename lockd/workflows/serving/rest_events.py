@@ -62,54 +62,54 @@ _STATUS = {
 }
 
 
-def overrides(calls: EventService, edge: HttpContext) -> list[BaseRoute]:
-    return [Route("/v1/jobs", _Submit(calls, edge), methods=["POST"])]
+def overrides(calls: EventService, context: HttpContext) -> list[BaseRoute]:
+    return [Route("/v1/jobs", _Submit(calls, context), methods=["POST"])]
 
 
 class _Submit:
     """Answers POST /v1/jobs. Unlike the generated route, it validates the event before protobuf parses it."""
 
-    def __init__(self, calls: EventService, edge: HttpContext) -> None:
-        self._calls, self._edge = calls, edge
+    def __init__(self, calls: EventService, context: HttpContext) -> None:
+        self._calls, self._context = calls, context
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        edge = self._edge
-        method, _ = edge.method(SERVICE, "Submit")
+        context = self._context
+        method, _ = context.method(SERVICE, "Submit")
 
         async def answer(caller: Caller) -> Response:
-            with edge.calls.count_refusals("Submit"):
-                body = await requests.json_body(scope, receive, edge.message_bytes)
-                given = CompatRequest(edge, caller, scope, body.strip() or b"{}").json().get("event", {})
+            with context.calls.count_refusals("Submit"):
+                body = await requests.json_body(scope, receive, context.message_bytes)
+                given = CompatRequest(context, caller, scope, body.strip() or b"{}").json().get("event", {})
                 message = await self._calls.parse(
                     given, caller, partial(messages.from_json, method.input_type, body, {})
                 )
-            found = await requests.cancel_on_disconnect(edge.invoke(SERVICE, "Submit", message, caller), receive)
+            found = await requests.cancel_on_disconnect(context.invoke(SERVICE, "Submit", message, caller), receive)
             return Response(messages.to_json(found), media_type="application/json")
 
-        await edge.serve(answer, scope, receive, send)
+        await context.serve(answer, scope, receive, send)
 
 
-def routes(calls: EventService, edge: HttpContext) -> list[BaseRoute]:
-    forms = {
-        "/ping": CompatEndpoint(edge, GET=_ping),
-        JOBS: CompatEndpoint(edge, POST=partial(_submit, calls)),
-        f"{JOBS}/{{process}}": CompatEndpoint(edge, GET=_list),
-        f"{JOBS}/{{process}}/{{id}}": CompatEndpoint(edge, GET=_get, DELETE=_delete),
-        f"{JOBS}/{{process}}/{{id}}/retry": CompatEndpoint(edge, POST=_retry),
-        "/events": CompatEndpoint(edge, GET=_events),
-        "/processes": CompatEndpoint(edge, GET=_processes),
+def routes(calls: EventService, context: HttpContext) -> list[BaseRoute]:
+    endpoints = {
+        "/ping": CompatEndpoint(context, GET=_ping),
+        JOBS: CompatEndpoint(context, POST=partial(_submit, calls)),
+        f"{JOBS}/{{process}}": CompatEndpoint(context, GET=_list),
+        f"{JOBS}/{{process}}/{{id}}": CompatEndpoint(context, GET=_get, DELETE=_delete),
+        f"{JOBS}/{{process}}/{{id}}/retry": CompatEndpoint(context, POST=_retry),
+        "/events": CompatEndpoint(context, GET=_events),
+        "/processes": CompatEndpoint(context, GET=_processes),
     }
     found: list[BaseRoute] = [root(lambda: JSONResponse({"title": TITLE}))]
-    return found + [Route(path, form, methods=form.methods) for path, form in forms.items()]
+    return found + [Route(path, endpoint, methods=endpoint.methods) for path, endpoint in endpoints.items()]
 
 
-async def _ping(_asked: CompatRequest) -> Response:
+async def _ping(_request: CompatRequest) -> Response:
     return JSONResponse({"status": "ok"})
 
 
-async def _submit(calls: EventService, asked: CompatRequest) -> Response:
+async def _submit(calls: EventService, request: CompatRequest) -> Response:
     """Answers POST /jobs. The response's `job_id`, which some clients read, is the id of the first process's job."""
-    given, wanted = asked.json(), asked.query("id", "if_running")
+    given, wanted = request.json(), request.query("id", "if_running")
     if_running = wanted.get("if_running", "wait").upper()
     if if_running not in ("WAIT", "REFUSE"):
         raise invalid(f"if_running is {if_running.lower()[:40]!r}; it must be wait or refuse")
@@ -119,22 +119,22 @@ async def _submit(calls: EventService, asked: CompatRequest) -> Response:
         message.event.update(given)
         return message
 
-    message = await calls.parse(given, asked.caller, build)
-    found: pb.SubmitResponse = await asked.invoke(SERVICE, "Submit", message)
+    message = await calls.parse(given, request.caller, build)
+    found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", message)
     processes = [{"process": job.process, "job": _id(job.id), "task": job.task} for job in found.jobs]
     return JSONResponse(
         {"event": mask_passwords(given), "processes": processes, "job_id": processes[0]["job"] if processes else None}
     )
 
 
-async def _list(asked: CompatRequest) -> Response:
-    asked.query()
-    process = asked.rest_of_path(JOBS)
+async def _list(request: CompatRequest) -> Response:
+    request.query()
+    process = request.rest_of_path(JOBS)
     found: list[Any] = []
     page, size = "", 0
     while len(found) < LISTED_MAX and size < LISTED_BYTES_MAX:
         message = pb.ListRequest(process=process, page_size=1000, page_token=page)
-        listed: pb.ListResponse = await asked.invoke(SERVICE, "List", message)
+        listed: pb.ListResponse = await request.invoke(SERVICE, "List", message)
         found += map(_job_json, listed.jobs)
         page, size = listed.next_page_token, size + listed.ByteSize()
         if not page:
@@ -143,47 +143,47 @@ async def _list(asked: CompatRequest) -> Response:
     return JSONResponse(found, headers={"Link": f'<../v1/jobs?{rest}>; rel="next"'})
 
 
-async def _get(asked: CompatRequest) -> Response:
-    wanted = asked.query("format", "email")
+async def _get(request: CompatRequest) -> Response:
+    wanted = request.query("format", "email")
     form = wanted.get("format")
     if form not in (None, "email", "failures"):
         raise invalid(f"format is {form[:40]!r}; it must be email or failures, if given")
-    process, id = _process_and_id(asked)
-    found: pb.GetResponse = await asked.invoke(SERVICE, "Get", pb.GetRequest(process=process, id=id))
+    process, id = _process_and_id(request)
+    found: pb.GetResponse = await request.invoke(SERVICE, "Get", pb.GetRequest(process=process, id=id))
     if form == "failures":
         return JSONResponse({"msg": found.job.message if found.job.state == pb.FAILED else ""})
     job_fields = _job_json(found.job)
     return JSONResponse({**job_fields, "email": wanted.get("email")} if form == "email" else job_fields)
 
 
-async def _delete(asked: CompatRequest) -> Response:
+async def _delete(request: CompatRequest) -> Response:
     """Deletes a job. The `kill` parameter of Ensembl's clients is accepted and ignored, as a deletion stops the job."""
-    asked.query("kill")
-    process, id = _process_and_id(asked)
-    await asked.invoke(SERVICE, "Delete", pb.DeleteRequest(process=process, id=id))
+    request.query("kill")
+    process, id = _process_and_id(request)
+    await request.invoke(SERVICE, "Delete", pb.DeleteRequest(process=process, id=id))
     return JSONResponse({"id": _id(id), "process": process})
 
 
-async def _retry(asked: CompatRequest) -> Response:
-    request_id = asked.query("request_id").get("request_id", "")
-    process, id = _process_and_id(asked)
+async def _retry(request: CompatRequest) -> Response:
+    request_id = request.query("request_id").get("request_id", "")
+    process, id = _process_and_id(request)
     message = pb.RetryRequest(process=process, id=id.removesuffix("/retry"), request_id=request_id)
-    found: pb.RetryResponse = await asked.invoke(SERVICE, "Retry", message)
+    found: pb.RetryResponse = await request.invoke(SERVICE, "Retry", message)
     return JSONResponse(_job_json(found.job))
 
 
-async def _events(asked: CompatRequest) -> Response:
-    found: pb.ListTypesResponse = await asked.invoke(SERVICE, "ListTypes", pb.ListTypesRequest())
+async def _events(request: CompatRequest) -> Response:
+    found: pb.ListTypesResponse = await request.invoke(SERVICE, "ListTypes", pb.ListTypesRequest())
     return JSONResponse([each.type for each in found.types])
 
 
-async def _processes(asked: CompatRequest) -> Response:
-    found: pb.ListTypesResponse = await asked.invoke(SERVICE, "ListTypes", pb.ListTypesRequest())
+async def _processes(request: CompatRequest) -> Response:
+    found: pb.ListTypesResponse = await request.invoke(SERVICE, "ListTypes", pb.ListTypesRequest())
     return JSONResponse(list(found.processes))
 
 
-def _process_and_id(asked: CompatRequest) -> tuple[str, str]:
-    process, _, id = asked.rest_of_path(JOBS).partition("/")
+def _process_and_id(request: CompatRequest) -> tuple[str, str]:
+    process, _, id = request.rest_of_path(JOBS).partition("/")
     return process, id
 
 

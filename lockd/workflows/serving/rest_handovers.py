@@ -81,13 +81,16 @@ class Rest:
         """Creates the API. A list shows the handovers of `release` by default, or all of them if it is None."""
         self._release, self._report = release, report
 
-    def routes(self, edge: HttpContext) -> list[BaseRoute]:
+    def routes(self, context: HttpContext) -> list[BaseRoute]:
         all, one = (
-            CompatEndpoint(edge, GET=self._list, POST=self._submit),
-            CompatEndpoint(edge, GET=_get, DELETE=_delete),
+            CompatEndpoint(context, GET=self._list, POST=self._submit),
+            CompatEndpoint(context, GET=_get, DELETE=_delete),
         )
-        ping = CompatEndpoint(edge, GET=_ping)
-        stop, restart = CompatEndpoint(edge, GET=_stop, POST=_stop), CompatEndpoint(edge, GET=_restart, POST=_restart)
+        ping = CompatEndpoint(context, GET=_ping)
+        stop, restart = (
+            CompatEndpoint(context, GET=_stop, POST=_stop),
+            CompatEndpoint(context, GET=_restart, POST=_restart),
+        )
         return [
             root(lambda: JSONResponse({"title": TITLE})),
             Route("/ping", ping, methods=ping.methods),
@@ -97,30 +100,30 @@ class Rest:
             *(Route(f"{base}/{{token}}{end}", one, methods=one.methods) for base in BASES for end in ("", "/")),
         ]
 
-    def overrides(self, edge: HttpContext) -> list[BaseRoute]:
+    def overrides(self, context: HttpContext) -> list[BaseRoute]:
         """Returns a POST /v1/handovers that also reports a body it cannot read, like any other rejected submission."""
-        method, _ = edge.method(SERVICE, "Submit")
+        method, _ = context.method(SERVICE, "Submit")
 
         async def submit(scope: Scope, receive: Receive, caller: Caller) -> Response:
-            body = await requests.json_body(scope, receive, edge.message_bytes)
+            body = await requests.json_body(scope, receive, context.message_bytes)
             try:
-                with edge.calls.count_refusals("Submit"):
+                with context.calls.count_refusals("Submit"):
                     message = messages.from_json(method.input_type, body, {})
             except Refused as refused:
                 reason = mask_passwords(str(refused))
                 await self._report(caller, {}, reason)
                 raise invalid(reason) from None
-            found = await requests.cancel_on_disconnect(edge.invoke(SERVICE, "Submit", message, caller), receive)
+            found = await requests.cancel_on_disconnect(context.invoke(SERVICE, "Submit", message, caller), receive)
             return Response(messages.to_json(found), media_type="application/json")
 
         class Submit:
             async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-                await edge.serve(partial(submit, scope, receive), scope, receive, send)
+                await context.serve(partial(submit, scope, receive), scope, receive, send)
 
         return [Route("/v1/handovers", Submit(), methods=["POST"])]
 
-    async def _list(self, asked: CompatRequest) -> Response:
-        wanted = asked.query("release", "format")
+    async def _list(self, request: CompatRequest) -> Response:
+        wanted = request.query("release", "format")
         release = wanted.get("release", str(self._release or 0))
         if not (release.isascii() and release.isdecimal() and len(release) < 9):
             raise invalid(f"release is {release[:40]!r}; it must be a number, such as 100")
@@ -128,35 +131,35 @@ class Rest:
         page = ""
         while len(found) < LISTED_MAX:
             message = pb.ListRequest(release=int(release), page_size=1000, page_token=page)
-            listed: pb.ListResponse = await asked.invoke(SERVICE, "List", message)
+            listed: pb.ListResponse = await request.invoke(SERVICE, "List", message)
             found += listed.handovers
             page = listed.next_page_token
             if not page:
                 break
         return JSONResponse([_handover_json(each, each.token, each.message, each.changed_ms) for each in found])
 
-    async def _submit(self, asked: CompatRequest) -> Response:
+    async def _submit(self, request: CompatRequest) -> Response:
         """Submits a handover. Unknown fields are ignored, because older clients send some."""
         fields: dict[str, str] = {}
         try:
-            body = asked.json()
+            body = request.json()
             _read_fields(body, fields)
             dry_run = body.get("dry_run", body.get("dryRun"))
             if not isinstance(dry_run, bool | None):
                 raise invalid("dry_run must be true or false")
         except Refused as refused:
-            await self._report(asked.caller, fields, str(refused))
+            await self._report(request.caller, fields, str(refused))
             raise
         if dry_run:
-            forecast = await asked.invoke(SERVICE, "DryRun", pb.SubmitRequest(**fields))
+            forecast = await request.invoke(SERVICE, "DryRun", pb.SubmitRequest(**fields))
             return JSONResponse(
                 MessageToDict(forecast, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
             )
-        found: pb.SubmitResponse = await asked.invoke(SERVICE, "Submit", pb.SubmitRequest(**fields))
+        found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", pb.SubmitRequest(**fields))
         return JSONResponse(found.handover.token)
 
 
-async def _ping(_asked: CompatRequest) -> Response:
+async def _ping(_request: CompatRequest) -> Response:
     return JSONResponse({"status": "ok"})
 
 
@@ -172,10 +175,10 @@ def _read_fields(body: Mapping[str, Any], fields: dict[str, str]) -> None:
         raise invalid(f"{wrong[0]} must be a string")
 
 
-async def _get(asked: CompatRequest) -> Response:
+async def _get(request: CompatRequest) -> Response:
     """Returns a list of one element: the newest ERROR since the last retry, or else the newest INFO."""
-    asked.query("format")
-    found: pb.GetResponse = await asked.invoke(SERVICE, "Get", pb.GetRequest(token=_token(asked)))
+    request.query("format")
+    found: pb.GetResponse = await request.invoke(SERVICE, "Get", pb.GetRequest(token=_token(request)))
     retries = [index for index, report in enumerate(found.reports) if report.message.startswith(RETRY_REQUESTED)]
     reports = found.reports[max(retries, default=0) :]
     for level in ("ERROR", "INFO"):
@@ -186,52 +189,52 @@ async def _get(asked: CompatRequest) -> Response:
     return JSONResponse([_handover_json(handover, handover.token, handover.message, handover.created_ms)])
 
 
-async def _stop(asked: CompatRequest) -> Response:
+async def _stop(request: CompatRequest) -> Response:
     """Cancels a handover. As in Ensembl's service, stopping one that has already failed is not an error."""
-    _refuse_unintended(asked)
-    token = asked.query("handover_token", "format").get("handover_token") or asked.rest_of_path("/jobs/stop")
+    _refuse_unintended(request)
+    token = request.query("handover_token", "format").get("handover_token") or request.rest_of_path("/jobs/stop")
     try:
-        handover = (await asked.invoke(SERVICE, "Cancel", pb.CancelRequest(token=token))).handover
+        handover = (await request.invoke(SERVICE, "Cancel", pb.CancelRequest(token=token))).handover
     except Refused as refused:
         if refused.reason is not Reason.BUSY:
             raise
-        handover = await _handover(asked, token)
+        handover = await _handover(request, token)
         return _outcome(handover, "" if handover.state == pb.FAILED else str(refused))
     return _outcome(handover)
 
 
-async def _restart(asked: CompatRequest) -> Response:
+async def _restart(request: CompatRequest) -> Response:
     """Retries a handover, cancelling it first if it is running. No task_name skips a step that has not succeeded."""
-    query = asked.query("handover_token", "task_name", "format")
+    query = request.query("handover_token", "task_name", "format")
     if not query.keys() & {"handover_token", "task_name"}:
         with suppress(Refused):  # a handover may have the ID "restart"
-            return await _get(asked)
-    _refuse_unintended(asked)
+            return await _get(request)
+    _refuse_unintended(request)
     token, task = query.get("handover_token"), query.get("task_name")
     if not token or task not in TASKS:
         raise invalid(f"handover_token and task_name are required; task_name is one of {', '.join(TASKS)}")
-    if (await _handover(asked, token)).state not in _ENDED:
-        await asked.invoke(SERVICE, "Cancel", pb.CancelRequest(token=token))
+    if (await _handover(request, token)).state not in _ENDED:
+        await request.invoke(SERVICE, "Cancel", pb.CancelRequest(token=token))
         try:
             async with asyncio.timeout(ROLLBACK_S):
-                while (await _handover(asked, token)).state not in _ENDED:  # noqa: ASYNC110 - another process ends it
+                while (await _handover(request, token)).state not in _ENDED:  # noqa: ASYNC110 - another process ends it
                     await asyncio.sleep(ROLLBACK_POLL_S)
         except TimeoutError:
             raise Refused(Reason.BUSY, "the handover is cancelled but still rolling back; restart it again") from None
     retry = pb.RetryRequest(token=token, recheck=task == "datacheck")
-    return _outcome((await asked.invoke(SERVICE, "Retry", retry)).handover)
+    return _outcome((await request.invoke(SERVICE, "Retry", retry)).handover)
 
 
-def _refuse_unintended(asked: CompatRequest) -> None:
+def _refuse_unintended(request: CompatRequest) -> None:
     """Refuses a HEAD, and a request caused by another site's page: Ensembl's API changes state on a plain GET."""
-    if asked.scope["method"] == "HEAD":
+    if request.scope["method"] == "HEAD":
         raise invalid("this path changes a handover, so it needs GET or POST")
-    if Headers(scope=asked.scope).get("sec-fetch-site", "none") not in ("none", "same-origin"):
+    if Headers(scope=request.scope).get("sec-fetch-site", "none") not in ("none", "same-origin"):
         raise Refused(Reason.PERMISSION_DENIED, "a page of another site may not stop or restart a handover")
 
 
-async def _handover(asked: CompatRequest, token: str) -> pb.Handover:
-    found: pb.GetResponse = await asked.invoke(SERVICE, "Get", pb.GetRequest(token=token))
+async def _handover(request: CompatRequest, token: str) -> pb.Handover:
+    found: pb.GetResponse = await request.invoke(SERVICE, "Get", pb.GetRequest(token=token))
     return found.handover
 
 
@@ -240,15 +243,15 @@ def _outcome(handover: pb.Handover, error: str = "") -> Response:
     return JSONResponse({"status": not error, "error": error, "spec": spec})
 
 
-async def _delete(asked: CompatRequest) -> Response:
-    token = _token(asked)
-    await asked.invoke(SERVICE, "Delete", pb.DeleteRequest(token=token))
+async def _delete(request: CompatRequest) -> Response:
+    token = _token(request)
+    await request.invoke(SERVICE, "Delete", pb.DeleteRequest(token=token))
     return JSONResponse(token)
 
 
-def _token(asked: CompatRequest) -> str:
-    base = next(base for base in BASES if asked.scope["path"].startswith(f"{base}/"))
-    return asked.rest_of_path(base).removesuffix("/")
+def _token(request: CompatRequest) -> str:
+    base = next(base for base in BASES if request.scope["path"].startswith(f"{base}/"))
+    return request.rest_of_path(base).removesuffix("/")
 
 
 def _handover_json(handover: pb.Handover, id: str, message: str, at_ms: int) -> Any:
@@ -308,10 +311,10 @@ def _compat_description() -> CompatApis:
     pinged = json_response("It is up.", {"type": "object"})
     paths: JsonObject = {"/ping": {"get": compat_operation(_TAG, "Check that the service is up", {"200": pinged})}}
     for base in BASES:
-        asks = schema("HandoverRequest")
+        body = schema("HandoverRequest")
         paths[base] = {
             "get": compat_operation(_TAG, "List handovers, newest first", {"200": listed}, release),
-            "post": compat_operation(_TAG, "Submit a handover", {"200": token}, request_body=asks),
+            "post": compat_operation(_TAG, "Submit a handover", {"200": token}, request_body=body),
         }
         paths[f"{base}/{{token}}"] = {
             "get": compat_operation(_TAG, "Get the last report of a handover", {"200": one, **missing}, by_token),

@@ -68,8 +68,8 @@ class Server:
         self._listen, self._callers, self._health = listen, callers, health
         (service,) = definition.api.protocol.services_by_name.values()
         services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (definition.implementation,)}
-        refusals, room = Refusals(), SharedLimits(SendBuffers(UNSENT_BYTES))
-        http = HttpContext(services, callers, refusals, room, MESSAGE_BYTES, health.calls, health)
+        refusals, shared_limits = Refusals(), SharedLimits(SendBuffers(UNSENT_BYTES))
+        http = HttpContext(services, callers, refusals, shared_limits, MESSAGE_BYTES, health.calls, health)
         routes = [
             *definition.overrides(http),
             *api_routes(definition.api.routes, http),
@@ -88,9 +88,9 @@ class Server:
         self._files.changed()
         limits = connection_limits(CONNECTIONS_MAX, serves_http=True, reserve=RESERVED_DESCRIPTORS)
         listener = HttpListener(_CollapseSlashes(web), listen.http, material, connections_max=limits.http)
-        edge = FrontEnd(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, health.calls)
+        front_end = FrontEnd(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, shared_limits, health.calls)
         self._listeners = Listeners(
-            services, edge, listener, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX
+            services, front_end, listener, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX
         )
         self._watch: asyncio.Future[None] | None = None
 
