@@ -79,6 +79,8 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
             elif name == "wait" and error.option_name in ("--wait", "-w"):
                 near = ["--timeout"]
             return [f"{name} has no option {error.option_name}", *_did_you_mean(typed, error.option_name, near)]
+        case click.BadOptionUsage() if "does not take" in error.message:
+            return [f"{error.option_name} does not take a value", *_example(command)]
         case click.BadOptionUsage():
             return [f"{error.option_name} requires a value", *_example(command)]
         case click.MissingParameter(param=click.Parameter() as param):

@@ -31,6 +31,7 @@ def test_the_command_that_was_meant(typed: tuple[str, ...], meant: str) -> None:
         (("lock",), "lockd: lock requires NAME..."),
         (("token", "create", "x"), "lockd: token create requires --role"),
         (("lock", "x", "--ttl"), "lockd: --ttl requires a value"),
+        (("lock", "x", "--shared=yes"), "lockd: --shared does not take a value"),
         (("lock", "x", "--ttl", "soon"), "lockd: --ttl: 'soon' is not a duration, such as 90 (seconds), 5m or 1h30m"),
         (("unlock", "x", "--token", "mine"), "lockd: --token: 'mine' is not a whole number"),
         (("list", "-o", "yaml"), "lockd: --output: 'yaml' is not one of 'text', 'json'"),
