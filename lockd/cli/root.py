@@ -104,18 +104,13 @@ def _handling_interrupts() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        sys.exit(_report_io_error(error))
+        if error.errno != errno.EPIPE:  # A reader such as `head` may close the pipe on purpose.
+            print_stderr(f"lockd: {escaped(str(error))}")
+        discard_output(sys.stdout)
+        sys.exit(exits.IO)
     except KeyboardInterrupt:
         print_stderr("")
         raise click.Abort from None
-
-
-def _report_io_error(error: OSError) -> int:
-    """Reports an I/O error, discards the buffered output, and returns the exit code."""
-    if error.errno != errno.EPIPE:  # A reader such as `head` may close the pipe on purpose.
-        print_stderr(f"lockd: {escaped(str(error))}")
-    discard_output(sys.stdout)
-    return exits.IO
 
 
 @click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"]})

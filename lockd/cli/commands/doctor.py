@@ -138,8 +138,7 @@ def _check_host_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
 
     if error := hosts.failure(host):
         yield Finding("names", f"{escaped(host)} does not resolve: {error}", "Check DNS and /etc/hosts.")
-        return
-    if not is_loopback(host) and all(map(is_loopback, hosts.addresses(host))):
+    elif not is_loopback(host) and all(map(is_loopback, hosts.addresses(host))):
         yield Finding("names", f"{escaped(host)} resolves to loopback", "It is another host, so fix /etc/hosts.")
 
 

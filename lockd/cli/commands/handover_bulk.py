@@ -83,7 +83,11 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
                 refused += 1
                 print_stderr(f"line {line.number}: {error.message}")
                 continue
-            _print_result(line, found, output, is_new=is_new)
+            if output == "json":
+                click.echo(as_json({"line": line.number, "is_new": is_new, **as_dict(found)}))
+            else:
+                word = "submitted" if is_new else "exists"
+                click.echo(f"{word:9}  {escaped(found.token)}  {escaped(found.database)}")
     if refused:
         exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
 
@@ -100,14 +104,6 @@ def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
         if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
             break
     return found.handover, not found.existed
-
-
-def _print_result(line: Line, found: Any, output: str, *, is_new: bool) -> None:
-    if output == "json":
-        click.echo(as_json({"line": line.number, "is_new": is_new, **as_dict(found)}))
-    else:
-        word = "submitted" if is_new else "exists"
-        click.echo(f"{word:9}  {escaped(found.token)}  {escaped(found.database)}")
 
 
 def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:

@@ -7,11 +7,8 @@ from lockd.cli.usage_errors import UnknownCommand
 
 def _complete_commands(context: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
     group = context.find_root().command
-    return (
-        [name for name in group.list_commands(context) if name.startswith(incomplete)]
-        if isinstance(group, click.Group)
-        else []
-    )
+    assert isinstance(group, click.Group)
+    return [name for name in group.list_commands(context) if name.startswith(incomplete)]
 
 
 @click.command("help", short_help="Show the help of a command.")

@@ -194,10 +194,9 @@ def enqueue_deliveries(connection: Connection, deliveries: Sequence[Delivery], n
         connection.execute(insert(tables.deliveries).values(row))
 
 
-def warn_queued(database: Database, refs: Sequence[JobRef], message: str) -> None:
-    """Adds a warning to queued jobs that explains why they have not started, unless it is already their message."""
+def warn_queued(database: Database, ref: JobRef, message: str) -> None:
+    """Adds a warning to a queued job that explains why it has not started, unless that is already its message."""
+    waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)
     with database.writing() as connection:
-        for ref in refs:
-            waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)
-            if connection.execute(update(_jobs).where(waits).values(message=message, **change_columns())).rowcount:
-                add_report(connection, ref.number, Level.WARN, message)
+        if connection.execute(update(_jobs).where(waits).values(message=message, **change_columns())).rowcount:
+            add_report(connection, ref.number, Level.WARN, message)

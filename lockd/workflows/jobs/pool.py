@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import structlog
@@ -166,17 +167,14 @@ class WorkerPool:
             log.error("a job cannot be processed and is skipped for now", job=ref.id, error=error_location(error))
             self._skip(ref, SKIP_S)
         finally:
-            self._forget(ref)
+            with self._changed:
+                del self._threads[ref.number]
+                self._woken = True
+                self._changed.notify_all()
 
     def _skip(self, ref: JobRef, seconds: float) -> None:
         with self._changed:
             self._skipped[ref.number] = time.monotonic() + seconds
-
-    def _forget(self, ref: JobRef) -> None:
-        with self._changed:
-            del self._threads[ref.number]
-            self._woken = True
-            self._changed.notify_all()
 
     def _on_error(self, error: Exception, ref: JobRef | None = None) -> None:
         """Backs off from starting jobs after an error, and reports the reason in the log and on the affected job."""
@@ -189,10 +187,8 @@ class WorkerPool:
             log.warning("cannot start jobs", reason=problem)
         self.problem = problem
         if ref is not None:
-            try:
-                claims.warn_queued(self._jobs.database, [ref], f"Waiting to start: {problem}")
-            except DatabaseDown:  # the reason is in the log
-                return
+            with suppress(DatabaseDown):  # the reason is in the log
+                claims.warn_queued(self._jobs.database, ref, f"Waiting to start: {problem}")
 
 
 def _describe_problem(error: Exception) -> str:

@@ -82,15 +82,11 @@ class Rest:
         self._release, self._report = release, report
 
     def routes(self, context: HttpContext) -> list[BaseRoute]:
-        all, one = (
-            CompatEndpoint(context, GET=self._list, POST=self._submit),
-            CompatEndpoint(context, GET=_get, DELETE=_delete),
-        )
+        all = CompatEndpoint(context, GET=self._list, POST=self._submit)
+        one = CompatEndpoint(context, GET=_get, DELETE=_delete)
         ping = CompatEndpoint(context, GET=_ping)
-        stop, restart = (
-            CompatEndpoint(context, GET=_stop, POST=_stop),
-            CompatEndpoint(context, GET=_restart, POST=_restart),
-        )
+        stop = CompatEndpoint(context, GET=_stop, POST=_stop)
+        restart = CompatEndpoint(context, GET=_restart, POST=_restart)
         return [
             root(lambda: JSONResponse({"title": TITLE})),
             Route("/ping", ping, methods=ping.methods),
