@@ -36,7 +36,7 @@ def open_backup(client: LockdClient, timeout: float) -> Source:
     read.
     """
     errors: list[LockdError] = []
-    cut_off: dict[str, int] = {}  # the applied index of each
+    cut_off: dict[str, int] = {}  # Maps each node that cannot reach a leader to its applied index.
     is_refused = False
     for endpoint, status in _of_one_cluster(_statuses(client, errors), len(client.endpoints)):
         if not status.leader_id:

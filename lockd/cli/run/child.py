@@ -46,7 +46,7 @@ class Child:
         # Some parents leave SIGCHLD ignored, which would discard the exit code.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._foreign_groups = {os.getpgrp()} | {process.group for process in _own_descendants()}
-        """The process groups that are not the command's: our own, and those that a shell started before it exec'd us.
+        """These process groups are not the command's: our own, and those that a shell started before it exec'd us.
         """
         if _IS_LINUX:
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)

@@ -45,7 +45,7 @@ class Signals:
 
     def __enter__(self) -> Self:
         for each in _FORWARDED:
-            if signal.getsignal(each) is not signal.SIG_IGN:  # as under nohup
+            if signal.getsignal(each) is not signal.SIG_IGN:  # An ignored signal stays ignored, as under nohup.
                 self._previous_handlers[each] = signal.signal(each, self._forward)
         self._previous_handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
         self._wakeup = signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)

@@ -35,7 +35,7 @@ def _from_value(value: Value) -> Any:
 
 
 def job_message(job: EventJob, bytes_max: int = RESPONSE_BYTES) -> pb.Job:
-    """Returns a job as a message. An event or output that would take it beyond `bytes_max` is named in `omitted`."""
+    """Converts a job to a message. An event or output that exceeds `bytes_max` is left out and named in `omitted`."""
     message = pb.Job(
         process=job.process,
         id=job.id,

@@ -58,7 +58,7 @@ log = structlog.get_logger("lockd.workflows")
 
 
 class EventService:
-    """The methods of EventService. Each raises Refused to answer with an error."""
+    """Implements the gRPC service EventService. A method raises Refused to reply with an error."""
 
     def __init__(
         self, api: JobApi, events: event.Events, callers: Callers, health: ServiceHealth, reject: Reject

@@ -34,7 +34,7 @@ log = structlog.get_logger("lockd.workflows")
 
 
 class HandoverService:
-    """The methods of HandoverService. Each raises Refused to answer with an error."""
+    """Implements the gRPC service HandoverService. A method raises Refused to reply with an error."""
 
     def __init__(
         self, api: JobApi, settings: handover.Settings, callers: Callers, health: ServiceHealth, reject: Reject
@@ -228,7 +228,7 @@ def _fields(message: pb.SubmitRequest) -> dict[str, str]:
 
 
 def reportable(given: Mapping[str, str]) -> dict[str, str]:
-    """Returns the fields of a rejected request for a report. Its URIs may be malformed, so all before an @ is cut."""
+    """Returns the fields of a rejected request for a report. Its URIs may be malformed, so text before an @ is cut."""
     fields = dict(given)
     for name in fields.keys() & {"src_uri", "tgt_uri"}:
         fields[name] = _safe_uri(fields[name])
@@ -244,7 +244,7 @@ def _safe_uri(uri: Any) -> str:
 
 
 def handover_message(job: Job) -> pb.Handover:
-    """Returns a job as a message, without passwords. What a damaged job lacks is left empty."""
+    """Returns a job as a message, without passwords. Fields that a damaged job lacks are left empty."""
     release = job.labels.get("release", "")
     return pb.Handover(
         token=job.id,

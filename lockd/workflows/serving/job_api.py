@@ -1,4 +1,4 @@
-"""The code that both services' APIs share: it runs blocking work in threads, and turns its errors into refusals."""
+"""Runs the blocking calls of both services' APIs in threads, and converts their errors to refusals."""
 
 import asyncio
 import time
