@@ -15,8 +15,8 @@ GRANTED, RELEASED = Granted(1, 60_000), Released(1, 0)
 
 
 def main() -> None:
-    apply._CHANGES[Acquire] = lambda txn, command: txn.answer(command.call, GRANTED)
-    apply._CHANGES[Release] = lambda txn, command: txn.answer(command.call, RELEASED)
+    apply._CHANGES[Acquire] = lambda _txn, _command: GRANTED
+    apply._CHANGES[Release] = lambda _txn, _command: RELEASED
     sys.argv = sys.argv[3:]
     runpy.run_module("lockd", run_name="__main__", alter_sys=True)
 

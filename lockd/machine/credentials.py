@@ -11,11 +11,7 @@ from lockd.machine.tables import Credential
 from lockd.machine.transaction import Transaction
 
 
-def create(txn: Transaction, command: CreateCredential) -> None:
-    txn.answer(command.call, _create(txn, command))
-
-
-def _create(txn: Transaction, command: CreateCredential) -> Outcome:
+def create(txn: Transaction, command: CreateCredential) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -38,11 +34,11 @@ def _create(txn: Transaction, command: CreateCredential) -> Outcome:
     return record_outcome(txn, command.request, CredentialCreated(id), token=id)
 
 
-def revoke(txn: Transaction, command: RevokeCredential) -> None:
+def revoke(txn: Transaction, command: RevokeCredential) -> Outcome:
     credential = txn.state.credentials.get(command.id)
     if credential is not None:
         txn.state.drop_credential(credential)
-    txn.answer(command.call, CredentialRevoked(credential is not None))
+    return CredentialRevoked(credential is not None)
 
 
 def list_credentials(state: State, command: ListCredentials) -> Credentials:
@@ -62,5 +58,5 @@ def list_credentials(state: State, command: ListCredentials) -> Credentials:
     return Credentials(entries, page[-1].id if len(found) > len(page) else 0)
 
 
-def deny(txn: Transaction, command: Deny) -> None:
-    txn.answer(command.call, Refusal.DENIED if command.is_known else Refusal.UNKNOWN_CALLER)
+def deny(_txn: Transaction, command: Deny) -> Outcome:
+    return Refusal.DENIED if command.is_known else Refusal.UNKNOWN_CALLER

@@ -50,11 +50,7 @@ def validate_acquire(command: Acquire) -> str:
     return check_ttl(command.ttl_ms)
 
 
-def acquire(txn: Transaction, command: Acquire) -> None:
-    txn.answer(command.call, _acquire(txn, command), command.request.key)
-
-
-def _acquire(txn: Transaction, command: Acquire) -> Outcome:
+def acquire(txn: Transaction, command: Acquire) -> Outcome:
     node = txn.state.nodes.get(NodeKey(command.call.node, command.call.life))
     if node is None or node.ending:
         return Refusal.STALE_NODE
@@ -210,11 +206,7 @@ def _release_once(txn: Transaction, hold: Hold, *, reason: str = "") -> int:
 # -- Release, Cancel, Withdraw, Renew
 
 
-def release(txn: Transaction, command: Release) -> None:
-    txn.answer(command.call, _release(txn, command))
-
-
-def _release(txn: Transaction, command: Release) -> Outcome:
+def release(txn: Transaction, command: Release) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -246,11 +238,7 @@ def _hold_to_release(state: State, command: Release) -> Hold | None:
     return hold if command.force or hold.key.caller == caller else None
 
 
-def cancel(txn: Transaction, command: Cancel) -> None:
-    txn.answer(command.call, _cancel(txn, command))
-
-
-def _cancel(txn: Transaction, command: Cancel) -> Outcome:
+def cancel(txn: Transaction, command: Cancel) -> Outcome:
     state = txn.state
     if is_answered(txn, command.key):
         return Refusal.ANSWERED
@@ -266,7 +254,7 @@ def _cancel(txn: Transaction, command: Cancel) -> Outcome:
     return Cancelled()
 
 
-def withdraw(txn: Transaction, command: Withdraw) -> None:
+def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
     """Removes the waiter or releases the hold of a call that has ended, unless a retry has taken over the request."""
     state = txn.state
     record = state.records.get(command.key)
@@ -279,14 +267,10 @@ def withdraw(txn: Transaction, command: Withdraw) -> None:
         if hold and hold.call == command.ended and not hold.session:
             txn.expire_record(replace(record, outcome="Withdrawn"))
             txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn")
-    txn.answer(command.call, Passed())
+    return Passed()
 
 
-def renew(txn: Transaction, command: Renew) -> None:
-    txn.answer(command.call, _renew(txn, command))
-
-
-def _renew(txn: Transaction, command: Renew) -> Outcome:
+def renew(txn: Transaction, command: Renew) -> Outcome:
     state = txn.state
     hold = state.holds.get(command.token)
     if hold is None or hold.key.caller != command.caller:

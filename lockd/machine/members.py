@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from lockd.machine.commands import ChangeMember
-from lockd.machine.outcomes import MemberChanged
+from lockd.machine.outcomes import MemberChanged, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import LEARNER, REMOVED, VOTER, Member
 from lockd.machine.transaction import Transaction
@@ -33,7 +33,7 @@ def validate(command: ChangeMember) -> str:
     )
 
 
-def change(txn: Transaction, command: ChangeMember) -> None:
+def change(txn: Transaction, command: ChangeMember) -> Outcome:
     state = txn.state
     if not command.refused and command.after == state.scalars.member_changes and _is_legal_step(state, command):
         if not state.members:
@@ -44,7 +44,7 @@ def change(txn: Transaction, command: ChangeMember) -> None:
                 state.put_member(Member(other.disk, other.node, REMOVED))
         state.put_member(Member(command.disk, command.node, command.part))
         state.set_scalars(member_changes=command.after + 1)
-    txn.answer(command.call, MemberChanged(command.refused, command.is_passing))
+    return MemberChanged(command.refused, command.is_passing)
 
 
 def _is_legal_step(state: State, command: ChangeMember) -> bool:

@@ -32,11 +32,7 @@ def validate(command: SetQuota) -> str:
     return ""
 
 
-def set_quota(txn: Transaction, command: SetQuota) -> None:
-    txn.answer(command.call, _set(txn, command))
-
-
-def _set(txn: Transaction, command: SetQuota) -> Outcome:
+def set_quota(txn: Transaction, command: SetQuota) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)

@@ -1,32 +1,31 @@
 """Maintains the registry, which gives each registered client or resource name an ID that is never reused."""
 
 from lockd.machine.commands import ListRegistered, Register, RegistryKind, Unregister
-from lockd.machine.outcomes import Registered, Unregistered
+from lockd.machine.outcomes import Outcome, Registered, Unregistered
 from lockd.machine.state import State
 from lockd.machine.tables import RegistryEntry
 from lockd.machine.transaction import Transaction
 
 
-def register(txn: Transaction, command: Register) -> None:
+def register(txn: Transaction, command: Register) -> Outcome:
     state = txn.state
     id = state.registered(command.kind, command.name)
     if not id:
         id = state.scalars.last_entry_id + 1
         state.set_scalars(last_entry_id=id)
         state.put_entry(RegistryEntry(id, command.kind, command.name))
-    txn.answer(command.call, Registered(command.kind, ((id, command.name),)))
+    return Registered(command.kind, ((id, command.name),))
 
 
-def unregister(txn: Transaction, command: Unregister) -> None:
+def unregister(txn: Transaction, command: Unregister) -> Outcome:
     state = txn.state
     entry = state.registry.get(command.id)
     if entry is None or entry.kind is not command.kind:
-        txn.answer(command.call, Unregistered(found=False))
-        return
+        return Unregistered(found=False)
     in_use = _is_in_use(state, entry)
     if not in_use:
         state.drop_entry(entry)
-    txn.answer(command.call, Unregistered(found=True, in_use=in_use))
+    return Unregistered(found=True, in_use=in_use)
 
 
 def _is_in_use(state: State, entry: RegistryEntry) -> bool:

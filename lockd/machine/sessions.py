@@ -12,11 +12,7 @@ from lockd.machine.tables import Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Transaction
 
 
-def open_session(txn: Transaction, command: OpenSession) -> None:
-    txn.answer(command.call, _open(txn, command))
-
-
-def _open(txn: Transaction, command: OpenSession) -> Outcome:
+def open_session(txn: Transaction, command: OpenSession) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -37,32 +33,31 @@ def _open(txn: Transaction, command: OpenSession) -> Outcome:
     return record_outcome(txn, command.request, Opened(id, command.ttl_ms, command.ttl_ms), token=id)
 
 
-def keep_alive(txn: Transaction, command: KeepAlive) -> None:
+def keep_alive(txn: Transaction, command: KeepAlive) -> Outcome:
     state = txn.state
     lease = state.session(command.session, command.caller)
     if lease is None:
-        txn.answer(command.call, SessionEnded())
-        return
+        return SessionEnded()
     deadline_ms = txn.now + lease.ttl_ms
     if deadline_ms > lease.deadline_ms:
         state.put_lease(replace(lease, deadline_ms=deadline_ms))
-    txn.answer(command.call, Kept(state.remaining_ms(lease.id)))
+    return Kept(state.remaining_ms(lease.id))
 
 
-def close_session(txn: Transaction, command: CloseSession) -> None:
+def close_session(txn: Transaction, command: CloseSession) -> Outcome | None:
     """Starts to end a session. The call is answered once all its waiters and holds are gone, perhaps entries later."""
     lease = txn.state.leases.get(command.session)
     if lease is None or not lease.is_session or lease.caller != command.caller:
-        txn.answer(command.call, Closed())
-        return
+        return Closed()
     if lease.closer is not None and lease.closer != command.call:
         txn.answer(lease.closer, Superseded())
     closing = replace(lease, ending=True, closed=lease.closed or not lease.ending, closer=command.call)
     txn.state.put_lease(closing)
     end_lease(txn, closing)
+    return None
 
 
-def open_node(txn: Transaction, command: OpenNode) -> None:
+def open_node(txn: Transaction, command: OpenNode) -> Outcome:
     """Opens or renews a node's lease.
 
     This also ends the leases of earlier incarnations of the node, and so withdraws their waiters that have no session.
@@ -75,7 +70,6 @@ def open_node(txn: Transaction, command: OpenNode) -> None:
         end_node(txn, node)
     present = state.nodes.get(mine)
     if present is not None and present.ending:
-        txn.answer(command.call, Refusal.STALE_NODE)  # the next entries finish ending the old lease
-        return
+        return Refusal.STALE_NODE  # the next entries finish ending the old lease
     state.put_node(NodeLease(mine.node, mine.life, txn.now + NODE_LEASE_MS))
-    txn.answer(command.call, Passed())
+    return Passed()

@@ -22,7 +22,7 @@ from tests.simulation.client import SimClient
 Off = Iterator[None]
 
 
-def patch_handler(kind: type[c.Command], handler: Callable[[Transaction, Any], None]) -> Any:
+def patch_handler(kind: type[c.Command], handler: Callable[[Transaction, Any], Outcome]) -> Any:
     """Replaces the state machine's handler for one kind of command. Fails if it has none."""
     assert kind in applying._CHANGES
     return patch.dict(applying._CHANGES, {kind: handler})
@@ -47,15 +47,16 @@ def a_withdrawal_names_no_call() -> Off:
     """A withdrawal takes effect even if another attempt has taken over the wait or the grant."""
     withdraw = locking.withdraw
 
-    def for_any_call(turn: Transaction, ask: c.Withdraw) -> None:
+    def for_any_call(turn: Transaction, ask: c.Withdraw) -> Outcome:
         state = turn.state
         hold = state.holds.get(state.records[ask.key].token) if ask.key in state.records else None
         present = state.waiters.get(ask.key) or hold
         call = present.call if present else None
-        withdraw(turn, replace(ask, ended=call or ask.ended))
+        outcome = withdraw(turn, replace(ask, ended=call or ask.ended))
         if hold and hold.call is None and hold.token in state.holds:
             state.put_hold(replace(hold, call=ask.ended))
             withdraw(turn, ask)
+        return outcome
 
     with patch_handler(c.Withdraw, for_any_call):
         yield
@@ -140,11 +141,12 @@ def a_cancel_of_the_unseen_is_forgotten() -> Off:
     """A Cancel for an unknown id is forgotten, so a Lock that arrives later under this id is granted."""
     cancel = locking.cancel
 
-    def forgetting(turn: Transaction, ask: c.Cancel) -> None:
+    def forgetting(turn: Transaction, ask: c.Cancel) -> Outcome:
         unseen = ask.key not in turn.state.records
-        cancel(turn, ask)
+        outcome = cancel(turn, ask)
         if unseen and ask.key in turn.state.records:
             turn.state.drop_record(turn.state.records[ask.key])
+        return outcome
 
     with patch_handler(c.Cancel, forgetting):
         yield
