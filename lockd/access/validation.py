@@ -42,8 +42,7 @@ def check_metadata(metadata: Iterable[tuple[str, str]], limits: Limits) -> None:
 
 
 def check_ttl(ttl_ms: int, limits: Limits, *, may_be_zero: bool) -> None:
-    if ttl_ms == 0 and may_be_zero:
-        return
+    """Raises Refused if a TTL is out of range. `may_be_zero` makes the message offer 0, which the caller handles."""
     if not limits.ttl_min_ms <= ttl_ms <= limits.ttl_max_ms:
         zero = "0 (no expiry) or " if may_be_zero else ""
         limit = "ttl_min_ms" if ttl_ms < limits.ttl_min_ms else "ttl_max_ms"

@@ -15,7 +15,6 @@ class ConfigError(Exception):
     def __init__(self, field: str, what: str, source: str = "") -> None:
         super().__init__(f"{source}: {field}: {what}" if source else f"{field}: {what}")
         self.field = field
-        self.source = source
 
 
 def address(host: str, port: int) -> str:

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from lockd.machine.commands import Mode
 from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, WAITERS_PER_ENTRY
 from lockd.machine.outcomes import Closed, EventKind, SessionEnded, Withdrawn
-from lockd.machine.state import State
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Transaction
 
@@ -32,14 +31,6 @@ def expire_due(txn: Transaction) -> None:
     _expire_leases(txn)
     _expire_records(txn)
     txn.grant_waiters()
-
-
-def more_is_due(state: State) -> bool:
-    """Returns whether expiry is unfinished, so that another entry would expire more even without
-    advancing the clock.
-    """
-    deadline = state.next_deadline_ms()
-    return deadline is not None and deadline < state.scalars.clock_ms
 
 
 def end_lease(txn: Transaction, lease: Lease) -> None:

@@ -20,10 +20,6 @@ class Histogram:
         self._counts[bisect_left(self._bounds, value)] += 1
         self.sum += value
 
-    @property
-    def count(self) -> int:
-        return sum(self._counts)
-
     def buckets(self) -> list[tuple[str, float]]:
         """Returns (upper bound, cumulative count) pairs, as Prometheus expects them."""
         return list(zip([*map(str, map(float, self._bounds)), "+Inf"], accumulate(self._counts), strict=True))

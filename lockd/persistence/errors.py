@@ -22,7 +22,6 @@ class StoreInUse(StoreError):
     """Another process has locked the data directory."""
 
     def __init__(self, path: Path) -> None:
-        self.path = path
         super().__init__(
             f"data directory {path} is in use by another process. Stop the lockd that is using it, "
             "or give this node its own directory."
@@ -33,7 +32,6 @@ class StoreCorrupt(StoreError):
     """Records that were acknowledged are missing or damaged."""
 
     def __init__(self, path: Path, damage: str, remedy: str = REMEDY) -> None:
-        self.path = path
         self.damage = damage
         super().__init__(f"data directory {path} is damaged: {damage}. {remedy}")
 
@@ -42,9 +40,6 @@ class StoreTooNew(StoreError):
     """The data directory was written by a later version of lockd, in a format that this version cannot read."""
 
     def __init__(self, path: Path, *, found: int, known: int) -> None:
-        self.path = path
-        self.found = found
-        self.known = known
         super().__init__(
             f"data directory {path} was written in format {found}; this lockd reads formats up to {known}. "
             "Run the lockd version that wrote it, or a later one."
@@ -55,9 +50,6 @@ class StoreForeign(StoreError):
     """The data directory belongs to another node."""
 
     def __init__(self, path: Path, *, found: int, wanted: int) -> None:
-        self.path = path
-        self.found = found
-        self.wanted = wanted
         super().__init__(
             f"data directory {path} belongs to node {found}; this is node {wanted}. "
             "Check --id and --data-dir: using another node's votes would break the cluster's guarantees."
@@ -72,8 +64,6 @@ class StoreFailed(StoreError):
     """
 
     def __init__(self, path: Path, reason: str) -> None:
-        self.path = path
-        self.reason = reason
         super().__init__(
             f"{path}: {reason}. All acknowledged writes are on disk. Fix the cause (free space, limits, permissions, "
             "the device) and restart this node."

@@ -168,8 +168,6 @@ class LevelStore(Store):
         self._db = db
         self._ack_file = ack_file
         self._newest = newest
-        # The first batch is the identity record, so a store with only that batch still counts as blank.
-        self._was_blank = newest <= 1
         self._offload = offload
         self._failure: StoreError | None = None
         self._writing = threading.Lock()
@@ -181,22 +179,17 @@ class LevelStore(Store):
         """
         records = {IDENTITY: identity, **before}
         self._commit(records, self._build_batch(records))
-        self._was_blank = not before
-
-    @property
-    def was_blank(self) -> bool:
-        return self._was_blank
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._reader.scan(lambda: self._db, prefix, start)
 
-    async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
+    async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         if batch and min(batch) < FIRST_KEY:
             raise bad_key(min(batch))
         self._reader.refuse_if_closed()
         if not batch:
             return
-        if self._offload is None or (inline and len(batch) < OFFLOAD_RECORDS):
+        if self._offload is None or len(batch) < OFFLOAD_RECORDS:
             self._commit(batch, self._build_batch(batch))
         else:
             await self._offload(partial(self._commit, dict(batch), self._build_batch(batch)))

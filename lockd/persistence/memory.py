@@ -28,24 +28,18 @@ class MemoryStore(Store):
 
     def __init__(self, records: Mapping[bytes, bytes] | None = None) -> None:
         self._records = dict(records or {})
-        self._was_blank = not self._records
         self._closed = False
-
-    @property
-    def was_blank(self) -> bool:
-        return self._was_blank
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         checked_prefix(prefix)
         self._refuse_if_closed()
         return _sorted(self._records, prefix, start)
 
-    async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
+    async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         if batch and min(batch) < FIRST_KEY:
             raise bad_key(min(batch))
-        operations = dict(batch)
         self._refuse_if_closed()
-        for key, value in operations.items():
+        for key, value in batch.items():
             if value is None:
                 self._records.pop(key, None)
             else:

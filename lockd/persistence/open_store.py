@@ -38,7 +38,7 @@ _REMEDY_FOR_TRUNCATION = (
 def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> LevelStore:
     """Opens the store in a directory, which is created with mode 0700 if it is missing.
 
-    This blocks while it reads and checks every record. `offload` runs large writes, and those with `inline=False`.
+    This blocks while it reads and checks every record. `offload` runs large writes in a thread.
 
     Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign or StoreFailed. No readable record is changed in any of
     these cases.

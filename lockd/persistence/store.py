@@ -33,24 +33,17 @@ class View(ABC):
 class Store(ABC):
     """An ordered key-value store. Keys must not be empty or begin with a zero byte."""
 
-    @property
-    @abstractmethod
-    def was_blank(self) -> bool:
-        """Whether the store had never been written to when it was opened, as on a new node or one that lost its
-        disk.
-        """
-
     @abstractmethod
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Works like View.scan(), on the store as it is at this call. Later writes do not appear in the scan."""
 
     @abstractmethod
-    async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
+    async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         """Applies a batch atomically, and returns once it is on disk. A value of None deletes its key.
 
         An empty batch writes nothing. Await one write before starting the next, because concurrent writes may happen in
-        either order. With `inline=False` or a large batch, the blocking part runs through the store's `offload`, if it
-        has one. Cancelling such a write does not stop it.
+        either order. For a large batch, the blocking part runs through the store's `offload`, if it has one.
+        Cancelling such a write does not stop it.
 
         After ValueError (for an invalid key) or StoreClosed, nothing was written. After StoreFailed or StoreCorrupt,
         the batch may or may not be present at the next open, and the store refuses all later writes.

@@ -17,6 +17,7 @@ from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.state import State
 from tests.machine.driver import EXCLUSIVE, SHARED, client_key, free_key, whole
+from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
 from tests.machine.model_state import Limits
 
@@ -403,7 +404,7 @@ class Comparison:
         pending += [waiter.until_ms for waiter in model.waiters if waiter.until_ms]
         pending += [delay.until_ms for delay in model.delays.values()]
         assert self.state.next_deadline_ms() == min(pending, default=None)
-        assert machine.more_is_due(self.state) == (min(pending, default=model.now) < model.now)
+        assert more_is_due(self.state) == (min(pending, default=model.now) < model.now)
 
 
 def without_cycle(answer: o.Answer) -> o.Answer:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from lockd.machine.apply import more_is_due
 from lockd.machine.constants import LEASES_PER_ENTRY
 from lockd.machine.outcomes import Granted, HeldByOther, NotHeld, Refusal, Released, Renewed
 from tests.machine.driver import FOREVER, ended, lock, outcomes, renew, unlock, whole
+from tests.machine.expiry import more_is_due
 
 
 def test_a_lease_ends_when_the_clock_is_past_its_deadline_and_not_at_it(machine):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from lockd.machine.apply import more_is_due
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Granted, Lost, Passed, Queued, Refusal, Superseded, TimedOut, Withdrawn
 from lockd.machine.tables import NodeKey
@@ -19,6 +18,7 @@ from tests.machine.driver import (
     whole,
     withdraw,
 )
+from tests.machine.expiry import more_is_due
 
 
 @pytest.fixture

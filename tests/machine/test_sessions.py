@@ -2,7 +2,6 @@
 
 import pytest
 
-from lockd.machine.apply import more_is_due
 from lockd.machine.outcomes import (
     Cancelled,
     Closed,
@@ -36,6 +35,7 @@ from tests.machine.driver import (
     unlock,
     whole,
 )
+from tests.machine.expiry import more_is_due
 
 
 def test_a_session_is_opened_with_a_lease(machine):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from lockd.machine.apply import more_is_due
 from lockd.machine.outcomes import Conflict, Granted, HeldByOther, Queued, SessionEnded, TimedOut
 from tests.machine.driver import FOREVER, SHARED, granted, lock, outcomes, unlock
+from tests.machine.expiry import more_is_due
 
 
 def test_without_a_wait_the_answer_comes_at_once(machine):

@@ -37,22 +37,21 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     opened.close()
 
 
-def write(store: Store, batch: Batch, *, inline: bool = True) -> None:
-    asyncio.run(store.write(batch, inline=inline))
+def write(store: Store, batch: Batch) -> None:
+    asyncio.run(store.write(batch))
 
 
 def everything(store: Store) -> dict[bytes, bytes]:
     return dict(store.scan(b""))
 
 
-def test_it_is_what_the_raft_room_asks_for(store: Store):
+def test_it_implements_the_interface_that_the_replica_needs(store: Store):
     asked_for: ports.Store = store
     view: ports.View = asked_for.view()
     view.close()
 
 
-def test_a_new_store_is_blank_and_shows_no_bookkeeping(store: Store):
-    assert store.was_blank
+def test_a_new_store_shows_no_bookkeeping(store: Store):
     assert everything(store) == {}
 
 
@@ -176,7 +175,7 @@ def test_the_twin_can_begin_with_what_an_earlier_life_wrote():
     earlier = {b"a": b"1"}
     store = MemoryStore(earlier)
     write(store, {b"a": None})
-    assert not store.was_blank
+    assert everything(store) == {}
     assert earlier == {b"a": b"1"}
 
 
@@ -190,18 +189,6 @@ def test_what_was_written_is_there_after_reopening(tmp_path: Path):
     store.close()
     again = level(tmp_path)
     assert everything(again) == {b"b": b"2"}
-    again.close()
-
-
-def test_a_store_that_was_opened_and_never_written_to_is_still_blank(tmp_path: Path):
-    level(tmp_path).close()
-    store = level(tmp_path)
-    assert store.was_blank
-    write(store, {b"a": b"1"})
-    assert store.was_blank
-    store.close()
-    again = level(tmp_path)
-    assert not again.was_blank
     again.close()
 
 
@@ -221,11 +208,8 @@ def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
     store = open_store(tmp_path, node_id=1, offload=offload)
     write(store, {b"a": b"1"})
     assert offloaded == []
-    write(store, {b"b": b"2"}, inline=False)
-    assert len(offloaded) == 1
-    assert everything(store) == {b"a": b"1", b"b": b"2"}
     write(store, {b"%d" % number: b"" for number in range(OFFLOAD_RECORDS)})
-    assert (len(offloaded), len(everything(store))) == (2, 2 + OFFLOAD_RECORDS)
+    assert (len(offloaded), len(everything(store))) == (1, 1 + OFFLOAD_RECORDS)
     store.close()
 
 
@@ -237,7 +221,8 @@ def test_writes_that_overlap_against_the_rules_leave_no_hole(tmp_path: Path):
         )
 
         async def overlap() -> None:
-            await asyncio.gather(*(store.write({b"%d" % n: b""}, inline=n % 3 == 0) for n in range(30)))
+            padding: Batch = {b"absent %d" % n: None for n in range(OFFLOAD_RECORDS)}  # sends a write to the pool
+            await asyncio.gather(*(store.write({b"%d" % n: b"", **(padding if n % 3 else {})}) for n in range(30)))
 
         asyncio.run(overlap())
         store.close()
