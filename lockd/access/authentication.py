@@ -32,15 +32,10 @@ class Authenticator(Protocol):
         ...
 
 
-def _is_never_node(_names: frozenset[str]) -> bool:
-    """Reports that a certificate is not a node's. It is the default where client certificates are not required."""
-    return False
-
-
 class Authentication:
     """Authenticates callers against the access tokens and client certificates that the cluster accepts."""
 
-    def __init__(self, policy: AccessPolicy, catch_up: CatchUp, is_node: IsNode = _is_never_node) -> None:
+    def __init__(self, policy: AccessPolicy, catch_up: CatchUp, is_node: IsNode) -> None:
         """Sets up authentication with two callbacks.
 
         `catch_up` waits until this node has applied everything committed so far, and returns whether that succeeded.

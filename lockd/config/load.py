@@ -91,17 +91,14 @@ def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]
     return replace(config, auth=auth, limits=limits, peer_secret=secret, warnings=config.warnings + warnings)
 
 
-def inspect_config(
-    flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLookups | None = None
-) -> tuple[Config, tuple[str, ...]]:
+def inspect_config(flags: Flags, hosts: HostLookups) -> tuple[Config, tuple[str, ...]]:
     """Returns the configuration without its secrets, and the warnings that load() would give.
 
     Unlike load(), this creates no files. Raises ConfigError if the configuration is invalid.
     """
     assert flags.cluster is not None
-    cluster = parse(read_cluster(flags.cluster), str(flags.cluster))
-    hosts = hosts or HostLookups()
-    config = resolve(cluster, flags, os.environ if environ is None else environ, hosts.is_local)
+    cluster = _cluster(flags)
+    config = resolve(cluster, flags, os.environ, hosts.is_local)
     warnings = config.warnings + _loopback_warnings(config, hosts) + check_certificates(config, cluster.source)
     if cluster.peer_secret_file is not None:
         warnings += read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)[1]

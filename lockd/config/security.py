@@ -160,9 +160,9 @@ def _choice(
 # ---- reading token files
 
 
-def reread_tokens(auth: Auth, source: str = "") -> Auth:
+def reread_tokens(auth: Auth) -> Auth:
     """Returns `auth` with the hashes of the current token files. Raises ConfigError if any of them is invalid."""
-    return read_tokens(auth, source)[0]
+    return read_tokens(auth, "")[0]
 
 
 def read_tokens(auth: Auth, source: str) -> tuple[Auth, tuple[str, ...]]:

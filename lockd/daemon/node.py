@@ -38,8 +38,8 @@ from lockd.pki.files import Material
 from lockd.pki.names import identifies_node
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
 from lockd.raft.history.pruning import IN_MEMORY, Retention
-from lockd.raft.replica import Replica, Settings
-from lockd.raft.settings import Timing
+from lockd.raft.replica import Replica
+from lockd.raft.settings import Settings, Timing
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.tls import Security, contexts
 from lockd.server.listener import CONNECTIONS, ServerOptions

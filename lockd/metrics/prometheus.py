@@ -1,7 +1,7 @@
 """Defines the names, units and help texts of a node's Prometheus metrics, and renders them."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 
 from prometheus_client import GCCollector, ProcessCollector
@@ -71,7 +71,7 @@ class Sources:
     state_bytes_max: int
     expires: Callable[[], datetime | None]
     """Returns when the node's certificate expires, or None without TLS."""
-    disk: Disk = field(default_factory=lambda: Disk(None))
+    disk: Disk
 
 
 class Exporter:

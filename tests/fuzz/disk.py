@@ -25,7 +25,8 @@ from lockd.persistence.leveldb import ACK_FILE_NAME, LevelStore, plyvel
 from lockd.persistence.open_store import open_store
 from lockd.persistence.snapshot_files import SnapshotDirectory
 from lockd.raft.errors import Fatal
-from lockd.raft.replica import Replica, Settings
+from lockd.raft.replica import Replica
+from lockd.raft.settings import Settings
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.fuzz.driving import drive, weighted

@@ -18,8 +18,8 @@ from lockd.raft.journal import Journal, WriteBatch
 from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.ports import LinkEvents
 from lockd.raft.proposal_queue import Authorizer, allow_all
-from lockd.raft.replica import Replica, Settings
-from lockd.raft.settings import Timing
+from lockd.raft.replica import Replica
+from lockd.raft.settings import Settings, Timing
 from tests.simulation.world import Process, World
 
 HOP_S = 0.001

@@ -19,7 +19,7 @@ from lockd_client.proto import lockd_pb2 as pb
 class Method:
     """Describes how one RPC is translated into a command, and how its outcome is translated into a response."""
 
-    field: str
+    field: str = ""
     """The name of this RPC's field in a stream's Operation and Result messages. It is empty if streams
     do not carry it.
     """
@@ -127,21 +127,18 @@ NAMES = {"status": "Status", **{method.field: name for name, method in METHODS.i
 
 ACCESS_METHODS = {
     "CreateToken": Method(
-        field="",
         response=pb.CreateTokenResponse,
         command_type=c.CreateCredential,
         command=tokens.create_token,
         encode=tokens.create_token_response,
     ),
     "ListTokens": Method(
-        field="",
         response=pb.ListTokensResponse,
         command_type=c.ListCredentials,
         command=tokens.list_tokens,
         encode=tokens.list_tokens_response,
     ),
     "RevokeToken": Method(
-        field="",
         response=pb.RevokeTokenResponse,
         command_type=c.RevokeCredential,
         command=tokens.revoke_token,
@@ -152,21 +149,18 @@ ACCESS_METHODS = {
 
 REGISTRY_METHODS = {
     "Register": Method(
-        field="",
         response=pb.RegisterResponse,
         command_type=c.Register,
         command=registry.register,
         encode=registry.register_response,
     ),
     "Unregister": Method(
-        field="",
         response=pb.UnregisterResponse,
         command_type=c.Unregister,
         command=registry.unregister,
         encode=registry.unregister_response,
     ),
     "ListRegistered": Method(
-        field="",
         response=pb.ListRegisteredResponse,
         command_type=c.ListRegistered,
         command=registry.list_registered,

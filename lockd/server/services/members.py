@@ -75,7 +75,7 @@ def _response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 CHANGE_MEMBER = Method(
-    field="", response=pb.ChangeMemberResponse, command_type=c.ChangeMember, command=_command, encode=_response
+    response=pb.ChangeMemberResponse, command_type=c.ChangeMember, command=_command, encode=_response
 )
 
 

@@ -167,12 +167,11 @@ def _quotas(bounds: Iterable[o.QuotaUsage]) -> Iterator[Fields]:
         yield {"prefix": prefix, "identity": identity, **found}
 
 
-SET_QUOTA = Method(field="", response=pb.SetQuotaResponse, command_type=c.SetQuota, command=_set, encode=_set_response)
+SET_QUOTA = Method(response=pb.SetQuotaResponse, command_type=c.SetQuota, command=_set, encode=_set_response)
 REMOVE_QUOTA = Method(
-    field="", response=pb.RemoveQuotaResponse, command_type=c.SetQuota, command=_removed, encode=_removed_response
+    response=pb.RemoveQuotaResponse, command_type=c.SetQuota, command=_removed, encode=_removed_response
 )
 LIST_QUOTAS = Method(
-    field="",
     response=pb.ListQuotasResponse,
     command_type=c.ListQuotas,
     command=lambda _message, call, _context: c.ListQuotas(call=call),

@@ -9,7 +9,7 @@ from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
-from lockd.metrics.disk import Disk, DiskSpace
+from lockd.metrics.disk import Disk
 from lockd.metrics.writes import WriteMetrics
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.identity import format_id
@@ -29,18 +29,18 @@ class ClusterService:
         policy: AccessPolicy,
         refusals: Refusals,
         *,
-        state_bytes_max: int = 0,
-        expires: Callable[[], datetime | None] = lambda: None,
-        web: Mapping[int, str] | None = None,
-        writes: WriteMetrics | None = None,
-        disk: Disk | None = None,
+        state_bytes_max: int,
+        expires: Callable[[], datetime | None],
+        web: Mapping[int, str],
+        writes: WriteMetrics,
+        disk: Disk,
     ) -> None:
         """Creates the service.
 
         `addresses` and `web` map node IDs to gRPC and HTTP addresses. `expires` returns when this node's certificate
         expires.
         """
-        self._web, self._writes, self._disk = {} if web is None else web, writes, disk
+        self._web, self._writes, self._disk = web, writes, disk
         self._state_bytes_max, self._expires = state_bytes_max, expires
         self._replica, self.addresses, self._version = replica, addresses, version
         self._policy, self._refusals = policy, refusals
@@ -107,9 +107,9 @@ class ClusterService:
         )
 
     def _disk_fields(self) -> dict[str, Any]:
-        room = self._disk.space() if self._disk else DiskSpace()
+        room = self._disk.space()
         self._replica.event_buffer.flush()
-        median_s, longest_s = self._writes.latest if self._writes else (0.0, 0.0)
+        median_s, longest_s = self._writes.latest
         return {
             "disk_free_bytes": room.free,
             "disk_bytes": room.size,
