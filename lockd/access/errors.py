@@ -45,6 +45,8 @@ class Reason(Enum):
 
 THROTTLED = (Reason.LIMIT_REACHED, Reason.QUOTA_REACHED)
 """Errors with these reasons are sent after a short pause, to slow down callers that retry immediately."""
+LIMIT_PAUSE_S = 0.05
+"""The length of the pause before a THROTTLED error is sent, in seconds."""
 
 
 class Refused(Exception):

@@ -1,9 +1,10 @@
 """Cancels the waiters of identities that have no valid credential left, because nobody could release their locks."""
 
 import asyncio
+from itertools import islice
 
 from lockd.access.authorization import AccessPolicy
-from lockd.machine.commands import Cancel, Key
+from lockd.machine.commands import Cancel
 from lockd.machine.outcomes import Outcome
 from lockd.raft.errors import RaftError
 from lockd.raft.proposals import NODE_QUEUE
@@ -37,19 +38,15 @@ class RevokedWaiters:
 
     def _scan(self) -> None:
         if self._replica.is_leader:
-            for key in self._find():
-                self._cancel(key)
+            self._cancel_some()
         self._scans_left -= 1
         self._next = asyncio.get_running_loop().call_later(SCAN_INTERVAL_S, self._scan) if self._scans_left else None
 
-    def _find(self) -> list[Key]:
-        known = self._policy.identities()
-        found = (key for key in self._replica.state.waiters if key.caller not in known)
-        return [key for key, _ in zip(found, range(CANCELS_PER_SCAN), strict=False)]
-
-    def _cancel(self, key: Key) -> None:
-        calls = self._replica.calls
-        calls.submit(Cancel(call=calls.new_call(), key=key), _ignore, SCANS * SCAN_INTERVAL_S, queue_key=NODE_QUEUE)
+    def _cancel_some(self) -> None:
+        known, calls = self._policy.identities(), self._replica.calls
+        revoked = (key for key in self._replica.state.waiters if key.caller not in known)
+        for key in list(islice(revoked, CANCELS_PER_SCAN)):
+            calls.submit(Cancel(call=calls.new_call(), key=key), _ignore, SCANS * SCAN_INTERVAL_S, queue_key=NODE_QUEUE)
 
 
 def _ignore(_: Outcome | RaftError) -> None:

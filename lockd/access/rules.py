@@ -239,10 +239,6 @@ def _audit_set_quota(command: c.SetQuota, outcome: object) -> AuditEntry:
 # -- the table
 
 
-def _none(_command: Any, _state: State) -> Iterable[str]:
-    return ()
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
     """Describes how one kind of command is validated, authorized, limited and audited."""
@@ -251,7 +247,7 @@ class Rule:
     """The function that validates the command's fields, and raises Refused if one is invalid."""
     role: Role
     """The lowest role that may send the command."""
-    names: Callable[[Any, State], Iterable[str]] = _none
+    names: Callable[[Any, State], Iterable[str]] = lambda _command, _state: ()
     """The function that returns the lock names that must lie within the caller's prefixes."""
     unrestricted_only: bool = False
     """True if the command requires a caller that is not restricted to prefixes."""

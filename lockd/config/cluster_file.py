@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Any
+from typing import TypeGuard
 
 from lockd.config.fields import Reader
 from lockd.config.security import auth_section, tls_section
@@ -74,7 +74,8 @@ def parse(text: str, source: str) -> ClusterFile:
     """Parses the text of a cluster file, without any I/O. Raises ConfigError if it is malformed."""
     content = _load(text, source)
     if _is_go_form(content):
-        return ClusterFile(source=source, nodes=_go_nodes(content, source))
+        nodes = tuple(_go_node(int(key), value, source) for key, value in content.items())
+        return ClusterFile(source=source, nodes=nodes)
     return _Reader(source).cluster(content)
 
 
@@ -98,12 +99,8 @@ def _load(text: str, source: str) -> object:
 # ---- the Go lockd's form: {"1": "host:port", ...}
 
 
-def _is_go_form(content: object) -> bool:
+def _is_go_form(content: object) -> TypeGuard[dict[str, object]]:
     return isinstance(content, dict) and bool(content) and all(as_int(key) is not None for key in content)
-
-
-def _go_nodes(content: Any, source: str) -> tuple[NodeAddress, ...]:
-    return tuple(_go_node(int(key), value, source) for key, value in content.items())
 
 
 def _go_node(id: int, value: object, source: str) -> NodeAddress:

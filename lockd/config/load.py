@@ -14,7 +14,7 @@ from lockd.config.hosts import HostLookups
 from lockd.config.secret import checked_secret, read_secret, users_secret
 from lockd.config.security import read_tokens
 from lockd.config.validate import exposed, is_loopback, validate
-from lockd.config.values import Auth, Config, ConfigError, Flags, NodeAddress, RoleName, Tls
+from lockd.config.values import Auth, Config, ConfigError, Flags, NodeAddress, Tls
 from lockd.pki import files as certificates
 from lockd.pki.checks import CertificateError
 from lockd.pki.names import is_ip
@@ -276,7 +276,9 @@ def _warnings(cluster: ClusterFile, flags: Flags, config: Config) -> tuple[str, 
     warnings = []
     if addresses := exposed(config):
         warnings.append(_insecure(config, ", ".join(addresses)))
-    if config.auth is not None and "admin" not in _roles(config.auth):
+    if config.auth is not None and all(
+        entry.role != "admin" for entry in config.auth.tokens + config.auth.certificates
+    ):
         warnings.append("auth: no entry has the role admin, so only an admin token created earlier can create tokens")
     for field, prefix in _prefixes(config.auth):
         if prefix.endswith("*"):
@@ -301,10 +303,6 @@ def _prefixes(auth: Auth | None) -> Iterator[tuple[str, str]]:
     for kind in ("tokens", "certificates") if auth is not None else ():
         for index, grant in enumerate(getattr(auth, kind)):
             yield from ((f"auth.{kind}[{index}].prefixes", prefix) for prefix in grant.prefixes)
-
-
-def _roles(auth: Auth) -> set[RoleName]:
-    return {token.role for token in auth.tokens} | {grant.role for grant in auth.certificates}
 
 
 def _insecure(config: Config, addresses: str) -> str:

@@ -56,7 +56,7 @@ class Reloader:
 
     def _watch_files(self, config: Config) -> None:
         self._config = config
-        self._certificates = _FileGroup(_certificate_files(config))
+        self._certificates = _FileGroup([config.tls.ca, config.tls.cert, config.tls.key] if config.tls else [])
         self._tokens = _FileGroup([token.file for token in config.auth.tokens if token.file] if config.auth else [])
 
     def expires(self) -> datetime | None:
@@ -171,10 +171,6 @@ def needs_restart(started: Config, wanted: Config) -> list[str]:
     if wanted.tls and started.tls and wanted.tls.client_certificates != started.tls.client_certificates:
         changed.append("tls.client_certificates")
     return changed
-
-
-def _certificate_files(config: Config) -> list[Path]:
-    return [config.tls.ca, config.tls.cert, config.tls.key] if config.tls else []
 
 
 def _material(config: Config) -> Material | None:

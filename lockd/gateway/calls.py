@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 from lockd.access.audit import Refusals
 from lockd.access.authentication import HEADER, Authenticator, Certificate
 from lockd.access.caller import Caller
-from lockd.access.errors import THROTTLED, Reason, Refused
+from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
 from lockd.access.limits.shared import SharedLimits
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.problems import Problem
@@ -28,8 +28,6 @@ from lockd.metrics.health import Checks
 
 log = structlog.get_logger("lockd.gateway.calls")
 
-LIMIT_PAUSE_S = 0.05
-"""The response to a caller that hit a limit is delayed by this many seconds, to slow down its retries."""
 
 CERTIFICATE = "certificate"
 """The key under which a request's ASGI state holds the client certificate of its connection."""

@@ -10,13 +10,8 @@ from starlette.types import Receive, Scope, Send
 
 from lockd.access.caller import Caller
 from lockd.gateway.browser_guard import PROBES
-from lockd.gateway.calls import HttpContext
+from lockd.gateway.calls import HttpContext, MetricsSource
 from lockd.metrics.health import Checks, all_pass
-
-RenderMetrics = Callable[[str, str], tuple[bytes, str]]
-"""A function that takes an Accept header and a credential, and returns the metrics and their media type. It may raise
-Refused.
-"""
 
 
 def routes(context: HttpContext) -> list[BaseRoute]:
@@ -25,7 +20,7 @@ def routes(context: HttpContext) -> list[BaseRoute]:
         return []
     probes = dict(zip(PROBES, (monitor.health.live, monitor.health.ready), strict=True))
     return [
-        Route("/metrics", Metrics(context, monitor.text), methods=["GET"]),
+        Route("/metrics", Metrics(context, monitor), methods=["GET"]),
         *(Route(path, Probe(check), methods=["GET"]) for path, check in probes.items()),
     ]
 
@@ -33,15 +28,15 @@ def routes(context: HttpContext) -> list[BaseRoute]:
 class Metrics:
     """An ASGI application that serves the Prometheus metrics to an authenticated caller."""
 
-    def __init__(self, context: HttpContext, render: RenderMetrics) -> None:
-        self._context, self._render = context, render
+    def __init__(self, context: HttpContext, source: MetricsSource) -> None:
+        self._context, self._source = context, source
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         context = self._context
 
         async def handler(caller: Caller) -> Response:
             await context.limits.scheduler.take(caller.key)
-            body, media_type = self._render(Headers(scope=scope).get("accept", ""), caller.credential)
+            body, media_type = self._source.text(Headers(scope=scope).get("accept", ""), caller.credential)
             context.limits.scheduler.exhaust()
             return Response(body, headers={"content-type": media_type})
 

@@ -78,16 +78,12 @@ async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
     return data
 
 
-def rest_of_path(scope: Scope, before: str, after: str = "") -> str:
-    """Returns the part of the path between `before` and `after`, percent-decoded once. It may contain slashes.
-
-    Raises Problem if the path does not have this form, and Refused if it is not valid UTF-8.
-    """
-    return parts_of_path(scope, before, after, 1)[0]
-
-
 def parts_of_path(scope: Scope, before: str, after: str, count: int) -> list[str]:
-    """Like rest_of_path(), but splits the result into `count` parts. Only the last may contain unescaped slashes."""
+    """Splits the path between `before` and `after` into `count` parts, and percent-decodes each once.
+
+    Only the last part may contain unescaped slashes. Raises Problem if the path does not have this form, and Refused if
+    it is not valid UTF-8.
+    """
     raw: bytes = scope["raw_path"]
     head, tail = before.encode() + b"/", after.encode()
     parts = raw[len(head) : len(raw) - len(tail)].split(b"/", count - 1)

@@ -217,7 +217,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
         names = (name,) if name else ()
         return record_outcome(txn, command.request, NotHeld(txn.conflict(names).holders), names=names)
     if command.force:
-        txn.break_hold(hold, command)
+        txn.end_hold(hold, EventKind.BROKEN, reason=command.reason, by=command)
         count = 0
     else:
         count = _release_once(txn, hold)

@@ -26,11 +26,9 @@ def validate(command: ChangeMember) -> str:
     """Returns the reason why a proposed ChangeMember must not enter the log, or an empty string if it is valid."""
     if command.part not in (LEARNER, REMOVED):
         return f"part: is {command.part}; it must be {LEARNER} (add a node) or {REMOVED} (remove it)"
-    return (
-        "only part and node may be set"
-        if command.disk or command.after or command.founders or command.refused or command.is_passing
-        else ""
-    )
+    if command.disk or command.after or command.founders or command.refused or command.is_passing:
+        return "only part and node may be set"
+    return ""
 
 
 def change(txn: Transaction, command: ChangeMember) -> Outcome:

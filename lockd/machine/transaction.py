@@ -100,10 +100,6 @@ class Transaction:
         self.emit(EventKind.GRANTED, hold, token, hold.reason, since_ms)
         return hold
 
-    def break_hold(self, hold: Hold, by: Release) -> None:
-        """Ends a hold on an operator's request, regardless of its re-entrancy count."""
-        self.end_hold(hold, EventKind.BROKEN, reason=by.reason, by=by)
-
     def end_hold(self, hold: Hold, kind: EventKind, *, reason: str = "", by: Release | None = None) -> None:
         """Ends a hold and its own lease, and starts the expiry of its request records.
 

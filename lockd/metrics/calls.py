@@ -90,7 +90,7 @@ class CallMetrics:
             outcome = fields.get("outcome", OK)
             self.count(method, outcome, now - started)
             if outcome != pb.TIMED_OUT and not fields.get("waited_ms"):
-                self.observe_duration(method, now - started)
+                self.durations[method].observe(now - started)
 
     def count(self, method: str, outcome: int | str, seconds: float = 0.0) -> None:
         """Counts a finished call.
@@ -100,9 +100,6 @@ class CallMetrics:
         self._counts[method, outcome] += 1
         if self._spans:
             self._spans.add(method, _name(outcome), seconds)
-
-    def observe_duration(self, method: str, seconds: float) -> None:
-        self.durations[method].observe(seconds)
 
     def counts(self) -> Counter[tuple[str, str]]:
         """Returns the number of calls for each method and outcome name."""
@@ -154,7 +151,7 @@ class CallTimer:
             self._calls.count(self._method, outcome, seconds)
             has_waited = outcome == pb.TIMED_OUT or (outcome == pb.GRANTED and response.waited_ms > 0)
         if not has_waited:
-            self._calls.observe_duration(self._method, seconds)
+            self._calls.durations[self._method].observe(seconds)
 
 
 def _name(outcome: int | str) -> str:

@@ -83,16 +83,14 @@ class Reflection:
 
     async def ServerReflectionInfo(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Answers reflection requests until the client closes its side of the stream."""
-        with self._slots.slot(caller.key):
-            await self._answer(receive, send)
 
-    async def _answer(self, receive: Receive, send: Send) -> None:
         async def requests() -> AsyncIterator[asked.ServerReflectionRequest]:
             while message := await receive():
                 if isinstance(message, Refused):
                     raise message
                 yield message
 
-        responses: Any = self._servicer.ServerReflectionInfo(requests(), None)
-        async for response in responses:
-            await send(response.SerializeToString())
+        with self._slots.slot(caller.key):
+            responses: Any = self._servicer.ServerReflectionInfo(requests(), None)
+            async for response in responses:
+                await send(response.SerializeToString())

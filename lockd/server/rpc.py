@@ -13,7 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.rpc import error_details_pb2, status_pb2
 
 from lockd.access.audit import Refusals
-from lockd.access.errors import THROTTLED, Reason, Refused
+from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
 from lockd.access.limits.send_buffers import SendBuffers
 from lockd.access.limits.shared import SharedLimits
 from lockd.metrics.calls import CallMetrics, label
@@ -26,8 +26,6 @@ log = structlog.get_logger("lockd.server.rpc")
 ANSWER_MARGIN_S = 0.05
 """A call is answered this long before its deadline, so that the answer still arrives in time."""
 
-LIMIT_PAUSE_S = 0.05
-"""An error about a limit or quota is delayed by this many seconds, to slow down callers that retry immediately."""
 
 _STATUS_TRAILER = "grpc-status-details-bin"
 

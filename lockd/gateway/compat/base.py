@@ -35,7 +35,7 @@ class CompatRequest:
 
     def rest_of_path(self, before: str) -> str:
         """Returns the decoded part of the path that follows `before`. Raises Refused if it is not valid UTF-8."""
-        return requests.rest_of_path(self.scope, before)
+        return requests.parts_of_path(self.scope, before, "", 1)[0]
 
     def json(self) -> dict[str, Any]:
         """Parses the body as a JSON object. Raises Refused if it is anything else."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import UTC
 from email.utils import format_datetime
 from http import HTTPStatus
@@ -178,10 +179,8 @@ def _in_background(work: Awaitable[None]) -> None:
     """Runs clean-up work in a task, because the client already has its response or has disconnected."""
 
     async def do() -> None:
-        try:
+        with suppress(Refused, Problem):  # The lock stays held, and still shows up in the list of locks.
             await work
-        except (Refused, Problem):  # The lock stays held, and still shows up in the list of locks.
-            return
 
     task = asyncio.ensure_future(do())
     _background.add(task)

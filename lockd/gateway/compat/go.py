@@ -24,10 +24,8 @@ NOT_LOCKED = {"error": "Not Found"}
 
 def routes(context: HttpContext) -> list[BaseRoute]:
     by_path = CompatEndpoint(context, GET=_get_by_path, POST=_lock_by_path, DELETE=_unlock_by_path)
-    lock, unlock = (
-        CompatEndpoint(context, GET=_get_by_query, POST=_lock_by_body),
-        CompatEndpoint(context, POST=_unlock_by_body),
-    )
+    lock = CompatEndpoint(context, GET=_get_by_query, POST=_lock_by_body)
+    unlock = CompatEndpoint(context, POST=_unlock_by_body)
     return [
         Route(f"{LOCK}/{{name:{REST}}}", by_path, methods=by_path.methods),
         *(Route(path, lock, methods=lock.methods) for path in ("/api/lock", "/lock")),
@@ -46,10 +44,10 @@ async def _lock_by_path(request: CompatRequest) -> Response:
 async def _unlock_by_path(request: CompatRequest) -> Response:
     result = await _unlock(request, request.rest_of_path(LOCK))
     if result.released:
-        return _response({})
+        return JSONResponse({})
     if not result.holders:
-        return _response(NOT_LOCKED, HTTPStatus.NOT_FOUND)
-    return _response({"error": _conflict_message(result), "holders": _holders(result)}, HTTPStatus.CONFLICT)
+        return JSONResponse(NOT_LOCKED, HTTPStatus.NOT_FOUND)
+    return JSONResponse({"error": _conflict_message(result), "holders": _holders(result)}, HTTPStatus.CONFLICT)
 
 
 async def _get_by_query(request: CompatRequest) -> Response:
@@ -66,18 +64,18 @@ async def _lock_by_body(request: CompatRequest) -> Response:
 async def _unlock_by_body(request: CompatRequest) -> Response:
     result = await _unlock(request, request.text("name"))
     if result.released:
-        return _response({})
-    return _response({"error": _conflict_message(result) if result.holders else "Not locked"}, HTTPStatus.CONFLICT)
+        return JSONResponse({})
+    return JSONResponse({"error": _conflict_message(result) if result.holders else "Not locked"}, HTTPStatus.CONFLICT)
 
 
 async def _get(request: CompatRequest, name: str) -> Response:
     result = await request.invoke("Locking", "IsLocked", LockName(name=name))
-    return _response({}) if result.is_locked else _response(NOT_LOCKED, HTTPStatus.NOT_FOUND)
+    return JSONResponse({}) if result.is_locked else JSONResponse(NOT_LOCKED, HTTPStatus.NOT_FOUND)
 
 
 async def _lock(request: CompatRequest, name: str) -> Response:
     result = await request.invoke("Locking", "Lock", LockName(name=name))
-    return _response({}) if result.success else _response(CONFLICT, HTTPStatus.CONFLICT)
+    return JSONResponse({}) if result.success else JSONResponse(CONFLICT, HTTPStatus.CONFLICT)
 
 
 async def _unlock(request: CompatRequest, name: str) -> UnlockResponse:
@@ -92,7 +90,3 @@ def _conflict_message(result: UnlockResponse) -> str:
 
 def _holders(result: UnlockResponse) -> Any:
     return json_format.MessageToDict(result, always_print_fields_with_no_presence=True)["holders"]
-
-
-def _response(result: Any, status: int = HTTPStatus.OK) -> Response:
-    return JSONResponse(result, status)

@@ -20,6 +20,8 @@ from lockd.raft.history.pruning import KEPT_MS
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import (
     ROWS,
+    STORED_ENDS,
+    STORED_MODES,
     TIMES,
     WAITS,
     WALL,
@@ -41,13 +43,8 @@ EXAMINED_MAX = 5_000
 
 PAGE_BYTES = 512 * 1024
 
-_ENDS = {
-    pb.RELEASED: EventKind.RELEASED,
-    pb.EXPIRED: EventKind.EXPIRED,
-    pb.BROKEN: EventKind.BROKEN,
-    pb.LEFT: EventKind.LEFT,
-}
-_MODES = {pb.EXCLUSIVE: Mode.EXCLUSIVE, pb.SHARED: Mode.SHARED}
+_ENDS = {number: kind for kind, number in STORED_ENDS.items()}
+_MODES = {number: mode for mode, number in STORED_MODES.items()}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

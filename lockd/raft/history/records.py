@@ -27,8 +27,8 @@ _HEAD = struct.Struct(">9Q")
 _LAST = 2**64 - 1
 _TOKENS = 2**53
 
-_MODES = {Mode.EXCLUSIVE: pb.EXCLUSIVE, Mode.SHARED: pb.SHARED}
-_ENDS = {
+STORED_MODES = {Mode.EXCLUSIVE: pb.EXCLUSIVE, Mode.SHARED: pb.SHARED}
+STORED_ENDS = {
     EventKind.RELEASED: pb.RELEASED,
     EventKind.EXPIRED: pb.EXPIRED,
     EventKind.BROKEN: pb.BROKEN,
@@ -102,8 +102,7 @@ def number_key(table: bytes, number: int) -> bytes:
 
 def number_of(key: bytes) -> int:
     """Returns the number in a key that number_key() built."""
-    number: int = _NUMBER.unpack(key[-8:])[0]
-    return number
+    return decode_number(key[-8:])
 
 
 def encode_number(number: int) -> bytes:
@@ -146,11 +145,11 @@ def _stored_row(ended: Ended) -> pb.Past:
         session=row.session,
         reason=row.reason,
         ended_ms=event.clock_ms,
-        end=_ENDS[event.kind],
+        end=STORED_ENDS[event.kind],
         why="session ended" if ended.with_session else event.reason,
     )
     if len(row.wants) > 1 or row.wants[0].mode is Mode.SHARED:
-        stored.wants.extend(pb.Want(name=name, mode=_MODES[mode]) for name, mode in row.wants)
+        stored.wants.extend(pb.Want(name=name, mode=STORED_MODES[mode]) for name, mode in row.wants)
     if event.kind is EventKind.BROKEN:
         stored.by, stored.by_identity, stored.by_credential = event.by, event.by_identity, event.by_credential
     return stored

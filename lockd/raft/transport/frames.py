@@ -63,7 +63,7 @@ class FramedConnection(asyncio.Protocol, ABC):
         """Creates a connection whose first frame goes to `first`. Each handler selects the next by setting `_next`."""
         self._limits, self._next = limits, first
         self._decoder = FrameDecoder(limits.handshake_bytes_max)
-        self._ended = False
+        self.ended = False
         """Whether the connection has ended, so that no more frames are delivered."""
         self.open = False
         """Whether frames can be sent. While this is false, send() drops them."""
@@ -71,7 +71,7 @@ class FramedConnection(asyncio.Protocol, ABC):
     def data_received(self, data: bytes) -> None:
         try:
             for frame in self._decoder.frames(data):
-                if self._ended:
+                if self.ended:
                     return
                 self._next(frame)
         except LinkError as error:

@@ -58,9 +58,9 @@ class InboundConnection(FramedConnection):
         self.end()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if isinstance(exc, LinkError) and not self._ended:
+        if isinstance(exc, LinkError) and not self.ended:
             self._log_close(str(exc))
-        self._ended = True
+        self.ended = True
         self._stop_deadline()
         if self.previous is not None:
             self.previous.end()
@@ -75,19 +75,15 @@ class InboundConnection(FramedConnection):
     def resume_writing(self) -> None:
         self._writable.set()
 
-    @property
-    def ended(self) -> bool:
-        return self._ended
-
     def end(self) -> None:
         """Aborts the connection. No further frames are delivered, even if they have already arrived."""
-        self._ended = True
+        self.ended = True
         self._transport.abort()
         if self.previous is not None:
             self.previous.end()
 
     def fail(self, reason: str) -> None:
-        if not self._ended:
+        if not self.ended:
             self._log_close(reason)
         self.end()
 
@@ -108,7 +104,7 @@ class InboundConnection(FramedConnection):
         self._deadline = self._loop.call_later(self._context.limits.handshake_s, previous.end)
 
     def request_reconnect(self) -> None:
-        if not self._ended:
+        if not self.ended:
             self._transport.write(framed(b""))
 
     def _check_halfway(self) -> None:
@@ -117,7 +113,7 @@ class InboundConnection(FramedConnection):
         """
         if isinstance(self._transport, TlsStream) and not self._transport.received:
             self._log_close(NO_TLS)  # a TLS client would have sent its first message by now
-            self._ended = True
+            self.ended = True
             self._transport.refuse_plaintext()
             return
         self._deadline = self._loop.call_later(self._context.limits.handshake_s / 2, self.fail, "no handshake in time")
@@ -131,7 +127,7 @@ class InboundConnection(FramedConnection):
             self.fail(str(error))
             return
         self._context.limited_log.warning("peer refused", peer=error.node, host=self._host, reason=str(error))
-        self._ended = True
+        self.ended = True
         self._write(peers_pb2.Welcome(refused=str(error), duplicate=self._is_duplicate))
         self._transport.close()  # the handshake timeout aborts it if the dialler does not read
 
@@ -215,7 +211,7 @@ class InboundConnection(FramedConnection):
 
     def _close_within(self, seconds: float) -> None:
         """Closes the connection once its buffer is sent, or aborts it after `seconds`."""
-        self._ended = True
+        self.ended = True
         self._deadline = self._loop.call_later(seconds, self._transport.abort)
         self._transport.close()
 

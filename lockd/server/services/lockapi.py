@@ -1,7 +1,7 @@
 """Implements lockapi.Locking, the API of the Go lockd.
 
-It identifies locks by name alone, and reports a conflict as False, never as a gRPC error. Take and Free do the same as
-Lock and Unlock but also report who holds the lock. They are not offered over gRPC.
+It identifies locks by name alone, and reports a conflict as False, never as a gRPC error. Free does the same as Unlock
+but also reports who holds the lock. Only the REST API uses it.
 
 The API has no request IDs. The node generates one for each call, so that its own retries take effect once. A client's
 retry counts as a new call.
@@ -16,7 +16,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import translate
 from lockd_client.proto import lockapi_pb2 as pb
-from lockd_client.proto.lockd_pb2 import LockResponse, UnlockResponse
+from lockd_client.proto.lockd_pb2 import UnlockResponse
 
 log = structlog.get_logger("lockd.server.compat")
 
@@ -32,19 +32,16 @@ class Locking:
         assert isinstance(outcome, o.LockState)
         return pb.LockState(name=message.name, is_locked=outcome.holders_count > 0)
 
-    async def Lock(self, message: pb.LockName, caller: Caller) -> pb.LockResult:  # noqa: N802 - gRPC's name
-        return pb.LockResult(success=(await self.Take(message, caller)).acquired)
-
     async def Unlock(self, message: pb.LockName, caller: Caller) -> pb.LockResult:  # noqa: N802 - gRPC's name
         return pb.LockResult(success=(await self.Free(message, caller)).released)
 
-    async def Take(self, message: pb.LockName, caller: Caller) -> LockResponse:  # noqa: N802 - named like the RPCs
+    async def Lock(self, message: pb.LockName, caller: Caller) -> pb.LockResult:  # noqa: N802 - gRPC's name
         owner = f"lockapi@{caller.peer}"[: self._admission.limits.owner_bytes]
         call = self._new_call()
         wants = (c.Want(message.name, c.Mode.EXCLUSIVE),)
         acquire = c.Acquire(call=call, request=self._request(call, caller), wants=wants, owner=owner, by_name=True)
         outcome = await self._admission.commit(acquire, caller)
-        return LockResponse(**translate.lock_response(outcome, self._admission.clock_ms))
+        return pb.LockResult(success=isinstance(outcome, o.Granted))
 
     async def Free(self, message: pb.LockName, caller: Caller) -> UnlockResponse:  # noqa: N802 - named like the RPCs
         """Releases a lock by name, but only if this caller acquired it by name alone and without a lease."""

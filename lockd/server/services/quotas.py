@@ -83,9 +83,8 @@ class QuotaService:
 
     def _new_call(self, caller: Caller) -> tuple[c.CallId, RequestContext]:
         admission = self._admission
-        return admission.replica.calls.new_call(), RequestContext(
-            caller.identity, caller.credential, admission.clock_ms
-        )
+        context = RequestContext(caller.identity, caller.credential, admission.clock_ms)
+        return admission.replica.calls.new_call(), context
 
 
 def _older_nodes_message(nodes: list[int]) -> str:

@@ -68,8 +68,8 @@ class Streams:
         calls: CallMetrics | None = None,
     ) -> None:
         """Creates the service. Operations are counted for the metrics in `calls`."""
-        self._admission, self._cluster, self._refusals, self._shared = admission, cluster, refusals, shared
-        self._calls = calls or CallMetrics()
+        self.admission, self.cluster, self.refusals, self.shared = admission, cluster, refusals, shared
+        self.calls = calls or CallMetrics()
         self._open: set[_Stream] = set()
         self._slots = FairSlots("streams_max", admission.limits.streams_max)
         self._is_ending = False
@@ -78,10 +78,8 @@ class Streams:
         """Serves one stream until the client has sent its last operation and received every result."""
         if self._is_ending:
             raise Refused(Reason.STOPPING)
-        self._admission.policy.check_valid(caller.credential)
-        stream = _Stream(
-            self._admission, self._cluster, self._refusals, self._shared, self._calls, caller, receive, send
-        )
+        self.admission.policy.check_valid(caller.credential)
+        stream = _Stream(self, caller, receive, send)
         with self._slots.slot(caller.key):
             self._open.add(stream)
             try:
@@ -103,9 +101,9 @@ class Streams:
         connections had broken.
         """
         for stream in self._open:
-            if not self._admission.policy.is_valid(stream.caller.credential):
+            if not self.admission.policy.is_valid(stream.caller.credential):
                 stream.abort(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
-        self._admission.end_revoked()
+        self.admission.end_revoked()
 
     async def ask_to_reconnect(self, pace: Pace) -> None:
         """Tells all streaming clients to reconnect. Each stream ends once its operations are answered or waiting for
@@ -119,19 +117,9 @@ class Streams:
 class _Stream:
     """Runs one open stream, with one task that reads operations and one that writes results."""
 
-    def __init__(
-        self,
-        admission: Admission,
-        cluster: ClusterService,
-        refusals: Refusals,
-        shared: SharedLimits,
-        calls: CallMetrics,
-        caller: Caller,
-        receive: Receive,
-        send: Send,
-    ) -> None:
-        self._admission, self._cluster, self.caller = admission, cluster, caller
-        self._refusals, self._shared, self._calls = refusals, shared, calls
+    def __init__(self, service: Streams, caller: Caller, receive: Receive, send: Send) -> None:
+        self._admission, self._cluster, self.caller = service.admission, service.cluster, caller
+        self._refusals, self._shared, self._calls = service.refusals, service.shared, service.calls
         self._receive, self._send = receive, send
         self._in_flight: dict[int, _Operation] = {}
         """The operations that have no final result yet, by ID."""
@@ -161,16 +149,18 @@ class _Stream:
             reader.cancel()
             self._abandon_all()
 
-    def end(self, error: Refused) -> None:
-        """Stops reading operations, and ends the stream with this error."""
-        self._fail(error)
+    def end(self, error: BaseException) -> None:
+        """Stops reading operations, and ends the stream with this error unless it already has one."""
+        self._failure = self._failure or error
+        self._is_read_to_end = True
+        _wake(self._wakeup)
 
     def abort(self, error: Refused) -> None:
         """Ends the stream with this error, and abandons its operations.
 
         A client that does not read what was already sent can delay the end.
         """
-        self._fail(error)
+        self.end(error)
         self._abandon_all()
 
     def _abandon_all(self) -> None:
@@ -188,11 +178,6 @@ class _Stream:
         for pending in unsent:
             self._admission.abandon(pending)
 
-    def _fail(self, failure: BaseException) -> None:
-        self._failure = self._failure or failure
-        self._is_read_to_end = True
-        _wake(self._wakeup)
-
     # -- reading operations
 
     async def _read_all(self) -> None:
@@ -202,7 +187,7 @@ class _Stream:
                     raise message
                 await self._begin_all(message.operations[:])
         except Exception as error:  # noqa: BLE001  # run() raises it
-            self._fail(error)
+            self.end(error)
         self._is_read_to_end = True
         _wake(self._wakeup)
 
