@@ -26,7 +26,7 @@ class Listeners:
     def __init__(
         self,
         services: ServiceTable,
-        edge: FrontEnd,
+        front_end: FrontEnd,
         http: HttpListener,
         tls: ServerTls | None,
         *,
@@ -40,11 +40,11 @@ class Listeners:
         names = tuple(service.full_name for service in services)
         self.health = Health(names, watchers_max)
         reflection = Reflection((*names, HEALTH.full_name, REFLECTION.full_name), watchers_max)
-        anonymous = replace(edge, callers=Callers(None))
-        self.grpc = server(edge.message_bytes, connections_max, options)
+        anonymous = replace(front_end, callers=Callers(None))
+        self.grpc = server(front_end.message_bytes, connections_max, options)
         self.grpc.add_generic_rpc_handlers(
             (
-                *(generic_handler(service, parts, edge) for service, parts in services.items()),
+                *(generic_handler(service, parts, front_end) for service, parts in services.items()),
                 generic_handler(HEALTH, (self.health,), anonymous),
                 generic_handler(REFLECTION, (reflection,), anonymous),
             )

@@ -183,7 +183,7 @@ class Verifier:
         self._tail = data[-_END_BYTES:]
 
     def finish(self) -> None:
-        """Raises BadBackup unless the parts so far are a whole backup."""
+        """Raises BadBackup unless the parts so far are a complete backup."""
         if not (self._tail.startswith(_END) and self._tail.endswith(b"\n")):
             raise BadBackup(f"is cut short: it has {self.size} bytes, and its last line is missing")
         if self._digest.hexdigest().encode() != self._tail[len(_END) : -1]:
@@ -191,14 +191,14 @@ class Verifier:
 
 
 def read(data: bytes) -> Backup:
-    """Parses a whole backup. Raises BadBackup."""
+    """Parses a backup that is in memory. Raises BadBackup."""
     return read_file(io.BytesIO(data))
 
 
 def read_file(file: IO[bytes]) -> Backup:
     """Reads a backup from a file or a pipe. Raises BadBackup and OSError.
 
-    Anything else is refused after its first line. A file that can be read twice is only loaded into memory once its
+    A file that is not a backup is refused after its first line. A seekable file is only loaded into memory once its
     checksum has been verified.
     """
     first = file.readline(_FIRST_LINE_BYTES_MAX)

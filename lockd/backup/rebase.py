@@ -28,7 +28,7 @@ IDS_AHEAD = 100_000
 """The IDs of access tokens and registry entries skip ahead by only this much, because people type them."""
 
 GENERATION = 2**33
-"""The terms of two clusters restored from one backup are multiples of this.
+"""A restored cluster starts at a term that is a random multiple of this.
 
 Nodes ignore a peer whose term is that far ahead (TERM_JUMP_MAX in raft/engine/adapter.py), so a node that returns with
 an old data directory can neither disturb the new cluster nor follow it.

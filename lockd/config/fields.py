@@ -56,9 +56,8 @@ class Reader:
         """
         value = content.get(name)
         if value is not None and not isinstance(value, str):
-            raise self.error(
-                f"{prefix}{name}", f"must be a string: {expected}"
-            )  # The value is omitted: it may be a secret.
+            # The message omits the value, because it may be a secret.
+            raise self.error(f"{prefix}{name}", f"must be a string: {expected}")
         return None if value is None else str(value)
 
     def strings(self, content: Mapping[str, object], name: str, expected: str) -> tuple[str, ...]:

@@ -172,8 +172,10 @@ class Node:
             authorizer=self._policy.authorize_proposal,
         )
         self._tls = _server_tls(config, self._reloader.material)
-        guests = self._tls.client_certs if self._tls else None
-        self.services = Services(config, self.replica, self._policy, self._is_node, self._reloader.expires, guests)
+        client_certs = self._tls.client_certs if self._tls else None
+        self.services = Services(
+            config, self.replica, self._policy, self._is_node, self._reloader.expires, client_certs
+        )
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.ready)
         self._reconnecting: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)

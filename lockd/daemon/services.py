@@ -58,7 +58,7 @@ class Services:
         self,
         config: Config,
         replica: Replica,
-        authority: AccessPolicy,
+        policy: AccessPolicy,
         is_node: Callable[[frozenset[str]], bool],
         expires: Callable[[], datetime | None],
         client_certs: ClientCertTracker | None,
@@ -69,12 +69,12 @@ class Services:
         certificate expires. `client_certs` is None without TLS.
         """
         limits = config.limits
-        self.admission = Admission(replica, limits, authority)
+        self.admission = Admission(replica, limits, policy)
         self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
         calls = self._calls = CallMetrics(spans.if_configured())
         self._locks, self._writes = LockMetrics(), WriteMetrics()
         replica.event_buffer.publish, replica.event_buffer.record_writes = self._publish, self._record_writes
-        refusals, room = Refusals(), SharedLimits(SendBuffers(limits.unsent_bytes_max))
+        refusals, shared = Refusals(), SharedLimits(SendBuffers(limits.unsent_bytes_max))
         self._addresses: dict[int, str] = {}
         self._web_addresses: dict[int, str] = {}
         self.update_addresses(config.nodes)
@@ -83,7 +83,7 @@ class Services:
             replica,
             self._addresses,
             __version__,
-            authority,
+            policy,
             refusals,
             state_bytes_max=limits.state_bytes_max,
             expires=expires,
@@ -91,7 +91,7 @@ class Services:
             writes=self._writes,
             disk=self.disk,
         )
-        self.streams = Streams(self.admission, cluster, refusals, room, calls)
+        self.streams = Streams(self.admission, cluster, refusals, shared, calls)
         self.watches = Watches(self.watch_hub, self.admission)
         services: dict[ServiceDescriptor, tuple[object, ...]] = {
             _LOCKD["LockService"]: (
@@ -106,13 +106,13 @@ class Services:
             _LOCKD["RegistryService"]: (UnaryService(self.admission, REGISTRY_METHODS),),
             _LOCKD["ClusterService"]: (
                 cluster,
-                TransferService(replica, authority),
-                BackupService(replica, authority, self._addresses, __version__),
+                TransferService(replica, policy),
+                BackupService(replica, policy, self._addresses, __version__),
                 MemberService(self.admission),
             ),
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
-        authentication = Authentication(authority, ReadBarrier(replica.calls.pass_barrier).catch_up, is_node)
+        authentication = Authentication(policy, ReadBarrier(replica.calls.pass_barrier).catch_up, is_node)
         self.health = NodeHealth(self.admission, expires)
         monitor = Exporter(
             Sources(
@@ -121,7 +121,7 @@ class Services:
                 calls=calls,
                 locks=self._locks,
                 refusals=refusals,
-                authority=authority,
+                policy=policy,
                 health=self.health,
                 open={"Stream": self.streams.count, "Watch": self.watches.count},
                 state_bytes_max=limits.state_bytes_max,
@@ -129,7 +129,9 @@ class Services:
                 disk=self.disk,
             )
         )
-        self.http_context = HttpContext(services, authentication, refusals, room, limits.message_bytes, calls, monitor)
+        self.http_context = HttpContext(
+            services, authentication, refusals, shared, limits.message_bytes, calls, monitor
+        )
         self.web = application(
             self.http_context, _host_names(config), config.http_origins, requires_tokens=config.auth is not None
         )
@@ -138,7 +140,7 @@ class Services:
             refusals,
             lambda: cluster.leader_address,
             limits.message_bytes,
-            room,
+            shared,
             calls,
             lambda: replica.cluster_id,
         )

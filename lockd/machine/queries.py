@@ -51,7 +51,7 @@ def list_holds(state: State, command: ListHolds) -> HoldPage:
 
 
 def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
-    """Lists the locks of the hold with the requested fencing token, of which there are at most SET_MAX.
+    """Lists the locks of the hold with the requested fencing token, of which there are at most NAMES_PER_REQUEST_MAX.
 
     They are all on one page, because `next` could reveal a name that the caller may not see.
     """

@@ -223,7 +223,7 @@ class Transaction:
 
 
 def holders(state: State, name: str, limit: int) -> list[Holder]:
-    """Returns up to `most` holders of a lock, in the order in which they were granted."""
+    """Returns up to `limit` holders of a lock, in the order in which they were granted."""
     found: list[Holder] = []
     for token, mode in state.lock(name).holders.items():
         if len(found) >= limit:

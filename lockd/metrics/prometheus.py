@@ -64,7 +64,7 @@ class Sources:
     locks: LockMetrics
     writes: WriteMetrics
     refusals: Refusals
-    authority: AccessPolicy
+    policy: AccessPolicy
     health: NodeHealth
     open: Mapping[str, Callable[[], int]]
     """Maps each streaming method to a function that returns the number of its open streams."""
@@ -85,7 +85,7 @@ class Exporter:
 
         `accepted` is the request's Accept header. Raises Refused if the credential is not valid.
         """
-        self._sources.authority.check_valid(credential)
+        self._sources.policy.check_valid(credential)
         registry = CollectorRegistry(auto_describe=False)
         registry.register(NodeCollector(self._sources, credential))
         ProcessCollector(registry=registry)
@@ -103,8 +103,8 @@ class NodeCollector(Collector):
         It sees no totals, because they would reveal the activity of others.
         """
         self._sources, self._credential = sources, credential
-        self._is_restricted = sources.authority.is_restricted(credential)
-        self._can_see = sources.authority.name_filter(credential)
+        self._is_restricted = sources.policy.is_restricted(credential)
+        self._can_see = sources.policy.name_filter(credential)
 
     def collect(self) -> Iterator[Metric]:
         self._sources.replica.event_buffer.flush()
@@ -141,9 +141,9 @@ class NodeCollector(Collector):
                 expires.timestamp(),
             )
 
-        if (room := sources.disk.space()).size:
-            yield Gauge("lockd_disk_free_bytes", "Free space on the data directory's file system.", room.free)
-            yield Gauge("lockd_disk_size_bytes", "Size of the data directory's file system.", room.size)
+        if (space := sources.disk.space()).size:
+            yield Gauge("lockd_disk_free_bytes", "Free space on the data directory's file system.", space.free)
+            yield Gauge("lockd_disk_size_bytes", "Size of the data directory's file system.", space.size)
 
     def _calls(self) -> Iterator[Metric]:
         sources = self._sources
@@ -190,7 +190,7 @@ class NodeCollector(Collector):
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""
-        quotas = self._sources.authority.quotas(self._credential)
+        quotas = self._sources.policy.quotas(self._credential)
         labels = ["prefix", "identity", "counted"]
         used = Gauge("lockd_quota_used", "Holds, waiters or sessions counted against a quota.", labels=labels)
         limit = Gauge("lockd_quota_max", "The limit that a quota sets.", labels=labels)

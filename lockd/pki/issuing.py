@@ -9,7 +9,7 @@ from cryptography import x509
 
 from lockd.pki.x509 import CannotIssue, Pair, make_ca, make_client, make_node
 from lockd.private_files import NewFile, replace, write_new
-from lockd_client._config import files as saved
+from lockd_client._config import files
 
 _CERT_MODE = 0o644
 
@@ -91,10 +91,11 @@ def _issue(ca_paths: PairPaths, paths: PairPaths, make: Callable[[Pair], Pair], 
         raise CannotIssue(f"{ca_paths.key} does not exist: issue certificates on the host that has the CA's key")
     try:
         ca = Pair(
-            saved.pem(ca_paths.cert.read_bytes(), "CERTIFICATE"), saved.pem(ca_paths.key.read_bytes(), "PRIVATE KEY")
+            files.pem(ca_paths.cert.read_bytes(), "CERTIFICATE"),
+            files.pem(ca_paths.key.read_bytes(), "PRIVATE KEY"),
         )
         pair = make(ca)
-    except saved.BadFile as error:
+    except files.BadFile as error:
         raise CannotIssue(f"a file of the CA {ca_paths.cert} {error}") from error
     except CannotIssue as error:
         raise CannotIssue(f"the CA {ca_paths.cert} cannot issue certificates: {error}") from error
@@ -103,11 +104,11 @@ def _issue(ca_paths: PairPaths, paths: PairPaths, make: Callable[[Pair], Pair], 
 
 def _write(paths: PairPaths, pair: Pair, *, renew: bool) -> list[FileResult]:
     """Writes the key and then the certificate. A node that reads them in between sees a mismatch and retries."""
-    files = NewFile(paths.key, pair.key), NewFile(paths.cert, pair.cert, _CERT_MODE)
+    new = NewFile(paths.key, pair.key), NewFile(paths.cert, pair.cert, _CERT_MODE)
     done = "renewed" if renew and paths.cert.exists() else "made"
     if renew:
-        replace(*files)
+        replace(*new)
     else:
-        write_new(*files)
+        write_new(*new)
     until = x509.load_pem_x509_certificate(pair.cert).not_valid_after_utc
     return [FileResult(paths.cert, done, f"valid until {until:%Y-%m-%d}"), FileResult(paths.key, done)]

@@ -63,7 +63,7 @@ class Withdrawals:
         """Handles a Queued or Granted answer for a call that is no longer pending. Only a later withdrawal undoes it.
 
         A call can be queued after it was answered, if another attempt took it over and a delayed copy of the call then
-        took it back. Nobody is waiting for that call, and nobody was told of a grant.
+        took it back. No client is waiting for that call, and no client was told of a grant.
         """
         abandoned = self._abandoned.get(answer.call)
         if abandoned is None:

@@ -10,8 +10,7 @@ from typing import Any
 
 from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2 as health
-from grpc_reflection.v1alpha import reflection
-from grpc_reflection.v1alpha import reflection_pb2 as asked
+from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
@@ -19,7 +18,7 @@ from lockd.access.limits.slots import FairSlots
 from lockd.server.rpc import Receive, Send
 
 HEALTH: ServiceDescriptor = health.DESCRIPTOR.services_by_name["Health"]  # type: ignore[assignment]  # the stubs name two classes
-REFLECTION: ServiceDescriptor = asked.DESCRIPTOR.services_by_name["ServerReflection"]  # type: ignore[assignment]
+REFLECTION: ServiceDescriptor = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]  # type: ignore[assignment]
 
 
 class Health:
@@ -84,7 +83,7 @@ class Reflection:
     async def ServerReflectionInfo(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Answers reflection requests until the client closes its side of the stream."""
 
-        async def requests() -> AsyncIterator[asked.ServerReflectionRequest]:
+        async def requests() -> AsyncIterator[reflection_pb2.ServerReflectionRequest]:
             while message := await receive():
                 if isinstance(message, Refused):
                     raise message

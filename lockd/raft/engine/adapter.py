@@ -153,7 +153,7 @@ class Engine:
             raft._SyncObj__raftElectionDeadline = deadline
 
     def _may_campaign(self) -> bool:
-        """Returns whether the library may start an election. If a pre-vote must come first, start it when due."""
+        """Returns whether the library may start an election. Starts a pre-vote if one must come first."""
         raft, pre_vote, now = self._raft, self._pre_vote, self._clock.monotonic()
         if not self.journal.joined or not self.is_voter or self.abstains or self._must_apply_first():
             pre_vote.is_running = False

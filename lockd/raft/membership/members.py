@@ -195,7 +195,7 @@ class Members:
             self.journal.set_known_voters(frozenset(self.config.voters))
 
     def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
-        """Remembers a change of the voters that cluster.yml has made, given whom each joined peer counts as voters.
+        """Remembers a change of the voters that cluster.yml has made, given the voters according to each peer.
 
         A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
         voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.

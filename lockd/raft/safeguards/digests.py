@@ -91,9 +91,8 @@ class Digests:
             return
         unstored = {key: value for key, value in self._batch.records.items() if key.startswith(codec.STATE)}
         unstored.update(map(codec.encode_change, state.pending_changes()))
-        unstored.update(
-            dict.fromkeys(codec.version_markers(state.scalars.version))
-        )  # markers are not part of the state
+        # The version markers are not part of the state.
+        unstored.update(dict.fromkeys(codec.version_markers(state.scalars.version)))
         self._is_hashing = True
         self._tasks.start(self._hash(index, self._store.view(), unstored))
 

@@ -96,9 +96,8 @@ class Identity:
             self._journal.set_id_ready()
         own, before = self.own, self._claims.get(peer)
         commit = content.commit if type(content) is PeerStatus else 0
-        is_ready = (
-            not origin.incarnation or envelope.machine_version >= IDENTITY
-        )  # an earlier release is told to upgrade
+        # An earlier release counts as ready, so that it is told to upgrade.
+        is_ready = not origin.incarnation or envelope.machine_version >= IDENTITY
         claim = Claim(origin.cluster_id, origin.cluster_since, commit, is_ready)
         if claim.since:
             claim = Claim(claim.cluster_id, claim.since)

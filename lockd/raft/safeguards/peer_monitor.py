@@ -75,8 +75,8 @@ class PeerMonitor:
         if origin.cluster_since and peer in self.identity.foreign:
             rollbacks.note_foreign(peer, origin.incarnation)
         else:  # a store without an ID may be foreign, or this member's own from before the upgrade
-            hears_us = origin.incarnation in (0, self._receivers.get(peer))
-            is_member = hears_us and origin.cluster_id == self.identity.own.cluster_id
+            is_receiver = origin.incarnation in (0, self._receivers.get(peer))
+            is_member = is_receiver and origin.cluster_id == self.identity.own.cluster_id
             rollbacks.note(peer, envelope.storage_id or peer, origin, is_member=is_member)
         if self.ignored or self.identity.foreign or rollbacks.rolled_back:
             self._update_ignored()
@@ -121,9 +121,8 @@ class PeerMonitor:
         self.identity.step()
         has_id = bool(self._members.scalars.cluster_id)
         for peer in sorted(connected):
-            is_understood = has_id or self._rollbacks.incarnation_of(
-                peer
-            )  # an earlier release would log each one as an error
+            # An earlier release would log each status message as an error.
+            is_understood = has_id or self._rollbacks.incarnation_of(peer)
             if is_understood and now - self._status_at.get(peer, float("-inf")) >= STATUS_EVERY_S:
                 self._status_at[peer] = now
                 due.append((peer, self._status_for(peer)))

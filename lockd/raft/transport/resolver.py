@@ -27,7 +27,7 @@ class Resolver:
         self._running: dict[str, asyncio.Future[list[str] | OSError]] = {}
 
     async def resolve(self, host: str) -> list[str]:
-        """Returns at least one IP address of the host, or raise OSError. Only the system's DNS timeouts apply."""
+        """Returns at least one IP address of the host, or raises OSError. Only the system's DNS timeouts apply."""
         with contextlib.suppress(ValueError):
             return [str(ipaddress.ip_address(host))]
         lookup = self._running.get(host)

@@ -184,6 +184,6 @@ def has_certificate_of(transport: asyncio.BaseTransport, node: int) -> bool:
 
 
 def require_certificate_of(transport: asyncio.BaseTransport, node: int) -> None:
-    """Raises DistrustError unless the other end's certificate belongs to this node ID."""
+    """Raises UntrustedCertificateError unless the other end's certificate belongs to this node ID."""
     if not has_certificate_of(transport, node):
         raise UntrustedCertificateError(f"its certificate does not name node {node}")

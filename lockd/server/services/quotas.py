@@ -70,9 +70,9 @@ class QuotaService:
         replica, end = self._admission.replica, loop.time() + IN_FORCE_S
         with replica.version_gate.wanting(QUOTAS):
             while not self._is_in_force:
-                older = replica.version_gate.peers_below(QUOTAS, replica.members.followers)
-                if older or loop.time() > end:
-                    raise Refused(Reason.OLDER_NODES, _older_nodes_message(older))
+                outdated = replica.version_gate.peers_below(QUOTAS, replica.members.followers)
+                if outdated or loop.time() > end:
+                    raise Refused(Reason.OLDER_NODES, _older_nodes_message(outdated))
                 await asyncio.sleep(POLL_S)
 
     def _check(self, command: c.SetQuota, caller: Caller) -> None:

@@ -107,12 +107,12 @@ class ClusterService:
         )
 
     def _disk_fields(self) -> dict[str, Any]:
-        room = self._disk.space()
+        space = self._disk.space()
         self._replica.event_buffer.flush()
         median_s, longest_s = self._writes.latest
         return {
-            "disk_free_bytes": room.free,
-            "disk_bytes": room.size,
+            "disk_free_bytes": space.free,
+            "disk_bytes": space.size,
             "write_us": int(median_s * 1e6),
             "write_max_us": int(longest_s * 1e6),
         }

@@ -240,7 +240,7 @@ class _Stream:
             id, field = operation.id, operation.WhichOneof("what")
             method = BY_FIELD.get(field)
             message = getattr(operation, method.field) if method else None
-            is_usual = capacity > 0 and id not in in_flight and _goes_to_the_log(method, message)
+            is_usual = capacity > 0 and id not in in_flight and _needs_log(method, message)
             if batch and not (is_usual and operation.timeout_ms == timeout_ms):
                 break
             try:
@@ -408,7 +408,7 @@ class _Stream:
         return self._leader[1]
 
 
-def _goes_to_the_log(method: Method | None, message: Any) -> bool:
+def _needs_log(method: Method | None, message: Any) -> bool:
     return method is not None and not (method.may_be_stale and message.consistency)
 
 
