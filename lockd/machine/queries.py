@@ -1,6 +1,7 @@
 """Answers the read-only commands about locks. They can also run on a lagging replica, and then return stale data."""
 
 from collections.abc import Iterator
+from itertools import islice
 
 from lockd.machine.commands import CheckToken, Get, IsLocked, ListHolds, Mode
 from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_PAGE
@@ -92,9 +93,7 @@ def check_token(state: State, command: CheckToken) -> TokenState:
 
 
 def _waiters(state: State, name: str, limit: int) -> Iterator[WaiterInfo]:
-    for position, key in enumerate(state.lock(name).queue):
-        if position == limit:
-            return
+    for position, key in enumerate(islice(state.lock(name).queue, limit)):
         yield _waiting(state.waiters[key], name, position)
 
 

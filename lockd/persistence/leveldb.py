@@ -47,7 +47,7 @@ except ImportError:  # A fork for platforms that have no plyvel wheels (docs/adr
     import plyvel_next as plyvel
 
 from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse, translate_os_errors
-from lockd.persistence.store import FIRST_KEY, RESERVED, Store, View, bad_key, checked_prefix
+from lockd.persistence.store import FIRST_KEY, RESERVED, Store, View, bad_key, check_prefix
 
 ACK_FILE_NAME = "ACKNOWLEDGED"
 
@@ -274,7 +274,7 @@ class _Reader:
         """Iterates over the records with a prefix. `source` returns the database or snapshot, or None once it is
         closed.
         """
-        checked_prefix(prefix)
+        check_prefix(prefix)
         with self.lock:
             self.refuse_if_closed()
             opened = source()

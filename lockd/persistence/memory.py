@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from lockd.persistence.errors import StoreClosed
 from lockd.persistence.snapshot_files import check_name, check_offset, no_such_file
-from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, checked_prefix
+from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, check_prefix
 
 
 class MemoryView(View):
@@ -14,7 +14,7 @@ class MemoryView(View):
         self._records: dict[bytes, bytes] | None = dict(records)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        checked_prefix(prefix)
+        check_prefix(prefix)
         if self._records is None:
             raise StoreClosed
         return _sorted(self._records, prefix, start)
@@ -31,7 +31,7 @@ class MemoryStore(Store):
         self._closed = False
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        checked_prefix(prefix)
+        check_prefix(prefix)
         self._refuse_if_closed()
         return _sorted(self._records, prefix, start)
 

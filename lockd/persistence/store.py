@@ -63,8 +63,7 @@ def bad_key(key: bytes) -> ValueError:
     return ValueError(f"key {key!r}: must not be empty or begin with a zero byte")
 
 
-def checked_prefix(prefix: bytes) -> bytes:
-    """Returns `prefix`, or raises ValueError if it selects the store's reserved keys."""
+def check_prefix(prefix: bytes) -> None:
+    """Raises ValueError if a scan's prefix selects the store's reserved keys."""
     if prefix.startswith(RESERVED):
         raise ValueError(f"prefix {prefix!r}: must not begin with a zero byte")
-    return prefix

@@ -106,7 +106,7 @@ class NodeThread:
         proxy = TcpProxy(self._loop)
         await proxy.open()
         self._proxies.append(proxy)
-        proxy.forward_to(self._node.port)
+        proxy.node_port = self._node.port
         return proxy
 
     async def settle(self) -> IdleState:
@@ -193,7 +193,7 @@ class NodeThread:
                 await self._become_leader(running)
                 self._clock.move(self._clock.now + AGE_S)
                 await self._commit_entry()
-                main.forward_to(self._node.port)
+                main.node_port = self._node.port
                 self._ready.set_result(None)
                 while not running.done():
                     self._on_tick()

@@ -109,7 +109,8 @@ class TcpProxy:
         self.timed_out: list[str] = []
         """The addresses of connections that timed out during a partition, which the node may not have noticed yet."""
         self._loop = loop
-        self._node_port = 0
+        self.node_port = 0
+        """The node's port, to which new connections are forwarded."""
         self._pipes: list[_Pipe] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
@@ -122,9 +123,6 @@ class TcpProxy:
     async def open(self) -> None:
         self._server = await self._loop.create_server(self._accept, HOST, 0)
         self.port = self._server.sockets[0].getsockname()[1]
-
-    def forward_to(self, node_port: int) -> None:
-        self._node_port = node_port
 
     def cut(self) -> None:
         if not self.is_cut:
@@ -168,7 +166,7 @@ class TcpProxy:
         connection after a real-time timeout.
         """
         try:
-            await self._loop.create_connection(lambda: pipe.node, HOST, self._node_port)
+            await self._loop.create_connection(lambda: pipe.node, HOST, self.node_port)
         except OSError:  # the node has stopped
             pipe.client.drop()
             return

@@ -30,8 +30,6 @@ class QuotaCounters:
     def __eq__(self, other: object) -> bool:
         return isinstance(other, QuotaCounters) and self._counters == other._counters
 
-    __hash__ = None  # type: ignore[assignment]  # it is mutable
-
     def __getitem__(self, key: QuotaKey) -> QuotaCounter:
         return self._counters[key]
 
