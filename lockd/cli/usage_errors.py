@@ -117,7 +117,8 @@ def _similar_commands(name: str, group: click.Command) -> list[str]:
     """Returns at most one command of the group that the user may have meant by an unknown name."""
     known = list(group.commands) if isinstance(group, click.Group) else []
     other = _COMMAND_SYNONYMS.get(name.lower())
-    return [other] if other in (*known, "--version") else get_close_matches(name.lower(), known, n=1)
+    options = [option for param in group.params for option in param.opts]
+    return [other] if other in (*known, *options) else get_close_matches(name.lower(), known, n=1)
 
 
 def _did_you_mean(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:

@@ -25,6 +25,10 @@ def test_the_command_that_was_meant(typed: tuple[str, ...], meant: str) -> None:
     assert refused.stderr.splitlines()[1:3] == ["Did you mean this?", f"  {meant}"]
 
 
+def test_a_group_does_not_suggest_an_option_that_it_lacks() -> None:
+    assert "--version" not in run(None, "token", "version").stderr
+
+
 @pytest.mark.parametrize(
     ("typed", "answer"),
     [

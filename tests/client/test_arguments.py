@@ -39,6 +39,7 @@ def enter(lock: Any) -> None:
         (lambda c: c.lock("a", ttl=-1), "ttl must be at least 0 seconds, not -1"),
         (lambda c: c.lock("a", ttl=math.inf), "ttl must be finite, not inf"),
         (lambda c: c.lock("a", ttl=1e30), "ttl is too large"),
+        (lambda c: c.lock("a", ttl=1e308), "ttl is too large"),
         (lambda c: c.lock("a", wait=math.nan), "wait must be at least 0 seconds, not nan"),
         (lambda c: c.lock("a", lock_delay=timedelta(seconds=-2)), "lock_delay must be at least 0 seconds, not -2.0"),
         (lambda c: c.lock("a", progress_within=0), "progress_within must be more than 0 seconds, not 0"),

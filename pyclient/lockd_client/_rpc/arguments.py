@@ -76,7 +76,7 @@ def acquire_timeout(blocking: bool, timeout: float | timedelta | None) -> float:
 
 def milliseconds(duration: float) -> int:
     """Converts seconds to milliseconds. It rounds up, because 0 has a special meaning in requests."""
-    return math.ceil(round(duration * 1000, 6))
+    return math.ceil(round(min(duration * 1000, sys.float_info.max), 6))  # The product may overflow to infinity.
 
 
 def lock_names(names: Iterable[str | tuple[str, bool]]) -> tuple[tuple[str, bool], ...]:
