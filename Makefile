@@ -1,6 +1,6 @@
 # The targets of a checkout. `make help` lists them.
 # Choose another interpreter with: make test PYTHON=python3.12
-# Tests run in JOBS processes side by side, a file in one of them; with JOBS=0 in pytest's own, as --pdb needs it.
+# Tests run in JOBS parallel processes. JOBS=0 runs them in pytest's own process, which --pdb needs.
 
 PYTHON ?= python3
 VENV ?= .venv
@@ -10,6 +10,8 @@ JOBS ?= 4
 ARGS ?=
 
 SHELL := /bin/sh
+# Without cached bytecode, every process that a test starts compiles lockd again.
+unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 
 PYTHON_VERSION := $(shell $(PYTHON) -c 'import platform; print(platform.python_version())' 2>/dev/null)
@@ -20,7 +22,7 @@ BIN := $(VENV)/bin
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*##  *\(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
-# ---- set-up: done once, and again when what it installs or the interpreter changes
+# ---- set-up: runs once, and again when the dependencies or the interpreter change
 
 LOCKS := requirements/build.txt requirements/dev.txt
 
@@ -49,16 +51,27 @@ run: $(STAMP)  ## start three nodes on loopback; Ctrl-C stops them, their state 
 
 # ---- check
 
+PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+QUICK := not external and (smoke or not slow)
+
 .PHONY: test
-test: $(STAMP)  ## run the tests; ARGS go to pytest: make test ARGS='-k raft -x'
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder $(ARGS)
+test: $(STAMP)  ## run the quick tests, which need only Python; ARGS go to pytest: make test ARGS='-k raft -x'
+	@$(PYTEST) -m '$(QUICK)' $(ARGS)
+
+.PHONY: test-slow
+test-slow: $(STAMP)  ## run the other tests: the slow ones, and those that need external programs
+	@$(PYTEST) -m 'not ($(QUICK))' $(ARGS)
+
+.PHONY: test-all
+test-all: $(STAMP)  ## run all tests
+	@$(PYTEST) $(ARGS)
 
 .PHONY: floor
-floor:  ## test the client with the oldest versions of what it needs; ARGS go to pytest
+floor:  ## test the client with the oldest supported dependencies; ARGS go to pytest
 	@$(PYTHON) scripts/test_floor -n $(JOBS) --dist loadfile $(ARGS)
 
 .PHONY: newest
-newest:  ## test with the newest versions of what others made, and say which differ from the locked ones
+newest:  ## test with the newest versions of all dependencies, and list those that differ from the pinned ones
 	@$(PYTHON) scripts/test_newest -n $(JOBS) --dist loadfile $(ARGS)
 
 .PHONY: integration
@@ -66,11 +79,11 @@ integration: $(STAMP)  ## crash, pause and restart real nodes, and print figures
 	@$(BIN)/python scripts/integration $(ARGS)
 
 .PHONY: losses
-losses: $(STAMP)  ## 100 holders that are paused, 100 that are cut off: who knows of the loss first; ARGS: --runs N
+losses: $(STAMP)  ## check that 100 paused and 100 disconnected holders notice their loss in time; ARGS: --runs N
 	@$(BIN)/python -m tests.integration.losses $(ARGS)
 
 .PHONY: kills
-kills: $(STAMP)  ## handovers while services, workers, RabbitMQ and lockd's leader are killed 100 times; ARGS: --kills N --seed N
+kills: $(STAMP)  ## run handovers while services, workers, RabbitMQ and lockd's leader are killed 100 times; ARGS: --kills N --seed N
 	@$(BIN)/python -m tests.workflows.trial.run $(ARGS)
 
 .PHONY: copies
@@ -78,19 +91,20 @@ copies: $(STAMP) mysql8  ## copy, verify and damage 300 random databases for eac
 	@COPY_EXAMPLES=300 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_copy_across_servers.py -k random $(ARGS)
 
 .PHONY: trial
-trial: $(STAMP)  ## all that operators do, in random order, while callers take 500 locks a second; ARGS: --minutes N --seed N
+trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N --seed N
 	@$(BIN)/python -m tests.soak.run $(ARGS)
 
 .PHONY: simulate
-simulate: $(STAMP)  ## 500 simulated clusters in trouble; ARGS: --first SEED --seeds N --nodes 5 --mutant FAULT
+simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --seeds N --nodes 5 --mutant FAULT
 	@$(BIN)/python -m tests.simulation.run --seeds 500 $(ARGS)
 
 .PHONY: mutants
-mutants: $(STAMP)  ## switch the defences off, one at a time, and see the simulator find each
+mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator notices
 	@$(BIN)/python -m tests.simulation.run --hunt --seeds 1000 $(ARGS)
+	@$(BIN)/python -m tests.simulation.members --hunt --seeds 300
 
 .PHONY: fuzz
-fuzz: $(STAMP)  ## ten minutes of bad input for each surface; ARGS: --surface rpc|peers|disk|connections --seconds N --seed N
+fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|peers|disk|connections --seconds N --seed N
 	@$(BIN)/python -m tests.fuzz.run $(ARGS)
 
 .PHONY: bench
@@ -104,11 +118,11 @@ compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md
 	@$(BIN)/python bench/compare.py $(ARGS)
 
 .PHONY: bench-many
-bench-many: $(STAMP)  ## measure 100,000 held locks and their end, under two minutes; ARGS: --locks, --sessions
+bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two minutes; ARGS: --locks, --sessions
 	@$(BIN)/python bench/many_locks.py $(ARGS)
 
 .PHONY: bench-greedy
-bench-greedy: $(STAMP)  ## measure what a caller that asks for all does to another one, about two minutes; ARGS: --kind
+bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about two minutes; ARGS: --kind
 	@$(BIN)/python bench/greedy.py $(ARGS)
 
 .PHONY: bench-copy
@@ -116,7 +130,7 @@ bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump |
 	@$(BIN)/python bench/database_copy.py $(ARGS)
 
 .PHONY: lint
-lint: $(STAMP)  ## style, types, who imports whom, generated code
+lint: $(STAMP)  ## check style, types, import rules and generated code
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
@@ -125,21 +139,21 @@ lint: $(STAMP)  ## style, types, who imports whom, generated code
 	$(BIN)/python scripts/generate_client --check
 
 .PHONY: format
-format: $(STAMP)  ## let ruff rewrite the sources in the house's style
+format: $(STAMP)  ## format the sources with ruff
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 
 .PHONY: proto
-proto: $(STAMP)  ## make the generated code, and the pages of the API, again from lockd/proto/*.proto
+proto: $(STAMP)  ## regenerate the protobuf code and the API reference from lockd/proto/*.proto
 	@$(PYTHON) scripts/generate_proto
 	@$(BIN)/python -m tests.server.reference
 
 .PHONY: client
-client: $(STAMP)  ## make the blocking client again from the modules of the asyncio client
+client: $(STAMP)  ## regenerate the blocking client from the asyncio client
 	@$(BIN)/python scripts/generate_client
 
 .PHONY: lock
-lock:  ## write requirements/ again after a change to a pyproject.toml; ARGS=--upgrade takes the newest versions
+lock:  ## update requirements/ after a change to a pyproject.toml; ARGS=--upgrade takes the newest versions
 	@$(PYTHON) scripts/lock $(ARGS)
 
 # ---- release
@@ -157,7 +171,7 @@ deb:  ## make a Debian package in dist/, for this machine's release of Debian
 	@$(PYTHON) scripts/build_deb
 
 .PHONY: try-deb
-try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three emulated Debian machines, some 20 minutes; as root
+try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three emulated Debian machines, about 20 minutes; as root
 	@$(BIN)/python -m tests.integration.debian
 
 # ---- tidy

@@ -1,10 +1,12 @@
 """What import-linter does not say: what is loaded when, and the machine's few modules of the standard library."""
 
 import ast
+import graphlib
 import importlib
 import subprocess
 import sys
 
+import grimp
 import pytest
 
 from tests.conventions.sources import ROOT, place, python_files, tree
@@ -113,3 +115,10 @@ def lines_of_imports(path):
             if isinstance(node, ast.ImportFrom):
                 found = [f"{module}.{alias.name}" for module in found for alias in node.names]
             yield from ((node.lineno, ".".join(name.split(".")[:2])) for name in found)
+
+
+def test_there_are_no_import_cycles():
+    """Imports inside functions and under TYPE_CHECKING count too."""
+    graph = grimp.build_graph("lockd", "lockd_client", cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) - {module} for module in graph.modules}
+    graphlib.TopologicalSorter(imports).prepare()  # raises CycleError, which lists the modules

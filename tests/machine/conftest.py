@@ -2,7 +2,7 @@
 
 HYPOTHESIS_PROFILE=deep runs twenty times as many examples, including long runs, and takes minutes instead of seconds:
 
-    HYPOTHESIS_PROFILE=deep make test ARGS='tests/machine/test_model.py -o faulthandler_timeout=0'
+    HYPOTHESIS_PROFILE=deep make test-all ARGS='tests/machine/test_model.py -o faulthandler_timeout=0'
 """
 
 import os
