@@ -1,6 +1,7 @@
-"""Tests do not see the settings of whoever runs them, nor that signals are ignored there, as by nohup.
+"""Isolates the tests from the user's lockd settings and from ignored signals, such as those of nohup.
 
-In CI (CI=true) a test may be skipped only if allowed_skips.txt names it: a skipped test is one that was not run."""
+In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
+"""
 
 import os
 import signal
@@ -12,8 +13,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.promises.released import NoHistory, unpack_code
+from tests.support.tiers import Tiers
 
-# How long hypothesis takes says something about the computer, and about what else runs on it.
+# Hypothesis's time limits would only measure the computer and its load.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
 
@@ -27,13 +29,13 @@ FIRST = (
     "bench/test_bench_runs",
     "gateway/console/test_pages",
 )
-"""Files that take longest. One process runs a whole file, so the others would wait for one that was begun late."""
+"""The slowest files. They start first, because one process runs a whole file and the others would have to wait."""
 
 ALLOWED = Path(__file__).with_name("allowed_skips.txt")
 
 
 def allowed_skips() -> set[str]:
-    """Test ids, with their parameters or without."""
+    """Returns the IDs of the tests that may be skipped, with or without their parameters."""
     lines = (line.strip() for line in ALLOWED.read_text().splitlines())
     return {line.split("|")[0].strip() for line in lines if line and not line.startswith("#")}
 
@@ -43,16 +45,16 @@ class SkipGuard:
         self.allowed = allowed_skips()
         self.refused: list[str] = []
 
-    def look_at(self, report: pytest.TestReport | pytest.CollectReport) -> None:
+    def check(self, report: pytest.TestReport | pytest.CollectReport) -> None:
         skipped = report.skipped and not hasattr(report, "wasxfail")
         if skipped and not {report.nodeid, report.nodeid.split("[")[0]} & self.allowed:
             self.refused.append(report.nodeid)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self.look_at(report)
+        self.check(report)
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
-        self.look_at(report)
+        self.check(report)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if self.refused and session.exitstatus == pytest.ExitCode.OK:
@@ -63,8 +65,8 @@ class SkipGuard:
             terminalreporter.write_line(f"skipped, and not in {ALLOWED.name}: {nodeid}", red=True)
 
 
-def forget_the_users_settings() -> None:
-    """Whoever runs the tests may have a client.toml, and a cluster of their own."""
+def clear_user_settings() -> None:
+    """Keeps the tests away from the user's own client.toml and cluster."""
     for name in ("ENDPOINTS", "TOKEN", "TOKEN_FILE", "CACERT", "CERT", "KEY", "INSECURE"):
         os.environ.pop(f"LOCKD_{name}", None)
     os.environ["LOCKD_CONFIG"] = os.devnull
@@ -75,17 +77,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    forget_the_users_settings()
+    clear_user_settings()
     state = tempfile.TemporaryDirectory(prefix="lockd-state-")  # Commands store the cluster IDs that they have seen.
     config.add_cleanup(state.cleanup)
     os.environ["XDG_STATE_HOME"] = state.name
+    config.pluginmanager.register(Tiers(), "tiers")
     if os.environ.get("CI") == "true":
         config.pluginmanager.register(SkipGuard(), "skip-guard")
 
 
 @pytest.fixture(scope="session")
 def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
-    """The code of a release, by its commit. Skips the test where git does not have it, which fails CI."""
+    """Returns a function that unpacks a release's code by its commit. It skips the test if git lacks that commit."""
     unpacked: dict[str, Path] = {}
 
     def code(commit: str) -> Path:

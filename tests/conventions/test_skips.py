@@ -1,4 +1,4 @@
-"""The guard in tests/conftest.py, run on a folder of its own."""
+"""Runs tests/conftest.py on a folder of its own, to check how it treats skipped tests and external programs."""
 
 import os
 import shutil
@@ -22,10 +22,28 @@ def test_that_runs():
 """
 
 
-def run(folder: Path, ci: str, allowed: str) -> subprocess.CompletedProcess[str]:
+TIERS = """\
+import subprocess
+import pytest
+
+@pytest.fixture
+def mariadb():
+    pass
+
+def test_with_a_server(mariadb):
+    subprocess.run(["true"])
+
+@pytest.mark.parametrize("database", ["sqlite", "mariadb"])
+def test_with_a_parameter(database):
+    subprocess.run(["true"])
+"""
+
+
+def run(folder: Path, ci: str, allowed: str, tests: str = SKIPPED) -> subprocess.CompletedProcess[str]:
     shutil.copy(ROOT / "tests" / "conftest.py", folder)
     (folder / "allowed_skips.txt").write_text(allowed)
-    (folder / "test_disk.py").write_text(SKIPPED)
+    (folder / "test_disk.py").write_text(tests)
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers = external\n")
     environment = {**os.environ, "CI": ci, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--rootdir", str(folder), str(folder)]
     return subprocess.run(command, capture_output=True, text=True, cwd=folder, env=environment)
@@ -45,6 +63,13 @@ def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, cod
     assert done.returncode == code, done.stdout
     refused = "skipped, and not in allowed_skips.txt: test_disk.py::test_that_needs_a_disk[full]"
     assert (refused in done.stdout) == (code == 1)
+
+
+def test_only_an_external_test_may_start_another_program(tmp_path):
+    output = run(tmp_path, "", "", TIERS).stdout
+    assert "1 failed, 2 passed" in output, output
+    assert "FAILED test_disk.py::test_with_a_parameter[sqlite]" in output
+    assert "this test starts true, so mark it with @pytest.mark.external" in output
 
 
 def test_the_list_names_tests_that_exist():

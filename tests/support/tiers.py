@@ -1,0 +1,55 @@
+"""A pytest plugin that keeps the quick tests free of external programs.
+
+`make test` must work with nothing but Python, so it leaves out the tests that are marked `external`. This plugin sets
+that marker on every test that uses a server's fixture, and fails a quick test that starts another program anyway.
+"""
+
+import os
+import sys
+from collections.abc import Generator
+from typing import Any
+
+import pytest
+
+EXTERNAL_FIXTURES = {"chromium", "code_of", "mariadb", "mysql8", "one_redis", "postgresql", "zookeeper"}
+"""The fixtures that need an external program. A parameter with such a name, or with several joined by "-", counts too."""
+
+BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
+"""The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
+
+
+def uses_external_fixture(item: pytest.Item) -> bool:
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    named = {name for value in parameters if isinstance(value, str) for name in value.split("-")}
+    return not EXTERNAL_FIXTURES.isdisjoint({*getattr(item, "fixturenames", ()), *named})
+
+
+def is_quick(item: pytest.Item) -> bool:
+    """Returns whether `make test` runs this test. The Makefile has the same condition."""
+    markers = {marker.name for marker in item.iter_markers()}
+    return "external" not in markers and ("smoke" in markers or "slow" not in markers)
+
+
+class Tiers:
+    def __init__(self) -> None:
+        self._in_quick_test = False
+        sys.addaudithook(self._check_program)
+
+    def _check_program(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "subprocess.Popen" and self._in_quick_test:
+            program = os.path.basename(os.fsdecode(arguments[0]))
+            if not program.startswith(BASIC_PROGRAMS):
+                pytest.fail(f"this test starts {program}, so mark it with @pytest.mark.external")
+
+    @pytest.hookimpl(tryfirst=True)  # before -m selects
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        for item in filter(uses_external_fixture, items):
+            item.add_marker("external")
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
+        self._in_quick_test = is_quick(item)
+        try:
+            return (yield)
+        finally:
+            self._in_quick_test = False
