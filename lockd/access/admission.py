@@ -52,6 +52,11 @@ ERROR_OUTCOMES: dict[type, Reason] = {
 }
 """These outcomes are reported to callers as errors, with the given reason."""
 
+_PLAIN_OUTCOMES = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
+"""These outcomes end a call and need no redaction, so a batch of them is accounted for in one step (bench/README.md,
+Fast paths).
+"""
+
 GENERATED_ID_RECENT_S = 200.0
 """A request ID that this node generated counts as recent for this long, which is less than it takes to expire."""
 
@@ -177,9 +182,13 @@ class Admission:
     ) -> None:
         """Turns the replica's outcomes into answers for the caller, or retries a command whose generated ID expired."""
         answers: list[tuple[P, Answer]] = []
+        ended_weight = 0
         for number, outcome in results:
             pending = admitted[number] if type(outcome) is o.Queued else admitted.pop(number)
-            if outcome is o.Refusal.TOO_OLD and self._has_recent_generated_id(pending):
+            if type(outcome) in _PLAIN_OUTCOMES and not (pending.is_parked or pending.is_audited):
+                pending.outcome, ended_weight = outcome, ended_weight + pending.weight
+                answers.append((pending, outcome))
+            elif outcome is o.Refusal.TOO_OLD and self._has_recent_generated_id(pending):
                 pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
                 self._send({pending.command.call.number: pending}, pending.caller, timeout, on_answers)
             else:
@@ -187,6 +196,8 @@ class Admission:
                     answers.append((pending, self._answer(pending, outcome)))
                 except Exception as fault:  # noqa: BLE001  # it goes to the caller, not the replica's loop
                     answers.append(_failed(pending, fault))
+        if ended_weight:
+            self.caller_limits.end(pending.caller.key, ended_weight, is_parked=False)
         if answers:
             on_answers(answers)
 

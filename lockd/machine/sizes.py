@@ -38,6 +38,10 @@ def of_waiter(waiter: Waiter) -> int:
 
 
 def _of_request(row: Hold | Waiter) -> int:
+    if len(row.wants) == 1 and not row.metadata:  # the common case (bench/README.md, Fast paths)
+        texts = f"{row.owner}{row.reason}{row.agent}{row.wants[0].name}"
+        if texts.isascii():
+            return len(texts) + (_AGENT if row.agent else 0)
     size = _string_bytes((row.owner, row.reason, row.agent, *[name for name, _ in row.wants]))
     if row.agent:
         size += _AGENT

@@ -29,14 +29,17 @@ class LockMetrics:
         self._templates = NameTemplates()
 
     def record(self, events: Sequence[Event]) -> None:
-        """Records the events of one log entry."""
+        """Records one log entry's events, and counts equal observations together (bench/README.md, Fast paths)."""
+        observations: dict[tuple[bool, str, int], int] = defaultdict(int)
         for event in events:
             self._events[event.kind] += 1
             if event.token:
-                times = self.waits if event.kind is EventKind.GRANTED else self.holds
+                is_grant, duration_ms = event.kind is EventKind.GRANTED, event.clock_ms - event.since_ms
                 for name, _ in event.wants:
-                    times[self._templates.for_name(name)].observe((event.clock_ms - event.since_ms) / 1000)
+                    observations[is_grant, self._templates.for_name(name), duration_ms] += 1
+        for (is_grant, template, duration_ms), count in observations.items():
+            (self.waits if is_grant else self.holds)[template].observe(duration_ms / 1000, count)
 
     def events(self) -> dict[str, int]:
         """Returns the number of events of each kind, by its lower-case name."""
-        return {what.name.lower(): self._events[what] for what in EventKind}
+        return {kind.name.lower(): self._events[kind] for kind in EventKind}

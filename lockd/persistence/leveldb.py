@@ -118,7 +118,7 @@ class AckFile:
     """
 
     def __init__(self, path: Path, descriptor: int) -> None:
-        self._path = path
+        self._path = path / ACK_FILE_NAME
         self._descriptor = descriptor
 
     @classmethod
@@ -141,7 +141,7 @@ class AckFile:
 
     def read(self) -> int:
         """Returns the number of the last acknowledged batch, or 0 if it is unknown."""
-        with translate_os_errors(self._path / ACK_FILE_NAME):
+        with translate_os_errors(self._path):
             content = os.pread(self._descriptor, _ACK_RECORD.size, 0)
         if len(content) < _ACK_RECORD.size:
             return 0
@@ -151,7 +151,7 @@ class AckFile:
     def write(self, number: int) -> None:
         """Records a batch number. This takes a few microseconds, because it does not wait for the disk."""
         encoded = number.to_bytes(8, "big")
-        with translate_os_errors(self._path / ACK_FILE_NAME):
+        with translate_os_errors(self._path):
             os.pwrite(self._descriptor, _ACK_RECORD.pack(number, google_crc32c.value(encoded)), 0)
 
     def release(self) -> None:

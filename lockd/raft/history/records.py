@@ -121,11 +121,19 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
     The row of a set of locks is stored under its first name, with a pointer under each of the others.
     """
     keys: list[tuple[int, bytes]] = []
+    stored, previous = pb.Past(), None
     for ended in all_ended:
         row, event = ended.row, ended.event
-        name = row.wants[0].name
-        key = cursor_of_end(name, event.revision).key
-        records[key] = _stored_row(ended).SerializeToString()
+        name, mode = row.wants[0]
+        # Consecutive rows mostly differ in two numbers only, so the message is reused (bench/README.md, Fast paths).
+        is_plain = len(row.wants) == 1 and mode is Mode.EXCLUSIVE and event.kind is not EventKind.BROKEN
+        others = row.owner, row.key.caller, row.session, row.reason, event.kind, event.reason, ended.with_session
+        if is_plain and others == previous:
+            stored.token, stored.since_ms = event.token, event.since_ms
+        else:
+            stored, previous = _stored_row(ended), others if is_plain else None
+        key = _ROW_KEY % (name.encode(), _NUMBER.pack(_LAST - event.revision))
+        records[key] = stored.SerializeToString()
         keys.append((event.token, key))
         for other, _ in row.wants[1:]:
             key = cursor_of_end(other, event.revision).key

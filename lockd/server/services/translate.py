@@ -75,7 +75,8 @@ def request(message: Any, call: c.CallId, context: RequestContext) -> c.Request:
     id = message.request
     answered = None
     if id.client:
-        answered = c.Answered(id.answered_below, tuple([(span.first, span.last) for span in id.answered[:]]))
+        ranges = tuple([(span.first, span.last) for span in id.answered[:]]) if id.answered else ()
+        answered = c.Answered(id.answered_below, ranges)
     return c.Request(key(id, context.identity), digest(message), id.not_after_ms, answered)
 
 
