@@ -52,15 +52,14 @@ run: $(STAMP)  ## start three nodes on loopback; Ctrl-C stops them, their state 
 # ---- check
 
 PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
-QUICK := not external and (smoke or not slow)
 
 .PHONY: test
 test: $(STAMP)  ## run the quick tests, which need only Python; ARGS go to pytest: make test ARGS='-k raft -x'
-	@$(PYTEST) -m '$(QUICK)' $(ARGS)
+	@$(PYTEST) -m 'not (slow or external)' $(ARGS)
 
 .PHONY: test-slow
 test-slow: $(STAMP)  ## run the other tests: the slow ones, and those that need external programs
-	@$(PYTEST) -m 'not ($(QUICK))' $(ARGS)
+	@$(PYTEST) -m 'slow or external' $(ARGS)
 
 .PHONY: test-all
 test-all: $(STAMP)  ## run all tests

@@ -24,10 +24,13 @@ for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
 FIRST = (
-    "simulation/",
-    "workflows/databases/test_mysql_swap",
     "bench/test_bench_runs",
     "gateway/console/test_pages",
+    "soak/",
+    "tutorial/",
+    "workflows/event/test_workflow",
+    "workflows/jobs/",
+    "workflows/trial/",
 )
 """The slowest files. They start first, because one process runs a whole file and the others would have to wait."""
 

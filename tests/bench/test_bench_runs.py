@@ -8,6 +8,8 @@ import pytest
 
 from tests.conventions.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 TITLES = [
     "Lock: grpc.aio echo",
     "Lock: leader of three",

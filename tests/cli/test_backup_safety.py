@@ -132,6 +132,7 @@ def test_a_healthy_nodes_refusal_is_not_hidden_by_an_incomplete_backup(node: Nod
     assert "two backups are running" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", ["before_status", "before"])
 def test_a_node_that_hangs_is_passed_over(node: Node, file: Path, steps: str):
     getattr(node, steps).append(node.hang)
@@ -140,6 +141,7 @@ def test_a_node_that_hangs_is_passed_over(node: Node, file: Path, steps: str):
     assert (result.exit_code, file.read_bytes()) == (0, good.backup)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("steps", "code"), [("before_status", 69), ("before", 69), ("after", 70)])
 def test_the_timeout_ends_every_wait_and_the_previous_file_stays(node: Node, file: Path, steps: str, code: int):
     getattr(node, steps).append(node.hang)

@@ -384,6 +384,7 @@ def openssl(*arguments: str) -> str:
     return run.stdout
 
 
+@pytest.mark.external
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
 def test_openssl_verifies_them(folder: Path) -> None:
     init()

@@ -61,6 +61,7 @@ def test_silence_where_there_is_no_node() -> None:
     assert answered(NOWHERE, "") == list(main.commands)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "words", "replies"),
     [

@@ -140,6 +140,7 @@ def test_a_reader_that_has_enough_is_no_error_to_tell_of(node: FakeNode) -> None
         assert process.end() == (74, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [(("nothing",), 64), (("lock", "a", "--ttl", "-1"), 65), (("unlock", "a", "--token", "1"), 69)],

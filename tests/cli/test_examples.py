@@ -39,6 +39,7 @@ def commands() -> list[tuple[str, str]]:
     return [(each.partition("\n")[0], each.partition("\n")[2]) for each in re.split(r"^\$ ", lines, flags=re.M)[1:]]
 
 
+@pytest.mark.slow
 def test_the_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lockd = tmp_path / "bin" / "lockd"
     lockd.parent.mkdir()

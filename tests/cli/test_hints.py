@@ -54,6 +54,7 @@ def test_lock_with_a_timeout_points_to_wait(node: FakeNode) -> None:
     assert "--timeout" not in run(node, "lock", "a", "--timeout", "1m", "--no-wait").stderr
 
 
+@pytest.mark.slow
 def test_run_points_to_wait_once_the_timeout_has_passed(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "run", "--timeout", "2", "a", "--", "echo", "ran") as process:

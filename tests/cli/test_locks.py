@@ -256,6 +256,7 @@ def test_break_wants_a_token_and_a_reason_and_somebody_to_ask(node: FakeNode, op
     assert node.holds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "code", "is_held"), [("y\n", 0, False), ("n\n", 1, True), ("\n", 1, True)])
 def test_break_asks(node: FakeNode, typed: str, code: int, is_held: bool) -> None:
     run(node, "lock", "a", "--owner", "ann")

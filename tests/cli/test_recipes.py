@@ -81,6 +81,7 @@ def cron_lines() -> list[str]:
     return [line.split(maxsplit=5)[5] for line in lines if line[0].isdigit()]
 
 
+@pytest.mark.slow
 def test_cron_runs_the_report_on_one_host_and_the_other_is_silent(hosts: Hosts) -> None:
     report = cron_lines()[0]
     hosts.program("report")
@@ -130,6 +131,7 @@ def ci_commands() -> dict[str, str]:
     }
 
 
+@pytest.mark.slow
 def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lockd_client: LockdClient) -> None:
     hosts.program("deploy.sh")
     github, gitlab, jenkins = ci_commands().values()
@@ -178,6 +180,7 @@ def test_a_celery_task_is_repeated_while_another_has_the_lock(
     assert [supplier for supplier, _ in written] == ["other", "acme"]
 
 
+@pytest.mark.slow
 def test_replicas_migrate_one_after_the_other(hosts: Hosts, lockd_client: LockdClient) -> None:
     hosts.program("alembic")
     (typed,) = blocks("Database migrations", "sh")

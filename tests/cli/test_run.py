@@ -146,6 +146,7 @@ def test_no_signal_is_ignored_or_blocked_for_it(node: FakeNode) -> None:
 # ---- signals
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1])
 def test_signals_are_passed_on_to_all_that_it_started(node: FakeNode, number: signal.Signals) -> None:
     with starts(node, f"sh -c 'echo; {ENDLESS}'; exit 3") as process:
@@ -186,6 +187,7 @@ def test_the_command_does_not_outlive_lockd_run(node: FakeNode) -> None:
 # ---- the loss of the lock
 
 
+@pytest.mark.slow
 def test_without_a_node_it_is_told_to_end_and_killed_in_time(node: FakeNode, tmp_path: Path) -> None:
     told = tmp_path / "told"
     script = f"trap 'echo told > {told}' TERM; sh -c 'trap \"\" TERM; echo $$; {ENDLESS}' & {ENDLESS}"
@@ -200,6 +202,7 @@ def test_without_a_node_it_is_told_to_end_and_killed_in_time(node: FakeNode, tmp
         eventually(lambda: not is_alive(below), WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_command_that_ends_when_it_is_told_to(node: FakeNode) -> None:
     with starts(node, ENDLESS, "--ttl", "2", "--grace", "1", "--timeout", "3", trap="'exit 0' TERM") as process:
         node.stop()
@@ -207,6 +210,7 @@ def test_a_command_that_ends_when_it_is_told_to(node: FakeNode) -> None:
         assert "sh was terminated because a could not be renewed" in process.popen.communicate()[1]
 
 
+@pytest.mark.slow
 def test_what_the_command_has_started_does_not_outlive_the_lock(node: FakeNode) -> None:
     """The command exits on SIGTERM, but its child ignores the signal."""
     script = f"sh -c 'trap \"\" TERM; echo $$; {ENDLESS}' & trap 'exit 0' TERM; {ENDLESS}"
@@ -247,6 +251,7 @@ def test_a_lock_that_was_broken_ends_it_at_once(node: FakeNode) -> None:
         assert re.fullmatch(rf"lockd: {STAMP}: {how}; sh was killed\n", process.popen.communicate()[1])
 
 
+@pytest.mark.slow
 def test_a_loss_that_is_seen_after_the_command_has_ended(node: FakeNode) -> None:
     with Process(node, "run", "a", "--", "sh", "-c", "echo $$; read line", stdin=subprocess.PIPE) as process:
         process.line()

@@ -56,6 +56,7 @@ def test_a_terminal_that_hangs_up_ends_the_command(node: FakeNode, tmp_path: Pat
     assert not node.holds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "trap '' HUP; "], ids=["the command ignores it", "both do, as under nohup"])
 def test_a_command_that_does_not_mind_a_hangup_holds_the_lock_until_it_ends(
     node: FakeNode, tmp_path: Path, first: str
@@ -106,6 +107,7 @@ def test_under_nohup_it_goes_on_waiting(node: FakeNode, tmp_path: Path) -> None:
     assert ran.exists()
 
 
+@pytest.mark.slow
 def test_a_loss_that_cannot_be_told_to_a_terminal_that_hung_up_is_in_the_exit_code(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run(f"trap '' HUP; echo ready; {ENDLESS}", "--ttl", "3")) as terminal:
         terminal.sees("ready")
@@ -159,6 +161,7 @@ def test_a_terminal_that_is_another_sessions_can_be_read_from(node: FakeNode) ->
     assert not node.holds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "how",
     [
@@ -192,6 +195,7 @@ def of_another_user(script: str) -> tuple[str, ...]:
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="root alone becomes another user")
 
 
+@pytest.mark.external
 @as_root
 def test_a_command_of_another_user_is_waited_for(node: FakeNode) -> None:
     with Started(node, *of_another_user("echo $$; read x; exit 6")) as process:
@@ -203,6 +207,7 @@ def test_a_command_of_another_user_is_waited_for(node: FakeNode) -> None:
     assert not node.holds
 
 
+@pytest.mark.external
 @as_root
 def test_a_command_of_another_user_may_outlive_the_lock_but_not_end_well(node: FakeNode) -> None:
     with Started(node, *of_another_user("echo ready; read x; exit 0")) as process:
@@ -215,6 +220,7 @@ def test_a_command_of_another_user_may_outlive_the_lock_but_not_end_well(node: F
         assert "the lock a was lost; setpriv kept running, and has now exited" in stderr
 
 
+@pytest.mark.slow
 def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
     script = f"trap 'exit 0' TERM; echo $$; kill -STOP $$; {ENDLESS}"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "3")) as process:
@@ -228,6 +234,7 @@ def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
 # ---- files that are closed, or cannot be written to
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1), (0, 1, 2)])
 def test_what_is_closed_is_closed_for_the_command_too(node: FakeNode, closed: tuple[int, ...]) -> None:
     script = "".join(f"[ ! -e /proc/$$/fd/{fd} ] && " for fd in closed) + "exit 7"
@@ -257,6 +264,7 @@ def ran_nothing(node: FakeNode, process: Started) -> None:
     eventually(lambda: not node.holds, WITHIN_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_while_the_grant_is_on_its_way(node: FakeNode, number: signal.Signals) -> None:
     process_of_it: queue.SimpleQueue[subprocess.Popen[str]] = queue.SimpleQueue()
@@ -286,6 +294,7 @@ def signalled_at(event: str, function: str) -> tuple[str, ...]:
     return run_of(("echo", "ran"), code=SIGNALLED_AT.format(place=(event, function)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "place",
     [
@@ -339,6 +348,7 @@ main()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "raises"),
     [(ENDLESS, RAISES), ("sleep 60 & wait", RAISES.removesuffix("main()\n") + REST_DIES_LATER)],

@@ -50,6 +50,7 @@ def test_so_it_is_where_the_host_dies(lockd_server: InProcessLockd, lockd_client
     assert hold(lockd_client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_so_it_is_where_the_job_is_interrupted(
     lockd_server: InProcessLockd, lockd_client: LockdClient, number: signal.Signals
@@ -69,6 +70,7 @@ def test_a_set_is_kept_whole(lockd_server: InProcessLockd, lockd_client: LockdCl
     assert len(list(lockd_client.list())) == 2
 
 
+@pytest.mark.slow
 def test_a_time_shorter_than_the_lease_is_waited_for(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
     """The process must stay, because a lease can only be extended, not shortened."""
     with runs(lockd_server, "--at-least", "2", "job", "--", "echo", "done") as process:
@@ -79,6 +81,7 @@ def test_a_time_shorter_than_the_lease_is_waited_for(lockd_server: InProcessLock
     assert not hold(lockd_client)
 
 
+@pytest.mark.slow
 def test_interrupted_there_it_leaves_the_lock_to_its_lease(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:

@@ -44,6 +44,7 @@ def says_what_it_waits_for(process: Started) -> str:
     return process.popen.stderr.readline() + process.popen.stderr.readline()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", WHERE.values(), ids=WHERE)
 def test_the_lock_is_held_until_the_last_of_it_has_ended(node: FakeNode, end: Path, script: str) -> None:
     with Started(node, *lockd_run(f"{script} exit 3", "--ttl", "3")) as process:
@@ -98,6 +99,7 @@ def test_others_that_a_shell_had_started_before_are_not_waited_for(node: FakeNod
 # ---- signals, and the loss of the lock
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_end_it(node: FakeNode, end: Path, number: signal.Signals) -> None:
     """This includes SIGINT, although shells start background processes with SIGINT ignored."""
@@ -116,6 +118,7 @@ def test_ctrl_c_ends_it(node: FakeNode, end: Path) -> None:
     assert not node.holds
 
 
+@pytest.mark.slow
 def test_a_lock_that_is_lost_ends_it(node: FakeNode, end: Path) -> None:
     script = f"trap '' TERM; timeout 60 sh -c '{UNTIL_TOLD}' & ({UNTIL_TOLD}) & exit 0"
     with Started(node, *lockd_run(script, "--ttl", "3")) as process:
@@ -128,6 +131,7 @@ def test_a_lock_that_is_lost_ends_it(node: FakeNode, end: Path) -> None:
         eventually(lambda: all(has_ended(each) for each in left), WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_process_in_a_group_apart_does_not_outlive_the_lock(node: FakeNode, end: Path) -> None:
     """This also holds while the command is still running."""
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'", "--ttl", "3")) as process:
@@ -138,6 +142,7 @@ def test_a_process_in_a_group_apart_does_not_outlive_the_lock(node: FakeNode, en
         eventually(lambda: all(has_ended(each) for each in everything), WITHIN_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--close",)], ids=["", "with --close"])
 def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
     node: FakeNode, end: Path, options: tuple[str, ...]
@@ -152,6 +157,7 @@ def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
         eventually(lambda: all(has_ended(each) for each in everything), WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_session_that_does_not_end_when_told_to_is_killed(node: FakeNode, end: Path) -> None:
     """The session's parent exits first, after which the session would look like a daemon."""
     script = f"setsid --wait sh -c 'trap \"\" TERM; echo; {UNTIL_TOLD}'"
@@ -163,6 +169,7 @@ def test_a_session_that_does_not_end_when_told_to_is_killed(node: FakeNode, end:
         eventually(lambda: all(has_ended(each) for each in everything), WITHIN_S)
 
 
+@pytest.mark.slow
 def test_what_a_command_has_started_has_its_grace_too(node: FakeNode, tmp_path: Path) -> None:
     """The command exits immediately on SIGTERM, but its children still get the grace period to clean up."""
     ended = tmp_path / "ended"

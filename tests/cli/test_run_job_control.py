@@ -161,6 +161,7 @@ def test_a_command_that_was_given_the_terminal_in_a_pipeline_stops_all_of_it(nod
         terminal.sees("then again")
 
 
+@pytest.mark.slow
 def test_lost_while_it_was_stopped_the_command_does_not_go_on(node: FakeNode, end: Path, tmp_path: Path) -> None:
     went_on = tmp_path / "went_on"
     run = lockd_run(until(end, f"echo >> {went_on};"), "--ttl", "2", "--timeout", "3")
@@ -208,6 +209,7 @@ def test_a_signal_that_was_ignored_before_is_ignored(node: FakeNode, end: Path) 
         eventually(lambda: not node.holds, WITHIN_S)
 
 
+@pytest.mark.slow
 def test_where_no_shell_could_let_it_go_on_it_tries_again_in_peace(node: FakeNode, end: Path) -> None:
     """Job control never stops an orphaned process group, but it can stop the command, which has its own group."""
     run = lockd_run(f"echo $$ $PPID > {end}.new; mv {end}.new {end}.of; exec cat </dev/tty")

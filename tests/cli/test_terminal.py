@@ -44,6 +44,7 @@ def test_a_lock_says_how_to_give_it_back(endpoint: str) -> None:
     assert read(endpoint, *text.splitlines()[-1].split()[1:]) == (0, "")
 
 
+@pytest.mark.slow
 def test_who_waits_reads_for_whom_and_when_it_is_their_turn(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         first = client.try_lock("crane", ttl=60, owner="ann", reason="beams")

@@ -60,6 +60,7 @@ def cancel_others(*spared: asyncio.Task[Any] | None) -> None:
 # ---- where the loop ends
 
 
+@pytest.mark.slow
 def test_what_tasks_hold_when_the_program_ends_is_released(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def work(client: AsyncLockdClient, name: str) -> None:
         async with client.lock(name, ttl=30):
@@ -74,6 +75,7 @@ def test_what_tasks_hold_when_the_program_ends_is_released(node: FakeNode, run: 
     assert not node.holds
 
 
+@pytest.mark.slow
 def test_what_asynchronous_generators_hold_then_is_released(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def holding(client: AsyncLockdClient) -> AsyncIterator[None]:
         async with client.lock("a", ttl=30):
@@ -94,6 +96,7 @@ def test_what_asynchronous_generators_hold_then_is_released(node: FakeNode, run:
     assert not node.holds
 
 
+@pytest.mark.slow
 def test_a_release_that_the_end_interrupts_reaches_the_node(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         lock = client.lock("a", ttl=30)
@@ -106,6 +109,7 @@ def test_a_release_that_the_end_interrupts_reaches_the_node(node: FakeNode, run:
     assert not node.holds
 
 
+@pytest.mark.slow
 def test_the_end_does_not_wait_for_a_node_that_does_not_answer(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         lock = client.lock("a", ttl=30)
@@ -119,6 +123,7 @@ def test_the_end_does_not_wait_for_a_node_that_does_not_answer(node: FakeNode, r
     assert node.holds
 
 
+@pytest.mark.slow
 def test_a_client_that_was_closed_is_let_go(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         async with client, client.lock("a", ttl=30):
@@ -134,6 +139,7 @@ def test_a_client_that_was_closed_is_let_go(node: FakeNode, run: Callable[[Body]
 # ---- where it goes on
 
 
+@pytest.mark.slow
 def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=1) as lock:
@@ -144,6 +150,7 @@ def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Call
     run(body)
 
 
+@pytest.mark.slow
 def test_so_does_the_clock_by_which_locks_are_lost(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock, told = client.lock("a", ttl=0.5, auto_renew=False), asyncio.Event()
@@ -156,6 +163,7 @@ def test_so_does_the_clock_by_which_locks_are_lost(node: FakeNode, run: Callable
     run(body)
 
 
+@pytest.mark.slow
 def test_whoever_waits_in_the_queue_keeps_the_place(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         token = (await client.try_lock("a", ttl=0)).token
@@ -174,6 +182,7 @@ def test_whoever_waits_in_the_queue_keeps_the_place(node: FakeNode, run: Callabl
     run(body)
 
 
+@pytest.mark.slow
 def test_calls_and_renewals_go_on_where_a_single_task_was_cancelled(
     node: FakeNode, run: Callable[[Body], None]
 ) -> None:
@@ -188,6 +197,7 @@ def test_calls_and_renewals_go_on_where_a_single_task_was_cancelled(
     run(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("turns", range(TURNS))
 def test_a_call_is_answered_at_whatever_moment_they_were_cancelled(
     node: FakeNode, run: Callable[[Body], None], turns: int
@@ -214,6 +224,7 @@ def test_a_call_is_answered_at_whatever_moment_they_were_cancelled(
 # ---- the end of the client
 
 
+@pytest.mark.slow
 def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock = client.lock("a", ttl=1)

@@ -185,6 +185,7 @@ def unavailable(call: Callable[[], object]) -> Unavailable:
         return raised.value
 
 
+@pytest.mark.slow
 def test_without_a_leader_nothing_was_changed(nodes: list[FakeNode]) -> None:
     with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=stretched(0.5)) as client:
         client.is_locked("a")
@@ -314,6 +315,7 @@ def test_errors_survive_pickling() -> None:
     assert (str(again), again.endpoints, again.reason) == (str(error), error.endpoints, error.reason)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
 def test_a_client_goes_on_after_there_were_no_more_threads(monkeypatch: pytest.MonkeyPatch, streams: bool) -> None:
     """A container may be at its thread limit while the client reconnects, and gRPC needs threads for that."""

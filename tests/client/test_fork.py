@@ -81,6 +81,7 @@ IN_THE_MIDDLE = """
     """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "patience", "thread"),
     [

@@ -38,6 +38,7 @@ def watches(client: LockdClient) -> None:
     events.close()  # type: ignore[attr-defined]  # it is a generator
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", [lambda client: client.is_locked("a"), watches, lambda client: client.status()])
 def test_no_call_is_left(uncollected: None, use: Callable[[LockdClient], object]) -> None:
     with FakeNode() as node:

@@ -80,6 +80,7 @@ def patch(request: pytest.FixtureRequest) -> str:
     return PATCH[request.param]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "import lockd_client"], ids=["patched first", "imported first"])
 def test_everything_works_and_other_greenlets_run_meanwhile(patch: str, first: str) -> None:
     with FakeNode() as node:

@@ -150,6 +150,7 @@ def test_other_threads_put_nothing_off(handled: list[int]) -> None:
     thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], reentrant: bool) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
@@ -168,6 +169,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], reen
     assert line > LINES_MIN
 
 
+@pytest.mark.slow
 def test_an_interrupt_at_any_line_of_a_second_acquisition_keeps_the_first(handled: list[int]) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, reentrant=True)

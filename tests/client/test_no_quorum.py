@@ -41,6 +41,7 @@ def check(error: LockdError, node: FakeNode) -> None:
     assert (str(copied), copied.members) == (str(error), 3)
 
 
+@pytest.mark.slow
 def test_a_node_that_answers_tells_how_many_it_reaches(node: FakeNode, endpoints: list[str]) -> None:
     with LockdClient(endpoints=endpoints, timeout=1) as client:
         with pytest.raises(Unavailable) as read:

@@ -73,6 +73,7 @@ def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
         goes_on_alone(node)
 
 
+@pytest.mark.slow
 def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: FakeNode) -> None:
     """It ends no sooner than a lock with its own lease would, and reports a loss. Other locks in the session stay."""
     with LockdClient(port=node.port) as client:
@@ -93,6 +94,7 @@ def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: F
         assert list(node.holds) == ["b"]
 
 
+@pytest.mark.slow
 def test_a_clients_own_sessions_end_once_it_is_dropped_with_its_locks(node: FakeNode) -> None:
     with LockdClient(port=node.port) as another:
         client = LockdClient(port=node.port)

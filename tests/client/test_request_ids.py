@@ -1,5 +1,6 @@
 """Compares the client's record of answered request ids with a plain set."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,6 +27,7 @@ def test_the_mark_says_what_was_answered(answered: list[int]) -> None:
         assert all(first - last > 1 for last, first in gaps), "ranges that touch are one"
 
 
+@pytest.mark.slow
 @given(st.sets(st.integers(1, 2_000), min_size=300))
 def test_the_mark_is_bounded_and_never_says_too_much(answered: set[int]) -> None:
     requests = RequestIds(bytes(16))

@@ -57,6 +57,7 @@ def retired(client: LockdClient) -> bool:
     return bool(client._transport._channels._retired)
 
 
+@pytest.mark.slow
 def test_a_new_token_is_used_without_a_failed_call(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
@@ -86,6 +87,7 @@ def test_a_token_that_is_revoked_after_it_was_replaced(
     assert load.failures == []
 
 
+@pytest.mark.slow
 def test_a_token_that_is_not_known_yet_harms_nobody(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
@@ -100,6 +102,7 @@ def test_a_token_that_is_not_known_yet_harms_nobody(
         assert client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_new_certificates_are_used_without_a_failed_call(authority: CertificateAuthority, tmp_path: Path) -> None:
     cert, key = authority.client("ann")
     guard = Guard(tls=authority.node(1), client_ca=authority.ca)
@@ -121,6 +124,7 @@ def test_new_certificates_are_used_without_a_failed_call(authority: CertificateA
         assert load.failures == []
 
 
+@pytest.mark.slow
 def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
     async def use() -> None:
         client = AsyncLockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)

@@ -108,6 +108,7 @@ def test_two_objects_that_hold_re_entrantly_count_on_their_own(node: FakeNode, c
         assert second.owned
 
 
+@pytest.mark.slow
 def test_a_session_lives_as_long_as_what_is_held_in_it(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", session=client.open_session(ttl=stretched(3)))
     with lock:
@@ -174,6 +175,7 @@ def test_a_hold_that_was_broken_is_known_as_lost_from_the_first_release_on(node:
         assert lock.owned
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAUTHENTICATED])
 def test_a_release_that_was_refused_is_repeated(node: FakeNode, client: LockdClient, code: grpc.StatusCode) -> None:
     session = client.open_session(ttl=3600)
@@ -395,6 +397,7 @@ def renewals(node: FakeNode, lock: Lock) -> int:
     return len([call for call in node.calls(lockd_pb2.RenewRequest) if call.token == lock.token])
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_callback_that_exits_ends_no_renewals(node: FakeNode, client: LockdClient) -> None:
     lost, kept = client.lock("a", ttl=3), client.lock("b", ttl=3)

@@ -76,6 +76,7 @@ def test_a_release_that_is_asked_for_meanwhile_is_done(node: FakeNode, proxy: Pr
     assert not node.holds
 
 
+@pytest.mark.slow
 def test_a_held_lock_is_renewed_by_another_connection(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=6)
     lock.acquire()
@@ -138,6 +139,7 @@ def test_one_nodes_status_is_answered_after_a_failure(proxy: Proxy) -> None:
         eventually(lambda: is_answered(lambda: client.status(endpoint)), WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_watch_hears_what_happens(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     events = client.watch(from_revision=1)
     grant(node, "a")

@@ -147,11 +147,13 @@ def test_a_node_without_tls(authority: CertificateAuthority) -> None:
             assert "TLS handshake failed: the node does not use TLS on this port: omit cacert" in str(error)
 
 
+@pytest.mark.slow
 def test_a_client_without_tls(node: FakeNode) -> None:
     for error in failing(node):
         assert "the node closed the connection immediately: if it requires TLS, set cacert" in str(error)
 
 
+@pytest.mark.slow
 def test_a_client_without_the_certificate_that_is_asked_for(authority: CertificateAuthority, tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path / "other").client("eve")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:

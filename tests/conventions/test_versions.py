@@ -29,6 +29,7 @@ def test_the_changelog_has_a_section_for_this_version():
     assert f"## [{lockd.__version__}]" in (ROOT / "CHANGELOG.md").read_text()
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("commit", releases())
 def test_the_version_is_not_that_of_a_release(commit, tmp_path):
     """`pip install -U git+URL` changes nothing where the installed version has the same number."""

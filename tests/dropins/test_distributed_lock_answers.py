@@ -88,6 +88,7 @@ def test_what_cannot_be_released_in_redis_now_is_released_once_it_answers(one_re
         eventually(lambda: client.get(lock.name) is None, WITHIN_S)
 
 
+@pytest.mark.external
 def test_so_it_is_in_zookeeper(to_zookeeper: Proxy, tmp_path: Path) -> None:
     lock, another = get_lock(tmp_path / "x"), get_lock(tmp_path / "x")
     creates, deletes = b"\x00\x00\x00\x01", b"\x00\x00\x00\x02"  # kinds of requests; a request begins with two numbers

@@ -129,6 +129,7 @@ def test_the_server_is_looked_for_once_by_however_many_threads(one_redis: Peer) 
     assert len(clients) == 1
 
 
+@pytest.mark.external
 def test_a_server_that_was_chosen_stays_chosen_and_its_end_is_an_error(tmp_path: Path) -> None:
     """Switching to the next entry would admit clients that the first server is keeping out."""
     with redis_server() as peer:
@@ -193,6 +194,7 @@ def test_where_nothing_answers_every_entry_is_named_with_what_it_said(tmp_path: 
     assert "secret" not in text
 
 
+@pytest.mark.external
 def test_it_is_looked_for_again_after_nothing_answered(tmp_path: Path) -> None:
     with redis_server() as peer:
         port = peer.port
@@ -211,6 +213,7 @@ QUIET = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("are_silent", [False, True], ids=["refuse", "say nothing"])
 def test_those_that_do_not_answer_cost_some_seconds_and_leave_no_word_and_no_thread(
     file: Path, are_silent: bool
@@ -251,6 +254,7 @@ def test_what_is_not_chosen_is_closed(tmp_path: Path, one_redis: Peer) -> None:
     admin.close()
 
 
+@pytest.mark.external
 def test_no_thread_is_left_of_a_client_that_was_closed(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     with zookeeper_server() as zookeeper, running(tmp_path / "lockd", size=1) as cluster:

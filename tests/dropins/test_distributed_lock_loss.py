@@ -160,6 +160,7 @@ def test_a_release_waits_for_a_zookeeper_that_stands_still(zookeeper: Peer, tmp_
     assert lock.acquire(timeout=WITHIN_S) is True
 
 
+@pytest.mark.external
 def test_an_acquire_that_fails_leaves_the_object_free_to_be_used_again(tmp_path: Path) -> None:
     with redis_server() as peer:
         use_redis(peer)

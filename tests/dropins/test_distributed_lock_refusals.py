@@ -49,11 +49,13 @@ def test_one_node_that_takes_this_client_is_enough(tmp_path: Path) -> None:
         assert get_locking_server() == entry
 
 
+@pytest.mark.external
 def test_a_redis_that_refuses_is_not_passed_over() -> None:
     with redis_server() as peer:
         assert "password" in refused("redis", host=HOST, port=peer.port, username="u", password="wrong")
 
 
+@pytest.mark.slow
 def test_a_redis_that_speaks_tls_is_not_passed_over(tmp_path: Path) -> None:
     """A lockd node stands in for the TLS server. The client never gets far enough to notice."""
     with running(tmp_path, 1, tls="none") as cluster:
@@ -62,6 +64,7 @@ def test_a_redis_that_speaks_tls_is_not_passed_over(tmp_path: Path) -> None:
         assert "requires TLS, but the entry does not set `ssl: true`" in refused("redis", host=HOST, port=port)
 
 
+@pytest.mark.external
 def test_a_zookeeper_that_refuses_is_not_passed_over() -> None:
     with zookeeper_server() as peer:
         assert "auth_data" in refused("zookeeper", hosts=f"{HOST}:{peer.port}", auth_data=[["nonsense", "x"]])

@@ -311,6 +311,7 @@ def test_what_has_active_locks_stays(locker: ResourceLocker) -> None:
     assert locker.lock(ANN, DB, "read").client_id > lock.client_id
 
 
+@pytest.mark.slow
 def test_while_a_lock_is_held_its_ids_are_those_of_entries_whoever_deletes_at_the_same_time(
     locker: ResourceLocker, url: str
 ) -> None:
@@ -371,6 +372,7 @@ def test_a_lock_of_which_nobody_knows_whether_it_was_granted_is_given_back() -> 
         eventually(lambda: not node.holds, WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_lock_whose_names_get_no_ids_is_given_back(tmp_path: Path) -> None:
     with (
         running(tmp_path, 1, settings={"limits": {"registered_max": 1}}) as cluster,

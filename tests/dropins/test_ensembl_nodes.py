@@ -105,17 +105,20 @@ def test_an_argument_goes_before_the_environment_and_that_before_the_clients_own
 # ---- many at once, many nodes, and who may
 
 
+@pytest.mark.slow
 def test_of_eight_processes_that_race_for_a_write_lock_one_wins_each_round(endpoint: str) -> None:
     winners = race(f"lockd://{endpoint}", DB, "write", racers=8, rounds=25)
     assert [len(ids) for ids in winners] == [1] * 25
     assert winners == sorted(winners), "and later ones have higher ids"
 
 
+@pytest.mark.slow
 def test_of_processes_that_race_for_read_locks_all_win(endpoint: str) -> None:
     winners = race(f"lockd://{endpoint}", DB, "read", racers=3, rounds=3)
     assert [len(set(ids)) for ids in winners] == [3] * 3
 
 
+@pytest.mark.slow
 def test_any_node_of_a_cluster_does_and_locks_outlive_a_leader(tmp_path: Path) -> None:
     with running(tmp_path) as cluster:
         leader = cluster.wait_until_healthy()
@@ -148,6 +151,7 @@ def as_caller(cluster: Cluster, token: str) -> ResourceLocker:
     return ResourceLocker(f"lockd://{cluster.nodes[1].endpoint}?{options}")
 
 
+@pytest.mark.slow
 def test_where_the_cluster_asks_who_calls(tmp_path: Path) -> None:
     """A lock belongs to its identity, a reader can only inspect, and a caller with prefixes sees only those names."""
     with (

@@ -66,6 +66,7 @@ def test_the_cluster_file_for_users_of_the_go_lockd() -> None:
     assert [node.endpoint for node in cluster.nodes] == ["db1:2080", "db2:2080", "db3:2080"]
 
 
+@pytest.mark.external
 def test_what_the_page_shows_of_kazoo() -> None:
     before, _ = examples(PAGE, "kazoo and ZooKeeper")
     written: list[str] = []
@@ -77,6 +78,7 @@ def test_what_the_page_shows_of_kazoo() -> None:
     assert written == ["it"]
 
 
+@pytest.mark.external
 def test_the_requests_that_take_the_place_of_consuls(tmp_path: Path) -> None:
     lines = re.findall(r"^curl .*:2081.*$", section(PAGE, "Consul"), re.MULTILINE)
     http = f"127.0.0.1:{free_port()}"

@@ -31,7 +31,7 @@ from tests.support.eventually import eventually
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
 
-@pytest.fixture(params=["original", "ours"])
+@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.external), "ours"])
 def side(request: pytest.FixtureRequest) -> Side:
     found: Side = request.getfixturevalue(request.param)
     return found

@@ -58,7 +58,7 @@ def runner(side: contextlib.AbstractAsyncContextManager[Make]) -> Run:
     return run
 
 
-@pytest.fixture(params=["original", "ours"])
+@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.external), "ours"])
 def run(request: pytest.FixtureRequest) -> Run:
     if request.param == "original":
         return runner(over_redis(request.getfixturevalue("one_redis")))

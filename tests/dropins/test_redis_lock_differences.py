@@ -108,6 +108,7 @@ def test_a_token_of_ones_own_that_another_has_too_does_not_make_its_hold_ones_ow
     assert owned == {redis.lock.Lock: True, Lock: False}
 
 
+@pytest.mark.slow
 def test_without_a_timeout_it_is_renewed_and_ends_with_its_client(
     ours: OverLockd, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +122,7 @@ def test_without_a_timeout_it_is_renewed_and_ends_with_its_client(
     assert ours.lock(timeout=30).acquire(blocking_timeout=WITHIN_S)
 
 
+@pytest.mark.slow
 def test_without_a_timeout_the_clients_own_clock_says_that_it_was_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,6 +142,7 @@ def test_without_a_timeout_the_clients_own_clock_says_that_it_was_lost(
             lock.release()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [30, None])
 def test_a_release_that_fails_keeps_the_token_and_can_be_called_again(tmp_path: Path, timeout: float | None) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=stretched(0.5)) as client:

@@ -14,6 +14,8 @@ from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 from tests.support.interrupting import Interrupted, Tracing, handling, interrupted_at
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
 WITHIN_S = 30.0

@@ -85,6 +85,7 @@ def check_passed(result: unittest.TestResult) -> None:
     assert [reason for _, reason in result.skipped] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LOCKS)
 def test_passes_the_tests_of_locks_that_come_with_tooz(
     result_of: Callable[[str], unittest.TestResult], name: str
@@ -249,6 +250,7 @@ def test_a_heartbeat_tells_of_a_loss_once(coordinator: LockdDriver, client: Lock
         assert not lost.release()
 
 
+@pytest.mark.slow
 def test_locks_live_longer_than_their_timeout_without_a_heartbeat(url: str, client: LockdClient) -> None:
     with started(url, lock_timeout=2) as coordinator, coordinator.get_lock(b"quiet") as lock:
         assert eventually(lambda: client.holders("tooz/locks/quiet")[0].age > 3, WITHIN_S)
@@ -267,6 +269,7 @@ def test_stopping_frees_what_is_held_and_led(url: str, client: LockdClient) -> N
     assert list(client.list("ended/")) == []
 
 
+@pytest.mark.slow
 def test_stopping_ends_though_the_heart_and_the_cluster_do_not_answer(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:
         url = f"lockd://{cluster.nodes[1].endpoint}?timeout=1&lock_timeout=600"

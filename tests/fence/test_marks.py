@@ -65,6 +65,7 @@ def passes(marks: Marks, name: str, token: int, shared: bool = False) -> int:
     return 0
 
 
+@pytest.mark.slow
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(requests, max_size=12))
 def test_marks_do_what_the_highest_exclusive_token_of_each_lock_says(marks, sequence):

@@ -11,6 +11,8 @@ from sqlalchemy.pool import NullPool
 from tests.fence.resources import METADATA, WRITTEN
 from tests.fence.rivals import compete
 
+pytestmark = pytest.mark.slow
+
 RIVALS = 3
 TOKENS = 40
 

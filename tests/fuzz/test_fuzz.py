@@ -9,6 +9,7 @@ from tests.fuzz.run import run
 SEED = 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("surface", "seconds", "options"),
     [

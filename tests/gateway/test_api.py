@@ -51,6 +51,7 @@ def test_a_lock_is_taken_shown_and_given_back() -> None:
     run(go())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "name"),
     [
@@ -73,6 +74,7 @@ def test_a_name_survives_the_way_through_the_path(path: str, name: str) -> None:
     run(go())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "path", "body", "status", "said"),
     [

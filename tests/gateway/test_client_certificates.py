@@ -77,6 +77,7 @@ def test_they_end_where_other_authorities_are_believed(tmp_path: Path, monkeypat
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_they_end_when_the_certificate_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
     authority = CertificateAuthority(tmp_path)

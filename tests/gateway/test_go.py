@@ -75,6 +75,7 @@ def test_a_name_is_that_of_the_other_calls(path: str, name: str) -> None:
     asyncio.run(go())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "path", "body", "status", "error"),
     [

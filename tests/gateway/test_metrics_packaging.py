@@ -94,15 +94,18 @@ def test_panels_do_not_overlap():
     assert max(x for x, _ in taken) < 24
 
 
+@pytest.mark.external
 def test_names_and_units_are_as_prometheus_has_them(told: str):
     promtool("check", "metrics", given=told)
 
 
+@pytest.mark.external
 def test_alerts_are_raised_by_what_they_are_about():
     promtool("check", "rules", str(RULES))
     assert "SUCCESS" in promtool("test", "rules", str(ALERTS))
 
 
+@pytest.mark.external
 def test_prometheus_understands_the_dashboard(tmp_path: Path):
     rules = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(expressions())]
     file = tmp_path / "panels.yml"

@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.gateway.console.browsing import browser, looking, nodes
 
 
+@pytest.mark.external
 def test_a_call_is_looked_up_and_tried(tmp_path: Path) -> None:
     with nodes(tmp_path, 1) as cluster, browser() as chromium, looking(chromium, cluster.url()) as page:
         page.goto("/apidocs")

@@ -4,6 +4,8 @@ import asyncio
 import os
 import sys
 
+import pytest
+
 from tests.gateway.web import serving
 from tests.support.cluster import ROOT
 
@@ -30,6 +32,7 @@ async def ask_much(url: str) -> None:
     assert process.returncode == 0, said.decode()
 
 
+@pytest.mark.slow
 def test_a_node_answers_as_its_description_says() -> None:
     async def go() -> None:
         async with serving() as (http, _):

@@ -58,6 +58,7 @@ def test_force_unlock_sends_the_id_alone_or_nothing(body: bytes) -> None:
     asyncio.run(go())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metadata", [{}, {"terraform": "{"}, {"terraform": "[]"}, {"terraform": '{"ID": 7}'}])
 def test_a_lock_that_was_taken_in_another_way_stays(metadata: dict[str, str]) -> None:
     async def go() -> None:
@@ -94,6 +95,7 @@ def secret_of(name: str) -> str:
     return f"{name}-{'a' * 40}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "error"),
     [

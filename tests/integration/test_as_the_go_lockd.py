@@ -20,6 +20,7 @@ True
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_the_sample_session_runs_as_it_stands(tmp_path, size):
     """The cluster file has the Go lockd's format. The address comes from the environment, because port 2080 may be in

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import pytest
+
 from lockd.backup.format import read
 from lockd_client import AsyncLockdClient, ClientClosed, Event, EventKind, QuotaBound
 from tests.cli.command import run
@@ -51,6 +53,7 @@ def held_at(events: list[Event], revision: int) -> set[int]:
     return held
 
 
+@pytest.mark.slow
 def test_a_backup_under_load_becomes_a_new_cluster(tmp_path: Path):
     files = [tmp_path / f"{number}.backup" for number in range(BACKUPS)]
     with running(tmp_path / "old") as old, witnessed(old) as events, old.client() as client:

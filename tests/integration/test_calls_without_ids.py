@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 import grpc
+import pytest
 
 from lockd_client import LockdClient
 from lockd_client.proto.lockapi_pb2 import LockName, LockResult
@@ -14,6 +15,8 @@ from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 from tests.support.load import Load
 from tests.support.tally import Tally
+
+pytestmark = pytest.mark.slow
 
 CALLERS = 16
 WITHIN_S = 60.0

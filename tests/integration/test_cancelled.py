@@ -14,6 +14,8 @@ from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 ACQUISITIONS = 200
 NAMES = 4  # so that most of them wait
 LATEST_S = 0.05

@@ -7,6 +7,8 @@ import codecs
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from lockd.pki.x509 import Pair, make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
@@ -34,6 +36,7 @@ def by_windows(pem: bytes) -> bytes:
     return codecs.BOM_UTF8 + pem.replace(b"\n", b"\r\n")
 
 
+@pytest.mark.slow
 def test_a_node_survives_every_renewal(tmp_path: Path) -> None:
     """Each node tries a different damage at the same time, because a node checks its files only once a second."""
     without_temporary_files = ["env", f"TMPDIR={tmp_path / 'gone'}"]

@@ -8,6 +8,8 @@ import signal
 import time
 from pathlib import Path
 
+import pytest
+
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.cli.command import run
 from tests.integration.checks import held_through
@@ -66,6 +68,7 @@ def await_waiting(cluster: Cluster, *nodes: int) -> None:
     eventually(all_wait, PATIENCE_S)
 
 
+@pytest.mark.slow
 def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5) as cluster:
         nodes, endpoints = cluster.nodes, cluster.endpoints()

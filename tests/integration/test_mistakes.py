@@ -32,6 +32,7 @@ def problems(cluster: Cluster, id: int) -> list[tuple[str, int]]:
         return [(problem.kind, problem.node_id) for problem in wire.ask("Status").problems]
 
 
+@pytest.mark.slow
 def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
     assert cluster.stop(3) == [0]
     store = open_store(cluster.nodes[3].data / "store", node_id=3)
@@ -54,6 +55,7 @@ def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
     cluster.wait_until_healthy()
 
 
+@pytest.mark.slow
 def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluster: Cluster):
     data, copy = cluster.nodes[2].data, cluster.folder / "snapshot"
     cluster.stop(2)
@@ -73,6 +75,7 @@ def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluste
     assert held_through(cluster, 2) == {"after the snapshot": token}
 
 
+@pytest.mark.slow
 def test_a_file_that_names_the_node_alone_is_refused(cluster: Cluster):
     node, alone = cluster.nodes[1], cluster.folder / "alone.yml"
     alone.write_text(json.dumps({"nodes": [{"id": 1, "host": node.host, "port": node.port}]}))

@@ -94,6 +94,7 @@ def with_http(folder: Path) -> tuple[Cluster, dict[int, str]]:
     return cluster, {node["id"]: f"http://127.0.0.1:{node['http_port']}" for node in written["nodes"]}
 
 
+@pytest.mark.external
 def test_their_lines_are_answered_through_each_node_while_the_leader_is_killed(tmp_path: Path) -> None:
     cluster, addresses = with_http(tmp_path)
     rounds = dict.fromkeys(addresses, 0)

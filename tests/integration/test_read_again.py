@@ -124,6 +124,7 @@ def test_to_end_with_tls_or_auth_needs_a_new_start(cluster: Cluster, changes: di
     assert not is_known(cluster, new_secret())
 
 
+@pytest.mark.slow
 def test_http_origins_come_and_go(tmp_path: Path) -> None:
     origin, port = "https://console.example", free_port()
 
@@ -170,6 +171,7 @@ def test_with_certificates_that_cannot_be_used_nothing_of_the_file_is_taken(clus
 # ---- files that change by themselves
 
 
+@pytest.mark.slow
 def test_certificates_that_are_broken_for_a_while(cluster: Cluster) -> None:
     authority, folder = cluster.secured.authority, cluster.secured.folder
     cert, key = folder / "node-1.crt", folder / "node-1.key"
@@ -196,6 +198,7 @@ def expired(authority: CertificateAuthority) -> list[NewFile]:
     ]
 
 
+@pytest.mark.slow
 def test_tokens_that_are_broken_for_a_while(cluster: Cluster) -> None:
     secured = cluster.secured
     path, right = secured.folder / "dashboard.token", secured.secret("dashboard")
@@ -212,6 +215,7 @@ def test_tokens_that_are_broken_for_a_while(cluster: Cluster) -> None:
         right = following
 
 
+@pytest.mark.slow
 def test_a_token_whose_file_is_gone_is_good_until_the_file_is_there_again(cluster: Cluster) -> None:
     path, right = cluster.secured.folder / "dashboard.token", cluster.secured.secret("dashboard")
     with logs(cluster, "access tokens were not reloaded"):

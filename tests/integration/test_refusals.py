@@ -58,6 +58,7 @@ def check_that_it_starts_with_everything(cluster: Cluster) -> None:
 # ---- the directory
 
 
+@pytest.mark.slow
 def test_a_second_daemon_on_one_directory(tmp_path):
     with running(tmp_path, 1) as cluster:
         with cluster.client() as client:
@@ -79,6 +80,7 @@ def identity(cluster: Cluster, value: bytes | None = None) -> bytes:
     return before
 
 
+@pytest.mark.slow
 def test_a_directory_of_a_newer_format(stopped):
     newer = open_store._FORMAT_FIELD.pack(open_store.FORMAT + 1) + b"whatever it has there"
     before = identity(stopped, newer)
@@ -89,6 +91,7 @@ def test_a_directory_of_a_newer_format(stopped):
     check_that_it_starts_with_everything(stopped)
 
 
+@pytest.mark.slow
 def test_a_directory_of_another_node(stopped):
     another = open_store._IDENTITY_FIELDS.pack(open_store.FORMAT, 7)
     before = identity(stopped, leveldb._with_checksum(leveldb.IDENTITY, another))
@@ -99,6 +102,7 @@ def test_a_directory_of_another_node(stopped):
     check_that_it_starts_with_everything(stopped)
 
 
+@pytest.mark.slow
 def test_a_corrupted_store(stopped):
     (log,) = (stopped.nodes[1].data / "store").glob("*.log")
     sound = log.read_bytes()
@@ -115,6 +119,7 @@ def test_a_corrupted_store(stopped):
 # ---- the disk
 
 
+@pytest.mark.slow
 def test_a_disk_that_is_full(tmp_path):
     with running(tmp_path, 1) as cluster:
         acknowledged = set()
@@ -136,6 +141,7 @@ def test_a_disk_that_is_full(tmp_path):
         assert held(cluster) - {f"more/{len(acknowledged)}"} == LOCKS | acknowledged
 
 
+@pytest.mark.slow
 def test_a_full_disk_of_the_leader_costs_the_cluster_no_call(tmp_path):
     with running(tmp_path) as cluster:
         leader = cluster.wait_for_leader()
@@ -149,6 +155,7 @@ def test_a_full_disk_of_the_leader_costs_the_cluster_no_call(tmp_path):
         assert all(held(cluster, id) == set(names) for id in cluster.nodes)
 
 
+@pytest.mark.external
 def test_a_disk_without_room_to_begin(tmp_path):
     with Cluster(tmp_path, 1, under=lambda _: ["prlimit", "--fsize=10"]) as cluster:
         refused = cluster.run_until_exit(1)
@@ -159,6 +166,7 @@ def test_a_disk_without_room_to_begin(tmp_path):
 # ---- the ports
 
 
+@pytest.mark.slow
 def test_a_port_that_is_taken(tmp_path):
     with running(tmp_path) as cluster:
         with cluster.client() as client:
@@ -179,6 +187,7 @@ def test_a_port_that_is_taken(tmp_path):
 # ---- the configuration
 
 
+@pytest.mark.slow
 def test_a_cluster_in_memory(tmp_path):
     with Cluster(tmp_path) as cluster:
         refused = cluster.run_until_exit(1, "--persistence", "memory")
@@ -187,6 +196,7 @@ def test_a_cluster_in_memory(tmp_path):
         assert not cluster.nodes[1].data.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "said"),
     [

@@ -23,6 +23,8 @@ from tests.support.eventually import eventually
 from tests.support.load import Load
 from tests.support.workloads import mixed
 
+pytestmark = pytest.mark.slow
+
 log = logging.getLogger("figures")
 
 TAKEN_WITHIN_S = 30.0

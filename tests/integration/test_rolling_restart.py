@@ -7,6 +7,8 @@ import json
 import logging
 from pathlib import Path
 
+import pytest
+
 from lockd_client import AsyncLockdClient
 from tests.cli.command import run
 from tests.support.cluster import running
@@ -16,6 +18,7 @@ from tests.support.workloads import mixed
 log = logging.getLogger("figures")
 
 
+@pytest.mark.slow
 def test_no_call_fails_while_every_node_is_restarted_and_leads(tmp_path: Path):
     with running(tmp_path) as cluster:
         at_the_cluster = ("--cluster", str(cluster.file))

@@ -20,6 +20,8 @@ from tests.integration.raw import CALL_S
 from tests.support.cluster import Cluster, ClusterSecrets, Node, new_secret, running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 WITHIN_S = 20.0
 MANY = 150  # This exceeds compact_entries, so that the nodes write snapshots.
 LINE_CHARACTERS_MIN = 32

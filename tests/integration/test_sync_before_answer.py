@@ -82,6 +82,7 @@ def check(answers: list[LockAnswer], traces: Mapping[int, list[Syscall]]) -> Non
         assert len(durable) >= majority, f"call {number}: when the answer left, it was on the disks of {durable}"
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("size", [1, 3])
 def test_an_answer_leaves_after_the_sync(tmp_path, size):
     answers, traces = traced_locks(tmp_path, size)

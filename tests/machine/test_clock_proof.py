@@ -16,6 +16,7 @@ from tests.machine.schedules import Schedule
 SCHEDULES = 1_500
 
 
+@pytest.mark.slow
 def test_no_lease_ends_early():
     seen: Counter[str] = Counter()
     for seed in range(SCHEDULES):

@@ -293,6 +293,7 @@ def damaged(draw, data):
     return bytes(data)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_damage_is_a_value_or_a_codec_error(data):
     whole = codec.encode_command(data.draw(commands))

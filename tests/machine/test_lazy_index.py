@@ -45,6 +45,7 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
     return chance.choice(rare)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lone_max", [2, lazy_module.UNINDEXED_MAX])
 @pytest.mark.parametrize("seed", range(3))
 def test_it_makes_no_difference_when_holds_are_indexed(seed: int, lone_max: int, monkeypatch: pytest.MonkeyPatch):

@@ -58,4 +58,5 @@ MachineAndModel.TestCase.settings = settings(
     phases=[Phase.explicit, Phase.reuse, Phase.generate, Phase.shrink],  # Phase.explain takes minutes here
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
-TestMachineAndModel = pytest.mark.timeout(3_000)(MachineAndModel.TestCase)  # a failure is shrunk for 300 s at most
+# Hypothesis shrinks a failure for at most 300 s.
+TestMachineAndModel = pytest.mark.slow(pytest.mark.timeout(3_000)(MachineAndModel.TestCase))

@@ -70,6 +70,7 @@ def run(state: State, *commands: c.Command, at: int = 0) -> None:
     apply(state, c.Batch(epoch=1, stamp_ms=at, commands=commands), 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_it_is_about_what_python_takes_and_rather_more(kind: str) -> None:
     state = begun()

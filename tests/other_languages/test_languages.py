@@ -14,6 +14,8 @@ from tests.other_languages.programs import LANGUAGES, Client, Missing, Program
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.external
+
 WITHIN_S = 30.0
 NOWHERE = "127.0.0.1:1"
 LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)

@@ -14,6 +14,7 @@ from tests.promises.wire import everything
 KIND = "three-nodes"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(each.stem for each in BACKUPS.glob("*.backup")))
 def test_todays_cluster_begins_with_all_of_a_backup(name: str, tmp_path: Path):
     backup, found = BACKUPS / f"{name}.backup", json.loads((BACKUPS / f"{name}.json").read_text())

@@ -13,6 +13,8 @@ from tests.promises.data import KINDS, Kept, cluster_for, wire_to
 from tests.promises.released import RELEASES, releases
 from tests.promises.wire import Wire, deadlines, everything
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("commit", releases())

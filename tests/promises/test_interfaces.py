@@ -15,6 +15,7 @@ from tests.promises.interfaces import INTERFACES, compare
 from tests.promises.released import RELEASES, ROOT, SUPERSEDED, releases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interface", INTERFACES)
 @pytest.mark.parametrize("commit", releases())
 def test_nothing_of_a_release_is_broken(commit: str, interface: str):
@@ -66,6 +67,7 @@ def test_what_takes_more_and_says_less_breaks_nobody():
     assert list(python_api.broken(old, new)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "was", "now", "sentence"),
     [

@@ -59,6 +59,7 @@ class Fleet:
                 assert everything(wire, ()) | {"delays": {}} == self.state, f"node {id} tells something else"
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("commit", distinct_releases())
 def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
     code = code_of(commit)

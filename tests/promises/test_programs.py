@@ -11,6 +11,8 @@ from tests.promises.released import as_released, distinct_releases
 from tests.promises.running import KINDS, PROGRAMS, WITHIN_S, environment, node, run
 from tests.support.cluster import running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("commit", distinct_releases())
 def test_programs_of_a_release_run_with_todays_lockd(commit: str, tmp_path: Path):

@@ -64,6 +64,7 @@ class Upgrade:
         self.load.check()
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("commit", COMMITS)
 def test_nodes_are_upgraded_and_go_back_while_callers_work(
     commit: str, tmp_path: Path, code_of: Callable[[str], Path]

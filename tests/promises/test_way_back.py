@@ -34,6 +34,7 @@ def why_not(client: LockdClient) -> str:
     return f"{refusal.value.reason}: {refusal.value.last_error}"
 
 
+@pytest.mark.slow
 def test_quotas_wait_for_all_nodes_and_the_last_upgrade_ends_the_way_back(
     tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:

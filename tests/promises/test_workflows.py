@@ -52,6 +52,7 @@ def test_every_stored_job_and_report_is_there(commit: str, kind: str, tmp_path: 
             ]
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("commit", COMMITS)
 def test_unfinished_jobs_are_finished_and_finished_ones_stay(commit: str, tmp_path: Path):
     smtp_port = free_port()

@@ -16,6 +16,8 @@ from tests.proxies.proxy import WITHIN_S, Backend, Proxy, proxy_for
 from tests.support.cluster import free_port
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.external
+
 
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:

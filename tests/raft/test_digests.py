@@ -1,5 +1,6 @@
 """Replicas compare their state at checkpoints, and the one that differs stops serving."""
 
+import pytest
 from msgspec.structs import replace
 
 from lockd.raft import codec
@@ -37,6 +38,7 @@ def test_equal_states_have_equal_digests_however_much_of_them_is_stored(monkeypa
     assert not any(map(problems, cluster.alive))
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_stops_writing_checkpoints_and_a_busy_one_goes_on():
     cluster = started(locks=0)
     first = compared(cluster)
@@ -46,6 +48,7 @@ def test_an_idle_cluster_stops_writing_checkpoints_and_a_busy_one_goes_on():
     assert compared(cluster, after=first) > first
 
 
+@pytest.mark.slow
 def test_a_record_that_was_lost_on_disk_is_found_soon_after_the_restart():
     cluster = started(locks=140)
     first = compared(cluster)
@@ -60,6 +63,7 @@ def test_a_record_that_was_lost_on_disk_is_found_soon_after_the_restart():
     assert [problems(each) for each in cluster.alive] == [[(ProblemKind.DIVERGED, member.id)]] * 3
 
 
+@pytest.mark.slow
 def test_a_diverged_leader_hands_over_and_answers_nobody_until_it_is_replaced():
     cluster = started()
     wrong = cluster.leader

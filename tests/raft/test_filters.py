@@ -112,6 +112,7 @@ def test_a_follower_does_as_the_paper_says(pair: tuple[Model, list[LogEntry]], d
         assert ours.commit <= max(message["commit_index"], before[0][1], model.commit)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(followers_and_leaders(honest=False), st.data())
 def test_a_node_stops_exactly_when_a_committed_entry_conflicts(pair: tuple[Model, list[LogEntry]], data: st.DataObject):

@@ -197,6 +197,7 @@ def test_pages_together_have_every_row_once(locks, monkeypatch):
     assert history(leader, "a") == whole[:5]
 
 
+@pytest.mark.slow
 def test_it_can_be_asked_who_held_a_lock_at_some_time(locks):
     def wall_ms() -> int:
         return int(1000 * locks.cluster.settings.wall())
@@ -304,6 +305,7 @@ def small(**bounds: int) -> Locks:
     return Locks(cluster)
 
 
+@pytest.mark.slow
 def test_a_busy_lock_does_not_push_out_a_quiet_one():
     locks = small(window=40, recent=1, rows_per_name=2, rows=30)
     quiet = locks.churn("quiet", 1)
@@ -318,6 +320,7 @@ def test_a_busy_lock_does_not_push_out_a_quiet_one():
     assert 0 < found.complete_since_ms <= oldest_whole.ended_ms
 
 
+@pytest.mark.slow
 def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
     locks = small(window=40, recent=1, rows_per_name=2, rows=30)
     for number in range(200):
@@ -328,6 +331,7 @@ def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
         assert sum(key.startswith(b"p/") for key in member.disk.records) < 3 * 70
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "bounds", [{"rows_per_name": 1}, {"rows_per_name": 100, "rows": 1}], ids=["thinned", "forgotten"]
 )
@@ -366,6 +370,7 @@ def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
     assert max(steps) == 20
 
 
+@pytest.mark.slow
 def test_what_is_old_goes(locks, monkeypatch):
     monkeypatch.setattr(pruning, "KEPT_MS", 60_000)
     monkeypatch.setattr(query, "KEPT_MS", 60_000)

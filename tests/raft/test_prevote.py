@@ -19,6 +19,7 @@ def test_21_without_a_pre_vote_a_node_that_hears_nobody_keeps_deposing_the_leade
     assert min(terms(cluster)) > term + 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("fault", ["hears nobody", "does not hear the leader", "is cut off"])
 def test_21_a_node_with_a_broken_link_causes_no_election(size: int, fault: str):

@@ -75,6 +75,7 @@ def test_a_node_that_was_started_empty_by_mistake_and_never_joined_may_return_to
     cluster.do(range(3, 5), through=member)
 
 
+@pytest.mark.slow
 def test_crashes_and_a_copy_of_the_stopped_node_are_no_rollback():
     cluster = started()
     for number in range(10, 40):

@@ -13,6 +13,8 @@ from tests.support.cluster import free_port, is_free
 from tests.support.eventually import eventually
 from tests.support.servers import serving
 
+pytestmark = pytest.mark.external
+
 UNIT = (ROOT / "packaging" / "debian" / "lockd.service").read_text()
 CALL = re.compile(r"^\d+ +(\w+)\(", re.MULTILINE)
 FAMILY = re.compile(r"\bsocket(?:pair)?\((AF_\w+)")

@@ -77,6 +77,7 @@ def environment(tmp_path, wheels) -> Environment:
     return Environment(tmp_path / "environment", wheels)
 
 
+@pytest.mark.external
 def test_lockd_alone_brings_its_client(environment):
     environment.install("lockd")
     assert environment.client(CLIENT_ALONE) == environment.client(THROUGH_LOCKD) == BUNDLED
@@ -84,6 +85,7 @@ def test_lockd_alone_brings_its_client(environment):
     assert [path.name for path in environment.packages.iterdir()] == ["others.pth"]
 
 
+@pytest.mark.external
 @pytest.mark.parametrize(
     ("first", "second", "gone"), [("lockd", "lockd-client", "lockd"), ("lockd-client", "lockd", "lockd-client")]
 )
@@ -99,6 +101,7 @@ def test_both_go_together_in_any_order_and_each_leaves_the_other_whole(environme
         assert environment.client(CLIENT_ALONE) == environment.client(THROUGH_LOCKD) == BUNDLED
 
 
+@pytest.mark.external
 def test_lockd_runs_with_its_own_client_beside_one_of_another_version(environment):
     environment.install("older", "lockd")
     assert environment.client(THROUGH_LOCKD) == BUNDLED
@@ -110,6 +113,7 @@ def test_lockd_runs_with_its_own_client_beside_one_of_another_version(environmen
     assert said in done.stderr
 
 
+@pytest.mark.external
 def test_a_folder_that_is_only_on_the_path_will_do(environment):
     """`pip install --target` creates such a folder."""
     target = environment.packages.parent / "target"

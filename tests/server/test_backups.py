@@ -81,6 +81,7 @@ def test_it_takes_an_admin_for_all_names(secret: str):
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_a_node_that_is_new_has_nothing_to_save():
     async def run() -> None:
         async with running(leads=False) as node:

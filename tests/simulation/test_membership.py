@@ -8,6 +8,8 @@ from tests.simulation import members
 from tests.simulation.mutants_of_members import MUTANTS
 from tests.simulation.run import many
 
+pytestmark = pytest.mark.slow
+
 FIRST_SEEDS = {"removed-leader-stays": 4, "lost-store-acks-count": 24, "candidate-keeps-votes": 13}
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

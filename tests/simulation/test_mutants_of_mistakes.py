@@ -19,6 +19,7 @@ FIRST_SEEDS = {
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
 def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) -> None:
     assert is_detected(simulate, MUTANTS, mutant, first)

@@ -2,12 +2,15 @@
 
 from collections import Counter
 
+import pytest
+
 from tests.simulation.run import many
 
 SEEDS = range(1, 21)
 SEEDS_OF_FIVE_NODES = range(1, 3)
 
 
+@pytest.mark.slow
 def test_no_seed_breaks_a_promise() -> None:
     totals: Counter[str] = Counter()
     for result in many(SEEDS, nodes=3, jobs=2):
@@ -20,6 +23,7 @@ def test_no_seed_breaks_a_promise() -> None:
     assert min(totals[what] for what in mistakes) > 0
 
 
+@pytest.mark.slow
 def test_no_seed_breaks_a_promise_with_five_nodes() -> None:
     failures = [result.failure for result in many(SEEDS_OF_FIVE_NODES, nodes=5, jobs=2) if result.failure]
     assert not failures

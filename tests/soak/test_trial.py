@@ -10,6 +10,7 @@ from tests.soak.operations import RELEASE
 from tests.soak.run import started
 
 
+@pytest.mark.external
 def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")

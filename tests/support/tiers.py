@@ -11,23 +11,21 @@ from typing import Any
 
 import pytest
 
-EXTERNAL_FIXTURES = {"chromium", "code_of", "mariadb", "mysql8", "one_redis", "postgresql", "zookeeper"}
-"""The fixtures that need an external program. A parameter with such a name, or with several joined by "-", counts too."""
+EXTERNAL_FIXTURES = {"chromium", "code_of", "mariadb", "mysql8", "one_redis", "postgresql", "redis", "zookeeper"}
+"""The fixtures that need an external program. A test also needs one if a parameter in its ID has such a name."""
 
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
 
 
 def uses_external_fixture(item: pytest.Item) -> bool:
-    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    named = {name for value in parameters if isinstance(value, str) for name in value.split("-")}
-    return not EXTERNAL_FIXTURES.isdisjoint({*getattr(item, "fixturenames", ()), *named})
+    parameters = item.callspec.id.split("-") if hasattr(item, "callspec") else ()
+    return not EXTERNAL_FIXTURES.isdisjoint({*getattr(item, "fixturenames", ()), *parameters})
 
 
 def is_quick(item: pytest.Item) -> bool:
     """Returns whether `make test` runs this test. The Makefile has the same condition."""
-    markers = {marker.name for marker in item.iter_markers()}
-    return "external" not in markers and ("smoke" in markers or "slow" not in markers)
+    return not any(marker.name in ("external", "slow") for marker in item.iter_markers())
 
 
 class Tiers:

@@ -8,6 +8,8 @@ import pytest
 from tests.support.examples import examples
 from tests.testing.test_plugin import SETTINGS
 
+pytestmark = pytest.mark.slow
+
 pytest_plugins = ["pytester"]
 
 TESTS = [example for example in examples("testing.md") if "def test_" in example]

@@ -57,6 +57,7 @@ def test_a_client_that_never_connected_hangs_too_and_goes_on_when_it_is_healed(l
     assert asks.result(WITHIN_S) is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 1, 5, 14, 16, 28])
 def test_a_lock_survives_a_partition_that_is_shorter_than_its_ttl(lockd_server, lockd_client, seconds):
     lock = lockd_client.lock("a", ttl=30)

@@ -99,6 +99,7 @@ assert not structlog.is_configured()
 """
 
 
+@pytest.mark.slow
 def test_it_prints_nothing_and_logs_through_logging():
     """This runs in its own process, because another test may have configured structlog."""
     done = subprocess.run([sys.executable, "-c", LOGGING], capture_output=True, text=True)

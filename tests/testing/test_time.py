@@ -16,6 +16,7 @@ def real_time_passes(seconds: float) -> None:
     eventually(lambda: time.monotonic() >= end, seconds + WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_lock_is_renewed_for_as_long_as_time_is_moved(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=30)
     assert lock.acquire()
@@ -24,6 +25,7 @@ def test_a_lock_is_renewed_for_as_long_as_time_is_moved(lockd_server, lockd_clie
     assert [holder.token for holder in lockd_server.holders("a")] == [lock.token]
 
 
+@pytest.mark.slow
 def test_the_shortest_ttl_outlives_any_leap(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=2)
     states: list[State] = []
@@ -34,6 +36,7 @@ def test_the_shortest_ttl_outlives_any_leap(lockd_server, lockd_client):
     assert states == []
 
 
+@pytest.mark.slow
 def test_a_lock_with_a_ttl_of_thirty_seconds_is_held_for_hours(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=30)
     lock.acquire()
@@ -75,6 +78,7 @@ def test_whoever_waits_is_asked_for_no_more_than_its_timeout(lockd_server, lockd
     assert not waits.result(WITHIN_S)
 
 
+@pytest.mark.slow
 def test_a_wait_without_a_bound_outlasts_any_leap(lockd_server, lockd_client, in_thread):
     """Calls without a session wait under the node's own lease, which the node keeps renewing."""
     lock = lockd_client.lock("a", ttl=600)
@@ -184,6 +188,7 @@ def test_a_client_that_was_made_elsewhere_follows_the_hand_too(lockd_server):
         assert lock.remaining() <= 30
 
 
+@pytest.mark.slow
 def test_threads_that_never_cease_to_lock_do_not_keep_time_from_being_moved(lockd_server, lockd_client, in_thread):
     is_over = threading.Event()
 

@@ -10,6 +10,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
+import pytest
+
 from tests.conventions.sources import ROOT
 from tests.integration.losses import OWN_NETWORK
 
@@ -22,6 +24,7 @@ for packages in venv/lib/python*/site-packages; do echo "{others}" >"$packages/o
 """
 
 
+@pytest.mark.external
 def test_a_reader_sees_what_the_page_shows(tmp_path: Path) -> None:
     python3 = tmp_path / "bin" / "python3"
     python3.parent.mkdir()

@@ -150,6 +150,7 @@ def test_frames_flow_through_renewals_without_a_loss(loop, authority):
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_a_node_renewed_before_the_others_is_gone_over_to_from_both_sides(loop, authority):
     """The other nodes reconnect although they reloaded nothing, so the grace period closes no connection."""
@@ -174,6 +175,7 @@ def test_a_node_renewed_before_the_others_is_gone_over_to_from_both_sides(loop, 
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_an_authority_is_replaced_by_way_of_a_bundle(loop, authority, successor):
     async def scenario():

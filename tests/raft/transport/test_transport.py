@@ -412,6 +412,7 @@ def test_stop_leaves_nothing_behind():
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_a_connection_that_arrives_as_the_link_stops_is_closed():
     async def scenario():
         for _ in range(5):

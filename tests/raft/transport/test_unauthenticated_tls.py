@@ -101,6 +101,7 @@ def test_a_flood_of_handshakes_is_bounded_and_keeps_nobody_out(loop, security):
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security):
     """The daemon runs the garbage collector rarely, so surviving a flood must not depend on it."""

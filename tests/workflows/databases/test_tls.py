@@ -13,6 +13,8 @@ from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import free_port
 from tests.workflows.databases.rich import create, described
 
+pytestmark = pytest.mark.external
+
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:

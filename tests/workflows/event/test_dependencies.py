@@ -87,6 +87,7 @@ def test_only_the_failed_dependencies_are_reset(either_hive):
     assert (stats.status, stats.failed_job_count, stats.ready_job_count) == ("LOADING", 1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["wide", "chain", "tree"])
 def test_the_work_of_the_database_is_linear_in_the_number_of_jobs(hive, shape):
     hive.execute(

@@ -34,6 +34,7 @@ def test_a_number_that_perl_would_round_goes_as_text():
     assert perl.write([2**62, 2**70, 5.0, 1e300]) == f'[{2**62},"{2**70}",5,1e+300]'
 
 
+@pytest.mark.slow
 @given(DATA)
 def test_what_is_written_is_read_again(value):
     assert perl.read(perl.write(value)) == value
@@ -48,6 +49,7 @@ def test_any_text_is_parsed_or_refused(text):
     assert perl.write(perl.read(written)) == written
 
 
+@pytest.mark.external
 @pytest.mark.skipif(not shutil.which("perl"), reason="there is no perl")
 @settings(max_examples=10, deadline=None)
 @given(st.lists(TEXTS, max_size=30))

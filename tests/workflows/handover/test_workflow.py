@@ -59,6 +59,7 @@ def kill_at(run: SmallRun, moment: int) -> None:
     run.moment = kill
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_another", [False, True], ids=["alone", "and another one comes between"])
 def test_a_worker_may_be_killed_at_any_moment(site, with_another):
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
@@ -102,6 +103,7 @@ def test_a_failure_before_the_metadata_are_loaded_gives_the_former_content_back(
     assert site.left() == {f"{CORE}.db"}
 
 
+@pytest.mark.slow
 def test_metadata_match_the_target_whenever_the_handover_is_deleted(site):
     source = site.source(3)
     seen = set()

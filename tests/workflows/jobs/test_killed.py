@@ -54,6 +54,7 @@ def has_succeeded(jobs: Jobs, id: str = "a") -> Job | None:
     return job if job.state is State.SUCCEEDED else None
 
 
+@pytest.mark.slow
 def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path
 ) -> None:
@@ -71,6 +72,7 @@ def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
     assert not list(client.list())
 
 
+@pytest.mark.slow
 def test_a_worker_that_was_paused_changes_nothing_any_more(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path
 ) -> None:
@@ -88,6 +90,7 @@ def test_a_worker_that_was_paused_changes_nothing_any_more(
     assert acts(settings) == ["first", "second", "second", "third"]
 
 
+@pytest.mark.slow
 def test_a_worker_beside_the_service_needs_no_broker(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -97,6 +100,7 @@ def test_a_worker_beside_the_service_needs_no_broker(
         assert worker.end(signal.SIGTERM) == 0
 
 
+@pytest.mark.external
 def test_celery_workers_are_woken_and_take_over_from_one_that_was_killed(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path, broker: RabbitMQ
 ) -> None:
@@ -112,6 +116,7 @@ def test_celery_workers_are_woken_and_take_over_from_one_that_was_killed(
     eventually(lambda: not list(client.list()), SOON_S)
 
 
+@pytest.mark.external
 def test_a_celery_worker_that_stops_gives_its_job_back_at_once(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path, broker: RabbitMQ
 ) -> None:
@@ -126,6 +131,7 @@ def test_a_celery_worker_that_stops_gives_its_job_back_at_once(
             eventually(lambda: has_succeeded(local_jobs), SOON_S)
 
 
+@pytest.mark.external
 def test_jobs_are_found_without_their_messages(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ
 ) -> None:
@@ -135,6 +141,7 @@ def test_jobs_are_found_without_their_messages(
         eventually(lambda: has_succeeded(local_jobs), SOON_S)
 
 
+@pytest.mark.external
 def test_a_message_wakes_a_worker(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ, cluster: Cluster
 ) -> None:

@@ -133,6 +133,7 @@ def test_a_late_grant_causes_a_retry(job_locks: JobLocks, deaf: Deaf, client: Lo
     eventually(lambda: holds(client) == ["a EXCLUSIVE"], SOON_S)
 
 
+@pytest.mark.slow
 def test_closing_works_without_lockd(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
         job_locks = JobLocks(client, "handover:a", lambda: None)

@@ -59,6 +59,7 @@ def test_steps_run_in_order_and_recall_stored_values(local_jobs: Jobs, serve: Se
     eventually(lambda: not list(client.list()), SOON_S)
 
 
+@pytest.mark.slow
 def test_workers_of_several_services_run_each_job_once(local_jobs: Jobs, serve: Serve) -> None:
     did: list[str] = []
 
@@ -178,6 +179,7 @@ def test_a_deleted_running_job_is_rolled_back_and_removed(local_jobs: Jobs, serv
     eventually(lambda: not list(client.list()), SOON_S)
 
 
+@pytest.mark.slow
 def test_a_job_that_is_deleted_while_it_waits_is_gone(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     def act(run: Run) -> None:
         run.lock(exclusive=["db/target"])
@@ -261,6 +263,7 @@ def test_a_deadlock_fails_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client
     assert "would cause a deadlock: handover:" in message
 
 
+@pytest.mark.slow
 def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Serve, cluster: Cluster) -> None:
     def act(run: Run) -> None:
         run.report("done")

@@ -63,6 +63,7 @@ def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
             yield get
 
 
+@pytest.mark.external
 def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker: RabbitMQ) -> None:
     reports = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
     with listening(broker.url) as get:
@@ -85,6 +86,7 @@ def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker
     assert "s3cret" not in f"{content}{rejected}"
 
 
+@pytest.mark.external
 def test_what_was_reported_without_a_broker_arrives_later_and_in_order(database: Database, broker: RabbitMQ) -> None:
     away = Reports(database, CommonSettings(jobs_uri="", report_server=f"amqp://127.0.0.1:{free_port()}//"))
     away.start()
@@ -99,6 +101,7 @@ def test_what_was_reported_without_a_broker_arrives_later_and_in_order(database:
     back.stop()
 
 
+@pytest.mark.external
 def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Database, broker: RabbitMQ) -> None:
     exchange = Exchange("limited", type="topic")
     one_message = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -114,6 +117,7 @@ def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Datab
         assert [infos.get(timeout=SOON_S).payload["message"] for _ in range(2)] == ["one", "two"]
 
 
+@pytest.mark.external
 def test_a_report_that_is_too_large_for_the_broker_is_set_aside(database: Database, broker: RabbitMQ) -> None:
     with listening(broker.url) as get, sending(database, report_server=broker.url) as reports:
         add_reports(database, reports, "x" * MESSAGE_MAX, "small")
@@ -122,6 +126,7 @@ def test_a_report_that_is_too_large_for_the_broker_is_set_aside(database: Databa
     assert "PRECONDITION_FAILED" in report["error"]
 
 
+@pytest.mark.external
 def test_an_existing_exchange_with_other_properties_is_used(database: Database, broker: RabbitMQ) -> None:
     with (
         Connection(broker.url) as connection,
@@ -132,6 +137,7 @@ def test_an_existing_exchange_with_other_properties_is_used(database: Database, 
         assert queue.get(timeout=SOON_S).payload["message"] == "one"
 
 
+@pytest.mark.external
 def test_the_broker_notifier_survives_a_nack(
     database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -152,6 +152,7 @@ def test_a_damaged_job_is_listed_and_can_be_deleted(service, stub):
     assert service.jobs.list().jobs == ()
 
 
+@pytest.mark.slow
 def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: Hive, monkeypatch):  # noqa: F811
     monkeypatch.setattr(paging, "BATCH", 7)
     event = {"type": "assembled", "genome": "g", "genes": "x" * 99_000}
@@ -173,6 +174,7 @@ def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: 
     assert (first.json()[-1]["id"], rest[0]["id"]) == (15, "14")
 
 
+@pytest.mark.slow
 def test_an_output_that_no_response_can_hold_is_omitted(service, http, stub):
     store(service, "small", output={"n": 1})
     store(service, "large", output={"text": "x" * 5_000_000})

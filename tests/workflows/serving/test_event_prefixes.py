@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from lockd.config import Auth
 from lockd.workflows.event import Events
 from lockd.workflows.serving.callers import TokenAuth
@@ -21,6 +23,7 @@ TOKENS = (
 )
 
 
+@pytest.mark.slow
 def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Events, hive: Hive) -> None:  # noqa: F811
     dna, peptide = (job.id for job in events.submit({"type": "new_assembly", "genome": "secret_fish"}))
     part = hive.job("part", "FAILED", led_by=int(peptide))

@@ -117,6 +117,7 @@ def test_a_job_has_two_fields_in_its_path(run: Callable[..., None]) -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_jobs_that_others_made_in_ehive_are_listed_after_those_of_events(run: Callable[..., None], hive: Hive) -> None:  # noqa: F811
     async def test(service: Service) -> None:
         others = [hive.job("dump_dna", status) for status in ("FAILED", "DONE", "RUN")][::-1]

@@ -123,6 +123,7 @@ def test_a_retry_never_skips_datachecks_that_have_not_passed(site: Site) -> None
     assert site.request("GET", f"/jobs/stop/{token}").json()["status"] is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("genes", "state", "checks"), [(3, State.SUCCEEDED, 1), (0, State.FAILED, 1), (4, State.SUCCEEDED, 2)]
 )
@@ -147,6 +148,7 @@ def test_a_retry_repeats_a_copy_that_was_rolled_back(
     assert site.messages(token).count("Datachecks passed") == checks
 
 
+@pytest.mark.slow
 def test_a_cancelled_handover_is_kept_and_can_be_restarted(site: Site, lockd_client: LockdClient) -> None:
     with lockd_client.lock(site.target().resource):
         token = site.client.submit_handover(site.spec())
@@ -174,6 +176,7 @@ def test_a_token_can_be_reused_only_for_the_same_handover(site: Site) -> None:
         site.client.submit_handover({**spec, "tgt_uri": site.target("other").uri})
 
 
+@pytest.mark.slow
 def test_a_field_of_the_wrong_type_is_refused_and_reported(site: Site) -> None:
     values: list[object] = [0, False, [], {}, 7]
     for value in values:

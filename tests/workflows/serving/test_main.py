@@ -67,6 +67,7 @@ def test_a_database_is_handed_over_and_the_service_ends_at_a_signal(lockd: str, 
         process.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code", "said"),
     [

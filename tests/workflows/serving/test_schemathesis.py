@@ -3,11 +3,15 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from lockd.workflows.event import Events
 from lockd.workflows.serving.main import event_service
 from tests.gateway.test_schemathesis import ask_much
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.serving.service import serving
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_handover_service_answers_as_its_description_says(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from tests.workflows.trial.run import Trial
 from tests.workflows.trial.world import made
 
 
+@pytest.mark.external
 @pytest.mark.skipif(not is_installed(), reason=MISSING)
 def test_handovers_end_once_whatever_is_killed(tmp_path: Path) -> None:
     with made(tmp_path) as world:
