@@ -30,7 +30,7 @@ class RevokedWaiters:
         self._next: asyncio.TimerHandle | None = None
 
     def cancel_all(self) -> None:
-        """Scans for the waiters of revoked identities now, and schedules the repeated scans."""
+        """Cancels the lock requests of revoked identities that are waiting now, and schedules the repeated scans."""
         self._scans_left = SCANS
         if self._next is not None:
             self._next.cancel()

@@ -77,7 +77,7 @@ def check_id(id: bytes, client: bytes, sequence: int) -> None:
 
 
 def check_request(request: c.Request) -> None:
-    """Raises Refused if the request ID, its expiry time or its acknowledgements are invalid.
+    """Raises Refused if the request ID, its expiry time or its list of answered requests is invalid.
 
     `not_after_ms` has no upper limit, because a lagging node would refuse valid requests by its stale clock. A distant
     value harms only the caller, whose late duplicate may take effect again once its record has expired.

@@ -97,7 +97,10 @@ log_options = combined(
 
 
 class ConnectionOption(click.Option):
-    """An option that `lockd help` describes once. The help of a command has only one row that points there."""
+    """An option that says how to reach the cluster, such as --endpoint or --cacert.
+
+    Many commands share these options, so their help refers to `lockd help` instead of listing them.
+    """
 
     def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
         if ctx.parent is None:

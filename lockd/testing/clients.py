@@ -50,7 +50,10 @@ class _Status(NamedTuple):
 
 
 class Clients:
-    """Waits for the clients of this process to become idle, and advances the clock while they are paused."""
+    """Keeps the lockd clients of this process in step with the test's manual clock.
+
+    It waits until they have finished their current work, and holds them still while it advances the clock.
+    """
 
     def __init__(self, clock: ManualClock, timeout_s: float, reaches: Reaches) -> None:
         """Sets up the coordinator. `timeout_s` is how long a client may take, in real time, to finish its work."""

@@ -298,7 +298,7 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
         return self._client
 
     def key(self, kind: str, name: bytes | str) -> str:
-        """Return the name in the cluster of a tooz lock or election."""
+        """Return the lockd lock name that stands for a tooz lock or election."""
         return f"{self._settings.namespace}/{kind}/{_text(name)}"
 
     def new_lock(self, key: str, shared: bool) -> Lock:

@@ -152,7 +152,7 @@ class RestoreBootstrap:
 
 
 def _is_restoring(report: LogReport) -> bool:
-    """Returns whether a report comes from a restored node whose cluster has not started yet."""
+    """Returns whether a peer's status comes from a restored node whose cluster has not started yet."""
     return report.blank and report.restored is not None
 
 

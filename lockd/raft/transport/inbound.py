@@ -217,7 +217,7 @@ class InboundConnection(FramedConnection):
 
 
 class Acceptor:
-    """Tracks all incoming connections of one link."""
+    """Tracks the connections that other nodes have opened to this node's peer port."""
 
     def __init__(self, context: LinkContext) -> None:
         self.context = context

@@ -128,12 +128,15 @@ def finalize(target: Address, token: str, check: Check = lambda: None) -> None:
 
 
 def restore(target: Address, token: str, check: Check = lambda: None) -> None:
-    """Drops the copy and undoes replace(). A target that did not exist before is dropped too."""
+    """Gives the target the content that it had before this handover, and drops the handover's new copy.
+
+    If the target did not exist before, it is dropped too.
+    """
     _engine(target).restore(target, _id(token), check)
 
 
 def restore_all(target: Address, check: Check = lambda: None) -> None:
-    """Does what restore() does, for every token that has left something beside this target."""
+    """Rolls back every unfinished handover that has left a copy or a backup beside this target."""
     for owner in _engine(target).owners(target):
         _engine(target).restore(target, owner, check)
 

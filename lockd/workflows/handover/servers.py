@@ -1,4 +1,4 @@
-"""Recognises a database or a server under its different names."""
+"""Decides whether two addresses mean the same database or server, although their host names differ."""
 
 import os
 from contextlib import suppress

@@ -117,7 +117,10 @@ def read_objects(execute: Execute, database: str) -> list[StoredObject]:
 
 
 def create_objects(database: Address, collation: str, objects: Sequence[StoredObject]) -> None:
-    """Creates the objects in a database that has none, and leaves it with this default collation."""
+    """Creates views, routines, triggers and events in a database that has none yet.
+
+    Creating one may change the database's default collation, which is set to `collation` again afterwards.
+    """
     with copy_session(database) as execute:
         is_mariadb = version_of(execute).is_mariadb
         waiting = list(objects)

@@ -52,7 +52,7 @@ def copy_to_target(settings: Settings, run: Run) -> None:
 
 
 def dispatch(settings: Settings, run: Run) -> None:
-    """Copies the source to the additional target that dispatch_targets names for its type and species, if any."""
+    """Copies the source to a second target, if the setting `dispatch_targets` has one for such a database."""
     plan = Plan.of(settings, run.spec)
     if not plan.dispatch:
         return
