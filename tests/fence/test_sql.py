@@ -256,7 +256,8 @@ def wait_until_one_waits(engine: Engine) -> None:
         with engine.connect() as connection:
             return bool(connection.scalar(text(WAITING[engine.dialect.name])))
 
-    eventually(one_waits, WITHIN_S)
+    # InnoDB refreshes innodb_trx only if nobody has read it for 0.1 s, so faster polling would never see a change.
+    eventually(one_waits, WITHIN_S, every_s=0.2)
 
 
 @pytest.mark.parametrize("before", [None, 1], ids=["first insertion", "present row"])
