@@ -3,6 +3,7 @@
 In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
 """
 
+import gc
 import os
 import signal
 import tempfile
@@ -13,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.promises.released import NoHistory, unpack_code
-from tests.support.tiers import Tiers
+from tests.support import tiers
 
 # Hypothesis's time limits would only measure the computer and its load.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -79,12 +80,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: not item.nodeid.removeprefix("tests/").startswith(FIRST))
 
 
+def pytest_collection_finish() -> None:
+    gc.freeze()  # Otherwise every full collection visits all imported modules and thousands of collected tests.
+
+
 def pytest_configure(config: pytest.Config) -> None:
     clear_user_settings()
     state = tempfile.TemporaryDirectory(prefix="lockd-state-")  # Commands store the cluster IDs that they have seen.
     config.add_cleanup(state.cleanup)
     os.environ["XDG_STATE_HOME"] = state.name
-    config.pluginmanager.register(Tiers(), "tiers")
+    config.pluginmanager.register(tiers, "tiers")
     if os.environ.get("CI") == "true":
         config.pluginmanager.register(SkipGuard(), "skip-guard")
 

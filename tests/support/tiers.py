@@ -5,7 +5,7 @@ that marker on every test that uses a server's fixture, and fails a quick test t
 """
 
 import os
-import sys
+import subprocess
 from collections.abc import Generator
 from typing import Any
 
@@ -28,26 +28,26 @@ def is_quick(item: pytest.Item) -> bool:
     return not any(marker.name in ("external", "slow") for marker in item.iter_markers())
 
 
-class Tiers:
-    def __init__(self) -> None:
-        self._in_quick_test = False
-        sys.addaudithook(self._check_program)
+@pytest.hookimpl(tryfirst=True)  # before -m selects
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in filter(uses_external_fixture, items):
+        item.add_marker("external")
 
-    def _check_program(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "subprocess.Popen" and self._in_quick_test:
-            program = os.path.basename(os.fsdecode(arguments[0]))
-            if not program.startswith(BASIC_PROGRAMS):
-                pytest.fail(f"this test starts {program}, so mark it with @pytest.mark.external")
 
-    @pytest.hookimpl(tryfirst=True)  # before -m selects
-    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        for item in filter(uses_external_fixture, items):
-            item.add_marker("external")
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    with pytest.MonkeyPatch.context() as patch:
+        if is_quick(item):
+            patch.setattr(subprocess.Popen, "__init__", _start_basic_program)
+        return (yield)
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
-        self._in_quick_test = is_quick(item)
-        try:
-            return (yield)
-        finally:
-            self._in_quick_test = False
+
+_start_program = subprocess.Popen.__init__
+
+
+def _start_basic_program(process: "subprocess.Popen[Any]", args: Any, *rest: Any, **options: Any) -> None:
+    first = "sh" if options.get("shell") else args[0] if isinstance(args, list | tuple) else args
+    program = os.path.basename(os.fsdecode(first))
+    if not program.startswith(BASIC_PROGRAMS):
+        pytest.fail(f"this test starts {program}, so mark it with @pytest.mark.external")
+    _start_program(process, args, *rest, **options)
