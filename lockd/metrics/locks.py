@@ -31,12 +31,13 @@ class LockMetrics:
     def record(self, events: Sequence[Event]) -> None:
         """Records one log entry's events, and counts equal observations together (bench/README.md, Fast paths)."""
         observations: dict[tuple[bool, str, int], int] = defaultdict(int)
+        granted, templates = EventKind.GRANTED, self._templates
         for event in events:
             self._events[event.kind] += 1
             if event.token:
-                is_grant, duration_ms = event.kind is EventKind.GRANTED, event.clock_ms - event.since_ms
+                is_grant, duration_ms = event.kind is granted, event.clock_ms - event.since_ms
                 for name, _ in event.wants:
-                    observations[is_grant, self._templates.for_name(name), duration_ms] += 1
+                    observations[is_grant, templates.known.get(name) or templates.for_name(name), duration_ms] += 1
         for (is_grant, template, duration_ms), count in observations.items():
             (self.waits if is_grant else self.holds)[template].observe(duration_ms / 1000, count)
 

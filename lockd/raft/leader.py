@@ -126,7 +126,7 @@ class Leader:
         if is_current_begin and active_term and active_term.term == scalars.epoch and not active_term.has_begun:
             active_term.begin(scalars.clock_ms, self._clock.monotonic())
         if self._engine.is_leader:
-            self.answered_nodes.update(answer.call.node for answer in applied.answers)
+            self.answered_nodes.update([answer.call.node for answer in applied.answers])
             self.answered_nodes.discard(self._members.me)
 
     def send_commit_index(self, *, is_idle: bool) -> None:

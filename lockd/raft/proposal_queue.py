@@ -110,7 +110,7 @@ class ProposalQueue:
             if proposal.credential and (refusal := self._authorizer(proposal.credential, None)):
                 _deny(proposal, [refusal] * len(proposal.commands))
             taken.append(queues[key].popleft())
-            self._calls.difference_update(command.call for command in proposal.commands)
+            self._calls.difference_update([command.call for command in proposal.commands])
             self._bytes[key] -= proposal.size
             if not queues[key]:
                 del queues[key], self._bytes[key]

@@ -61,11 +61,11 @@ def split_into_proposals(commands: Sequence[Command], credential: str = "", queu
 
 def weight(command: Command) -> int:
     """Estimates the cost of applying and answering a command, relative to acquiring a single lock."""
+    if type(command) is c.Acquire:
+        return len(command.wants)
+    if type(command) is c.Release:
+        return 1
     match command:
-        case c.Acquire():
-            return len(command.wants)
-        case c.Release():
-            return 1
         case c.ListHolds(token=token) if token:
             return 1 + NAMES_PER_REQUEST_MAX // ROWS_PER_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:

@@ -121,12 +121,12 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
     The row of a set of locks is stored under its first name, with a pointer under each of the others.
     """
     keys: list[tuple[int, bytes]] = []
-    stored, previous = pb.Past(), None
+    stored, previous, exclusive, broken = pb.Past(), None, Mode.EXCLUSIVE, EventKind.BROKEN
     for ended in all_ended:
         row, event = ended.row, ended.event
         name, mode = row.wants[0]
         # Consecutive rows mostly differ in two numbers only, so the message is reused (bench/README.md, Fast paths).
-        is_plain = len(row.wants) == 1 and mode is Mode.EXCLUSIVE and event.kind is not EventKind.BROKEN
+        is_plain = len(row.wants) == 1 and mode is exclusive and event.kind is not broken
         others = row.owner, row.key.caller, row.session, row.reason, event.kind, event.reason, ended.with_session
         if is_plain and others == previous:
             stored.token, stored.since_ms = event.token, event.since_ms

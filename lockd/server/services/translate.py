@@ -7,6 +7,7 @@ another.
 
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -97,8 +98,14 @@ def digest(message: Message) -> bytes:
     plain.ClearField("request")
     if kind is pb.LockRequest:
         plain.attempt = 0
-    data = f"{kind.DESCRIPTOR.name}\n".encode() + plain.SerializeToString(deterministic=True)
-    return hashlib.blake2b(data, digest_size=16).digest()
+    hasher = _digest_prefix(kind.DESCRIPTOR).copy()
+    hasher.update(plain.SerializeToString(deterministic=True))
+    return hasher.digest()
+
+
+@cache
+def _digest_prefix(descriptor: Any) -> "hashlib.blake2b":
+    return hashlib.blake2b(f"{descriptor.name}\n".encode(), digest_size=16)
 
 
 # -- commands
