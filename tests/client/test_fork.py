@@ -203,11 +203,12 @@ def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeN
     assert len(clients) == 1
 
 
-def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(node: FakeNode) -> None:
+@pytest.mark.parametrize("stall_s", [0, 0.2], ids=["idle", "busy"])
+def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(stall_s: float, node: FakeNode) -> None:
     """Python discards an exception in a fork hook, which would also leave the client half prepared."""
     out = run(
-        """
-        import os, signal
+        f"""
+        import os, signal, threading, time
         from lockd_client import LockdClient
         from lockd_client._runtime import forks
 
@@ -222,10 +223,16 @@ def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(node: Fake
         client.Lock("a")
         drain = client._transport.drain
 
-        def interrupted(patience):
+        def interrupted(timeout):
             signal.raise_signal(signal.SIGUSR1)
-            drain(patience)
+            drain(timeout)
 
+        def start_and_stall(thread, start=threading.Thread.start):
+            start(thread)
+            if thread.name == "lockd-signals":
+                time.sleep({stall_s})
+
+        threading.Thread.start = start_and_stall
         client._transport.drain = interrupted
         for _ in range(2):
             try:

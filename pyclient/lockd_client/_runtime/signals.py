@@ -11,8 +11,10 @@ as one from `faulthandler.register()`, is lost.
 import math
 import os
 import signal
+import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, TypeVar
@@ -31,7 +33,7 @@ T = TypeVar("T")
 POLL_S = 0.5
 """The longest delay of a signal handler while the main thread waits."""
 HOOK_S = 0.01
-"""The time allowed for a fork hook to return before signals are resent. Exceptions in a hook would be discarded."""
+"""The time allowed for other fork hooks to return before signals are resent. Exceptions in a hook are discarded."""
 
 # Each of these signals adds a check to every call. Handlers of other signals must not raise or call the client.
 _NAMES = (
@@ -132,10 +134,12 @@ class _SignalDeferral:
         """
         if threading.get_ident() != threading.main_thread().ident:
             return
-        came, self._pending = list(self._pending), {}
+        numbers, self._pending = list(self._pending), {}
         self.__exit__()
-        if came:
-            threading.Thread(target=_send_again, args=(came,), name="lockd-signals", daemon=True).start()
+        if numbers:
+            threading.Thread(
+                target=_send_again, args=(numbers, sys._getframe(1)), name="lockd-signals", daemon=True
+            ).start()
 
     def reset_after_fork(self) -> None:
         """Restores the handlers in a child that was forked by a thread other than the main one."""
@@ -147,7 +151,10 @@ class _SignalDeferral:
         self._pending.setdefault(number, frame)
 
 
-def _send_again(numbers: list[int]) -> None:
+def _send_again(numbers: list[int], hook: FrameType) -> None:
+    """Resends signals to the main thread once the fork hook has returned, which may take long on a busy machine."""
+    while any(frame is hook for top in sys._current_frames().values() for frame, _ in traceback.walk_stack(top)):
+        time.sleep(HOOK_S)
     time.sleep(HOOK_S)
     for number in numbers:
         signal.pthread_kill(threading.main_thread().ident or 0, number)
