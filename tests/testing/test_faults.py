@@ -108,6 +108,7 @@ def test_who_is_cut_off_while_it_waits_leaves_the_queue_when_the_node_notices(lo
     lockd_server.client().lock("a").acquire()
     waits = in_thread(lockd_client.lock("a").acquire)
     lockd_server.until_waiting("a")
+    lockd_server.advance(0)  # The client must have learned that it is queued, or its attempt would time out sooner.
     lockd_server.partition(lockd_client)
     lockd_server.advance(16.9)
     assert len(lockd_server.waiters("a")) == 1
