@@ -11,6 +11,9 @@ class Mode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     EXCLUSIVE: _ClassVar[Mode]
     SHARED: _ClassVar[Mode]
+    SLOTS: _ClassVar[Mode]
+    EXCLUSIVE_TREE: _ClassVar[Mode]
+    SHARED_TREE: _ClassVar[Mode]
 
 class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -26,6 +29,9 @@ class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     DEADLOCK: _ClassVar[Outcome]
     UPGRADE_REFUSED: _ClassVar[Outcome]
     CANCELLED: _ClassVar[Outcome]
+    TOO_FEW_SLOTS: _ClassVar[Outcome]
+    HOLD_BUSY: _ClassVar[Outcome]
+    ASKED: _ClassVar[Outcome]
 
 class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -48,6 +54,7 @@ class EventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EVENT_WAITING: _ClassVar[EventKind]
     EVENT_LEFT: _ClassVar[EventKind]
     EVENT_DELAY_ENDED: _ClassVar[EventKind]
+    EVENT_ASKED: _ClassVar[EventKind]
 
 class Part(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -76,6 +83,9 @@ class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     RESOURCE: _ClassVar[Kind]
 EXCLUSIVE: Mode
 SHARED: Mode
+SLOTS: Mode
+EXCLUSIVE_TREE: Mode
+SHARED_TREE: Mode
 OUTCOME_UNSPECIFIED: Outcome
 GRANTED: Outcome
 HELD_BY_OTHER: Outcome
@@ -88,6 +98,9 @@ TIMED_OUT: Outcome
 DEADLOCK: Outcome
 UPGRADE_REFUSED: Outcome
 CANCELLED: Outcome
+TOO_FEW_SLOTS: Outcome
+HOLD_BUSY: Outcome
+ASKED: Outcome
 LINEARIZABLE: Consistency
 STALE: Consistency
 ANY_MODE: ModeFilter
@@ -101,6 +114,7 @@ EVENT_BROKEN: EventKind
 EVENT_WAITING: EventKind
 EVENT_LEFT: EventKind
 EVENT_DELAY_ENDED: EventKind
+EVENT_ASKED: EventKind
 PART_UNSPECIFIED: Part
 VOTES: Part
 LEARNS: Part
@@ -141,15 +155,35 @@ class Range(_message.Message):
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
 class Want(_message.Message):
-    __slots__ = ("name", "mode")
+    __slots__ = ("name", "mode", "take", "slots", "tree", "held_slots")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
+    TAKE_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    HELD_SLOTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ...) -> None: ...
+    take: int
+    slots: int
+    tree: str
+    held_slots: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class Asked(_message.Message):
+    __slots__ = ("reason", "by", "by_identity", "since_ms")
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    reason: str
+    by: str
+    by_identity: str
+    since_ms: int
+    def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class Holder(_message.Message):
-    __slots__ = ("name", "token", "owner", "acquired_ms", "ttl_ms", "lease_remaining_ms", "reason", "metadata", "mode", "session_id", "agent", "count", "names", "identity")
+    __slots__ = ("name", "token", "owner", "acquired_ms", "ttl_ms", "lease_remaining_ms", "reason", "metadata", "mode", "session_id", "agent", "count", "names", "identity", "tree", "held_slots", "asked", "slots")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +205,10 @@ class Holder(_message.Message):
     COUNT_FIELD_NUMBER: _ClassVar[int]
     NAMES_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    HELD_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     token: int
     owner: str
@@ -185,10 +223,14 @@ class Holder(_message.Message):
     count: int
     names: int
     identity: str
-    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ...) -> None: ...
+    tree: str
+    held_slots: _containers.RepeatedScalarFieldContainer[int]
+    asked: Asked
+    slots: int
+    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity")
+    __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -207,6 +249,11 @@ class Waiter(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    TAKE_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    ARRIVAL_FIELD_NUMBER: _ClassVar[int]
+    PASSES_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     position: int
@@ -218,7 +265,12 @@ class Waiter(_message.Message):
     reason: str
     metadata: _containers.ScalarMap[str, str]
     identity: str
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., position: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., identity: _Optional[str] = ...) -> None: ...
+    tree: str
+    take: int
+    slots: int
+    arrival: int
+    passes: int
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., position: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., arrival: _Optional[int] = ..., passes: _Optional[int] = ...) -> None: ...
 
 class CycleLink(_message.Message):
     __slots__ = ("owner", "session_id", "agent", "name")
@@ -233,7 +285,7 @@ class CycleLink(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class LockRequest(_message.Message):
-    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt")
+    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -255,6 +307,8 @@ class LockRequest(_message.Message):
     REENTRANT_FIELD_NUMBER: _ClassVar[int]
     LOCK_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    TAKE_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     ttl_ms: int
     owner: str
@@ -269,10 +323,12 @@ class LockRequest(_message.Message):
     reentrant: bool
     lock_delay_ms: int
     attempt: int
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
+    take: int
+    slots: int
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ...) -> None: ...
 
 class LockResponse(_message.Message):
-    __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count")
+    __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted")
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     ACQUIRED_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -285,6 +341,7 @@ class LockResponse(_message.Message):
     DELAYED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    GRANTED_FIELD_NUMBER: _ClassVar[int]
     outcome: Outcome
     acquired: bool
     token: int
@@ -297,7 +354,119 @@ class LockResponse(_message.Message):
     delayed_until_ms: int
     waiters: int
     count: int
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., acquired: bool = ..., token: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., queue_position: _Optional[int] = ..., cycle: _Optional[_Iterable[_Union[CycleLink, _Mapping]]] = ..., delayed_until_ms: _Optional[int] = ..., waiters: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...
+    granted: _containers.RepeatedCompositeFieldContainer[Want]
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., acquired: bool = ..., token: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., queue_position: _Optional[int] = ..., cycle: _Optional[_Iterable[_Union[CycleLink, _Mapping]]] = ..., delayed_until_ms: _Optional[int] = ..., waiters: _Optional[int] = ..., count: _Optional[int] = ..., granted: _Optional[_Iterable[_Union[Want, _Mapping]]] = ...) -> None: ...
+
+class ConvertRequest(_message.Message):
+    __slots__ = ("token", "wants", "request")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WANTS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    wants: _containers.RepeatedCompositeFieldContainer[Want]
+    request: RequestId
+    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class TakeOverRequest(_message.Message):
+    __slots__ = ("token", "ttl_ms", "session_id", "agent", "owner", "reason", "metadata", "lock_delay_ms", "heir", "request")
+    class MetadataEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_ID_FIELD_NUMBER: _ClassVar[int]
+    AGENT_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    LOCK_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    HEIR_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    ttl_ms: int
+    session_id: int
+    agent: str
+    owner: str
+    reason: str
+    metadata: _containers.ScalarMap[str, str]
+    lock_delay_ms: int
+    heir: str
+    request: RequestId
+    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class AskRequest(_message.Message):
+    __slots__ = ("token", "reason", "owner")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    reason: str
+    owner: str
+    def __init__(self, token: _Optional[int] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
+
+class AskResponse(_message.Message):
+    __slots__ = ("outcome", "asked", "clock_ms")
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    outcome: Outcome
+    asked: Asked
+    clock_ms: int
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class SetSizeRequest(_message.Message):
+    __slots__ = ("name", "size", "request")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    size: int
+    request: RequestId
+    def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class SetSizeResponse(_message.Message):
+    __slots__ = ("previous_size", "clock_ms")
+    PREVIOUS_SIZE_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    previous_size: int
+    clock_ms: int
+    def __init__(self, previous_size: _Optional[int] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class ListSizesRequest(_message.Message):
+    __slots__ = ("prefix", "after", "limit")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    after: str
+    limit: int
+    def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListSizesResponse(_message.Message):
+    __slots__ = ("sizes", "next", "clock_ms")
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    sizes: _containers.RepeatedCompositeFieldContainer[SemaphoreSize]
+    next: str
+    clock_ms: int
+    def __init__(self, sizes: _Optional[_Iterable[_Union[SemaphoreSize, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class SemaphoreSize(_message.Message):
+    __slots__ = ("name", "size", "held", "waiters")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    size: int
+    held: int
+    waiters: int
+    def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., held: _Optional[int] = ..., waiters: _Optional[int] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
     __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner")
@@ -340,12 +509,14 @@ class CancelRequest(_message.Message):
     def __init__(self, request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class CancelResponse(_message.Message):
-    __slots__ = ("outcome", "clock_ms")
+    __slots__ = ("outcome", "clock_ms", "token")
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
     outcome: Outcome
     clock_ms: int
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    token: int
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., clock_ms: _Optional[int] = ..., token: _Optional[int] = ...) -> None: ...
 
 class IsLockedRequest(_message.Message):
     __slots__ = ("name", "consistency")
@@ -388,7 +559,7 @@ class GetRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., limit: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("holders", "waiters", "holders_count", "waiters_count", "delayed_until_ms", "clock_ms", "staleness")
+    __slots__ = ("holders", "waiters", "holders_count", "waiters_count", "delayed_until_ms", "clock_ms", "staleness", "size", "slots_held", "slots_reserved")
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -396,6 +567,9 @@ class GetResponse(_message.Message):
     DELAYED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_HELD_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_RESERVED_FIELD_NUMBER: _ClassVar[int]
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     waiters: _containers.RepeatedCompositeFieldContainer[Waiter]
     holders_count: int
@@ -403,7 +577,10 @@ class GetResponse(_message.Message):
     delayed_until_ms: int
     clock_ms: int
     staleness: Staleness
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
+    size: int
+    slots_held: int
+    slots_reserved: int
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit", "owner", "mode", "with_waiters", "consistency", "token")
@@ -466,14 +643,18 @@ class CheckTokenRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ...) -> None: ...
 
 class CheckTokenResponse(_message.Message):
-    __slots__ = ("is_current", "holders", "clock_ms")
+    __slots__ = ("is_current", "holders", "clock_ms", "wanted", "asked")
     IS_CURRENT_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    WANTED_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FIELD_NUMBER: _ClassVar[int]
     is_current: bool
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     clock_ms: int
-    def __init__(self, is_current: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    wanted: bool
+    asked: Asked
+    def __init__(self, is_current: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., wanted: bool = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class OpenSessionRequest(_message.Message):
     __slots__ = ("ttl_ms", "owner", "request")
@@ -546,7 +727,7 @@ class WatchResponse(_message.Message):
     def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., progress: bool = ...) -> None: ...
 
 class Event(_message.Message):
-    __slots__ = ("revision", "kind", "wants", "clock_ms", "token", "owner", "session_id", "reason", "by", "by_identity", "by_credential")
+    __slots__ = ("revision", "kind", "wants", "clock_ms", "token", "owner", "session_id", "reason", "by", "by_identity", "by_credential", "replaces", "replaced_by")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -558,6 +739,8 @@ class Event(_message.Message):
     BY_FIELD_NUMBER: _ClassVar[int]
     BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
     BY_CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
     revision: int
     kind: EventKind
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -569,7 +752,9 @@ class Event(_message.Message):
     by: str
     by_identity: str
     by_credential: str
-    def __init__(self, revision: _Optional[int] = ..., kind: _Optional[_Union[EventKind, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ...) -> None: ...
+    replaces: int
+    replaced_by: int
+    def __init__(self, revision: _Optional[int] = ..., kind: _Optional[_Union[EventKind, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
     __slots__ = ("name", "prefix", "after", "limit", "from_unix_ms", "until_unix_ms")
@@ -604,7 +789,7 @@ class HistoryResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[HistoryEntry, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., complete_since_ms: _Optional[int] = ..., complete_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class HistoryEntry(_message.Message):
-    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision")
+    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
@@ -624,6 +809,11 @@ class HistoryEntry(_message.Message):
     BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
     BY_CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    HELD_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     others: _containers.RepeatedCompositeFieldContainer[Want]
@@ -643,7 +833,12 @@ class HistoryEntry(_message.Message):
     by_identity: str
     by_credential: str
     revision: int
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
+    tree: str
+    held_slots: _containers.RepeatedScalarFieldContainer[int]
+    replaces: int
+    replaced_by: int
+    asked: Asked
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class StreamRequest(_message.Message):
     __slots__ = ("operations",)
@@ -652,7 +847,7 @@ class StreamRequest(_message.Message):
     def __init__(self, operations: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ...) -> None: ...
 
 class Operation(_message.Message):
-    __slots__ = ("id", "timeout_ms", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status")
+    __slots__ = ("id", "timeout_ms", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "convert", "take_over", "ask")
     ID_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     LOCK_FIELD_NUMBER: _ClassVar[int]
@@ -667,6 +862,9 @@ class Operation(_message.Message):
     KEEP_ALIVE_FIELD_NUMBER: _ClassVar[int]
     CLOSE_SESSION_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
+    CONVERT_FIELD_NUMBER: _ClassVar[int]
+    TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
+    ASK_FIELD_NUMBER: _ClassVar[int]
     id: int
     timeout_ms: int
     lock: LockRequest
@@ -681,7 +879,10 @@ class Operation(_message.Message):
     keep_alive: KeepAliveRequest
     close_session: CloseSessionRequest
     status: StatusRequest
-    def __init__(self, id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., lock: _Optional[_Union[LockRequest, _Mapping]] = ..., unlock: _Optional[_Union[UnlockRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedRequest, _Mapping]] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., list: _Optional[_Union[ListRequest, _Mapping]] = ..., renew: _Optional[_Union[RenewRequest, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenRequest, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionRequest, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveRequest, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ...) -> None: ...
+    convert: ConvertRequest
+    take_over: TakeOverRequest
+    ask: AskRequest
+    def __init__(self, id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., lock: _Optional[_Union[LockRequest, _Mapping]] = ..., unlock: _Optional[_Union[UnlockRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedRequest, _Mapping]] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., list: _Optional[_Union[ListRequest, _Mapping]] = ..., renew: _Optional[_Union[RenewRequest, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenRequest, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionRequest, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveRequest, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ..., convert: _Optional[_Union[ConvertRequest, _Mapping]] = ..., take_over: _Optional[_Union[TakeOverRequest, _Mapping]] = ..., ask: _Optional[_Union[AskRequest, _Mapping]] = ...) -> None: ...
 
 class StreamResponse(_message.Message):
     __slots__ = ("results", "leader_address")
@@ -692,7 +893,7 @@ class StreamResponse(_message.Message):
     def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ...) -> None: ...
 
 class Result(_message.Message):
-    __slots__ = ("id", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "error")
+    __slots__ = ("id", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "error", "convert", "take_over", "ask")
     ID_FIELD_NUMBER: _ClassVar[int]
     LOCK_FIELD_NUMBER: _ClassVar[int]
     UNLOCK_FIELD_NUMBER: _ClassVar[int]
@@ -707,6 +908,9 @@ class Result(_message.Message):
     CLOSE_SESSION_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    CONVERT_FIELD_NUMBER: _ClassVar[int]
+    TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
+    ASK_FIELD_NUMBER: _ClassVar[int]
     id: int
     lock: LockResponse
     unlock: UnlockResponse
@@ -721,7 +925,10 @@ class Result(_message.Message):
     close_session: CloseSessionResponse
     status: StatusResponse
     error: Error
-    def __init__(self, id: _Optional[int] = ..., lock: _Optional[_Union[LockResponse, _Mapping]] = ..., unlock: _Optional[_Union[UnlockResponse, _Mapping]] = ..., cancel: _Optional[_Union[CancelResponse, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedResponse, _Mapping]] = ..., get: _Optional[_Union[GetResponse, _Mapping]] = ..., list: _Optional[_Union[ListResponse, _Mapping]] = ..., renew: _Optional[_Union[RenewResponse, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenResponse, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionResponse, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveResponse, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionResponse, _Mapping]] = ..., status: _Optional[_Union[StatusResponse, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ...) -> None: ...
+    convert: LockResponse
+    take_over: LockResponse
+    ask: AskResponse
+    def __init__(self, id: _Optional[int] = ..., lock: _Optional[_Union[LockResponse, _Mapping]] = ..., unlock: _Optional[_Union[UnlockResponse, _Mapping]] = ..., cancel: _Optional[_Union[CancelResponse, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedResponse, _Mapping]] = ..., get: _Optional[_Union[GetResponse, _Mapping]] = ..., list: _Optional[_Union[ListResponse, _Mapping]] = ..., renew: _Optional[_Union[RenewResponse, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenResponse, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionResponse, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveResponse, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionResponse, _Mapping]] = ..., status: _Optional[_Union[StatusResponse, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., convert: _Optional[_Union[LockResponse, _Mapping]] = ..., take_over: _Optional[_Union[LockResponse, _Mapping]] = ..., ask: _Optional[_Union[AskResponse, _Mapping]] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "reason", "message")

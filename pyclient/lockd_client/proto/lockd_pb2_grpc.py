@@ -80,6 +80,31 @@ class LockServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.FromString,
                 _registered_method=True)
+        self.Convert = channel.unary_unary(
+                '/lockd.v1.LockService/Convert',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ConvertRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
+                _registered_method=True)
+        self.TakeOver = channel.unary_unary(
+                '/lockd.v1.LockService/TakeOver',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.TakeOverRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
+                _registered_method=True)
+        self.Ask = channel.unary_unary(
+                '/lockd.v1.LockService/Ask',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.AskRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.AskResponse.FromString,
+                _registered_method=True)
+        self.SetSize = channel.unary_unary(
+                '/lockd.v1.LockService/SetSize',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.SetSizeRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SetSizeResponse.FromString,
+                _registered_method=True)
+        self.ListSizes = channel.unary_unary(
+                '/lockd.v1.LockService/ListSizes',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.FromString,
+                _registered_method=True)
         self.OpenSession = channel.unary_unary(
                 '/lockd.v1.LockService/OpenSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
@@ -137,7 +162,8 @@ class LockServiceServicer(object):
 
     def Cancel(self, request, context):
         """Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
-        that has not arrived yet will be rejected. After this call succeeds, ignore any grant for that id.
+        that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or
+        TakeOver that was granted cannot be undone, so the outcome is then GRANTED, with the new fencing token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -181,6 +207,43 @@ class LockServiceServicer(object):
     def ListAwaited(self, request, context):
         """Lists the locks that have waiters, longest wait first. The node responds from its local state, which may lag
         briefly.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Convert(self, request, context):
+        """Changes what a hold covers, for example from shared to exclusive. The hold keeps its lease and gets a new fencing
+        token. The call never waits, and the hold is unchanged unless the outcome is GRANTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TakeOver(self, request, context):
+        """Moves a hold to a new lease and holder, without releasing it in between. The hold gets a new fencing token, so only
+        one caller can take over from each token.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Ask(self, request, context):
+        """Asks a holder to release its lock. The holder sees the request in CheckToken and Watch, and is free to ignore it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetSize(self, request, context):
+        """Sets or removes the size of a semaphore. Current holders keep their slots. Requires the admin role for the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSizes(self, request, context):
+        """Lists the sizes that admins have set, by semaphore name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -287,6 +350,31 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.ListAwaited,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.SerializeToString,
+            ),
+            'Convert': grpc.unary_unary_rpc_method_handler(
+                    servicer.Convert,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ConvertRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.SerializeToString,
+            ),
+            'TakeOver': grpc.unary_unary_rpc_method_handler(
+                    servicer.TakeOver,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.TakeOverRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.SerializeToString,
+            ),
+            'Ask': grpc.unary_unary_rpc_method_handler(
+                    servicer.Ask,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.AskRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.AskResponse.SerializeToString,
+            ),
+            'SetSize': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetSize,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SetSizeRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.SetSizeResponse.SerializeToString,
+            ),
+            'ListSizes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSizes,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.SerializeToString,
             ),
             'OpenSession': grpc.unary_unary_rpc_method_handler(
                     servicer.OpenSession,
@@ -568,6 +656,141 @@ class LockService(object):
             '/lockd.v1.LockService/ListAwaited',
             lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Convert(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Convert',
+            lockd__client_dot_proto_dot_lockd__pb2.ConvertRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TakeOver(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/TakeOver',
+            lockd__client_dot_proto_dot_lockd__pb2.TakeOverRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Ask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Ask',
+            lockd__client_dot_proto_dot_lockd__pb2.AskRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.AskResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetSize(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/SetSize',
+            lockd__client_dot_proto_dot_lockd__pb2.SetSizeRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.SetSizeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSizes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ListSizes',
+            lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.FromString,
             options,
             channel_credentials,
             insecure,
