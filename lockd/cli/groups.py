@@ -1,5 +1,8 @@
 """Provides the click group that `lockd` and its groups of subcommands use."""
 
+from collections.abc import Iterator, Mapping, MutableMapping
+from importlib import import_module
+
 import click
 
 from lockd.cli.usage_errors import UnknownCommand
@@ -17,3 +20,32 @@ class OrderedGroup(click.Group):
         if not ctx.resilient_parsing and not args[0].startswith("-") and self.get_command(ctx, args[0]) is None:
             raise UnknownCommand(args[0], ctx)
         return super().resolve_command(ctx, args)
+
+
+class LazyCommands(MutableMapping[str, click.Command]):
+    """The commands of a group by name. A command's module is imported only when the command is looked up.
+
+    `modules` maps each name to the module in `lockd.cli.commands` that defines `NAME_command`.
+    """
+
+    def __init__(self, modules: Mapping[str, str]) -> None:
+        self._entries: dict[str, str | click.Command] = dict(modules)
+
+    def __getitem__(self, name: str) -> click.Command:
+        entry = self._entries[name]
+        if isinstance(entry, click.Command):
+            return entry
+        command: click.Command = getattr(import_module(f"lockd.cli.commands.{entry}"), f"{name}_command")
+        return command
+
+    def __setitem__(self, name: str, command: click.Command) -> None:
+        self._entries[name] = command
+
+    def __delitem__(self, name: str) -> None:
+        del self._entries[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._entries)
+
+    def __len__(self) -> int:
+        return len(self._entries)

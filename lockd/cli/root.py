@@ -13,32 +13,41 @@ import click
 
 import lockd
 from lockd.cli import exits
-from lockd.cli.commands.backup import backup_command, restore_command
-from lockd.cli.commands.certs import certs_command
-from lockd.cli.commands.completion import completion_command
-from lockd.cli.commands.doctor import doctor_command
-from lockd.cli.commands.event import event_command
-from lockd.cli.commands.explain import explain_command
-from lockd.cli.commands.handover import handover_command
-from lockd.cli.commands.help import help_command
-from lockd.cli.commands.history import history_command
-from lockd.cli.commands.locks import break_command, lock_command, unlock_command
-from lockd.cli.commands.member import member_command
-from lockd.cli.commands.queries import info_command, list_command, wait_command
-from lockd.cli.commands.quota import quota_command
-from lockd.cli.commands.run import run_command
-from lockd.cli.commands.serve import serve_command
-from lockd.cli.commands.status import status_command
-from lockd.cli.commands.token import token_command
-from lockd.cli.commands.transfer import transfer_command
-from lockd.cli.commands.watch import watch_command
 from lockd.cli.completion import shells
-from lockd.cli.groups import OrderedGroup
+from lockd.cli.groups import LazyCommands, OrderedGroup
 from lockd.cli.options import connection_help
 from lockd.cli.output.hints import ARGUMENTS
 from lockd.cli.output.terminal import discard_output, print_stderr, write_stderr
 from lockd.cli.usage_errors import explain_usage_error
 from lockd.escape import escaped
+
+COMMANDS = {
+    "run": "run",
+    "lock": "locks",
+    "unlock": "locks",
+    "wait": "queries",
+    "list": "queries",
+    "info": "queries",
+    "explain": "explain",
+    "history": "history",
+    "watch": "watch",
+    "break": "locks",
+    "status": "status",
+    "doctor": "doctor",
+    "transfer": "transfer",
+    "serve": "serve",
+    "backup": "backup",
+    "restore": "backup",
+    "certs": "certs",
+    "member": "member",
+    "token": "token",
+    "quota": "quota",
+    "handover": "handover",
+    "event": "event",
+    "completion": "completion",
+    "help": "help",
+}
+"""Maps each command, in the order of the help, to the module in `lockd.cli.commands` that defines `NAME_command`."""
 
 _NO_ARGUMENTS = getattr(click.exceptions, "NoArgsIsHelpError", ())
 """The error that click raises when a group is run without a command. Versions before 8.2 print the help instead."""
@@ -113,7 +122,7 @@ def _handling_interrupts() -> Iterator[None]:
         raise click.Abort from None
 
 
-@click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=Root, commands=LazyCommands(COMMANDS), context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(lockd.__version__, prog_name="lockd", message="%(prog)s %(version)s")
 def main() -> None:
     """lockd is a distributed lock service. This command runs its nodes and is also its client.
@@ -125,32 +134,3 @@ def main() -> None:
     lockd unlock nightly-report --token 17  release it
     lockd help COMMAND                      show details and examples
     """
-
-
-for command in (
-    run_command,
-    lock_command,
-    unlock_command,
-    wait_command,
-    list_command,
-    info_command,
-    explain_command,
-    history_command,
-    watch_command,
-    break_command,
-    status_command,
-    doctor_command,
-    transfer_command,
-    serve_command,
-    backup_command,
-    restore_command,
-    certs_command,
-    member_command,
-    token_command,
-    quota_command,
-    handover_command,
-    event_command,
-    completion_command,
-    help_command,
-):
-    main.add_command(command)

@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from lockd.cli import exits
-from lockd.cli.connect import PERMISSION_HINT, TIMEOUT_S
+from lockd.cli.connect import PERMISSION_HINT
 from lockd.cli.diagnosis.health import shorten_grpc_error
 from lockd.cli.output.hints import see
+from lockd.cli.workflow_services import Access
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password
 
@@ -40,36 +40,6 @@ _REFUSALS = {
     "RESOURCE_EXHAUSTED": exits.UNAVAILABLE,
 }
 """The exit code for each gRPC status that needs no explanation beyond the service's own message."""
-
-
-@dataclass(frozen=True, slots=True)
-class Service:
-    """Describes a workflow service: its command, default port, address variable and gRPC service name."""
-
-    name: str
-    port: int
-    variable: str
-    protocol: str
-
-    @property
-    def default(self) -> str:
-        return f"127.0.0.1:{self.port}"
-
-
-HANDOVER = Service("handover", 2180, "LOCKD_HANDOVER", "lockd.handover.v1.HandoverService")
-EVENT = Service("event", 2190, "LOCKD_EVENT", "lockd.event.v1.EventService")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
-    """Holds the connection options for a workflow service that were given on the command line."""
-
-    service: Service
-    address: str | None = None
-    cacert: Path | None = None
-    token_file: Path | None = None
-    insecure: bool = False
-    timeout: float = TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)

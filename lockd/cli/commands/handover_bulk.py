@@ -19,7 +19,8 @@ from lockd.cli.options import (
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import TEXT
-from lockd.cli.workflow_client import HANDOVER, Access, Connection, as_dict, connected
+from lockd.cli.workflow_client import Connection, as_dict, connected
+from lockd.cli.workflow_services import HANDOVER, Access
 from lockd.escape import escaped
 
 SUBMIT_TIMEOUT_S = 120.0
