@@ -12,8 +12,8 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
-from lockd.cli.diagnosis.health import no_quorum, shorten_grpc_error
 from lockd.cli.output.hints import arguments_of, explain_range, see
+from lockd.diagnosis.health import no_quorum, shorten_grpc_error
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.output.terminal import print_stderr
 from lockd.escape import escaped
+from lockd.owners import owner_matches as owner_matches
 
 if TYPE_CHECKING:
     from lockd_client import LockdClient
@@ -47,15 +48,3 @@ def user_at_host() -> str:
 def is_full_label(wanted: str) -> bool:
     """Returns whether an --owner filter includes a process ID, and so matches only one label."""
     return _WITH_PID.search(wanted) is not None
-
-
-def owner_matches(owner: str, wanted: str) -> bool:
-    """Returns whether an owner label matches an --owner filter.
-
-    The filter is a full label, a user, user@host or @host. An empty filter matches every owner.
-    """
-    if not wanted:
-        return True
-    if wanted.startswith("@"):
-        return f"{wanted}:" in f"{owner}:"
-    return owner == wanted or owner.startswith((f"{wanted}@", f"{wanted}:"))

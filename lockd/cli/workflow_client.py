@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT
-from lockd.cli.diagnosis.health import shorten_grpc_error
 from lockd.cli.output.hints import see
 from lockd.cli.workflow_services import Access
+from lockd.diagnosis.health import shorten_grpc_error
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password
 

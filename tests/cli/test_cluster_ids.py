@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.diagnosis.convergence import Convergence
-from lockd.cli.diagnosis.health import StatusResult, health
+from lockd.diagnosis.health import StatusResult, health
 from lockd.machine.versions import IDENTITY
 from lockd_client import Problem
 from lockd_client.proto import lockd_pb2 as pb

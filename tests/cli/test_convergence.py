@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from lockd.cli.diagnosis.convergence import Convergence
-from lockd.cli.diagnosis.health import StatusResult
+from lockd.diagnosis.health import StatusResult
 from lockd_client import Member
 from tests.cli.test_doctor import PLACES, WELL
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.cli.diagnosis import findings
-from lockd.cli.diagnosis.health import StatusResult
+from lockd.diagnosis import findings
+from lockd.diagnosis.health import StatusResult
 from lockd_client import Member, Peer, Status
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode
@@ -38,9 +38,7 @@ def found(*changed: Status) -> list[str]:
     """Returns the findings for a healthy cluster in which the given statuses replace those of the same nodes."""
     known = {each.node_id: each for each in (*WELL, *changed)}
     answers = tuple(StatusResult(PLACES.get(id, ""), each, queried_at=1000.0) for id, each in known.items())
-    checks = [*findings.nodes(answers), *findings.clocks(answers)]
-    for check in findings.CHECKS:
-        checks += check(list(known.values()))
+    checks = list(findings.diagnose(answers))
     assert all(each.do for each in checks)
     return [f"{each.about}: {each.what}" for each in checks]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.commands.status import _row
-from lockd.cli.diagnosis.health import StatusResult, expiring, pending_upgrade
+from lockd.diagnosis.health import StatusResult, expiring, pending_upgrade
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2

@@ -10,9 +10,8 @@ from itertools import chain
 from typing import NamedTuple
 
 from lockd.backup.format import BackupHeader, read_header
-from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster, several_clusters
-from lockd.cli.diagnosis.health import StatusResult
 from lockd.cli.output.terminal import print_stderr
+from lockd.diagnosis.health import StatusResult, endpoints_by_cluster, several_clusters
 from lockd.escape import escaped
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
 from lockd_client._sync.operator import BackupChunk, backup

@@ -12,17 +12,18 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis import findings
-from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster
-from lockd.cli.diagnosis.findings import Finding
-from lockd.cli.diagnosis.health import StatusResult, expiring, query_nodes
+from lockd.cli.diagnosis.queries import query_nodes
 from lockd.cli.options import (
     cluster_options,
     output_option,
 )
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_wrapped
 from lockd.cli.output.text import counted
+from lockd.diagnosis import findings
+from lockd.diagnosis.findings import Finding
+from lockd.diagnosis.health import StatusResult, endpoints_by_cluster
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
         if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
             raise refusal
     found = [
-        *_check_nodes(answers, cluster.cluster),
+        *findings.diagnose(answers, cluster.cluster, command_line),
         *(_check_file(cluster.cluster, answers) if cluster.cluster else ()),
     ]
     clusters = endpoints_by_cluster(answers)
@@ -84,26 +85,6 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
         healthy = f"No problems found on {counted(len(answers), 'node')}"
         click.echo(f"{counted(len(found), 'problem')} found" if found else healthy)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)
-
-
-def _check_nodes(answers: tuple[StatusResult, ...], file: Path | None) -> Iterator[Finding]:
-    """Yields the problems that the nodes' status replies reveal."""
-    yield from findings.identity(answers)
-    answers = _largest_cluster(answers)
-    reported = [answer.status for answer in answers if answer.status is not None]
-    yield from findings.nodes(answers)
-    for check in findings.CHECKS:
-        yield from check(reported)
-    yield from findings.clocks(answers)
-    for line in expiring(answers, file):
-        what, _, do = line.partition(". ")
-        yield Finding("certificates", what, do)
-
-
-def _largest_cluster(answers: tuple[StatusResult, ...]) -> tuple[StatusResult, ...]:
-    """Drops the replies of nodes from other clusters, because comparing with them gives misleading advice."""
-    ours = ("", next(iter(endpoints_by_cluster(answers)), ""))
-    return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
 
 
 def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Finding]:

@@ -11,7 +11,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis.health import query_nodes
+from lockd.cli.diagnosis.queries import query_nodes
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     cluster_options,

@@ -10,18 +10,8 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster, reported_problems, several_clusters
 from lockd.cli.diagnosis.convergence import Convergence
-from lockd.cli.diagnosis.findings import quotas
-from lockd.cli.diagnosis.health import (
-    StatusResult,
-    expiring,
-    health,
-    pending_upgrade,
-    query_nodes,
-    shorten_grpc_error,
-    why_no_leader,
-)
+from lockd.cli.diagnosis.queries import query_nodes
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -31,6 +21,18 @@ from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DurationRange
+from lockd.diagnosis.findings import quotas
+from lockd.diagnosis.health import (
+    StatusResult,
+    endpoints_by_cluster,
+    expiring,
+    health,
+    pending_upgrade,
+    reported_problems,
+    several_clusters,
+    shorten_grpc_error,
+    why_no_leader,
+)
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

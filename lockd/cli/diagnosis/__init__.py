@@ -1,1 +1,1 @@
-"""Judges a cluster's health from the status of its nodes."""
+"""Queries the status of a cluster's nodes, and follows it from one command to the next."""

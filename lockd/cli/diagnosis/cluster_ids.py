@@ -7,18 +7,17 @@ can notice that by itself. So the ID that was last seen is stored for each set o
 import hashlib
 import logging
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lockd.cli.diagnosis.health import StatusResult
 from lockd.cli.output.hints import see
 from lockd.cli.output.terminal import print_stderr
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import LockdClient, Problem, Status
+    from lockd_client import LockdClient
 
 
 class _Warnings(logging.Handler):
@@ -74,26 +73,3 @@ def _state_file(endpoints: Sequence[str]) -> Path | None:
         folder = os.path.expanduser("~/.local/state")
     name = hashlib.sha256(",".join(sorted(set(endpoints))).encode()).hexdigest()[:32]
     return Path(folder, "lockd", "clusters", name) if os.path.isabs(folder) else None
-
-
-# ---- what status and doctor show
-
-
-def endpoints_by_cluster(answers: Iterable[StatusResult]) -> dict[str, list[str]]:
-    """Groups the endpoints by cluster ID. The cluster with the most endpoints comes first."""
-    found: dict[str, list[str]] = {}
-    for answer in answers:
-        if answer.status is not None and answer.status.cluster_id:
-            found.setdefault(answer.status.cluster_id, []).append(answer.endpoint)
-    return dict(sorted(found.items(), key=lambda each: -len(each[1])))
-
-
-def several_clusters(answers: Iterable[StatusResult]) -> str:
-    """Returns a message that names each cluster and its endpoints, or an empty string if there is at most one."""
-    groups = [f"cluster {id} at {', '.join(endpoints)}" for id, endpoints in endpoints_by_cluster(answers).items()]
-    return escaped(f"the endpoints lead to {' and to '.join(groups)}") if len(groups) > 1 else ""
-
-
-def reported_problems(statuses: Iterable["Status"]) -> list["Problem"]:
-    """Returns the problems that the nodes report, without duplicates."""
-    return list(dict.fromkeys(problem for status in statuses for problem in status.problems))

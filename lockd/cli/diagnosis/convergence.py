@@ -2,9 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from lockd.cli.diagnosis.cluster_ids import reported_problems, several_clusters
-from lockd.cli.diagnosis.health import StatusResult, shorten_grpc_error, waiting_nodes
 from lockd.cli.output.hints import command_line
+from lockd.diagnosis.health import StatusResult, reported_problems, several_clusters, shorten_grpc_error, waiting_nodes
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from click.core import ParameterSource
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
+from lockd.wording import shell_command
 
 ARGUMENTS = "lockd.cli.output.hints.arguments"
 """The key in click's `Context.meta` under which the root command stores all arguments after `lockd`."""
@@ -54,9 +55,7 @@ def command_line(command: str, name: str = "", options: str = "") -> str:
 
     `name` is quoted, and moved behind `--` if it looks like an option. `command` and `options` are used as they are.
     """
-    rest = [options, *_connection_options()]
-    words = [*rest, "--", shell_word(name)] if name.startswith("-") else [name and shell_word(name), *rest]
-    return " ".join(filter(None, ["lockd", command, *words]))
+    return shell_command(command, name, options, _connection_options())
 
 
 def see(command: str) -> str:

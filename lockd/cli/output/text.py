@@ -2,35 +2,24 @@
 
 import math
 import re
-import shlex
 import time
 import unicodedata
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
-from lockd.escape import escaped
+from lockd.wording import counted as counted
+from lockd.wording import duration as duration
+from lockd.wording import shell_word as shell_word
 
 CUT = "…"
 """This character replaces the middle of a value that was shortened."""
 
-_TENTHS_BELOW_S = 10.0
 _TRAILING_COMMAND = re.compile(r"(?<=:)(?<!^lockd:) (?=lockd )")
 _WORD = re.compile(r"(?:`[^`]*`|[^ ])+")  # A command in backticks counts as one word.
 _NO_WIDTH = ("Mn", "Me", "Cf")
 _GAP = "  "  # between two columns
 _MIN_CELL_WIDTH = 10
 """A cell is never shortened to fewer than this many terminal columns."""
-
-
-def duration(seconds: float) -> str:
-    """Formats a duration with its two largest units, such as 0.4s, 45s, 1m03s, 2h05m or 3d04h."""
-    if 0 < seconds < _TENTHS_BELOW_S:
-        return f"{seconds:.1f}s"
-    total = max(0, int(seconds))
-    for size, unit, part, part_unit in ((86400, "d", 3600, "h"), (3600, "h", 60, "m"), (60, "m", 1, "s")):
-        if total >= size:
-            return f"{total // size}{unit}{total % size // part:02}{part_unit}"
-    return f"{total}s"
 
 
 def since(age: float) -> str:
@@ -49,11 +38,6 @@ def local_time(moment: float) -> str:
 def timestamp(unix_ms: int) -> str:
     """Formats a Unix time as a local date and time. Returns an empty string for 0, which means "not yet"."""
     return f"{datetime.fromtimestamp(unix_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S}" if unix_ms else ""
-
-
-def counted(count: int, noun: str) -> str:
-    """Returns a count with its noun in the singular or plural, such as `1 lock` or `3 locks`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _character_width(character: str) -> int:
@@ -175,10 +159,3 @@ def wrapped(line: str, width: float) -> list[str]:
         else:
             lines[-1] += f" {word}"
     return [*lines, *(f"{indent}  {each}" for each in command)]
-
-
-def shell_word(text: str) -> str:
-    """Quotes a string as one word for bash, and escapes any unprintable characters."""
-    if text.isprintable():
-        return shlex.quote(text)
-    return "$'" + escaped(text).replace("'", "\\'") + "'"

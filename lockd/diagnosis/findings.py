@@ -1,18 +1,29 @@
 """Contains the checks of `lockd doctor` that need only the nodes' status replies."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import combinations
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
 
-from lockd.cli.diagnosis.cluster_ids import reported_problems, several_clusters
-from lockd.cli.diagnosis.health import StatusResult, shorten_grpc_error, waiting_nodes, why_no_leader
-from lockd.cli.output.hints import command_line
-from lockd.cli.output.text import counted, duration, shell_word
+from lockd.diagnosis.health import (
+    StatusResult,
+    endpoints_by_cluster,
+    expiring,
+    reported_problems,
+    several_clusters,
+    shorten_grpc_error,
+    waiting_nodes,
+    why_no_leader,
+)
 from lockd.escape import escaped
+from lockd.wording import counted, duration, shell_command, shell_word
 
 if TYPE_CHECKING:
     from lockd_client import Status
+
+NO_CONTACT = "has no contact with"
+"""These words mark the error with which a node describes a peer that it cannot reach."""
 
 CLOCKS_APART_S = 2.0
 LAG_ENTRIES = 1_000
@@ -36,6 +47,38 @@ class Finding:
 Statuses = Sequence["Status"]
 
 
+class Suggest(Protocol):
+    """Formats a command for the user to run. The command line adds its own connection options."""
+
+    def __call__(self, command: str, name: str = "", options: str = "") -> str: ...
+
+
+def diagnose(
+    answers: tuple[StatusResult, ...], file: Path | None = None, suggest: Suggest = shell_command
+) -> Iterator[Finding]:
+    """Yields all problems that the nodes' statuses reveal. `file` is the path of cluster.yml, if it is known."""
+    yield from identity(answers)
+    answers = _largest_cluster(answers)
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    yield from nodes(answers, suggest)
+    yield from links(statuses)
+    yield from files(statuses)
+    yield from versions(statuses)
+    yield from disks(statuses, suggest)
+    yield from limits(statuses, suggest)
+    yield from quotas(statuses, suggest)
+    yield from clocks(answers)
+    for line in expiring(answers, file):
+        what, _, do = line.partition(". ")
+        yield Finding("certificates", what, do)
+
+
+def _largest_cluster(answers: tuple[StatusResult, ...]) -> tuple[StatusResult, ...]:
+    """Drops the replies of nodes from other clusters, because comparing with them gives misleading advice."""
+    ours = ("", next(iter(endpoints_by_cluster(answers)), ""))
+    return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
+
+
 def identity(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Reports endpoints that lead to different clusters, and each problem that a node has noticed itself."""
     if several := several_clusters(answers):
@@ -46,13 +89,13 @@ def identity(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
         yield Finding(escaped(problem.kind), what, do or f"See the log of node {problem.node_id}.")
 
 
-def nodes(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
+def nodes(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -> Iterator[Finding]:
     """Reports nodes that are unreachable or have not joined, and the lack of a leader."""
     statuses = [answer.status for answer in answers if answer.status]
     waiting = waiting_nodes(statuses)
     if ids := [str(status.node_id) for status in statuses if status.role == "joining" and status.node_id in waiting]:
         what = f"node {ids[0]} is" if len(ids) == 1 else f"nodes {', '.join(ids)} are"
-        add = command_line("member add", options=" ".join(ids))
+        add = suggest("member add", options=" ".join(ids))
         yield Finding("nodes", f"{what} waiting to be added to the cluster", f"Run: {add}")
     for answer in answers:
         if answer.status is None:
@@ -73,6 +116,8 @@ def nodes(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
 
 def _connection_advice(error: str) -> str:
     """Returns advice for a node that did not answer, based on the text of the error."""
+    if NO_CONTACT in error:
+        return "Check that lockd is running on that host, and that no firewall blocks its peer port (2082 by default)."
     if "HTTP port" in error:
         return "Correct the port in --endpoint, LOCKD_ENDPOINTS or client.toml."
     if "refused" in error:
@@ -161,7 +206,7 @@ def clocks(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
         )
 
 
-def disks(statuses: Statuses) -> Iterator[Finding]:
+def disks(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Finding]:
     for status in statuses:
         if status.disk_free < min(LOW_DISK_BYTES, status.disk_size // LOW_DISK_DIVISOR):
             yield Finding(
@@ -174,11 +219,11 @@ def disks(statuses: Statuses) -> Iterator[Finding]:
                 "disks",
                 f"writes on node {status.node_id} take {_ms(status.write_time)}, up to {_ms(status.write_time_max)}",
                 "Every lock waits for the disks of the leader and a quorum. Check what else writes to this disk "
-                f"(iostat -x 1). If this node is the leader, transfer leadership: {command_line('transfer')}",
+                f"(iostat -x 1). If this node is the leader, transfer leadership: {suggest('transfer')}",
             )
 
 
-def limits(statuses: Statuses) -> Iterator[Finding]:
+def limits(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Finding]:
     for status in statuses:
         for limit, count in sorted(status.refused.items()):
             if not limit.isupper():
@@ -195,11 +240,11 @@ def limits(statuses: Statuses) -> Iterator[Finding]:
                 "limits",
                 f"node {status.node_id} uses {used} of {most} of memory for locks",
                 "At the limit, new locks are refused. Raise limits.state_bytes_max, or find out who holds so many: "
-                f"{command_line('list')}",
+                f"{suggest('list')}",
             )
 
 
-def quotas(statuses: Statuses) -> Iterator[Finding]:
+def quotas(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Finding]:
     """Reports each quota that is used up or nearly so. Every node lists the same quotas, so duplicates are dropped."""
     found = {(quota.prefix, quota.identity): quota for status in statuses for quota in status.quotas}
     for (prefix, identity), quota in sorted(found.items()):
@@ -207,15 +252,12 @@ def quotas(statuses: Statuses) -> Iterator[Finding]:
         for field in ("holds", "waiters", "sessions"):
             if quota_limit := getattr(quota, field):
                 what = "is used up" if quota_limit.used >= quota_limit.most else "is nearly used up"
-                command = command_line("quota set", options=f"{option} {shell_word(prefix or identity)} --{field} N")
+                command = suggest("quota set", options=f"{option} {shell_word(prefix or identity)} --{field} N")
                 yield Finding(
                     "quotas",
                     f"the quota for {subject} {what}: {quota_limit.used} of {quota_limit.most} {field}",
-                    f"Find out who uses it ({command_line('list', prefix)}), or raise it: {command}",
+                    f"Find out who uses it ({suggest('list', prefix)}), or raise it: {command}",
                 )
-
-
-CHECKS: tuple[Callable[[Statuses], Iterator[Finding]], ...] = (links, files, versions, disks, limits, quotas)
 
 
 def amount(size: int) -> str:

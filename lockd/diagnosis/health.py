@@ -1,19 +1,18 @@
-"""Queries the status of a cluster's nodes, and describes whether they have a quorum and a leader."""
+"""Describes whether a cluster's nodes have a quorum and a leader, and whether they belong to one cluster."""
 
 import re
 import time
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.text import counted, duration, shell_word
+from lockd.escape import escaped
+from lockd.wording import counted, duration, shell_word
 
 if TYPE_CHECKING:
-    from lockd_client import LockdClient, LockdError, Status
+    from lockd_client import LockdError, Problem, Status
 
-_PARALLEL_QUERIES = 9
 _IGNORED = ("foreign_node", "rolled_back")  # A node with one of these problems does not count towards the quorum.
 EXPIRES_SOON_S = 30 * 24 * 3600
 _CONNECTING = re.compile(
@@ -37,28 +36,6 @@ class StatusResult:
     """The Unix time halfway between the request and the reply."""
     uncertainty_s: float = 0.0
     """The node answered at most this many seconds before or after `queried_at`."""
-
-
-def query_nodes(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[StatusResult, ...]:
-    """Queries all endpoints for their status in parallel, so that the timeouts of unreachable nodes overlap."""
-    with ThreadPoolExecutor(_PARALLEL_QUERIES) as pool:
-        return tuple(pool.map(lambda endpoint: _query_node(client, endpoint), endpoints))
-
-
-def _query_node(client: "LockdClient", endpoint: str) -> StatusResult:
-    from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
-
-    began = time.time()
-    try:
-        status = client.status(endpoint)
-        ended = time.time()
-        return StatusResult(endpoint, status, queried_at=(began + ended) / 2, uncertainty_s=(ended - began) / 2)
-    except InvalidArgument:
-        raise
-    except (PermissionDenied, Unauthenticated) as error:
-        return StatusResult(endpoint, None, error.last_error, error)
-    except LockdError as error:
-        return StatusResult(endpoint, None, error.last_error)
 
 
 def _count(answers: tuple[StatusResult, ...]) -> tuple[int, int]:
@@ -154,3 +131,23 @@ def _are_up(up: int, total: int) -> str:
 def shorten_grpc_error(error: str) -> str:
     """Shortens gRPC's long message for a failed connection to its cause, such as `connection refused`."""
     return _CONNECTING.sub(lambda found: found[1].lower(), error)
+
+
+def endpoints_by_cluster(answers: Iterable[StatusResult]) -> dict[str, list[str]]:
+    """Groups the endpoints by cluster ID. The cluster with the most endpoints comes first."""
+    found: dict[str, list[str]] = {}
+    for answer in answers:
+        if answer.status is not None and answer.status.cluster_id:
+            found.setdefault(answer.status.cluster_id, []).append(answer.endpoint)
+    return dict(sorted(found.items(), key=lambda each: -len(each[1])))
+
+
+def several_clusters(answers: Iterable[StatusResult]) -> str:
+    """Returns a message that names each cluster and its endpoints, or an empty string if there is at most one."""
+    groups = [f"cluster {id} at {', '.join(endpoints)}" for id, endpoints in endpoints_by_cluster(answers).items()]
+    return escaped(f"the endpoints lead to {' and to '.join(groups)}") if len(groups) > 1 else ""
+
+
+def reported_problems(statuses: Iterable["Status"]) -> list["Problem"]:
+    """Returns the problems that the nodes report, without duplicates."""
+    return list(dict.fromkeys(problem for status in statuses for problem in status.problems))

@@ -1,0 +1,34 @@
+"""Queries the status of a cluster's nodes."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+from lockd.diagnosis.health import StatusResult
+
+if TYPE_CHECKING:
+    from lockd_client import LockdClient
+
+_PARALLEL_QUERIES = 9
+
+
+def query_nodes(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[StatusResult, ...]:
+    """Queries all endpoints for their status in parallel, so that the timeouts of unreachable nodes overlap."""
+    with ThreadPoolExecutor(_PARALLEL_QUERIES) as pool:
+        return tuple(pool.map(lambda endpoint: _query_node(client, endpoint), endpoints))
+
+
+def _query_node(client: "LockdClient", endpoint: str) -> StatusResult:
+    from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
+
+    began = time.time()
+    try:
+        status = client.status(endpoint)
+        ended = time.time()
+        return StatusResult(endpoint, status, queried_at=(began + ended) / 2, uncertainty_s=(ended - began) / 2)
+    except InvalidArgument:
+        raise
+    except (PermissionDenied, Unauthenticated) as error:
+        return StatusResult(endpoint, None, error.last_error, error)
+    except LockdError as error:
+        return StatusResult(endpoint, None, error.last_error)

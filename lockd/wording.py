@@ -1,0 +1,41 @@
+"""Formats durations, counts and shell commands for the messages of both the command line and the nodes."""
+
+import shlex
+from collections.abc import Iterable
+
+from lockd.escape import escaped
+
+_TENTHS_BELOW_S = 10.0
+
+
+def duration(seconds: float) -> str:
+    """Formats a duration with its two largest units, such as 0.4s, 45s, 1m03s, 2h05m or 3d04h."""
+    if 0 < seconds < _TENTHS_BELOW_S:
+        return f"{seconds:.1f}s"
+    total = max(0, int(seconds))
+    for size, unit, part, part_unit in ((86400, "d", 3600, "h"), (3600, "h", 60, "m"), (60, "m", 1, "s")):
+        if total >= size:
+            return f"{total // size}{unit}{total % size // part:02}{part_unit}"
+    return f"{total}s"
+
+
+def counted(count: int, noun: str) -> str:
+    """Returns a count with its noun in the singular or plural, such as `1 lock` or `3 locks`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def shell_word(text: str) -> str:
+    """Quotes a string as one word for bash, and escapes any unprintable characters."""
+    if text.isprintable():
+        return shlex.quote(text)
+    return "$'" + escaped(text).replace("'", "\\'") + "'"
+
+
+def shell_command(command: str, name: str = "", options: str = "", more: Iterable[str] = ()) -> str:
+    """Returns a lockd command to suggest.
+
+    `name` is quoted, and moved behind `--` if it looks like an option. The other arguments are used as they are.
+    """
+    rest = [options, *more]
+    words = [*rest, "--", shell_word(name)] if name.startswith("-") else [name and shell_word(name), *rest]
+    return " ".join(filter(None, ["lockd", command, *words]))
