@@ -56,6 +56,17 @@ class EventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EVENT_DELAY_ENDED: _ClassVar[EventKind]
     EVENT_ASKED: _ClassVar[EventKind]
 
+class SpanKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SPAN_UNSPECIFIED: _ClassVar[SpanKind]
+    SPAN_HOLD: _ClassVar[SpanKind]
+    SPAN_WAIT: _ClassVar[SpanKind]
+
+class TimelineGrouping(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    BY_LOCK: _ClassVar[TimelineGrouping]
+    BY_OWNER: _ClassVar[TimelineGrouping]
+
 class Part(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     PART_UNSPECIFIED: _ClassVar[Part]
@@ -115,6 +126,11 @@ EVENT_WAITING: EventKind
 EVENT_LEFT: EventKind
 EVENT_DELAY_ENDED: EventKind
 EVENT_ASKED: EventKind
+SPAN_UNSPECIFIED: SpanKind
+SPAN_HOLD: SpanKind
+SPAN_WAIT: SpanKind
+BY_LOCK: TimelineGrouping
+BY_OWNER: TimelineGrouping
 PART_UNSPECIFIED: Part
 VOTES: Part
 LEARNS: Part
@@ -839,6 +855,294 @@ class HistoryEntry(_message.Message):
     replaced_by: int
     asked: Asked
     def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
+
+class ReportRequest(_message.Message):
+    __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "limit")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    from_unix_ms: int
+    until_unix_ms: int
+    duration_ms: int
+    limit: int
+    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ReportResponse(_message.Message):
+    __slots__ = ("coverage", "totals", "names", "patterns", "holders", "timeouts", "expiries", "breaks")
+    COVERAGE_FIELD_NUMBER: _ClassVar[int]
+    TOTALS_FIELD_NUMBER: _ClassVar[int]
+    NAMES_FIELD_NUMBER: _ClassVar[int]
+    PATTERNS_FIELD_NUMBER: _ClassVar[int]
+    HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUTS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRIES_FIELD_NUMBER: _ClassVar[int]
+    BREAKS_FIELD_NUMBER: _ClassVar[int]
+    coverage: Coverage
+    totals: ReportTotals
+    names: _containers.RepeatedCompositeFieldContainer[Contention]
+    patterns: _containers.RepeatedCompositeFieldContainer[Contention]
+    holders: _containers.RepeatedCompositeFieldContainer[BlockingOwner]
+    timeouts: _containers.RepeatedCompositeFieldContainer[Span]
+    expiries: _containers.RepeatedCompositeFieldContainer[Span]
+    breaks: _containers.RepeatedCompositeFieldContainer[Span]
+    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., totals: _Optional[_Union[ReportTotals, _Mapping]] = ..., names: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., patterns: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., holders: _Optional[_Iterable[_Union[BlockingOwner, _Mapping]]] = ..., timeouts: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., expiries: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., breaks: _Optional[_Iterable[_Union[Span, _Mapping]]] = ...) -> None: ...
+
+class Coverage(_message.Message):
+    __slots__ = ("from_unix_ms", "until_unix_ms", "complete", "complete_since_unix_ms", "kept_since_unix_ms", "staleness")
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    KEPT_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    STALENESS_FIELD_NUMBER: _ClassVar[int]
+    from_unix_ms: int
+    until_unix_ms: int
+    complete: bool
+    complete_since_unix_ms: int
+    kept_since_unix_ms: int
+    staleness: Staleness
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: bool = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
+
+class ReportTotals(_message.Message):
+    __slots__ = ("holds", "held_ms", "waits", "waited_ms", "unattributed_ms", "timeouts", "expiries", "breaks", "contended_names", "blocking_owners")
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    HELD_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
+    UNATTRIBUTED_MS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUTS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRIES_FIELD_NUMBER: _ClassVar[int]
+    BREAKS_FIELD_NUMBER: _ClassVar[int]
+    CONTENDED_NAMES_FIELD_NUMBER: _ClassVar[int]
+    BLOCKING_OWNERS_FIELD_NUMBER: _ClassVar[int]
+    holds: int
+    held_ms: int
+    waits: int
+    waited_ms: int
+    unattributed_ms: int
+    timeouts: int
+    expiries: int
+    breaks: int
+    contended_names: int
+    blocking_owners: int
+    def __init__(self, holds: _Optional[int] = ..., held_ms: _Optional[int] = ..., waits: _Optional[int] = ..., waited_ms: _Optional[int] = ..., unattributed_ms: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., contended_names: _Optional[int] = ..., blocking_owners: _Optional[int] = ...) -> None: ...
+
+class Contention(_message.Message):
+    __slots__ = ("name", "waited_ms", "waits", "longest_wait_ms", "timeouts", "names", "tree")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
+    LONGEST_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUTS_FIELD_NUMBER: _ClassVar[int]
+    NAMES_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    waited_ms: int
+    waits: int
+    longest_wait_ms: int
+    timeouts: int
+    names: int
+    tree: bool
+    def __init__(self, name: _Optional[str] = ..., waited_ms: _Optional[int] = ..., waits: _Optional[int] = ..., longest_wait_ms: _Optional[int] = ..., timeouts: _Optional[int] = ..., names: _Optional[int] = ..., tree: bool = ...) -> None: ...
+
+class BlockingOwner(_message.Message):
+    __slots__ = ("owner", "caused_wait_ms", "holds", "worst")
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    CAUSED_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    WORST_FIELD_NUMBER: _ClassVar[int]
+    owner: str
+    caused_wait_ms: int
+    holds: int
+    worst: Span
+    def __init__(self, owner: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ..., holds: _Optional[int] = ..., worst: _Optional[_Union[Span, _Mapping]] = ...) -> None: ...
+
+class Span(_message.Message):
+    __slots__ = ("kind", "name", "mode", "tree", "other_names", "owner", "identity", "reason", "token", "began_ms", "began_unix_ms", "ended_unix_ms", "duration_ms", "end", "why", "by", "caused_wait_ms")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    OTHER_NAMES_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    CAUSED_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    kind: SpanKind
+    name: str
+    mode: Mode
+    tree: bool
+    other_names: int
+    owner: str
+    identity: str
+    reason: str
+    token: int
+    began_ms: int
+    began_unix_ms: int
+    ended_unix_ms: int
+    duration_ms: int
+    end: EventKind
+    why: str
+    by: str
+    caused_wait_ms: int
+    def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., tree: bool = ..., other_names: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ...) -> None: ...
+
+class TimelineRequest(_message.Message):
+    __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "group_by", "name", "name_contains", "owner_contains", "limit", "offset", "columns")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_BY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    NAME_CONTAINS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_CONTAINS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    from_unix_ms: int
+    until_unix_ms: int
+    duration_ms: int
+    group_by: TimelineGrouping
+    name: str
+    name_contains: str
+    owner_contains: str
+    limit: int
+    offset: int
+    columns: int
+    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., group_by: _Optional[_Union[TimelineGrouping, str]] = ..., name: _Optional[str] = ..., name_contains: _Optional[str] = ..., owner_contains: _Optional[str] = ..., limit: _Optional[int] = ..., offset: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
+
+class TimelineResponse(_message.Message):
+    __slots__ = ("coverage", "rows", "total_rows", "merged_spans")
+    COVERAGE_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_ROWS_FIELD_NUMBER: _ClassVar[int]
+    MERGED_SPANS_FIELD_NUMBER: _ClassVar[int]
+    coverage: Coverage
+    rows: _containers.RepeatedCompositeFieldContainer[TimelineRow]
+    total_rows: int
+    merged_spans: int
+    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[TimelineRow, _Mapping]]] = ..., total_rows: _Optional[int] = ..., merged_spans: _Optional[int] = ...) -> None: ...
+
+class TimelineRow(_message.Message):
+    __slots__ = ("label", "holds", "held_ms", "waits", "waited_ms", "spans", "merged")
+    LABEL_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    HELD_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
+    MERGED_FIELD_NUMBER: _ClassVar[int]
+    label: str
+    holds: int
+    held_ms: int
+    waits: int
+    waited_ms: int
+    spans: _containers.RepeatedCompositeFieldContainer[Span]
+    merged: _containers.RepeatedCompositeFieldContainer[MergedSpans]
+    def __init__(self, label: _Optional[str] = ..., holds: _Optional[int] = ..., held_ms: _Optional[int] = ..., waits: _Optional[int] = ..., waited_ms: _Optional[int] = ..., spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., merged: _Optional[_Iterable[_Union[MergedSpans, _Mapping]]] = ...) -> None: ...
+
+class MergedSpans(_message.Message):
+    __slots__ = ("kind", "began_unix_ms", "ended_unix_ms", "count", "total_ms", "failures")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    kind: SpanKind
+    began_unix_ms: int
+    ended_unix_ms: int
+    count: int
+    total_ms: int
+    failures: int
+    def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., count: _Optional[int] = ..., total_ms: _Optional[int] = ..., failures: _Optional[int] = ...) -> None: ...
+
+class BlockersRequest(_message.Message):
+    __slots__ = ("name", "owner", "began_ms", "limit")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    owner: str
+    began_ms: int
+    limit: int
+    def __init__(self, name: _Optional[str] = ..., owner: _Optional[str] = ..., began_ms: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class BlockersResponse(_message.Message):
+    __slots__ = ("coverage", "wait", "holders", "total_holders", "ahead", "total_ahead", "unattributed_ms")
+    COVERAGE_FIELD_NUMBER: _ClassVar[int]
+    WAIT_FIELD_NUMBER: _ClassVar[int]
+    HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    AHEAD_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_AHEAD_FIELD_NUMBER: _ClassVar[int]
+    UNATTRIBUTED_MS_FIELD_NUMBER: _ClassVar[int]
+    coverage: Coverage
+    wait: Span
+    holders: _containers.RepeatedCompositeFieldContainer[Span]
+    total_holders: int
+    ahead: _containers.RepeatedCompositeFieldContainer[Span]
+    total_ahead: int
+    unattributed_ms: int
+    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., wait: _Optional[_Union[Span, _Mapping]] = ..., holders: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., total_holders: _Optional[int] = ..., ahead: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., total_ahead: _Optional[int] = ..., unattributed_ms: _Optional[int] = ...) -> None: ...
+
+class ActivityRequest(_message.Message):
+    __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "buckets")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    from_unix_ms: int
+    until_unix_ms: int
+    duration_ms: int
+    buckets: int
+    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., buckets: _Optional[int] = ...) -> None: ...
+
+class ActivityResponse(_message.Message):
+    __slots__ = ("coverage", "buckets")
+    COVERAGE_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_FIELD_NUMBER: _ClassVar[int]
+    coverage: Coverage
+    buckets: _containers.RepeatedCompositeFieldContainer[ActivityBucket]
+    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., buckets: _Optional[_Iterable[_Union[ActivityBucket, _Mapping]]] = ...) -> None: ...
+
+class ActivityBucket(_message.Message):
+    __slots__ = ("from_unix_ms", "grants", "waits", "timeouts", "expiries", "breaks", "held", "waiting", "complete")
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    GRANTS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUTS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRIES_FIELD_NUMBER: _ClassVar[int]
+    BREAKS_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    from_unix_ms: int
+    grants: int
+    waits: int
+    timeouts: int
+    expiries: int
+    breaks: int
+    held: float
+    waiting: float
+    complete: bool
+    def __init__(self, from_unix_ms: _Optional[int] = ..., grants: _Optional[int] = ..., waits: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., held: _Optional[float] = ..., waiting: _Optional[float] = ..., complete: bool = ...) -> None: ...
 
 class StreamRequest(_message.Message):
     __slots__ = ("operations",)

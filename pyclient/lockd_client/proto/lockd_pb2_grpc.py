@@ -130,6 +130,26 @@ class LockServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.HistoryRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.HistoryResponse.FromString,
                 _registered_method=True)
+        self.Report = channel.unary_unary(
+                '/lockd.v1.LockService/Report',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ReportRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ReportResponse.FromString,
+                _registered_method=True)
+        self.Timeline = channel.unary_unary(
+                '/lockd.v1.LockService/Timeline',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.TimelineRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.TimelineResponse.FromString,
+                _registered_method=True)
+        self.Blockers = channel.unary_unary(
+                '/lockd.v1.LockService/Blockers',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.BlockersRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.BlockersResponse.FromString,
+                _registered_method=True)
+        self.Activity = channel.unary_unary(
+                '/lockd.v1.LockService/Activity',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ActivityRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ActivityResponse.FromString,
+                _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/lockd.v1.LockService/Watch',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.WatchRequest.SerializeToString,
@@ -286,6 +306,35 @@ class LockServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Report(self, request, context):
+        """Reports on contention during a period: which locks were waited for, who was in the way, and what went wrong. Like
+        the next three calls, it is computed from the node's own history.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Timeline(self, request, context):
+        """Returns the holds and waits of a period as rows of bars, with one row for each lock or each owner.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Blockers(self, request, context):
+        """Returns the holders and earlier waiters that were in the way of one wait.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Activity(self, request, context):
+        """Counts grants, waits and held locks in equal intervals of a period.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Watch(self, request, context):
         """Streams lock events, starting at a revision. If the node no longer has that revision, the call fails with
         OUT_OF_RANGE and the reason COMPACTED; call List, then watch from the present. If the node's disk hangs or it loses
@@ -400,6 +449,26 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.History,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.HistoryRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.HistoryResponse.SerializeToString,
+            ),
+            'Report': grpc.unary_unary_rpc_method_handler(
+                    servicer.Report,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ReportRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ReportResponse.SerializeToString,
+            ),
+            'Timeline': grpc.unary_unary_rpc_method_handler(
+                    servicer.Timeline,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.TimelineRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.TimelineResponse.SerializeToString,
+            ),
+            'Blockers': grpc.unary_unary_rpc_method_handler(
+                    servicer.Blockers,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.BlockersRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.BlockersResponse.SerializeToString,
+            ),
+            'Activity': grpc.unary_unary_rpc_method_handler(
+                    servicer.Activity,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ActivityRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ActivityResponse.SerializeToString,
             ),
             'Watch': grpc.unary_stream_rpc_method_handler(
                     servicer.Watch,
@@ -926,6 +995,114 @@ class LockService(object):
             '/lockd.v1.LockService/History',
             lockd__client_dot_proto_dot_lockd__pb2.HistoryRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.HistoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Report(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Report',
+            lockd__client_dot_proto_dot_lockd__pb2.ReportRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ReportResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Timeline(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Timeline',
+            lockd__client_dot_proto_dot_lockd__pb2.TimelineRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.TimelineResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Blockers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Blockers',
+            lockd__client_dot_proto_dot_lockd__pb2.BlockersRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.BlockersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Activity(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Activity',
+            lockd__client_dot_proto_dot_lockd__pb2.ActivityRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ActivityResponse.FromString,
             options,
             channel_credentials,
             insecure,
