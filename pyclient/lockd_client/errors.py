@@ -160,6 +160,14 @@ class CallFailed(LockdError):
     """
 
 
+class Unsupported(CallFailed):
+    """A node runs an older lockd that does not support this, and nothing was changed. Upgrade all nodes first.
+    `lockd status` shows their versions.
+    """
+
+    default_reason = "OLDER_NODES"
+
+
 class ClientClosed(LockdError):
     """This client is closed. Create a new one."""
 
@@ -244,11 +252,25 @@ class DeadlockError(LockdError):
 
 
 class UpgradeRefused(LockdError):
-    """A shared lock cannot be upgraded to an exclusive one, because two holders that upgrade would deadlock. Release
-    it, and then acquire it exclusively.
+    """A shared lock cannot be upgraded by acquiring it again, because two holders that wait for that would deadlock.
+    Call upgrade(), which does not wait, or release the lock and then acquire it exclusively.
     """
 
     default_reason = "UPGRADE_REFUSED"
+
+
+class TooFewSlots(LockdError):
+    """The semaphore has fewer slots than the request takes, so it can never be granted. Take fewer slots, pass slots=,
+    or set the size with `lockd slots set`.
+    """
+
+    default_reason = "TOO_FEW_SLOTS"
+
+
+class HoldBusy(LockdError):
+    """The lock cannot be converted or handed over now, and nothing was changed."""
+
+    default_reason = "HOLD_BUSY"
 
 
 class Compacted(LockdError):

@@ -12,7 +12,7 @@ from lockd_client._rpc.arguments import build, wrong_type
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
-from lockd_client.values import EventKind, Mode
+from lockd_client.values import Asked, EventKind, Mode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +37,11 @@ class HistoryEntry:
         by_identity: The authenticated identity of whoever broke the hold.
         by_credential: The access token or certificate that they used.
         revision: The revision of the event that ended it.
+        tree: The prefix if this was a tree lock, or an empty string.
+        held_slots: The numbers of the slots that were held, if the lock is a semaphore.
+        replaces: The fencing token of the hold that this one was converted from or took over, or 0.
+        replaced_by: The fencing token of the hold that this one was converted or handed over to, or 0.
+        asked: The request to release the lock, if anyone made one.
     """
 
     name: str
@@ -56,6 +61,11 @@ class HistoryEntry:
     by_identity: str
     by_credential: str
     revision: int
+    tree: str = ""
+    held_slots: tuple[int, ...] = ()
+    replaces: int = 0
+    replaced_by: int = 0
+    asked: Asked | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,4 +159,9 @@ def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
             by_identity=entry.by_identity,
             by_credential=entry.by_credential,
             revision=entry.revision,
+            tree=entry.tree,
+            held_slots=tuple(entry.held_slots),
+            replaces=entry.replaces,
+            replaced_by=entry.replaced_by,
+            asked=translate.asked_in(entry, answer.clock_ms),
         )

@@ -31,10 +31,13 @@ class Outcome(StrEnum):
     DEADLOCK = "DEADLOCK"
     UPGRADE_REFUSED = "UPGRADE_REFUSED"  # a re-entrant exclusive request by a shared holder
     CANCELLED = "CANCELLED"
+    TOO_FEW_SLOTS = "TOO_FEW_SLOTS"
+    HOLD_BUSY = "HOLD_BUSY"  # the hold was acquired more than once, so it cannot be converted or handed over
+    ASKED = "ASKED"
 
 
 class Mode(StrEnum):
-    """Whether a lock is held by one holder or shared among several."""
+    """Whether a lock is held by one holder or shared among several. The slots of a semaphore count as `SHARED`."""
 
     EXCLUSIVE = "EXCLUSIVE"
     SHARED = "SHARED"
@@ -74,6 +77,54 @@ class RequestId:
     attempts: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class Slots:
+    """A request for slots of a semaphore, as an item of `lock_all()` or `convert()`.
+
+    Attributes:
+        name: The name of the semaphore.
+        slots: The number of slots that the semaphore has, from 1 to 4096. If an admin has set a size, the lower of the
+            two applies. None uses the admin's size.
+        take: The number of slots to take.
+    """
+
+    name: str
+    slots: int | None = None
+    take: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Tree:
+    """A request for a tree lock, as an item of `lock_all()` or `convert()`.
+
+    Attributes:
+        prefix: The lock covers every name that starts with this.
+        shared: Whether to take a shared (read) lock instead of an exclusive one.
+    """
+
+    prefix: str
+    shared: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Asked:
+    """A request that a holder release its lock.
+
+    Attributes:
+        reason: Why the lock is needed.
+        by: The label of whoever asked.
+        by_identity: Their authenticated identity, or an empty string if the cluster has no authentication.
+        since_ms: When they asked, on the cluster clock.
+        age: How many seconds before the response they asked.
+    """
+
+    reason: str
+    by: str
+    by_identity: str = ""
+    since_ms: int = 0
+    age: float = field(default=0.0, compare=False)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holder:
     """One hold on one lock. Durations are in seconds, as of the response.
@@ -94,6 +145,11 @@ class Holder:
         count: The number of re-entrant acquisitions that have not been released.
         names: The number of locks that were granted together, including this one.
         identity: The authenticated caller, or an empty string if the cluster has no authentication.
+        tree: The prefix if this is a tree lock, or an empty string. In a result about one lock, `name` is still the
+            name of that lock.
+        held_slots: The numbers of the slots that are held, if the lock is a semaphore.
+        slots: The number of slots that the holder said the semaphore has, or 0.
+        asked: The request to release the lock, if anyone has made one.
     """
 
     name: str
@@ -111,6 +167,10 @@ class Holder:
     count: int = 1
     names: int = 1
     identity: str = ""
+    tree: str = ""
+    held_slots: tuple[int, ...] = ()
+    slots: int = 0
+    asked: Asked | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,6 +189,11 @@ class Waiter:
         reason: The reason that the waiter gave.
         metadata: The metadata that the waiter gave.
         identity: The authenticated caller, or an empty string if the cluster has no authentication.
+        tree: The prefix if the request is for a tree lock, or an empty string.
+        take: The number of slots that it is waiting for, or 0 if the lock is not a semaphore.
+        slots: The number of slots that the waiter said the semaphore has, or 0.
+        arrival: Its place in the order of arrival of all waiters.
+        passes: If not 0, it goes ahead of the waiter with this `arrival` and of all later ones, to avoid a deadlock.
     """
 
     name: str
@@ -142,11 +207,16 @@ class Waiter:
     reason: str
     metadata: Mapping[str, str] = field(hash=False)
     identity: str = ""
+    tree: str = ""
+    take: int = 0
+    slots: int = 0
+    arrival: int = 0
+    passes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockInfo:
-    """The holders and waiters of one lock.
+    """The holders and waiters of one lock, including those of the tree locks that cover it.
 
     Attributes:
         name: The name of the lock.
@@ -156,6 +226,9 @@ class LockInfo:
         waiters_count: The total number of waiters.
         delayed_until_ms: When the lock delay ends, on the cluster clock, or 0 if there is none.
         clock_ms: The cluster clock at the time of the response.
+        size: The size that an admin has set for the semaphore, or 0.
+        slots_held: The number of slots that are held.
+        slots_reserved: The number of free slots that are reserved for waiters.
     """
 
     name: str
@@ -165,6 +238,26 @@ class LockInfo:
     waiters_count: int
     delayed_until_ms: int
     clock_ms: int
+    size: int = 0
+    slots_held: int = 0
+    slots_reserved: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SemaphoreSize:
+    """A semaphore whose size an admin has set.
+
+    Attributes:
+        name: The name of the semaphore.
+        size: The number of slots.
+        held: The number of slots that are held. It can exceed a size that was lowered.
+        waiters: The number of waiting requests.
+    """
+
+    name: str
+    size: int
+    held: int
+    waiters: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -200,6 +293,19 @@ class WaitingHolder:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Passing:
+    """A waiter that goes ahead of earlier ones, because waiting behind them would cause a deadlock.
+
+    Attributes:
+        waiter: The request that goes ahead.
+        passed: The earlier waiters for the same lock that it does not wait for.
+    """
+
+    waiter: Waiter
+    passed: tuple[Waiter, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
     """The reason why a lock is not free. The locks in it are read one at a time, not as one snapshot.
 
@@ -208,11 +314,17 @@ class Explanation:
         chain: Its holders that are waiting for other locks, then the waiting holders of those locks, and so on. Waits
             without an agent are not included.
         is_whole: False if the search reached its limit, or if the caller may not see all locks.
+        slots: The number of slots that the current holders and waiters can use, or 0 if the lock is not a semaphore.
+        beneath: The holders of other names that keep a tree lock over this name waiting. `chain` includes their waits.
+        passing: The waiters that go ahead of earlier ones.
     """
 
     lock: LockInfo
     chain: tuple[WaitingHolder, ...]
     is_whole: bool
+    slots: int = 0
+    beneath: tuple[Holder, ...] = ()
+    passing: tuple[Passing, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,10 +351,14 @@ class TokenCheck:
     Attributes:
         is_current: Whether the lock is held with the token.
         holders: The current holders of the lock.
+        wanted: Whether the hold blocks a waiting request.
+        asked: The request to release the hold, if anyone has made one.
     """
 
     is_current: bool
     holders: tuple[Holder, ...]
+    wanted: bool = False
+    asked: Asked | None = None
 
     def __bool__(self) -> bool:
         return self.is_current
@@ -259,6 +375,7 @@ class EventKind(StrEnum):
     WAITING = "WAITING"
     LEFT = "LEFT"
     DELAY_ENDED = "DELAY_ENDED"
+    ASKED = "ASKED"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -273,10 +390,15 @@ class Event:
         token: The fencing token of the hold, or 0.
         owner: The label of the holder or waiter.
         session_id: The session of the holder or waiter, or 0.
-        reason: The holder's reason, why the hold was broken, or why the waiter left.
-        by: The label of whoever broke the hold.
-        by_identity: The authenticated identity of whoever broke the hold.
+        reason: The holder's reason, why the hold was broken or asked for, or why the waiter left.
+        by: The label of whoever broke the hold or asked for it.
+        by_identity: Their authenticated identity.
         by_credential: The access token or certificate that they used.
+        trees: The prefixes of the tree locks among `wants`.
+        take: The number of requested slots of each semaphore among `wants`.
+        held_slots: The numbers of the held slots of each semaphore among `wants`.
+        replaces: For a grant by a conversion or a hand-over, the fencing token of the previous hold, or else 0.
+        replaced_by: For a release by a conversion or a hand-over, the fencing token of the next hold, or else 0.
     """
 
     revision: int
@@ -290,6 +412,11 @@ class Event:
     by: str
     by_identity: str = ""
     by_credential: str = ""
+    trees: tuple[str, ...] = ()
+    take: Mapping[str, int] = field(default_factory=dict, hash=False)
+    held_slots: Mapping[str, tuple[int, ...]] = field(default_factory=dict, hash=False)
+    replaces: int = 0
+    replaced_by: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

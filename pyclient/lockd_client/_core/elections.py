@@ -18,10 +18,11 @@ def leader_of(holder: Holder) -> Leader:
 
 
 def leader_in(info: LockInfo) -> Leader | None:
-    """Returns the leader of an election, or None if its lock is free or held in shared mode."""
-    return next((leader_of(holder) for holder in info.holders if holder.mode is Mode.EXCLUSIVE), None)
+    """Returns the leader of an election, or None if its lock is free, shared or held only through a tree lock."""
+    leaders = (holder for holder in info.holders if holder.mode is Mode.EXCLUSIVE and not holder.tree)
+    return next(map(leader_of, leaders), None)
 
 
 def concerns(event: Event, name: str) -> bool:
-    """Returns whether an event involves the lock with exactly this name."""
-    return any(name == of for of, _ in event.wants)
+    """Returns whether an event involves the lock with exactly this name, or a tree lock that covers it."""
+    return any(name == of for of, _ in event.wants) or name.startswith(event.trees)

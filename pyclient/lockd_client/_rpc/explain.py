@@ -5,7 +5,7 @@ from collections import deque
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Flow
 from lockd_client.errors import PermissionDenied
-from lockd_client.values import Explanation, Holder, LockInfo, Waiter, WaitingHolder
+from lockd_client.values import Explanation, Holder, LockInfo, Mode, Passing, Waiter, WaitingHolder
 
 SHOWN_MAX = 100
 """The maximum number of holders, and of waiters, that are fetched for each lock."""
@@ -13,30 +13,87 @@ HOLDERS_MAX = 64
 """The maximum number of holders whose own waits are searched for."""
 PAGES_MAX = 20
 """The maximum number of pages of waiters that are searched for each holder."""
+TREES_MAX = 8
+"""The maximum number of waiting tree locks over one name for which the holders beneath are fetched."""
 
 
 def explain(name: str) -> Flow[Explanation]:
     lock = yield calls.get(name, SHOWN_MAX)
-    todo, seen, chain = deque([lock]), {name}, list[WaitingHolder]()
+    beneath, has_all_beneath = yield from _beneath(lock)
+    chain, has_whole_chain = yield from _chain(name, (*lock.holders, *beneath))
+    return Explanation(
+        lock=lock,
+        chain=chain,
+        is_whole=has_all_beneath and has_whole_chain,
+        slots=_usable_slots(lock),
+        beneath=beneath,
+        passing=_passing(lock),
+    )
+
+
+def _chain(name: str, holders: tuple[Holder, ...]) -> Flow[tuple[tuple[WaitingHolder, ...], bool]]:
+    """Follows holders to the locks that they are waiting for. Also returns whether the search was complete."""
+    todo, seen, chain = deque(holders), {name}, list[WaitingHolder]()
     asked: set[tuple[int, str]] = set()
     is_whole = True
     while todo:
-        for holder in todo.popleft().holders:
-            agent = (holder.session_id, holder.agent)
-            if not holder.agent or not holder.owner or agent in asked:
-                continue
-            if len(asked) == HOLDERS_MAX:
-                return Explanation(lock=lock, chain=tuple(chain), is_whole=False)
-            asked.add(agent)
-            waits, all_seen = yield from _waits_of(holder)
-            is_whole = is_whole and all_seen
-            for waiter in waits:
-                behind: LockInfo = yield calls.get(waiter.name, SHOWN_MAX)
-                chain.append(WaitingHolder(holder=holder, waits=waiter, lock=behind))
-                if waiter.name not in seen:
-                    seen.add(waiter.name)
-                    todo.append(behind)
-    return Explanation(lock=lock, chain=tuple(chain), is_whole=is_whole)
+        holder = todo.popleft()
+        agent = (holder.session_id, holder.agent)
+        if not holder.agent or not holder.owner or agent in asked:
+            continue
+        if len(asked) == HOLDERS_MAX:
+            return tuple(chain), False
+        asked.add(agent)
+        waits, all_seen = yield from _waits_of(holder)
+        is_whole = is_whole and all_seen
+        for waiter in waits:
+            behind: LockInfo = yield calls.get(waiter.name, SHOWN_MAX)
+            chain.append(WaitingHolder(holder=holder, waits=waiter, lock=behind))
+            if waiter.name not in seen:
+                seen.add(waiter.name)
+                beneath, all_seen = yield from _beneath(behind)
+                is_whole = is_whole and all_seen
+                todo += (*behind.holders, *beneath)
+    return tuple(chain), is_whole
+
+
+def _beneath(lock: LockInfo) -> Flow[tuple[tuple[Holder, ...], bool]]:
+    """Returns the holders of other names that block a waiting tree lock over this one, and whether that is all."""
+    trees = list(dict.fromkeys((waiter.tree, waiter.mode) for waiter in lock.waiters if waiter.tree))
+    found: dict[tuple[str, int], Holder] = {}
+    known = {(holder.tree or holder.name, holder.token) for holder in lock.holders}
+    is_whole = len(trees) <= TREES_MAX
+    for prefix, mode in trees[:TREES_MAX]:
+        try:
+            page = yield calls.page(prefix, "", owner="", mode=None, waiters=False)
+        except PermissionDenied:  # The caller's prefixes cover only a part of the tree.
+            is_whole = False
+            continue
+        is_whole = is_whole and not page.next
+        for holder in page.holders:
+            key = (holder.tree or holder.name, holder.token)
+            conflicts = Mode.EXCLUSIVE in (mode, holder.mode) or holder.held_slots
+            if conflicts and key not in known:
+                found[key] = holder
+    return tuple(found.values())[:SHOWN_MAX], is_whole and len(found) <= SHOWN_MAX
+
+
+def _usable_slots(lock: LockInfo) -> int:
+    """Returns the highest limit that applies to any holder or waiter of a semaphore, or else the admin's size."""
+    stated = [holder.slots for holder in lock.holders if holder.held_slots]
+    stated += [waiter.slots for waiter in lock.waiters if waiter.take]
+    limits = [min(slots, lock.size) or max(slots, lock.size) for slots in stated]  # 0 means that it is not set.
+    return max(limits, default=lock.size)
+
+
+def _passing(lock: LockInfo) -> tuple[Passing, ...]:
+    found = []
+    for waiter in lock.waiters:
+        if waiter.passes:
+            passed = tuple(other for other in lock.waiters if waiter.passes <= other.arrival < waiter.arrival)
+            if passed:
+                found.append(Passing(waiter=waiter, passed=passed))
+    return tuple(found)
 
 
 def _waits_of(holder: Holder) -> Flow[tuple[list[Waiter], bool]]:

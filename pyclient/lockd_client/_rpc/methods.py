@@ -32,6 +32,11 @@ LIST = Method(f"{_SERVICE}/List", lockd_pb2.ListRequest, lockd_pb2.ListResponse,
 HISTORY = Method(f"{_SERVICE}/History", lockd_pb2.HistoryRequest, lockd_pb2.HistoryResponse)
 RENEW = Method(f"{_SERVICE}/Renew", lockd_pb2.RenewRequest, lockd_pb2.RenewResponse, "renew")
 CHECK_TOKEN = Method(f"{_SERVICE}/CheckToken", lockd_pb2.CheckTokenRequest, lockd_pb2.CheckTokenResponse, "check_token")
+CONVERT = Method(f"{_SERVICE}/Convert", lockd_pb2.ConvertRequest, lockd_pb2.LockResponse, "convert")
+TAKE_OVER = Method(f"{_SERVICE}/TakeOver", lockd_pb2.TakeOverRequest, lockd_pb2.LockResponse, "take_over")
+ASK = Method(f"{_SERVICE}/Ask", lockd_pb2.AskRequest, lockd_pb2.AskResponse, "ask")
+SET_SIZE = Method(f"{_SERVICE}/SetSize", lockd_pb2.SetSizeRequest, lockd_pb2.SetSizeResponse)
+LIST_SIZES = Method(f"{_SERVICE}/ListSizes", lockd_pb2.ListSizesRequest, lockd_pb2.ListSizesResponse)
 OPEN_SESSION = Method(
     f"{_SERVICE}/OpenSession", lockd_pb2.OpenSessionRequest, lockd_pb2.OpenSessionResponse, "open_session"
 )

@@ -10,6 +10,7 @@ from lockd_client.proto import lockd_pb2
 from lockd_client.values import (
     PASSED,
     AccessToken,
+    Asked,
     CycleLink,
     Event,
     EventKind,
@@ -46,6 +47,23 @@ def event_kind(number: int) -> EventKind:
     return _KINDS.get(number, EventKind.UNSPECIFIED)
 
 
+def asked_in(
+    message: lockd_pb2.Holder | lockd_pb2.HistoryEntry | lockd_pb2.CheckTokenResponse | lockd_pb2.AskResponse,
+    clock_ms: int,
+) -> Asked | None:
+    """Converts the `asked` field of a message, or returns None if it is not set."""
+    if not message.HasField("asked"):
+        return None
+    asked = message.asked
+    return Asked(
+        reason=asked.reason,
+        by=asked.by,
+        by_identity=asked.by_identity,
+        since_ms=asked.since_ms,
+        age=max(0, clock_ms - asked.since_ms) / 1000,
+    )
+
+
 def holders_of(messages: Iterable[lockd_pb2.Holder], clock_ms: int) -> tuple[Holder, ...]:
     return tuple(
         Holder(
@@ -64,6 +82,10 @@ def holders_of(messages: Iterable[lockd_pb2.Holder], clock_ms: int) -> tuple[Hol
             count=message.count,
             names=message.names,
             identity=message.identity,
+            tree=message.tree,
+            held_slots=tuple(message.held_slots),
+            slots=message.slots,
+            asked=asked_in(message, clock_ms),
         )
         for message in messages
     )
@@ -87,6 +109,11 @@ def waiters_of(messages: Iterable[lockd_pb2.Waiter], clock_ms: int) -> tuple[Wai
             reason=message.reason,
             metadata=dict(message.metadata),
             identity=message.identity,
+            tree=message.tree,
+            take=message.take,
+            slots=message.slots,
+            arrival=message.arrival,
+            passes=message.passes,
         )
         for message in messages
     )
@@ -139,11 +166,19 @@ def lock_info(name: str, message: lockd_pb2.GetResponse) -> LockInfo:
         waiters_count=message.waiters_count,
         delayed_until_ms=message.delayed_until_ms,
         clock_ms=message.clock_ms,
+        size=message.size,
+        slots_held=message.slots_held,
+        slots_reserved=message.slots_reserved,
     )
 
 
 def token_check(message: lockd_pb2.CheckTokenResponse) -> TokenCheck:
-    return TokenCheck(is_current=message.is_current, holders=holders_of(message.holders, message.clock_ms))
+    return TokenCheck(
+        is_current=message.is_current,
+        holders=holders_of(message.holders, message.clock_ms),
+        wanted=message.wanted,
+        asked=asked_in(message, message.clock_ms),
+    )
 
 
 def event_of(message: lockd_pb2.Event) -> Event:
@@ -159,6 +194,11 @@ def event_of(message: lockd_pb2.Event) -> Event:
         by=message.by,
         by_identity=message.by_identity,
         by_credential=message.by_credential,
+        trees=tuple(want.tree for want in message.wants if want.tree),
+        take={want.name: want.take for want in message.wants if want.take},
+        held_slots={want.name: tuple(want.held_slots) for want in message.wants if want.held_slots},
+        replaces=message.replaces,
+        replaced_by=message.replaced_by,
     )
 
 
