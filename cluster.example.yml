@@ -43,3 +43,6 @@ data_dir: ./lockd-data
 # election_timeout_min_ms: 400
 # election_timeout_max_ms: 1000
 # heartbeat_ms: 100
+
+# A node holds back routine renewals for up to this long, so that several share a log entry.
+# renewal_delay_max_ms: 250

@@ -21,6 +21,7 @@ RANGES: dict[str, tuple[int, int]] = {
     "election_timeout_min_ms": (50, 10 * MINUTE_MS),
     "election_timeout_max_ms": (50, 10 * MINUTE_MS),
     "heartbeat_ms": (10, MINUTE_MS),
+    "renewal_delay_max_ms": (0, 400),
     "compact_entries": (100, 100_000_000),
     "compact_bytes": (MIB, 1024 * 1024 * MIB),
     "limits.message_bytes": (16 * 1024, 64 * MIB),

@@ -55,14 +55,15 @@ class NodeAddress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """Holds the Raft timeouts.
+    """Holds the Raft timeouts, and the longest delay of a renewal.
 
-    They must satisfy 3 * heartbeat_ms < election_timeout_min_ms < election_timeout_max_ms.
+    The timeouts must satisfy 3 * heartbeat_ms < election_timeout_min_ms < election_timeout_max_ms.
     """
 
     election_timeout_min_ms: int = 400
     election_timeout_max_ms: int = 1000
     heartbeat_ms: int = 100
+    renewal_delay_max_ms: int = 250
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

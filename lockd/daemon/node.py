@@ -38,6 +38,7 @@ from lockd.pki.files import Material
 from lockd.pki.names import identifies_node
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
 from lockd.raft.history.pruning import IN_MEMORY, Retention
+from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.replica import Replica
 from lockd.raft.settings import Settings, Timing
 from lockd.raft.transport import TcpLink
@@ -425,13 +426,16 @@ def _server_tls(config: Config, material: Material | None) -> ServerTls | None:
 
 
 def _settings(config: Config) -> Settings:
-    timing = config.timing
+    timing, limits = config.timing, config.limits
+    # Delayed renewals count as calls in progress, and must leave room for their caller's other calls.
+    delayed_max = min(RenewalDelay().count_max, limits.calls_per_caller_max // 2, limits.stream_operations_max // 2)
     return Settings(
         timing=Timing(
             election_min=timing.election_timeout_min_ms / 1000,
             election_max=timing.election_timeout_max_ms / 1000,
             heartbeat=timing.heartbeat_ms / 1000,
         ),
+        renewal_delay=RenewalDelay(timing.renewal_delay_max_ms / 1000, delayed_max),
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
         history=Retention() if config.data_dir else IN_MEMORY,

@@ -13,8 +13,10 @@ from lockd.clock import Clock
 from lockd.machine.commands import Acquire, Barrier, CallId, Command, Key, OpenNode, Withdraw
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
+from lockd.machine.state import State
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
 from lockd.raft.proposals import Proposal, split_into_proposals
+from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.withdrawals import Withdrawals, withdrawal_key
 
 RESEND_S = 0.7
@@ -78,6 +80,8 @@ class PendingBatch(Struct, eq=False):
     sent_to: tuple[int, int] | None = None
     """The (leader, term) to which the batch was last sent, or None if it has never been sent."""
     sent_at: float = 0.0
+    send_by: float = float("-inf")
+    """Until this time the batch is sent only together with others. It is set for routine renewals."""
 
 
 @dataclass(slots=True)
@@ -88,6 +92,8 @@ class PendingCalls:
     incarnation: int
     clock: Clock
     wake: Callable[[], None]
+    state: Callable[[], State]
+    renewal_delay: RenewalDelay
     _number: int = 0
     batches: dict[int, PendingBatch] = field(default_factory=dict)
     """The pending batch of each unanswered call, by call number."""
@@ -148,7 +154,10 @@ class PendingCalls:
         self._may_wait = self._may_wait or Acquire in map(type, commands)
         if timeout.work_s is not None:
             self._start_timer(batch, timeout.work_s)
-        self.wake()
+        if delay_s := self.renewal_delay.seconds(commands, timeout.work_s, self.state()):
+            batch.send_by = self.clock.monotonic() + delay_s
+        if not delay_s or len(self.batches) >= self.renewal_delay.count_max:
+            self.wake()  # otherwise the replica's next tick is soon enough
 
     def submit(
         self, command: Command, on_result: OnResult, timeout_s: float | None, credential: str = "", queue_key: str = ""
@@ -368,19 +377,32 @@ class PendingCalls:
         batch.is_uncertain = batch.is_queued
         self._unsent[batch] = None
 
-    def take_unsent(self, leader: tuple[int, int], now: float) -> list[Proposal]:
+    def take_unsent(self, leader: tuple[int, int], now: float, *, is_entry_due: bool = False) -> list[Proposal]:
         """Returns the proposals that this leader has not been sent or has not answered in time, and marks them sent.
 
         If this node is the leader nothing can be lost in transit, so each command is sent only once per term.
+
+        Routine renewals are held back until one of them is due, or until there is another command to send. They never
+        hold up that command. `is_entry_due` means that this leader is about to append an entry that they can join.
         """
         if leader != self._swept_for or now - self._swept_at >= RESEND_S / 4:
             self._sweep(leader, now)
+        if not is_entry_due and self._may_hold_back(now):
+            return []
         proposals: list[Proposal] = []
         unsent, self._unsent = self._unsent, {}
         for batch in unsent:
             batch.sent_to, batch.sent_at = leader, now
             proposals += split_into_proposals(list(batch.commands.values()), batch.credential, batch.queue_key)
         return proposals
+
+    def _may_hold_back(self, now: float) -> bool:
+        count = 0
+        for batch in self._unsent:
+            count += len(batch.commands)
+            if now >= batch.send_by or count >= self.renewal_delay.count_max:
+                return False
+        return True
 
     def _sweep(self, leader: tuple[int, int], now: float) -> None:
         self._swept_for, self._swept_at = leader, now

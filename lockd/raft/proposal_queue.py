@@ -2,7 +2,7 @@
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress, repeat
+from itertools import compress
 
 import structlog
 
@@ -12,7 +12,7 @@ from lockd.machine.outcomes import Refusal
 from lockd.machine.state import State
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
-from lockd.raft.proposals import PRIORITY_QUEUE, Proposal, split_into_proposals
+from lockd.raft.proposals import PRIORITY_QUEUE, RENEWAL_QUEUE, Proposal, split_into_proposals
 
 log = structlog.get_logger("lockd.raft.leading")
 
@@ -24,6 +24,9 @@ QUEUE_BYTES_MAX = 32 * 1024 * 1024
 
 SHARES, CONTENTION_BATCHES = 16, 64
 """If several callers were active within the last CONTENTION_BATCHES entries, each gets 1/SHARES of an entry."""
+
+RENEWAL_SHARE = 0.75
+"""Renewals enter an entry before the callers' other commands, and may fill this fraction of it."""
 
 Authorizer = Callable[[str, Command | None], Refusal | None]
 """Decides whether a credential may issue a command. It returns UNKNOWN_CALLER, DENIED, or None to allow it.
@@ -40,7 +43,9 @@ class ProposalQueue:
     """Holds the proposals that wait for a log entry, in one queue per caller.
 
     The queues are served round-robin. While several callers are active, none may fill an entry, because the others
-    would have to wait for it. A command that is resent while it is still queued is not queued twice.
+    would have to wait for it. Renewals have a queue of their own that is served first, so that an overloaded cluster
+    grants new locks more slowly instead of letting held ones expire. A command that is resent while it is still queued
+    is not queued twice.
     """
 
     def __init__(self, authorizer: Authorizer = allow_all) -> None:
@@ -77,10 +82,7 @@ class ProposalQueue:
             self.queues[key], self._bytes[key] = deque((proposal,)), proposal.size
             return
         self._bytes[key] += proposal.size
-        if proposal.is_renewal:
-            self.queues[key].appendleft(proposal)
-        else:
-            self.queues[key].append(proposal)
+        self.queues[key].append(proposal)
 
     def put_forwarded(self, peer: int, proposals: Iterable[Proposal]) -> None:
         """Queues a follower's proposals, and drops those whose caller's queue is full."""
@@ -93,19 +95,21 @@ class ProposalQueue:
     def take(self, bytes_max: int, weight_max: int) -> list[Proposal]:
         """Removes and returns the proposals for one entry: as many as fit both limits, but at least one if any wait.
 
+        One proposal is always taken after the renewals, or a heavy one could block its successors indefinitely.
         Commands whose credential was revoked while they were queued are denied.
         """
         taken: list[Proposal] = []
         queues, size, weight = self.queues, 0, 0
         share = self._share(weight_max)
-        if PRIORITY_QUEUE in queues:
-            queues.move_to_end(PRIORITY_QUEUE, last=False)
-        rotation = deque(zip(queues, repeat(share)))
+        first = {RENEWAL_QUEUE: int(RENEWAL_SHARE * weight_max), PRIORITY_QUEUE: weight_max}
+        rotation = deque((key, share) for key in queues if key not in first)
+        rotation.extendleft((key, left) for key, left in first.items() if key in queues)
         while rotation:
             key, left = rotation.popleft()
             proposal = queues[key][0]
             size, weight = size + proposal.size, weight + proposal.weight
-            if taken and (size > bytes_max or weight > weight_max):
+            is_first = not taken or (key not in first and taken[-1].queue_key == RENEWAL_QUEUE)
+            if not is_first and (size > bytes_max or weight > weight_max):
                 break
             if proposal.credential and (refusal := self._authorizer(proposal.credential, None)):
                 _deny(proposal, [refusal] * len(proposal.commands))
@@ -114,8 +118,9 @@ class ProposalQueue:
             self._bytes[key] -= proposal.size
             if not queues[key]:
                 del queues[key], self._bytes[key]
-            elif key == PRIORITY_QUEUE:
-                rotation.appendleft((key, left))
+            elif key in first:
+                if left > proposal.weight:
+                    rotation.appendleft((key, left - proposal.weight))
             else:
                 queues.move_to_end(key)
                 if left > proposal.weight:
@@ -126,7 +131,7 @@ class ProposalQueue:
         """Returns the weight that each caller may contribute to the next entry."""
         self._batch_number += 1
         for key in self.queues:
-            if key != PRIORITY_QUEUE:
+            if key not in (PRIORITY_QUEUE, RENEWAL_QUEUE):
                 if key != self._last_key:
                     self._last_key, self._other_at = key, self._last_at
                 self._last_at = self._batch_number

@@ -12,10 +12,16 @@ from lockd.raft.codec import pack
 PRIORITY_QUEUE, NODE_QUEUE = "\0first", "\0nodes"
 """The queue keys for a node's own commands: those that other commands depend on, and the rest."""
 
-_NODE_QUEUES: dict[type, str] = {OpenNode: PRIORITY_QUEUE, Withdraw: NODE_QUEUE, Barrier: NODE_QUEUE}
+RENEWAL_QUEUE = "\0renewals"
+"""The queue key for the renewals of all callers."""
 
-_RENEWALS = (c.KeepAlive, c.Renew)
-
+_SHARED_QUEUES: dict[type, str] = {
+    OpenNode: PRIORITY_QUEUE,
+    Withdraw: NODE_QUEUE,
+    Barrier: NODE_QUEUE,
+    c.KeepAlive: RENEWAL_QUEUE,
+    c.Renew: RENEWAL_QUEUE,
+}
 
 ROWS_PER_WEIGHT = 10
 """Reading and sending this many rows counts as one unit of weight."""
@@ -30,9 +36,7 @@ class Proposal(Struct):
     credential: str = ""
     """The caller's credential. It is empty without authentication, and for a node's own commands."""
     queue_key: str = ""
-    """The key of the queue in which the proposal waits. Each caller has its own queue."""
-    is_renewal: bool = False
-    """Whether these commands renew leases. Renewals go to the front of their caller's queue."""
+    """The key of the queue in which the proposal waits. Each caller has its own queue, except for renewals."""
     commands: list[Command] = []
     encoded: list[bytes] = []
     """The commands in the packed form that the log stores."""
@@ -44,13 +48,13 @@ class Proposal(Struct):
 def split_into_proposals(commands: Sequence[Command], credential: str = "", queue_key: str = "") -> list[Proposal]:
     """Packs the commands that one caller sent together, and splits them into proposals of limited weight and size."""
     proposals = []
-    latest: dict[tuple[str, bool], Proposal] = {}
+    latest: dict[str, Proposal] = {}
     for command in commands:
         data, cost = pack(command), weight(command)
-        group = _NODE_QUEUES.get(type(command), queue_key), type(command) in _RENEWALS
-        proposal = latest.get(group)
+        key = _SHARED_QUEUES.get(type(command), queue_key)
+        proposal = latest.get(key)
         if proposal is None or proposal.weight + cost > WEIGHT_MAX or proposal.size + len(data) > BYTES_MAX:
-            proposal = latest[group] = Proposal(credential, *group)
+            proposal = latest[key] = Proposal(credential, key)
             proposals.append(proposal)
         proposal.commands.append(command)
         proposal.encoded.append(data)

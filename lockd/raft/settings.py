@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
 from lockd.raft.history.pruning import Retention
+from lockd.raft.renewal_delay import RenewalDelay
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,7 @@ class Settings:
     """Holds the timeouts and limits of a replica."""
 
     timing: Timing = field(default_factory=Timing)
+    renewal_delay: RenewalDelay = field(default_factory=RenewalDelay)
     compact_entries: int = 10_000
     compact_bytes: int = 64 * 1024 * 1024
     checkpoint_gap_s: float = 10.0

@@ -14,6 +14,7 @@ from google.rpc import error_details_pb2, status_pb2
 
 from lockd.access.audit import Refusals
 from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
+from lockd.access.limits.scheduler import RENEWALS
 from lockd.access.limits.send_buffers import SendBuffers
 from lockd.access.limits.shared import SharedLimits
 from lockd.metrics.calls import CallMetrics, label
@@ -108,6 +109,7 @@ def _check_cluster(context: Context, front_end: FrontEnd) -> None:
 
 def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
     name = label(method.containing_service, method.name)
+    is_renewal = method.name in ("Renew", "KeepAlive")
 
     async def answer(request: Any, context: Context) -> Any:
         try:
@@ -115,7 +117,7 @@ def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -
                 caller = await front_end.callers.caller(context, _timeout_s(context))
                 _check_cluster(context, front_end)
                 front_end.shared_limits.send_buffers.check(caller.key)
-                await front_end.shared_limits.scheduler.take(caller.key)
+                await front_end.shared_limits.scheduler.take(RENEWALS if is_renewal else caller.key)
                 found = call.record_response(await implementation(_decoded(request), caller))
             response = found.SerializeToString()
         except Refused as refused:

@@ -223,7 +223,7 @@ def _config(port: int) -> Config:
         data_dir=None,
         persistence="memory",
         insecure=False,
-        timing=Timing(election_timeout_max_ms=FOREVER_MS),
+        timing=Timing(election_timeout_max_ms=FOREVER_MS, renewal_delay_max_ms=0),  # no time passes during a call
         compaction=Compaction(),
         limits=Limits(connections_max=CONNECTIONS_MAX),
     )

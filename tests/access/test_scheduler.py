@@ -2,7 +2,13 @@
 
 import asyncio
 
-from lockd.access.limits.scheduler import BYTES_PER_START, STARTS_PER_ITERATION, FairScheduler
+from lockd.access.limits.scheduler import (
+    BYTES_PER_START,
+    RENEWALS,
+    RESERVED_STARTS,
+    STARTS_PER_ITERATION,
+    FairScheduler,
+)
 
 
 def test_no_more_is_begun_in_a_turn_however_many_ask():
@@ -44,6 +50,24 @@ def test_a_caller_with_much_to_begin_does_not_stand_before_another():
         return order
 
     assert asyncio.run(run()).index("modest") <= 2 * STARTS_PER_ITERATION + 2
+
+
+def test_renewals_start_before_a_backlog_of_other_work_but_do_not_starve_it():
+    async def run() -> list[str]:
+        scheduler = FairScheduler()
+        order: list[str] = []
+
+        async def begin(key: str) -> None:
+            await scheduler.take(key)
+            order.append(key)
+
+        keys = [f"caller {number}" for number in range(9 * STARTS_PER_ITERATION)] + [RENEWALS] * 1000
+        await asyncio.gather(*map(begin, keys))
+        return order
+
+    second_iteration = asyncio.run(run())[STARTS_PER_ITERATION : 2 * STARTS_PER_ITERATION]
+    first = STARTS_PER_ITERATION - RESERVED_STARTS
+    assert [key == RENEWALS for key in second_iteration] == [True] * first + [False] * RESERVED_STARTS
 
 
 def test_an_answer_made_at_once_takes_turns_by_its_size():

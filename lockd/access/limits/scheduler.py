@@ -9,6 +9,12 @@ STARTS_PER_ITERATION = 128
 BYTES_PER_START = 4096
 """Producing this many bytes of a response uses as much of an iteration's budget as starting one operation."""
 
+RENEWALS = "\0renewals"
+"""All callers use this key for renewals. It is served first, so that an overloaded node does not let leases expire."""
+
+RESERVED_STARTS = STARTS_PER_ITERATION // 4
+"""Renewals do not take precedence for this part of an iteration's budget, so that they cannot starve other work."""
+
 
 class FairScheduler:
     """Starts operations round-robin by caller, so that a busy caller cannot delay the others.
@@ -60,7 +66,8 @@ class FairScheduler:
         self._is_refill_scheduled = False
         self._left = min(STARTS_PER_ITERATION, self._left + STARTS_PER_ITERATION)
         while self._waiting and self._left > 0:
-            key, queue = next(iter(self._waiting.items()))
+            key = RENEWALS if self._left > RESERVED_STARTS and RENEWALS in self._waiting else next(iter(self._waiting))
+            queue = self._waiting[key]
             ready = queue.popleft()
             if queue:
                 self._waiting.move_to_end(key)

@@ -16,6 +16,7 @@ from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
+from lockd.access.limits.scheduler import RENEWALS
 from lockd.access.limits.shared import SharedLimits
 from lockd.access.limits.slots import FairSlots, check_limit
 from lockd.machine.outcomes import Queued
@@ -40,7 +41,7 @@ UNSENT_BYTES_MAX = 1024 * 1024
 
 Pace = Callable[[], Awaitable[None]]
 """Await this function after telling each client to reconnect, so that they do not all reconnect at once."""
-LIST = METHODS["List"]
+LIST, RENEW, KEEP_ALIVE = METHODS["List"], METHODS["Renew"], METHODS["KeepAlive"]
 
 CAPACITY_POLL_S = 0.02
 """A stream whose caller has reached its limit of calls in flight polls for capacity at this interval."""
@@ -198,7 +199,7 @@ class _Stream:
             if not (self._has_capacity(has_priority=False) and scheduler.try_take()):
                 method = BY_FIELD.get(operations[index].WhichOneof("what"))
                 await self._wait_for_capacity(has_priority=method is not None and method.rule.has_priority)
-                await scheduler.take(self.caller.key)
+                await scheduler.take(RENEWALS if method in (RENEW, KEEP_ALIVE) else self.caller.key)
             begun = self._begin(operations[index : index + 1 + scheduler.left])
             scheduler.spend(begun - 1)
             index += begun
