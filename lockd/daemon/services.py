@@ -31,12 +31,14 @@ from lockd.server.callers import Callers
 from lockd.server.client_certs import ClientCertTracker
 from lockd.server.rpc import FrontEnd
 from lockd.server.services.backup import BackupService
+from lockd.server.services.diagnosis import DiagnosisService
 from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
 from lockd.server.services.history import HistoryService
 from lockd.server.services.lockapi import Locking
 from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
+from lockd.server.services.search import SearchService
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Pace, Streams
 from lockd.server.services.transfer import TransferService
@@ -91,6 +93,8 @@ class Services:
             writes=self._writes,
             disk=self.disk,
         )
+        diagnosis = DiagnosisService(cluster)
+        replica.monitor.own_health, replica.monitor.note_health = diagnosis.own_health, diagnosis.note_health
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
         self.watches = Watches(self.watch_hub, self.admission)
         services: dict[ServiceDescriptor, tuple[object, ...]] = {
@@ -99,6 +103,7 @@ class Services:
                 self.streams,
                 self.watches,
                 Overview(self.admission),
+                SearchService(self.admission),
                 HistoryService(self.admission),
             ),
             _LOCKD["AccessService"]: (UnaryService(self.admission, ACCESS_METHODS),),
@@ -106,6 +111,7 @@ class Services:
             _LOCKD["RegistryService"]: (UnaryService(self.admission, REGISTRY_METHODS),),
             _LOCKD["ClusterService"]: (
                 cluster,
+                diagnosis,
                 TransferService(replica, policy),
                 BackupService(replica, policy, self._addresses, __version__),
                 MemberService(self.admission),

@@ -46,6 +46,7 @@ ROUTES = (
     Route("GET", "/v1/locks", "LockService", "List"),
     Route("GET", "/v1/locks", "LockService", "Get", "name"),
     Route("GET", "/v1/awaited", "LockService", "ListAwaited"),
+    Route("GET", "/v1/search", "LockService", "Search"),
     Route("GET", "/v1/history", "LockService", "History"),
     Route("GET", "/v1/watch", "LockService", "Watch", errors=(410,)),
     Route(
@@ -55,6 +56,7 @@ ROUTES = (
     Route("POST", "/v1/sessions", "LockService", "KeepAlive", "session_id", "/keep-alive", errors=(410,), example={}),
     Route("DELETE", "/v1/sessions", "LockService", "CloseSession", "session_id", errors=(410,)),
     Route("GET", "/v1/status", "ClusterService", "Status"),
+    Route("GET", "/v1/diagnosis", "ClusterService", "Diagnose"),
     Route("POST", "/v1/transfer", "ClusterService", "Transfer", errors=(409,), example={"toNode": 2}),
     Route("POST", "/v1/members", "ClusterService", "ChangeMember", example={"nodeId": 4, "change": "LET_IN"}),
     Route("POST", "/v1/registry", "RegistryService", "Register", example={"kind": "CLIENT", "name": "me"}),

@@ -159,7 +159,7 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters")
+    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +167,7 @@ class PeerStatus(_message.Message):
     DIGEST_INDEX_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     VOTERS_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     heard_life: int
     rolled_back: bool
@@ -174,7 +175,8 @@ class PeerStatus(_message.Message):
     digest_index: int
     digest: bytes
     voters: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ...) -> None: ...
+    health: bytes
+    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("proposals",)

@@ -88,6 +88,8 @@ class PeerStatus:
     digest_index: int = 0
     digest: bytes = b""
     voters: frozenset[int] = frozenset()
+    health: bytes = b""
+    """The sender's encoded status, from which the receiver diagnoses the cluster. Raft does not read it."""
 
 
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
@@ -158,6 +160,7 @@ def encode(envelope: Envelope) -> bytes:
                     digest_index=status.digest_index,
                     digest=status.digest,
                     voters=sorted(status.voters),
+                    health=status.health,
                 )
             )
     return message.SerializeToString()
@@ -243,6 +246,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 body.digest_index,
                 body.digest,
                 frozenset(body.voters),
+                body.health,
             )
         case "pre_vote":
             return {

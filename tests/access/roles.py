@@ -22,7 +22,7 @@ NAMES: dict[type, str] = {
 }
 """These commands have RPCs with a different name."""
 
-ANSWERED_BY_A_NODE = ["ListAwaited", "ListSessions", "History", "Watch", "Status"]
+ANSWERED_BY_A_NODE = ["ListAwaited", "Search", "ListSessions", "History", "Watch", "Status", "Diagnose"]
 """Every authenticated caller may make these calls, which do not go through the log."""
 
 OF_OPERATORS = ["Transfer", "Backup"]

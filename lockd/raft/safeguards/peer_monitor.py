@@ -4,6 +4,8 @@ The checks themselves are in identity.py (a node of another cluster), rollback.p
 digests.py (diverged state). This module sends the status messages that they need, and acts on what they find.
 """
 
+from collections.abc import Callable
+
 import structlog
 
 from lockd.machine.versions import IDENTITY
@@ -50,6 +52,10 @@ class PeerMonitor:
         self.problems: list[Problem] = []
         self.is_quarantined = False
         """Whether this node has diverged or belongs to another cluster, so that it must not answer clients."""
+        self.own_health: Callable[[], bytes] = bytes
+        """Returns the encoded status that this node sends to its peers. The daemon sets it."""
+        self.note_health: Callable[[int, bytes], None] = lambda _peer, _health: None
+        """Receives the encoded status of a peer. The daemon sets it."""
         self._started_at: float | None = None
         self._receivers: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
@@ -102,6 +108,7 @@ class PeerMonitor:
                     "writes of it. It may come from a snapshot or a copy of the disk"
                 )
         if peer not in self.ignored:
+            self.note_health(peer, status.health)
             self.digests.note(peer, Digest(status.digest_index, status.digest))
             self._members.note_voters({node: each.voters for node, each in self.statuses.items()})
 
@@ -143,6 +150,7 @@ class PeerMonitor:
             digest_index=digest.log_index,
             digest=digest.value,
             voters=frozenset(self._members.config.voters if journal.joined else ()),
+            health=b"" if peer in self.ignored else self.own_health(),
         )
 
     def _is_unchecked(self, now: float) -> bool:

@@ -16,6 +16,7 @@ from lockd.access.caller import Caller
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
 from lockd.machine.transaction import holders
+from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -69,6 +70,7 @@ class Overview:
             if lease.is_session
             and lease.id > message.after
             and message.owner in ("", lease.owner)
+            and owner_matches(lease.owner, message.owner_part)
             and (not is_restricted or lease.caller == caller.identity)
         ]
         page = nsmallest(limit, found, key=lambda lease: lease.id)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from time import time
-from typing import Any
+from typing import Any, Final
 
 from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
@@ -16,6 +16,9 @@ from lockd.raft.safeguards.identity import format_id
 from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
 from lockd_client.proto import lockd_pb2 as pb
+
+TOTALS: Final = ("held_locks", "request_records", "waiters", "sessions", "state_bytes", "refused")
+"""These fields of a status are hidden from callers that are restricted to prefixes."""
 
 
 class ClusterService:
@@ -56,8 +59,22 @@ class ClusterService:
     def status(self, caller: Caller) -> pb.StatusResponse:
         """Builds the status response for a caller. Raises Refused if the caller's credential is not valid."""
         self._policy.check_valid(caller.credential)
-        grant = self._policy.grant(caller.credential)
-        totals = {} if self._policy.is_restricted(caller.credential) else self._totals()
+        self._replica.event_buffer.flush()  # This brings the durations of disk writes up to date.
+        grant, status = self._policy.grant(caller.credential), self.shared_status()
+        for name in TOTALS if self._policy.is_restricted(caller.credential) else ():
+            status.ClearField(name)
+        status.MergeFrom(
+            pb.StatusResponse(
+                identity=grant.name if grant else "",
+                caller_role=grant.role.name if grant else "ADMIN",
+                prefixes=grant.prefixes if grant else (),
+                quotas=nearly_used(self._policy, caller.credential),
+            )
+        )
+        return status
+
+    def shared_status(self) -> pb.StatusResponse:
+        """Builds the part of the status that is the same for every caller, including the totals."""
         replica, expires = self._replica, self._expires()
         engine, journal, scalars = replica.engine, replica.journal, replica.state.scalars
         return pb.StatusResponse(
@@ -78,9 +95,6 @@ class ClusterService:
             version_in_force=scalars.version,
             state_bytes_max=self._state_bytes_max,
             certificate_expires_ms=int(expires.timestamp() * 1000) if expires else 0,
-            identity=grant.name if grant else "",
-            caller_role=grant.role.name if grant else "ADMIN",
-            prefixes=grant.prefixes if grant else (),
             peers=[
                 pb.Peer(
                     node_id=peer,
@@ -102,13 +116,11 @@ class ClusterService:
             problems=[
                 pb.Problem(kind=kind, node_id=node, message=message) for kind, node, message in replica.monitor.problems
             ],
-            quotas=nearly_used(self._policy, caller.credential),
-            **totals,
+            **self._totals(),
         )
 
     def _disk_fields(self) -> dict[str, Any]:
         space = self._disk.space()
-        self._replica.event_buffer.flush()
         median_s, longest_s = self._writes.latest
         return {
             "disk_free_bytes": space.free,
@@ -118,9 +130,7 @@ class ClusterService:
         }
 
     def _totals(self) -> dict[str, Any]:
-        """Returns the usage totals across all callers, which are hidden from callers that are restricted
-        to prefixes.
-        """
+        """Returns the usage totals across all callers, which are the fields in TOTALS."""
         state = self._replica.state
         return {
             "held_locks": len(state.holds),

@@ -92,6 +92,13 @@ class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     KIND_UNSPECIFIED: _ClassVar[Kind]
     CLIENT: _ClassVar[Kind]
     RESOURCE: _ClassVar[Kind]
+
+class SearchOrder(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    ORDER_NAME: _ClassVar[SearchOrder]
+    ORDER_OWNER: _ClassVar[SearchOrder]
+    ORDER_AGE: _ClassVar[SearchOrder]
+    ORDER_WAITERS: _ClassVar[SearchOrder]
 EXCLUSIVE: Mode
 SHARED: Mode
 SLOTS: Mode
@@ -145,6 +152,10 @@ ADMIN: Role
 KIND_UNSPECIFIED: Kind
 CLIENT: Kind
 RESOURCE: Kind
+ORDER_NAME: SearchOrder
+ORDER_OWNER: SearchOrder
+ORDER_AGE: SearchOrder
+ORDER_WAITERS: SearchOrder
 
 class RequestId(_message.Message):
     __slots__ = ("id", "not_after_ms", "client", "sequence", "answered_below", "answered")
@@ -1347,6 +1358,30 @@ class Problem(_message.Message):
     message: str
     def __init__(self, kind: _Optional[str] = ..., node_id: _Optional[int] = ..., message: _Optional[str] = ...) -> None: ...
 
+class DiagnoseRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class DiagnoseResponse(_message.Message):
+    __slots__ = ("summary", "findings", "nodes")
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    FINDINGS_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    summary: str
+    findings: _containers.RepeatedCompositeFieldContainer[Finding]
+    nodes: _containers.RepeatedCompositeFieldContainer[StatusResponse]
+    def __init__(self, summary: _Optional[str] = ..., findings: _Optional[_Iterable[_Union[Finding, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[StatusResponse, _Mapping]]] = ...) -> None: ...
+
+class Finding(_message.Message):
+    __slots__ = ("about", "what", "advice")
+    ABOUT_FIELD_NUMBER: _ClassVar[int]
+    WHAT_FIELD_NUMBER: _ClassVar[int]
+    ADVICE_FIELD_NUMBER: _ClassVar[int]
+    about: str
+    what: str
+    advice: str
+    def __init__(self, about: _Optional[str] = ..., what: _Optional[str] = ..., advice: _Optional[str] = ...) -> None: ...
+
 class TransferRequest(_message.Message):
     __slots__ = ("to_node",)
     TO_NODE_FIELD_NUMBER: _ClassVar[int]
@@ -1671,15 +1706,73 @@ class AwaitedLock(_message.Message):
     holder: Holder
     def __init__(self, name: _Optional[str] = ..., waiters_count: _Optional[int] = ..., since_ms: _Optional[int] = ..., holders_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ...) -> None: ...
 
+class SearchRequest(_message.Message):
+    __slots__ = ("prefix", "owner", "mode", "session_id", "only_awaited", "group", "order", "reverse", "after", "limit")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    SESSION_ID_FIELD_NUMBER: _ClassVar[int]
+    ONLY_AWAITED_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    ORDER_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    owner: str
+    mode: ModeFilter
+    session_id: int
+    only_awaited: bool
+    group: bool
+    order: SearchOrder
+    reverse: bool
+    after: str
+    limit: int
+    def __init__(self, prefix: _Optional[str] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., session_id: _Optional[int] = ..., only_awaited: bool = ..., group: bool = ..., order: _Optional[_Union[SearchOrder, str]] = ..., reverse: bool = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class SearchResponse(_message.Message):
+    __slots__ = ("rows", "next", "total_rows", "total_locks", "clock_ms")
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_ROWS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_LOCKS_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    rows: _containers.RepeatedCompositeFieldContainer[SearchRow]
+    next: str
+    total_rows: int
+    total_locks: int
+    clock_ms: int
+    def __init__(self, rows: _Optional[_Iterable[_Union[SearchRow, _Mapping]]] = ..., next: _Optional[str] = ..., total_rows: _Optional[int] = ..., total_locks: _Optional[int] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class SearchRow(_message.Message):
+    __slots__ = ("name", "locks", "holders_count", "waiters_count", "holder", "size", "slots_held")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
+    HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_COUNT_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_HELD_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    locks: int
+    holders_count: int
+    waiters_count: int
+    holder: Holder
+    size: int
+    slots_held: int
+    def __init__(self, name: _Optional[str] = ..., locks: _Optional[int] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ...) -> None: ...
+
 class ListSessionsRequest(_message.Message):
-    __slots__ = ("after", "limit", "owner")
+    __slots__ = ("after", "limit", "owner", "owner_part")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    OWNER_PART_FIELD_NUMBER: _ClassVar[int]
     after: int
     limit: int
     owner: str
-    def __init__(self, after: _Optional[int] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ...) -> None: ...
+    owner_part: str
+    def __init__(self, after: _Optional[int] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., owner_part: _Optional[str] = ...) -> None: ...
 
 class ListSessionsResponse(_message.Message):
     __slots__ = ("sessions", "next", "clock_ms", "staleness")

@@ -80,6 +80,11 @@ class LockServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.FromString,
                 _registered_method=True)
+        self.Search = channel.unary_unary(
+                '/lockd.v1.LockService/Search',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.SearchRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SearchResponse.FromString,
+                _registered_method=True)
         self.Convert = channel.unary_unary(
                 '/lockd.v1.LockService/Convert',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ConvertRequest.SerializeToString,
@@ -227,6 +232,14 @@ class LockServiceServicer(object):
     def ListAwaited(self, request, context):
         """Lists the locks that have waiters, longest wait first. The node responds from its local state, which may lag
         briefly.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Search(self, request, context):
+        """Finds the locks that are held or waited for, in a chosen order and optionally grouped by prefix. The node scans its
+        local state, which may lag briefly, so use List in programs that run often.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -399,6 +412,11 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.ListAwaited,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.SerializeToString,
+            ),
+            'Search': grpc.unary_unary_rpc_method_handler(
+                    servicer.Search,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SearchRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.SearchResponse.SerializeToString,
             ),
             'Convert': grpc.unary_unary_rpc_method_handler(
                     servicer.Convert,
@@ -725,6 +743,33 @@ class LockService(object):
             '/lockd.v1.LockService/ListAwaited',
             lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Search(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Search',
+            lockd__client_dot_proto_dot_lockd__pb2.SearchRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.SearchResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -1183,6 +1228,11 @@ class ClusterServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.StatusRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.StatusResponse.FromString,
                 _registered_method=True)
+        self.Diagnose = channel.unary_unary(
+                '/lockd.v1.ClusterService/Diagnose',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.DiagnoseRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DiagnoseResponse.FromString,
+                _registered_method=True)
         self.Transfer = channel.unary_unary(
                 '/lockd.v1.ClusterService/Transfer',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.TransferRequest.SerializeToString,
@@ -1206,6 +1256,14 @@ class ClusterServiceServicer(object):
 
     def Status(self, request, context):
         """Returns the node's own view of the cluster. It works without a leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Diagnose(self, request, context):
+        """Runs the checks of `lockd doctor` on this node's status and on the statuses that its peers send it every second. It
+        works without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1242,6 +1300,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Status,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.StatusRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.StatusResponse.SerializeToString,
+            ),
+            'Diagnose': grpc.unary_unary_rpc_method_handler(
+                    servicer.Diagnose,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DiagnoseRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.DiagnoseResponse.SerializeToString,
             ),
             'Transfer': grpc.unary_unary_rpc_method_handler(
                     servicer.Transfer,
@@ -1287,6 +1350,33 @@ class ClusterService(object):
             '/lockd.v1.ClusterService/Status',
             lockd__client_dot_proto_dot_lockd__pb2.StatusRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.StatusResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Diagnose(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/Diagnose',
+            lockd__client_dot_proto_dot_lockd__pb2.DiagnoseRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.DiagnoseResponse.FromString,
             options,
             channel_credentials,
             insecure,

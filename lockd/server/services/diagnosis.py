@@ -1,0 +1,97 @@
+"""Implements ClusterService.Diagnose, which runs the checks of `lockd doctor` on a node.
+
+A browser can reach only the node that serves its page. So every node attaches its status to the message that it sends
+to its peers once a second, and each node can then judge the whole cluster without making a call.
+"""
+
+import time
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from google.protobuf.message import DecodeError
+
+from lockd.access.caller import Caller
+from lockd.diagnosis.findings import NO_CONTACT, diagnose
+from lockd.diagnosis.health import StatusResult, health, why_no_leader
+from lockd.server.services.status import TOTALS, ClusterService
+from lockd_client._rpc.translate import status_of
+from lockd_client.proto import lockd_pb2 as pb
+
+SILENT_AFTER_S = 10.0
+"""A peer whose latest status is older than this counts as unreachable, even if its connection is still open."""
+
+CLOCK_SAMPLES = 5
+CLOCK_UNCERTAINTY_S = 0.5
+
+
+@dataclass(slots=True)
+class _PeerReport:
+    """Holds the latest status of a peer, and recent measurements of its clock."""
+
+    status: pb.StatusResponse = field(default_factory=pb.StatusResponse)
+    received_at: float = 0.0
+    ahead_s: deque[float] = field(default_factory=lambda: deque(maxlen=CLOCK_SAMPLES))
+    """How far the peer's clock seemed to be ahead of ours. A delayed message lowers this, so the maximum is best."""
+
+
+class DiagnosisService:
+    """Collects the statuses of this node's peers, and reports the problems that they reveal."""
+
+    def __init__(self, cluster: ClusterService) -> None:
+        self._cluster = cluster
+        self._reports: dict[int, _PeerReport] = {}
+
+    def own_health(self) -> bytes:
+        """Returns this node's status, encoded for its peers."""
+        return self._cluster.shared_status().SerializeToString()
+
+    def note_health(self, peer: int, encoded: bytes) -> None:
+        """Stores the status that a peer has sent. An older release sends none, and an unreadable one is dropped."""
+        try:
+            status = pb.StatusResponse.FromString(encoded)
+        except DecodeError:
+            status = pb.StatusResponse()
+        if status.node_id != peer:
+            self._reports.pop(peer, None)
+            return
+        report = self._reports.setdefault(peer, _PeerReport())
+        report.status, report.received_at = status, time.monotonic()
+        report.ahead_s.append(status.unix_ms / 1000 - time.time())
+
+    async def Diagnose(self, message: pb.DiagnoseRequest, caller: Caller) -> pb.DiagnoseResponse:  # noqa: N802 - gRPC's name
+        own = self._cluster.status(caller)
+        found = [(own, self._result(own, 0.0)), *self._peers(own)]
+        answers = tuple(answer for _, answer in found)
+        return pb.DiagnoseResponse(
+            summary=health(answers) if own.leader_id else why_no_leader(answers),
+            findings=[pb.Finding(about=each.about, what=each.what, advice=each.do) for each in diagnose(answers)],
+            nodes=[status for status, _ in found if status is not None],
+        )
+
+    def _peers(self, own: pb.StatusResponse) -> Iterator[tuple[pb.StatusResponse | None, StatusResult]]:
+        """Yields what this node knows about each other voter and learner, as far as the caller of `own` may see it."""
+        learners = [each for each in own.members if each.part == pb.LEARNS and each.node_id != own.node_id]
+        others: list[pb.Peer | pb.Member] = [*own.peers, *learners]
+        explained = {problem.node_id for problem in own.problems}  # An ignored peer is reported with its reason.
+        for peer in others:
+            report = self._reports.get(peer.node_id)
+            is_silent = report is not None and time.monotonic() - report.received_at > SILENT_AFTER_S
+            if is_silent or not peer.connected:
+                if peer.node_id not in explained:
+                    error = f"node {own.node_id} {NO_CONTACT} node {peer.node_id} at {peer.address}"
+                    yield None, StatusResult(peer.address, None, error)
+            elif report is not None:
+                status = pb.StatusResponse()
+                status.CopyFrom(report.status)
+                for name in TOTALS if own.prefixes else ():
+                    status.ClearField(name)
+                yield status, self._result(status, max(report.ahead_s))
+
+    def _result(self, status: pb.StatusResponse, ahead_s: float) -> StatusResult:
+        return StatusResult(
+            self._cluster.addresses.get(status.node_id, ""),
+            status_of(status),
+            queried_at=status.unix_ms / 1000 - ahead_s,
+            uncertainty_s=CLOCK_UNCERTAINTY_S,
+        )

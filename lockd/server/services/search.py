@@ -1,0 +1,170 @@
+"""Implements Search, which sorts and groups the current locks for the console.
+
+It reads this node's applied state without going through the log. Every step works in chunks, so that other calls run in
+between even if 100,000 locks are held.
+"""
+
+import asyncio
+import json
+import re
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from heapq import nlargest, nsmallest
+from typing import TypeVar
+
+from msgspec import Struct
+
+from lockd.access import validation
+from lockd.access.admission import Admission
+from lockd.access.caller import Caller
+from lockd.access.errors import Reason, Refused
+from lockd.machine import commands as c
+from lockd.machine import queries
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Waiter
+from lockd.owners import owner_matches
+from lockd.server.services import paging, translate
+from lockd_client.proto import lockd_pb2 as pb
+
+ROWS_PER_CHUNK = 2_000
+
+T = TypeVar("T")
+SortKey = tuple[int | str, str]
+
+_NEXT_PART = re.compile(r"[^/:]*[/:]+")
+_NO_CALL = c.CallId(0, 0, 0)
+_NEVER_MS = 2**63
+
+
+class _Row(Struct, gc=False):
+    """Accumulates the figures of one lock or one group."""
+
+    name: str
+    locks: int = 1
+    holders: int = 0
+    waiters: int = 0
+    matches: bool = False
+    hold: Hold | None = None
+    held_name: str = ""
+    """The lock of this row that `hold` holds."""
+
+
+_ORDERS: Mapping[int, Callable[[_Row], SortKey]] = {
+    pb.ORDER_NAME: lambda row: ("", row.name),
+    pb.ORDER_OWNER: lambda row: (row.hold.owner if row.hold else "", row.name),
+    pb.ORDER_AGE: lambda row: (row.hold.acquired_ms if row.hold else _NEVER_MS, row.name),
+    pb.ORDER_WAITERS: lambda row: (-row.waiters, row.name),
+}
+_MODES: Mapping[int, tuple[int, ...]] = {
+    pb.ANY_MODE: (pb.EXCLUSIVE, pb.SHARED),
+    pb.ONLY_EXCLUSIVE: (pb.EXCLUSIVE,),
+    pb.ONLY_SHARED: (pb.SHARED,),
+}
+
+
+class SearchService:
+    def __init__(self, admission: Admission) -> None:
+        self._admission = admission
+
+    async def Search(self, message: pb.SearchRequest, caller: Caller) -> pb.SearchResponse:  # noqa: N802 - gRPC's name
+        """Returns a page of the matching locks that the caller may see."""
+        admission, limit = self._admission, paging.page_size(message.limit)
+        state = admission.replica.state
+        admission.policy.check_valid(caller.credential)
+        validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
+        for field, value, known in (("order", message.order, _ORDERS), ("mode", message.mode, _MODES)):
+            if value not in known:
+                raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {value}; it must be 0 to {len(known) - 1}")
+        key = _ORDERS[message.order]
+        after = _cursor(message.after, key)
+        locks = await _matching_locks(state, message, admission.policy.name_filter(caller.credential))
+        rows = await _grouped(locks, len(message.prefix)) if message.group else locks
+        page: list[_Row] = []
+        async for chunk in _chunks(rows):
+            if after:
+                chunk = [row for row in chunk if (key(row) < after if message.reverse else key(row) > after)]
+            page = (nlargest if message.reverse else nsmallest)(limit + 1, page + chunk, key=key)
+        return pb.SearchResponse(
+            rows=[_message(state, row) for row in page[:limit]],
+            next=json.dumps(key(page[limit - 1])) if len(page) > limit else "",
+            total_rows=len(rows),
+            total_locks=len(locks),
+            clock_ms=admission.clock_ms,
+        )
+
+
+def _cursor(after: str, key: Callable[[_Row], SortKey]) -> SortKey | None:
+    """Decodes the sort key of the previous page's last row. Raises Refused if it does not fit this order."""
+    if not after:
+        return None
+    try:
+        value, name = json.loads(after)
+    except (ValueError, TypeError, RecursionError):
+        value = name = None
+    if type(value) is not type(key(_Row(""))[0]) or not isinstance(name, str):
+        raise Refused(Reason.INVALID_ARGUMENT, "after must be the `next` value of a search with the same order")
+    return value, name
+
+
+async def _chunks(rows: Iterable[T]) -> AsyncIterator[list[T]]:
+    """Yields a copy of the rows in chunks, and lets other calls run in between."""
+    copy = list(rows)
+    for start in range(0, len(copy), ROWS_PER_CHUNK):
+        if start:
+            await asyncio.sleep(0)
+        yield copy[start : start + ROWS_PER_CHUNK]
+
+
+async def _matching_locks(state: State, message: pb.SearchRequest, may_see: Callable[[str], bool]) -> list[_Row]:
+    """Returns a row for each visible lock with a holder or a waiter that passes the filters."""
+    prefix, owner, session, modes = message.prefix, message.owner, message.session_id, _MODES[message.mode]
+    rows: dict[str, _Row] = {}
+    requests: list[Hold | Waiter] = [*state.holds.values(), *state.waiters.values()]
+    async for chunk in _chunks(requests):
+        for request in chunk:
+            is_wanted = session in (0, request.session) and owner_matches(request.owner, owner)
+            for want in request.wants:
+                if not want.name.startswith(prefix) or not may_see(want.name):
+                    continue
+                row = rows.get(want.name) or rows.setdefault(want.name, _Row(want.name, held_name=want.name))
+                matches = is_wanted and translate.mode_number(want.mode) in modes
+                if isinstance(request, Hold):
+                    row.holders += 1
+                    if row.hold is None or (matches, row.hold.token) > (row.matches, request.token):
+                        row.hold = request
+                else:
+                    row.waiters += 1
+                row.matches |= matches
+    found: list[_Row] = []
+    async for part in _chunks(rows.values()):
+        found += (row for row in part if row.matches and (row.waiters or not message.only_awaited))
+    return found
+
+
+async def _grouped(locks: list[_Row], start: int) -> list[_Row]:
+    """Combines the locks whose names agree up to the first separator from `start` on. A lone lock keeps its row."""
+    groups: dict[str, _Row] = {}
+    async for chunk in _chunks(locks):
+        for row in chunk:
+            part = _NEXT_PART.match(row.name, start)
+            prefix = row.name[: part.end()] if part else row.name
+            group = groups.setdefault(prefix, row)
+            if group is not row:
+                group.name = prefix
+                group.locks += 1
+                group.holders += row.holders
+                group.waiters += row.waiters
+                if row.hold and (group.hold is None or row.hold.token < group.hold.token):
+                    group.hold, group.held_name = row.hold, row.held_name
+    return list(groups.values())
+
+
+def _message(state: State, row: _Row) -> pb.SearchRow:
+    """Converts a row. It has no holder if the hold has ended during the search."""
+    found = pb.SearchRow(name=row.name, locks=row.locks, holders_count=row.holders, waiters_count=row.waiters)
+    if row.hold:
+        held = queries.list_holds(
+            state, c.ListHolds(call=_NO_CALL, prefix=row.held_name, limit=1, token=row.hold.token)
+        )
+        for holder in translate.holders(each for each in held.holders if each.name == row.held_name)[:1]:
+            found.holder.CopyFrom(pb.Holder(**holder | {"metadata": {}}))
+    return found

@@ -1,0 +1,98 @@
+"""Tests Diagnose, which applies the checks of `lockd doctor` to a node and to the statuses that its peers sent."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from lockd.server.services import diagnosis
+from lockd_client.proto import lockd_pb2 as pb
+from tests.server.test_access import ADMIN, AUTH, CI, bearer
+from tests.support.node import Node, running
+
+GIB = 1024**3
+
+
+def beside_a_peer(scenario: Callable[[Node], Awaitable[None]]) -> None:
+    """Runs a scenario on node 1 of two. The scenario plays the part of node 2."""
+
+    async def go() -> None:
+        async with running(leads=False, auth=AUTH) as node:
+            await scenario(node)
+
+    asyncio.run(go())
+
+
+async def diagnose(node: Node, secret: str = ADMIN) -> Any:
+    return await node.cluster.Diagnose(pb.DiagnoseRequest(), metadata=bearer(secret))
+
+
+async def problems(node: Node, secret: str = ADMIN) -> str:
+    return "\n".join(f"{each.about}: {each.what}" for each in (await diagnose(node, secret)).findings)
+
+
+def hear(node: Node, **fields: Any) -> None:
+    """Delivers a status of node 2, which is like this node's own except for the given fields."""
+    status = pb.StatusResponse.FromString(node.replica.monitor.own_health())
+    status.MergeFrom(pb.StatusResponse(node_id=2, **fields))
+    node.replica.connected.add(2)
+    node.replica.monitor.note_health(2, status.SerializeToString())
+
+
+def test_a_missing_peer_is_named_even_without_a_leader() -> None:
+    async def scenario(node: Node) -> None:
+        found = await diagnose(node)
+        assert [each.node_id for each in found.nodes] == [1]
+        (missing,) = (each for each in found.findings if "node 1 has no contact with node 2 at" in each.what)
+        assert "peer port" in missing.advice
+
+    beside_a_peer(scenario)
+
+
+def test_the_disk_certificate_and_clock_of_a_peer_are_checked() -> None:
+    async def scenario(node: Node) -> None:
+        now_ms = int(time.time() * 1000)
+        late = {"certificate_expires_ms": now_ms + 90_000_000, "unix_ms": now_ms + 3_700_000}
+        hear(node, disk_bytes=100 * GIB, disk_free_bytes=GIB // 2, **late)
+        found = await problems(node)
+        assert "disks: node 2 has 512 MiB of 100 GiB free" in found
+        assert "certificates: the certificate of node 2 expires in 1d0" in found
+        assert "clocks: the clock of node 2 is 1h0" in found
+        assert "no contact" not in found
+
+    beside_a_peer(scenario)
+
+
+def test_a_delayed_message_is_not_taken_for_a_wrong_clock() -> None:
+    async def scenario(node: Node) -> None:
+        hear(node)
+        hear(node, unix_ms=int(time.time() * 1000) - 60_000)
+        assert "clocks" not in await problems(node)
+
+    beside_a_peer(scenario)
+
+
+def test_a_restricted_caller_gets_no_totals_of_a_peer() -> None:
+    async def scenario(node: Node) -> None:
+        hear(node, held_locks=7, refused={"waiters_per_name_max": 3})
+        assert "waiters_per_name_max" in await problems(node)
+        assert [(await diagnose(node, secret)).nodes[1].held_locks for secret in (CI, ADMIN)] == [0, 7]
+        assert "waiters_per_name_max" not in str(await diagnose(node, CI))
+
+    beside_a_peer(scenario)
+
+
+def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(node: Node) -> None:
+        for unusable in (b"", b"\xff"):
+            hear(node)
+            node.replica.monitor.note_health(2, unusable)
+            assert len((await diagnose(node)).nodes) == 1
+            assert "no contact" not in await problems(node)
+        hear(node)
+        monkeypatch.setattr(diagnosis, "SILENT_AFTER_S", -1.0)
+        assert "no contact with node 2" in await problems(node)
+
+    beside_a_peer(scenario)

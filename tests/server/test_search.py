@@ -1,0 +1,129 @@
+"""Tests Search, which sorts, filters and groups the current locks."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from lockd.server.services import search
+from lockd_client.proto import lockd_pb2 as pb
+from tests.server.test_access import ADMIN, AUTH, CI, bearer
+from tests.server.test_overview import waiting
+from tests.support.node import Node, Refusal, running
+
+OWNERS = {
+    "db/main": "ada@host1:4711",
+    "ci/b/2": "bob@host2:1",
+    "ci/a": "canada@host1:2",
+    "ci/b/1": "ada@host2:3",
+    "solo/only": "eve",
+}
+
+
+def with_locks(scenario: Callable[[Node], Awaitable[None]]) -> None:
+    """Runs a scenario on a node where the locks in OWNERS are held, and two requests wait for ci/b/1."""
+
+    async def go() -> None:
+        async with running() as node:
+            for name, owner in OWNERS.items():
+                await node.lock(name, owner=owner, reason=f"for {name}", metadata={"large": "x"})
+            tasks = [await waiting(node, "ci/b/1", count, owner="late@host3:9") for count in (1, 2)]
+            await scenario(node)
+            for task in tasks:
+                task.cancel()
+
+    asyncio.run(go())
+
+
+async def names(node: Node, **fields: Any) -> list[str]:
+    """Returns the names on all pages of a search, which it reads two rows at a time."""
+    found, after = [], ""
+    while True:
+        page = await node.call("Search", limit=2, after=after, **fields)
+        found += [row.name for row in page.rows]
+        if not (after := page.next):
+            assert page.total_rows == len(found)
+            return found
+
+
+@pytest.fixture(autouse=True)
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "ROWS_PER_CHUNK", 2)
+
+
+def test_every_order_continues_across_pages() -> None:
+    async def scenario(node: Node) -> None:
+        by_owner = sorted(OWNERS, key=OWNERS.__getitem__)
+        by_waiters = ["ci/b/1", "ci/a", "ci/b/2", "db/main", "solo/only"]
+        by_age = [each.name for each in sorted((await node.call("List")).holders, key=lambda each: each.acquired_ms)]
+        orders = {pb.ORDER_NAME: sorted(OWNERS), pb.ORDER_OWNER: by_owner, pb.ORDER_WAITERS: by_waiters}
+        for order, expected in (orders | {pb.ORDER_AGE: by_age}).items():
+            assert await names(node, order=order) == expected
+            assert await names(node, order=order, reverse=True) == expected[::-1]
+
+    with_locks(scenario)
+
+
+def test_owners_match_as_on_the_command_line() -> None:
+    async def scenario(node: Node) -> None:
+        assert await names(node, owner="ada") == ["ci/b/1", "db/main"]
+        assert await names(node, owner="ada@host1") == ["db/main"]
+        assert await names(node, owner="@host1") == ["ci/a", "db/main"]
+        assert await names(node, owner="late") == await names(node, only_awaited=True) == ["ci/b/1"]
+        await node.call("OpenSession", ttl_ms=60_000, owner="ada@host1:4711")
+        for part, count in (("ada", 1), ("@host1", 1), ("ad", 0)):
+            assert len((await node.call("ListSessions", owner_part=part)).sessions) == count
+
+    with_locks(scenario)
+
+
+def test_a_row_shows_the_holder_that_matches() -> None:
+    async def scenario(node: Node) -> None:
+        session = await node.open_session(60_000)
+        await node.lock("read", mode=pb.SHARED, owner="first")
+        await node.lock("read", mode=pb.SHARED, owner="second", session_id=session)
+        for fields, owner in (({"mode": pb.ONLY_SHARED}, "first"), ({"session_id": session}, "second")):
+            (row,) = (await node.call("Search", **fields)).rows
+            assert (row.name, row.holders_count, row.holder.owner) == ("read", 2, owner)
+
+    with_locks(scenario)
+
+
+def test_groups_end_at_the_next_separator() -> None:
+    async def scenario(node: Node) -> None:
+        found = await node.call("Search", group=True)
+        assert [(row.name, row.locks, row.holders_count, row.waiters_count) for row in found.rows] == [
+            ("ci/", 3, 3, 2),
+            ("db/main", 1, 1, 0),
+            ("solo/only", 1, 1, 0),
+        ]
+        oldest = found.rows[0].holder
+        assert (found.total_locks, oldest.name, oldest.reason, dict(oldest.metadata)) == (5, "ci/b/2", "for ci/b/2", {})
+        assert await names(node, group=True, prefix="ci/") == ["ci/a", "ci/b/"]
+
+    with_locks(scenario)
+
+
+def test_bad_requests_name_the_field() -> None:
+    async def scenario(node: Node) -> None:
+        bad: list[dict[str, Any]] = [{"order": 9}, {"mode": 9}, {"limit": 1001}, {"prefix": "x" * 513}]
+        bad += [{"after": text} for text in ("x", "1", '[1, "by age"]', '["", 1]', "[" * 100_000)]
+        for fields in bad:
+            with pytest.raises(Refusal, match=f"INVALID_ARGUMENT.*{next(iter(fields))}"):
+                await node.call("Search", **fields)
+
+    with_locks(scenario)
+
+
+def test_a_restricted_caller_finds_only_its_own_prefixes() -> None:
+    async def go() -> None:
+        async with running(auth=AUTH) as node:
+            both = pb.LockRequest(wants=[pb.Want(name="ci/a"), pb.Want(name="cid/secret"), pb.Want(name="db/secret")])
+            await node.locks.Lock(both, metadata=bearer(ADMIN))
+            for prefix, expected in (("", ["ci/a"]), ("c", ["ci/a"]), ("db/", [])):
+                found = await node.locks.Search(pb.SearchRequest(prefix=prefix, group=True), metadata=bearer(CI))
+                assert ([row.name for row in found.rows], found.total_locks) == (expected, len(expected))
+                assert "secret" not in str(found)
+
+    asyncio.run(go())
