@@ -68,10 +68,12 @@ def generic_handler(
 
     A unary method takes the request and its Caller, and returns the response. A method with a response stream takes the
     request (or a Receive, if the requests are a stream too), its Caller and a Send. Any method may raise Refused.
+    gRPC answers UNIMPLEMENTED for a method that none of the objects has.
     """
     methods = {
         method.name: _method_handler(method, _implementation(method, implementations), front_end)
         for method in service.methods
+        if any(hasattr(each, method.name) for each in implementations)
     }
     return grpc.method_handlers_generic_handler(service.full_name, methods)
 
