@@ -1,7 +1,11 @@
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
+from lockd.testing import InProcessLockd
+from tests.cli.shell import Shell
 from tests.client.fake_node import FakeNode
 
 
@@ -9,3 +13,10 @@ from tests.client.fake_node import FakeNode
 def node() -> Iterator[FakeNode]:
     with FakeNode() as node:
         yield node
+
+
+@pytest.fixture
+def sh(tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Shell]:
+    """Provides a shell whose `lockd` uses a real node in this process."""
+    with closing(Shell(tmp_path, lockd_server.endpoint)) as shell:
+        yield shell

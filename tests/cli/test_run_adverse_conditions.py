@@ -9,6 +9,7 @@ import queue
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
@@ -37,6 +38,12 @@ def run_of(command: tuple[str, ...], *options: str, code: str = MAIN) -> tuple[s
 def redirected(command: tuple[str, ...], how: str, first: str = "") -> tuple[str, ...]:
     """Returns a command that runs `command` through a shell, which applies a redirection and then execs it."""
     return ("sh", "-c", f'{first}exec "$@" {how}', "sh", *command)
+
+
+def is_watchdog(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return process.name().startswith("watchdog")
+    return True
 
 
 def renews_from_now_on(node: FakeNode) -> bool:
@@ -360,8 +367,8 @@ def test_an_error_of_its_own_ends_the_command_before_the_lock_is_released(
     ran_at_the_release: list[list[psutil.Process]] = []
 
     def look(_context: object) -> None:
-        children = psutil.Process(process.popen.pid).children()
-        ran_at_the_release.append([each for each in children if is_alive(each.pid)])
+        children = psutil.Process(process.popen.pid).children(recursive=True)
+        ran_at_the_release.append([each for each in children if is_alive(each.pid) and not is_watchdog(each)])
 
     node.before.extend([lambda _context: None, look])
     with Started(node, *run_of(("sh", "-c", script), code=raises)) as process:

@@ -36,7 +36,9 @@ def end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 def rest(process: Started) -> list[psutil.Process]:
-    return psutil.Process(process.popen.pid).children(recursive=True)
+    """Returns the processes below the watchdog of `lockd run`."""
+    (watchdog,) = psutil.Process(process.popen.pid).children()
+    return watchdog.children(recursive=True)
 
 
 def says_what_it_waits_for(process: Started) -> str:

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -44,8 +45,8 @@ def processes(end: Path) -> tuple[psutil.Process, psutil.Process]:
     """Returns the processes of the command and of `lockd run`."""
     said = Path(f"{end}.of")
     eventually(said.exists, WITHIN_S)
-    command, run = said.read_text().split()
-    return psutil.Process(int(command)), psutil.Process(int(run))
+    command, parent = (psutil.Process(int(pid)) for pid in said.read_text().split())
+    return command, parent.parent() if sys.platform == "linux" else parent  # On Linux, the parent is the watchdog.
 
 
 def is_stopped(process: psutil.Process) -> bool:

@@ -1,14 +1,12 @@
 """Implements `lockd lock`, `lockd unlock` and `lockd break`."""
 
-import math
 import sys
-from contextlib import nullcontext
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import click
 
 from lockd.cli import exits
+from lockd.cli.attempt import HOLDERS_MAX, Attempt, release_hint
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import (
@@ -20,111 +18,18 @@ from lockd.cli.options import (
 )
 from lockd.cli.output.hints import (
     WHY,
-    break_line,
     command_line,
     note_wildcard,
     timeout_looks_like_wait,
     timeout_note,
-    unlock_line,
-    with_options,
 )
-from lockd.cli.output.locks import all_json, as_json, describe_blockers, describe_holder, info_json, is_free
+from lockd.cli.output.locks import all_json, as_json, describe_holder
 from lockd.cli.output.terminal import confirm, is_terminal, print_stderr
-from lockd.cli.output.text import duration, since
-from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, Lock, LockdClient, LockInfo, UnlockAnswer
-
-HOLDERS_MAX = 1000
-"""`break` fetches this many holders, which is the most that a node returns."""
-
-
-@dataclass(slots=True)
-class Attempt:
-    """One attempt of `lockd lock` or `lockd run` to acquire locks, with its outcome and the messages that report it.
-
-    `token` is 0 until the attempt succeeds. After a failure, `blockers` holds the locks that were not free, or None if
-    they could not be fetched.
-    """
-
-    names: tuple[str, ...]
-    mode: str
-    ttl: float
-    wait: float
-    token: int = 0
-    remaining: float = 0.0
-    blockers: "tuple[LockInfo, ...] | None" = None
-
-    def acquire(self, client: "LockdClient", lock: "Lock") -> None:
-        """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
-        from lockd_client import LockdError
-
-        timeout = -1 if self.wait in (0, math.inf) else self.wait
-        shows_status = self.wait > 0 and is_terminal(sys.stderr)
-        with showing_wait_status(client, lock, self.names) if shows_status else nullcontext():
-            acquired = lock.acquire(blocking=self.wait > 0, timeout=timeout)
-        if acquired:
-            self.token = lock.token
-            self.remaining = lock.remaining() if self.ttl else 0.0
-            return
-        try:
-            infos = [client.get(name) for name in self.names]
-        except LockdError:
-            return  # The attempt has failed either way; only the details are missing.
-        self.blockers = tuple(info for info in infos if not is_free(info))
-
-    def show(self, output: str) -> None:
-        if output == "json":
-            click.echo(as_json(self._json()))
-        elif self.token:
-            click.echo(str(self.token))
-
-    def refusal(self) -> str:
-        """Returns the message that says why the locks were not acquired."""
-        what = self._joined_names
-        if self.blockers == ():
-            return f"{what} was held by someone else, but is free now; try again"
-        lines = [line for info in self.blockers or () for line in describe_blockers(info)]
-        return "\n".join(lines) or f"{what} was not acquired"
-
-    def unprinted_token_message(self) -> str:
-        """Returns the message for a lock that was acquired but whose fencing token could not be printed."""
-        return (
-            f"lockd: {self._joined_names} is held, but its token could not be printed. To release it:\n"
-            f"{unlock_line(self.names[0], self.token)}"
-        )
-
-    def confirmation(self) -> str:
-        """Returns the message that confirms a new hold on a terminal, with the command that releases it."""
-        until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until you unlock it"
-        return f"You hold {self._joined_names} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
-
-    def hint_after_failure(self) -> str:
-        """Returns a hint after a failed attempt: how to release the user's own earlier hold, or how to wait."""
-        own = user_at_host()
-        yours = [hold for info in self.blockers or () for hold in info.holders if hold.owner == own]
-        if yours:
-            return "\n".join(_release_hint(yours[0], "unlock"))
-        return "" if self.wait else f"To wait for it:\n{with_options('--wait', 'forever')}"
-
-    @property
-    def _joined_names(self) -> str:
-        return escaped(", ".join(self.names))
-
-    def _json(self) -> dict[str, object]:
-        return {
-            "names": self.names,
-            "mode": self.mode,
-            "acquired": self.token > 0,
-            "outcome": "GRANTED" if self.token else "TIMED_OUT" if self.wait else "HELD_BY_OTHER",
-            "token": self.token,
-            "ttl": self.ttl,
-            "lease_remaining": self.remaining,
-            "in_the_way": [info_json(info) for info in self.blockers or ()],
-        }
+    from lockd_client import Holder, LockdClient, LockInfo, UnlockAnswer
 
 
 @click.command("lock", short_help="Acquire one or more locks and leave them held.")
@@ -304,15 +209,5 @@ def _missing_token_message(command: str, name: str, info: "LockInfo", reason: st
         note_wildcard(name, "list")
         return f"{command} requires --token ({escaped(name)} is not held, so there is nothing to {command})"
     return "\n".join(
-        line for each in info.holders for line in (describe_holder(each), *_release_hint(each, command, reason))
+        line for each in info.holders for line in (describe_holder(each), *release_hint(each, command, reason))
     )
-
-
-def _release_hint(holder: "Holder", command: str, reason: str = "") -> list[str]:
-    """Returns lines that suggest `unlock` for the user's own hold, and `break` otherwise."""
-    if command == "unlock" and holder.owner == user_at_host():
-        return ["To release it:", unlock_line(holder.name, holder.token)]
-    return [
-        "To break it:",
-        break_line(holder.name, holder.token, reason or WHY),
-    ]

@@ -3,18 +3,16 @@
 import math
 import os
 import shutil
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import click
 
 from lockd.cli import exits
-from lockd.cli.commands.locks import Attempt
+from lockd.cli.attempt import Attempt
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
 from lockd.cli.options import (
@@ -23,11 +21,13 @@ from lockd.cli.options import (
     shared_option,
 )
 from lockd.cli.output import hints
-from lockd.cli.output.terminal import is_terminal, log_time, print_stderr, time_of_day
+from lockd.cli.output.terminal import log_time, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, TEXT, WAIT
 from lockd.cli.run.child import NOT_FOUND, Child
 from lockd.cli.run.loss_reason import describe_loss
+from lockd.cli.run.minimum_hold import MinimumHold
+from lockd.cli.run.nesting import Nesting
 from lockd.cli.run.signals import Signals
 from lockd.cli.run.supervisor import Supervisor, Termination
 from lockd.escape import escaped
@@ -103,6 +103,12 @@ class _WithCommand(click.Command):
     "it leaves, except daemons.",
 )
 @click.option(
+    "--independent",
+    is_flag=True,
+    help="Inside another `lockd run`, do not assume that it waits for this one. Use this if a wait is wrongly refused "
+    "as a deadlock.",
+)
+@click.option(
     "--ttl",
     type=DURATION,
     help="Lease length. The lock is renewed while COMMAND runs, and expires this long after the last renewal. "
@@ -126,6 +132,7 @@ def run_command(
     quiet: bool,
     at_least: float,
     close: bool,
+    independent: bool,
     ttl: float | None,
     grace: float | None,
     lock_delay: float,
@@ -168,6 +175,7 @@ def run_command(
     given = _grace(ctx, ttl, grace)
     child = Child(command)
     signals = Signals(child)
+    nesting = Nesting(independent=independent, may_keep_hold=at_least > 0)
     attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, 0.0 if no_wait else wait)
     try:
         with signals, connected(cluster, timeout) as client:
@@ -178,28 +186,39 @@ def run_command(
                 reason=_reason(command, at_least) if reason is None else reason,
                 lock_delay=lock_delay,
             )
+            nesting.apply_to(lock)
             supervisor = Supervisor(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
-            minimum = _MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
+            minimum = MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
-                with _explaining_timeout(names, timeout, quiet=quiet):
-                    attempt.acquire(client, lock)
+                if attempt.wait and nesting.has_other_agents_around:
+                    attempt.refuse_if_blocked_by(nesting.outer_holders(attempt.conflicting_holders(client)))
+                if not attempt.deadlock:
+                    with _explaining_timeout(names, timeout, quiet=quiet):
+                        attempt.acquire(client, lock)
                 warn_if_cluster_changed(client)
                 if not attempt.token:
-                    if quiet:
+                    nesting.holds_nothing = True
+                    if quiet and not attempt.deadlock:
                         return conflict_code
                     exits.fail(attempt.refusal(), conflict_code)
                 minimum.begin(ttl)
                 lock.on_lost(signals.wake)
                 with signals.job_control():
-                    child.start({"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)})
+                    child.start(_environment(lock) | nesting.environment(lock.token, waits_for_background=not close))
                     termination = supervisor.watch()
             except BaseException:
                 supervisor.end(releases=not (child.is_started and minimum.left() > 0))
                 raise
-            return _finish(client, supervisor, minimum, attempt.token, termination)
+            return _finish(client, supervisor, minimum, nesting, termination)
     finally:
+        nesting.close()
         if not child.is_started:
             child.abandon()
+
+
+def _environment(lock: "Lock") -> dict[str, str]:
+    """Returns the variables that tell the command what it holds."""
+    return {"LOCKD_NAME": "\n".join(name for name, _ in lock.names), "LOCKD_FENCE": str(lock.token)}
 
 
 def _reason(command: list[str], at_least: float) -> str:
@@ -245,64 +264,12 @@ def _explaining_timeout(names: tuple[str, ...], timeout: float, *, quiet: bool) 
         timer.cancel()
 
 
-@dataclass(slots=True)
-class _MinimumHold:
-    """Implements --at-least, which keeps a lock held for a minimum time even if the command finishes sooner.
-
-    `seconds` is 0 if there is no minimum. If `may_expire` is true, the process may exit and let the lease expire,
-    provided that the lease does not outlast the minimum.
-    """
-
-    client: "LockdClient"
-    lock: "Lock"
-    seconds: float
-    signals: Signals
-    may_expire: bool
-    _until: float = 0.0
-
-    def begin(self, ttl: float) -> None:
-        """Starts the minimum hold time once the lock is acquired.
-
-        It extends the lease to cover that time, so the lock stays held even if this process or its host dies.
-        """
-        from lockd_client import InvalidArgument, now
-
-        if self.seconds:
-            self._until = now() + self.seconds
-        if self.seconds > ttl:
-            try:
-                self.client.renew(self.lock.token, self.seconds)
-            except InvalidArgument as error:  # The node rejects a TTL, but the user typed --at-least.
-                arguments = hints.arguments_of(click.get_current_context())
-                if text := hints.explain_range(arguments, error.last_error, ttl_option="--at-least"):
-                    exits.fail(text, exits.DATA)
-                raise
-
-    def left(self) -> float:
-        """Returns the seconds that remain of the minimum hold time."""
-        from lockd_client import now
-
-        return max(0.0, self._until - now()) if self._until else 0.0
-
-    def leave_or_wait(self) -> bool:
-        """Returns true if the lock should be left to expire. Otherwise waits out the minimum time and returns false."""
-        left = self.left()
-        if not left:
-            return False
-        leaves = self.may_expire and left >= self.lock.remaining()
-        if is_terminal(sys.stderr):
-            how = "" if leaves else "; press Ctrl-C to exit and let it expire"
-            print_stderr(
-                f"lockd: --at-least keeps the lock for another {duration(left)}, until {time_of_day(left)}{how}"
-            )
-        while not leaves and (left := self.left()) and self.lock.remaining() > 0:
-            self.signals.sleep(min(left, 1.0))
-            leaves = self.signals.ended_by > 0
-        return leaves
-
-
 def _finish(
-    client: "LockdClient", supervisor: Supervisor, minimum: _MinimumHold, token: int, termination: Termination | None
+    client: "LockdClient",
+    supervisor: Supervisor,
+    minimum: MinimumHold,
+    nesting: Nesting,
+    termination: Termination | None,
 ) -> int:
     """Releases the lock after the command has exited, and returns the command's exit code.
 
@@ -311,7 +278,7 @@ def _finish(
     from lockd_client import LockdError, LockLost
 
     lock, code = supervisor.lock, supervisor.code()
-    names = [name for name, _ in lock.names]
+    names, token = [name for name, _ in lock.names], lock.token
     if termination is None:
         supervisor.warn_about_daemons()
     was_held = False  # Whether the lock was still held when the command exited.
@@ -324,6 +291,7 @@ def _finish(
                 return code
         if termination is None or not minimum.left():
             lock.release()
+            nesting.holds_nothing = True
     except LockLost:
         if was_held:
             how = describe_loss(client, names, token)

@@ -2,7 +2,8 @@
 
 The child is forked first, while this process has one thread and has not loaded gRPC. It waits on a pipe until the lock
 is held, and then executes the command. It has its own process group, so that the whole group can be killed. It also
-gets the terminal, if there is one, and job control is relayed in both directions.
+gets the terminal, if there is one, and job control is relayed in both directions. On Linux, a watchdog process stands
+between this process and the child (see `watchdog.py`).
 
 The *tracked* processes are the command and its descendants, in any process group, except daemons. A daemon is a process
 that has started its own session, or a descendant of one. On Linux this process is a subreaper, so it also tracks
@@ -14,7 +15,6 @@ the command is stopped.
 """
 
 import contextlib
-import ctypes
 import os
 import signal
 import stat
@@ -23,7 +23,8 @@ import sys
 from collections.abc import Callable, Mapping, Set
 from typing import NoReturn
 
-from lockd.cli.run.processes import Process, descendants, group_of
+from lockd.cli.run import watchdog
+from lockd.cli.run.processes import Process, attached, descendants, group_of
 from lockd.escape import escaped
 
 CANNOT_RUN = 126
@@ -32,8 +33,6 @@ BY_SIGNAL = 128
 """A command that is killed by signal N has the exit code BY_SIGNAL + N, as in a shell."""
 
 _IS_LINUX = sys.platform == "linux"
-_PR_SET_PDEATHSIG = 1
-_PR_SET_CHILD_SUBREAPER = 36
 _ENVIRONMENT_MAX = 1 << 20
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
 """Python ignores these signals. The command must not inherit that, so their default action is restored."""
@@ -49,19 +48,19 @@ class Child:
         """These process groups are not the command's: our own, and those that a shell started before it exec'd us.
         """
         if _IS_LINUX:
-            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+            watchdog.become_subreaper()
         self._terminal = next((fd for fd in (0, 1, 2) if os.isatty(fd)), None)
         # In a pipeline, another process such as a pager may need the terminal too.
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
         self._read_fd, self._write_fd = os.pipe()
-        parent = os.getpid()
-        self.pid = os.fork()
-        if self.pid == 0:
+
+        def run_child(parent: int) -> NoReturn:
             os.close(self._write_fd)
             _run_child(command, self._read_fd, parent)
+
+        self._watchdog = watchdog.Watchdog(run_child) if watchdog.is_supported() else None
+        self.pid = self._watchdog.command_pid if self._watchdog else _fork(run_child)
         os.close(self._read_fd)
-        with contextlib.suppress(OSError):  # The child has already done this, or has exited.
-            os.setpgid(self.pid, self.pid)
         self.is_started = False
         self.is_stopped = False
         self.code: int | None = None
@@ -83,7 +82,12 @@ class Child:
         """Makes the child exit without executing the command, and reaps it."""
         os.close(self._write_fd)
         with contextlib.suppress(ChildProcessError):
-            os.waitpid(self.pid, 0)
+            os.waitpid(self._watchdog.pid if self._watchdog else self.pid, 0)
+
+    def stop_guarding(self) -> None:
+        """Lets the processes that the command has left behind keep running after this process has exited."""
+        if self._watchdog:
+            self._watchdog.dismiss()
 
     def signal(self, number: int) -> bool:
         """Sends a signal to the command's process group or, once the command has exited, to the tracked processes.
@@ -176,26 +180,25 @@ class Child:
 
     def _next_change(self) -> tuple[int, int] | None:
         """Returns the process ID and wait status of a child that has exited or stopped, without blocking."""
-        try:
-            pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
-        except ChildProcessError:
-            if self.code is None:
-                raise
-            return None
-        return (pid, status) if pid else None
+        while True:
+            if self._watchdog and (changed := self._watchdog.next_change()):
+                return changed
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
+            except ChildProcessError:
+                if self.code is None:
+                    raise
+                return None
+            if not pid:
+                return None
+            if not self._watchdog or pid != self._watchdog.pid:
+                return pid, status
+            if not os.WIFSTOPPED(status):  # If the watchdog was killed, its children are now ours.
+                self._watchdog.pid = 0
 
     def _attached(self) -> list[Process]:
         """Returns the tracked processes, plus those in new sessions whose parents are still running."""
-        found = self._descendants()
-        sessions, pids = set(self._sessions), set[int]()
-        while more := [
-            process
-            for process in found
-            if process.pid not in pids and (process.session in sessions or process.parent in pids)
-        ]:
-            pids.update(process.pid for process in more)
-            sessions.update(process.session for process in more)
-        return [process for process in found if process.pid in pids]
+        return attached(self._descendants(), self._sessions)
 
     def _has_hidden(self) -> bool:
         """Returns whether the command's group has processes that we cannot list.
@@ -211,7 +214,8 @@ class Child:
         return not os.path.exists("/proc/self/stat")
 
     def _descendants(self) -> list[Process]:
-        return _own_descendants(except_groups=self._foreign_groups)
+        found = _own_descendants(except_groups=self._foreign_groups)
+        return [process for process in found if not self._watchdog or process.pid != self._watchdog.pid]
 
     # ---- the terminal
 
@@ -260,6 +264,16 @@ class Child:
         with contextlib.suppress(OSError):  # The group or the terminal is gone.
             os.tcsetpgrp(self._terminal, group)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def _fork(run_child: Callable[[int], NoReturn]) -> int:
+    """Forks a child in its own process group, which calls `run_child` with our process ID. Returns the child's ID."""
+    parent, pid = os.getpid(), os.fork()
+    if pid == 0:
+        run_child(parent)
+    with contextlib.suppress(OSError):  # The child has already done this, or has exited.
+        os.setpgid(pid, pid)
+    return pid
 
 
 def _own_descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
@@ -339,7 +353,7 @@ def _detach(parent: int) -> None:
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     if _IS_LINUX:  # If the parent dies, nothing would stop the command when the lock is lost.
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        watchdog.signal_when_parent_dies(signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(CANNOT_RUN)
 

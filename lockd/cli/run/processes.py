@@ -2,7 +2,7 @@
 
 import os
 from collections import defaultdict
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
 
 from lockd.escape import escaped
@@ -63,18 +63,52 @@ def descendants(pid: int, *, except_groups: Set[int] = frozenset()) -> list[Proc
     return sorted(found, key=lambda process: process.pid)
 
 
+def attached(processes: Sequence[Process], sessions: Set[int]) -> list[Process]:
+    """Returns the processes in the given sessions, plus those in new sessions whose parents are among them."""
+    reached, pids = set(sessions), set[int]()
+    while more := [
+        process
+        for process in processes
+        if process.pid not in pids and (process.session in reached or process.parent in pids)
+    ]:
+        pids.update(process.pid for process in more)
+        reached.update(process.session for process in more)
+    return [process for process in processes if process.pid in pids]
+
+
+def is_stopped(pid: int) -> bool:
+    process = _read(pid)
+    return process is not None and process.is_stopped
+
+
+def title_area() -> tuple[int, int]:
+    """Returns the start and end address of this process's command line, or zeros if the kernel does not tell."""
+    _, fields = _stat("self")
+    return (int(fields[45]), int(fields[46])) if len(fields) > 46 else (0, 0)
+
+
 def _all() -> Iterator[Process]:
     try:
         names = os.listdir("/proc")
     except OSError:
         return
-    for name in names:
-        if name.isdecimal():
-            try:
-                with open(f"/proc/{name}/stat", encoding="utf-8", errors="replace") as file:
-                    text = file.read()
-            except OSError:  # The process has exited.
-                continue
-            command, _, rest = text.partition("(")[2].rpartition(")")
-            state, parent, group, session = rest.split(maxsplit=4)[:4]
-            yield Process(int(name), command, state, int(parent), int(group), int(session))
+    yield from filter(None, (_read(int(name)) for name in names if name.isdecimal()))
+
+
+def _read(pid: int) -> Process | None:
+    name, fields = _stat(str(pid))
+    if not fields:
+        return None
+    state, parent, group, session = fields[:4]
+    return Process(pid, name, state, int(parent), int(group), int(session))
+
+
+def _stat(process: str) -> tuple[str, list[str]]:
+    """Returns a process's name and the later fields of its `stat` file. There are no fields if it has exited."""
+    try:
+        with open(f"/proc/{process}/stat", encoding="utf-8", errors="replace") as file:
+            text = file.read()
+    except OSError:
+        return "", []
+    name, _, rest = text.partition("(")[2].rpartition(")")
+    return name, rest.split()

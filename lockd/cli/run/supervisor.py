@@ -85,6 +85,7 @@ class Supervisor:
                 self._stop(signal.SIGTSTP, whole_job=True)
             if self.child.code is not None and self._is_over(termination is not None):
                 self.signals.is_over = True
+                self.child.stop_guarding()
                 return termination
             if self.signals.pending_stop:
                 self._handle_stop(self.signals.pending_stop)

@@ -13,6 +13,8 @@ HOLDERS_MAX = 64
 """The maximum number of holders whose own waits are searched for."""
 PAGES_MAX = 20
 """The maximum number of pages of waiters that are searched for each holder."""
+RUN_AGENT_PREFIX = "run/"
+"""Nested `lockd run` commands share an agent whose label begins with this, but each has its own owner."""
 TREES_MAX = 8
 """The maximum number of waiting tree locks over one name for which the holders beneath are fetched."""
 
@@ -99,9 +101,10 @@ def _passing(lock: LockInfo) -> tuple[Passing, ...]:
 def _waits_of(holder: Holder) -> Flow[tuple[list[Waiter], bool]]:
     """Returns the requests that a holder is waiting on, and whether the search was complete."""
     found, after = list[Waiter](), ""
+    owner = "" if holder.agent.startswith(RUN_AGENT_PREFIX) else holder.owner
     for _ in range(PAGES_MAX):
         try:
-            page = yield calls.page("", after, owner=holder.owner, mode=None, waiters=True)
+            page = yield calls.page("", after, owner=owner, mode=None, waiters=True)
         except PermissionDenied:  # the caller is restricted to some prefixes
             return found, False
         found += [

@@ -1,0 +1,96 @@
+"""Tests that deadlocks among nested `lockd run` commands are refused, and that parallel ones never get a false one."""
+
+import json
+
+import pytest
+
+from lockd_client import LockdClient
+from tests.cli.command import run
+from tests.cli.shell import TIMEOUT_S, Shell, finish
+from tests.support.eventually import eventually
+
+
+def wait_for_waiter(client: LockdClient, name: str) -> None:
+    eventually(lambda: client.get(name).waiters, TIMEOUT_S)
+
+
+def test_a_nested_run_of_the_same_lock_is_refused(sh: Shell, lockd_client: LockdClient) -> None:
+    code, stdout, stderr = sh.run("lockd run a -- lockd run a -q -E 9 -- echo ran")
+    assert (code, stdout) == (9, "")
+    assert stderr.splitlines()[:2] == [
+        "lockd: waiting for a would cause a deadlock:",
+        "  this command waits for a, and is blocked by an enclosing `lockd run`",
+    ]
+    assert not lockd_client.is_locked("a")
+    assert not list(sh.folder.glob("lockd-run-*"))
+
+
+@pytest.mark.slow
+def test_crossed_runs_are_explained_and_the_second_wait_is_refused(sh: Shell, lockd_client: LockdClient) -> None:
+    second = sh.start("lockd run b --owner bob -- sh -c 'await go; lockd run a -- echo second'")
+    eventually(lambda: lockd_client.is_locked("b"), TIMEOUT_S)
+    # The first nested run has to return the agent, or the deadlock would go unnoticed.
+    first = sh.start("lockd run a --owner ann -- sh -c 'lockd run c -- true; lockd run b --owner inner -- echo first'")
+    wait_for_waiter(lockd_client, "b")
+
+    (link,) = json.loads(run(lockd_client.endpoints[0], "explain", "a", "-o", "json").stdout)["chain"]
+    assert (link["holder"]["owner"], link["waits"]["owner"], link["lock"]["holders"][0]["owner"]) == (
+        "ann",
+        "inner",
+        "bob",
+    )
+
+    (sh.folder / "go").touch()
+    code, stdout, stderr = finish(second)
+    assert (code, stdout) == (1, "")
+    assert "this command waits for a, and is blocked by inner\n  inner waits for b, and is blocked by an" in stderr
+    assert finish(first) == (0, "first\n", "")
+
+
+@pytest.mark.slow
+def test_parallel_runs_below_one_run_take_turns(sh: Shell, lockd_client: LockdClient) -> None:
+    jobs = 'lockd run db -- sh -c "touch held; await go; echo 1" & await held; lockd run db -- echo 2; wait'
+    process = sh.start(f"lockd run build -- sh -c '{jobs}'")
+    wait_for_waiter(lockd_client, "db")
+    (sh.folder / "go").touch()
+    assert finish(process) == (0, "1\n2\n", "")
+
+
+@pytest.mark.slow
+def test_a_parallel_run_is_still_refused_the_lock_of_an_enclosing_run(sh: Shell) -> None:
+    jobs = 'lockd run x -- sh -c "touch held; await go" & await held; lockd run a -- echo ran; echo $?; touch go; wait'
+    _, stdout, stderr = sh.run(f"lockd run a --owner ann -- sh -c '{jobs}'")
+    assert stdout == "1\n"
+    assert "would cause a deadlock:\n  a is held by the enclosing `lockd run` (ann)\n" in stderr
+
+
+@pytest.mark.slow
+def test_the_hold_of_a_killed_run_is_not_mistaken_for_a_deadlock(sh: Shell, lockd_client: LockdClient) -> None:
+    (sh.folder / "killed").write_text("lockd run db -- sh -c 'touch held; await never' & await held; kill -9 $!")
+    process = sh.start("lockd run a -- sh -c 'lockd run b -- sh killed; lockd run db -- echo again'")
+    wait_for_waiter(lockd_client, "db")
+    lockd_client.break_hold(lockd_client.holders("db")[0].token, reason="its lease is over")
+    assert finish(process)[:2] == (0, "again\n")
+    assert not list(sh.folder.glob("lockd-run-*"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "script",
+    [
+        "lockd run a --close -- sh -c 'lockd run a -- echo next & await go'",
+        "lockd run a -- sh -c 'setsid lockd run a -- echo next & await go'",
+        "lockd run a -- sh -c 'lockd run a --independent -- echo next & await go'",
+    ],
+    ids=["close", "daemon", "independent"],
+)
+def test_a_run_that_nothing_waits_for_may_queue_for_the_same_lock(
+    sh: Shell, lockd_client: LockdClient, script: str
+) -> None:
+    process = sh.start(script)
+    wait_for_waiter(lockd_client, "a")
+    info = lockd_client.get("a")
+    assert info.waiters[0].agent != info.holders[0].agent
+    lockd_client.unlock(info.holders[0].token)
+    (sh.folder / "go").touch()
+    assert finish(process)[1] == "next\n"
