@@ -38,6 +38,7 @@ from lockd.server.services.lockapi import Locking
 from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
+from lockd.server.services.reports import ReportService
 from lockd.server.services.search import SearchService
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Pace, Streams
@@ -105,6 +106,7 @@ class Services:
                 Overview(self.admission),
                 SearchService(self.admission),
                 HistoryService(self.admission),
+                ReportService(self.admission),
             ),
             _LOCKD["AccessService"]: (UnaryService(self.admission, ACCESS_METHODS),),
             _LOCKD["QuotaService"]: (QuotaService(self.admission),),

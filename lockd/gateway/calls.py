@@ -177,7 +177,8 @@ class UnaryEndpoint:
             reply = await requests.cancel_on_disconnect(
                 context.invoke(route.service, route.call, message, caller), receive
             )
-            return Response(messages.to_json(reply), media_type="application/json")
+            body = await messages.to_json_in_steps(reply) if route.is_large else messages.to_json(reply)
+            return Response(body, media_type="application/json")
 
         await context.serve(handler, scope, receive, send)
 

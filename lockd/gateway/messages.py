@@ -1,5 +1,7 @@
 """Converts protobuf messages to and from JSON, in protobuf's standard mapping, and builds them from query strings."""
 
+import asyncio
+import json
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -11,10 +13,37 @@ from lockd.access.errors import Reason, Refused
 
 _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 
+STEP_BYTES = 1024
+"""About this much of a large message is converted to JSON in one iteration of the event loop."""
+
 
 def to_json(message: Message) -> str:
     """Returns the message as JSON. Fields with default values are included, so readers need not know the defaults."""
     return json_format.MessageToJson(message, always_print_fields_with_no_presence=True, indent=None)
+
+
+async def to_json_in_steps(message: Message) -> str:
+    """Returns the same JSON as to_json(), apart from the order of keys, and lets other calls run meanwhile.
+
+    The message's lists of messages are emptied. It must contain no maps or well-known types.
+    """
+    if message.ByteSize() <= STEP_BYTES:
+        return to_json(message)
+    lists: dict[str, str] = {}
+    for field, elements in message.ListFields():
+        if field.is_repeated and field.message_type is not None:
+            parts, size = [], 0
+            for element in elements:
+                size += element.ByteSize()
+                parts.append(await to_json_in_steps(element))
+                if size >= STEP_BYTES:
+                    size = 0
+                    await asyncio.sleep(0)
+            lists[field.json_name] = f"[{', '.join(parts)}]"
+            message.ClearField(field.name)
+    others = json_format.MessageToDict(message, always_print_fields_with_no_presence=True)
+    members = {name: json.dumps(value) for name, value in others.items()} | lists
+    return "{" + ", ".join(f'"{name}": {text}' for name, text in members.items()) + "}"
 
 
 def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Message:

@@ -18,6 +18,8 @@ class Route(NamedTuple):
     """The error statuses of this route, in addition to those that any request can get."""
     example: dict[str, Any] | None = None
     """An example body for a POST. Swagger UI starts from it, because most requests need only a few fields."""
+    is_large: bool = False
+    """True if a response can have so many elements that converting it to JSON at once would delay other calls."""
 
     @property
     def template(self) -> str:
@@ -48,6 +50,10 @@ ROUTES = (
     Route("GET", "/v1/awaited", "LockService", "ListAwaited"),
     Route("GET", "/v1/search", "LockService", "Search"),
     Route("GET", "/v1/history", "LockService", "History"),
+    Route("GET", "/v1/report", "LockService", "Report", is_large=True),
+    Route("GET", "/v1/timeline", "LockService", "Timeline", is_large=True),
+    Route("GET", "/v1/blockers", "LockService", "Blockers", is_large=True),
+    Route("GET", "/v1/activity", "LockService", "Activity", is_large=True),
     Route("GET", "/v1/watch", "LockService", "Watch", errors=(410,)),
     Route(
         "POST", "/v1/sessions", "LockService", "OpenSession", errors=(409,), example={"ttlMs": 60_000, "owner": "me"}

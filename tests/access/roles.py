@@ -22,7 +22,19 @@ NAMES: dict[type, str] = {
 }
 """These commands have RPCs with a different name."""
 
-ANSWERED_BY_A_NODE = ["ListAwaited", "Search", "ListSessions", "History", "Watch", "Status", "Diagnose"]
+ANSWERED_BY_A_NODE = [
+    "ListAwaited",
+    "Search",
+    "ListSessions",
+    "History",
+    "Report",
+    "Timeline",
+    "Blockers",
+    "Activity",
+    "Watch",
+    "Status",
+    "Diagnose",
+]
 """Every authenticated caller may make these calls, which do not go through the log."""
 
 OF_OPERATORS = ["Transfer", "Backup"]

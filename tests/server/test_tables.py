@@ -17,7 +17,7 @@ from lockd_client.proto import lockd_pb2 as pb
 
 SERVICE = pb.DESCRIPTOR.services_by_name["LockService"]
 STREAMED = {"Watch", "Stream"}
-BESIDE_THE_LOG = {"History", "ListAwaited", "ListSessions", "Search"}
+BESIDE_THE_LOG = {"Report", "Timeline", "Blockers", "Activity", "History", "ListAwaited", "ListSessions", "Search"}
 
 
 def test_every_reason_has_a_code():

@@ -156,13 +156,14 @@ async def running(
     auth: Auth | None = None,
     machine_version: int = VERSION,
     http_port: int | None = None,
+    records: dict[bytes, bytes] | None = None,
     **limits: int,
 ) -> AsyncIterator[Node]:
     """Runs a node until the block ends. Further keyword arguments are fields of `Limits`.
 
     If `leads` is false, the node is one of two members and never reaches the other, so it has no leader.
     `machine_version` is the newest version that the node supports. The node serves HTTP only if `http_port`
-    is given; 0 selects a free port.
+    is given; 0 selects a free port. `records` are the initial contents of its store.
     """
     http = None if http_port is None else (HOST, http_port)
     with socket.socket() as absent_peer, ThreadPoolExecutor(1) as worker:
@@ -186,7 +187,7 @@ async def running(
             limits=Limits(**limits),
             auth=auth,
         )
-        daemon = DaemonNode(config, MemoryStore(), MemorySnapshots(), worker, lambda: config)
+        daemon = DaemonNode(config, MemoryStore(records), MemorySnapshots(), worker, lambda: config)
         daemon.replica.version_gate.supported = machine_version
         task = asyncio.ensure_future(daemon.run())
 

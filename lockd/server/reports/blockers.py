@@ -1,0 +1,79 @@
+"""Finds the holds and earlier waiters that were in the way of one wait."""
+
+from lockd.server.reports.blame import Blame, milliseconds
+from lockd.server.reports.source import Selection, Source
+from lockd.server.reports.spans import Claim, Period, Scope, Span
+from lockd.server.reports.steps import Steps, batches, smallest
+from lockd_client.proto import lockd_pb2 as pb
+
+
+def blockers(source: Source, request: pb.BlockersRequest, visible: Scope, limit: int) -> Steps[pb.BlockersResponse]:
+    """Returns who was in the way of the requested wait, looking only at the `visible` locks."""
+    began_ms = min(request.began_ms, source.now_ms)
+    began_unix_ms = source.calendar.unix_ms(began_ms)
+    of_name = Selection(source, Scope(name=request.name), Period(began_ms, began_ms + 1))
+    yield from of_name.load()
+    found = yield from _find(of_name, request)
+    yield from of_name.discard()
+    if found is None:
+        return pb.BlockersResponse(coverage=source.coverage(began_unix_ms, began_unix_ms))
+
+    # The waiters ahead can lead to any other lock, so all visible locks are read.
+    selection = Selection(source, visible, Period(began_ms, max(found.ended_ms, began_ms + 1)))
+    yield from selection.load()
+    wait = yield from _find(selection, request)
+    if wait is None:  # The name is above the caller's prefixes, and the wait was not for a tree lock.
+        return pb.BlockersResponse(coverage=source.coverage(began_unix_ms, began_unix_ms))
+    response = pb.BlockersResponse(
+        coverage=source.coverage(began_unix_ms, source.calendar.unix_ms(wait.ended_ms)),
+        wait=source.message(wait, next(claim for claim in wait.claims if claim.name == request.name)),
+    )
+    yield from _add_holders(response, selection, wait, limit)
+    yield from _add_ahead(response, selection, wait, limit)
+    yield from selection.discard()
+    return response
+
+
+def _find(selection: Selection, request: pb.BlockersRequest) -> Steps[Span | None]:
+    """Returns the requested wait. If several match, it returns the longest."""
+    found: list[Span] = []
+    for waits in batches(selection.waits):
+        for wait in waits:
+            is_match = wait.began_ms == request.began_ms and wait.labels.owner == request.owner
+            if is_match and any(claim.name == request.name for claim in wait.claims):
+                found.append(wait)
+        yield
+    return max(found, key=lambda wait: wait.ended_ms, default=None)
+
+
+def _add_holders(response: pb.BlockersResponse, selection: Selection, wait: Span, limit: int) -> Steps[None]:
+    yield from Blame(selection, only=wait).run()
+    holders: list[Span] = []
+    caused = 0
+    for holds in batches(selection.holds):
+        holders += [hold for hold in holds if hold.caused]
+        caused += sum(hold.caused for hold in holds)
+        yield
+    response.total_holders = len(holders)
+    response.unattributed_ms = wait.ended_ms - wait.began_ms - milliseconds(caused)
+    for hold in (yield from smallest(holders, limit, lambda hold: (-hold.caused, hold.token))):
+        response.holders.append(selection.source.message(hold, _contending(hold, wait)))
+        response.holders[-1].caused_wait_ms = milliseconds(hold.caused)
+        yield
+
+
+def _add_ahead(response: pb.BlockersResponse, selection: Selection, wait: Span, limit: int) -> Steps[None]:
+    ahead: list[Span] = []
+    for other in selection.waits:
+        if other.began_ms < wait.began_ms < other.ended_ms and _contending(other, wait):
+            ahead.append(other)
+        yield
+    response.total_ahead = len(ahead)
+    for other in (yield from smallest(ahead, limit, lambda other: (other.began_ms, other.ended_ms))):
+        response.ahead.append(selection.source.message(other, _contending(other, wait)))
+        yield
+
+
+def _contending(span: Span, wait: Span) -> Claim | None:
+    """Returns the first claim of a span that contends with the wait, if there is one."""
+    return next((claim for claim in span.claims if any(map(claim.contends_with, wait.claims))), None)

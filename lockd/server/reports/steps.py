@@ -1,0 +1,99 @@
+"""Runs a long computation in short steps in the node's worker thread, within limits of time and memory.
+
+A computation is a generator that yields whenever it can be paused. Moving it to a thread is not enough, because the
+event loop would then wait for the GIL after every system call. Between two steps, the loop has the GIL to itself.
+"""
+
+import time
+from bisect import insort
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import islice
+from operator import itemgetter
+from typing import Any, TypeAlias, TypeVar, cast
+
+from lockd.access.errors import Refused
+from lockd.access.validation import invalid
+from lockd.raft.ports import Offload
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[None, None, T]
+
+STEP_S = 0.001
+"""A step ends at the first pause after this time."""
+
+BATCH = 128
+"""A computation handles about this many items between two pauses."""
+
+CPU_MAX_S = 20
+MEMORY_MAX_BYTES = 256 * 2**20
+
+
+class Memory:
+    """Keeps an estimate of the memory that one computation uses."""
+
+    def __init__(self) -> None:
+        self._used = 0
+
+    def add(self, size: int) -> None:
+        """Counts this many more bytes. Raises Refused if the total exceeds the limit."""
+        self._used += size
+        if self._used > MEMORY_MAX_BYTES:
+            raise _too_large(f"{MEMORY_MAX_BYTES // 2**20} MiB of memory")
+
+
+def _too_large(limit: str) -> Refused:
+    problem = f"select more history than fits in the limit of {limit}; use a longer prefix or a shorter period"
+    return invalid("prefix and period", problem)
+
+
+async def run(steps: Steps[T], offload: Offload) -> T:
+    """Runs a computation to its end and returns its result. Raises Refused if it needs too much CPU time."""
+    results: list[T] = []
+
+    def step() -> float:
+        cpu_before, until = time.thread_time(), time.perf_counter() + STEP_S
+        try:
+            next(steps)
+            while time.perf_counter() < until:
+                next(steps)
+        except StopIteration as stop:
+            results.append(stop.value)
+        return time.thread_time() - cpu_before
+
+    used_s = 0.0
+    while not results:
+        if used_s > CPU_MAX_S:
+            raise _too_large(f"{CPU_MAX_S} s of CPU time")
+        used_s += cast(float, await offload(step))
+    return results[0]
+
+
+def batches(items: Iterable[T], size: int = BATCH) -> Iterator[list[T]]:
+    """Splits the items into lists, so that the caller can pause after each."""
+    left = iter(items)
+    while batch := list(islice(left, size)):
+        yield batch
+
+
+def smallest(items: Iterable[T], count: int, key: Callable[[T], Any]) -> Steps[list[T]]:
+    """Returns the `count` items with the smallest keys in ascending order, as heapq.nsmallest() does without pauses."""
+    best: list[tuple[Any, T]] = []
+    for batch in batches(items if count else ()):
+        for item in batch:
+            rank = key(item)
+            if len(best) < count or rank < best[-1][0]:
+                insort(best, (rank, item), key=itemgetter(0))
+                del best[count:]
+        yield
+    return [item for _, item in best]
+
+
+def discard(items: list[Any] | dict[Any, Any]) -> Steps[None]:
+    """Empties a large collection. Freeing all its items at once would hold the GIL for tens of milliseconds."""
+    while items:
+        if isinstance(items, list):
+            del items[-8 * BATCH :]
+        else:
+            for _ in range(min(len(items), BATCH)):
+                items.popitem()
+        yield

@@ -1,0 +1,202 @@
+"""Arranges the spans of a period in rows, and merges those that are too short or too many to draw."""
+
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from lockd.server.reports.source import Selection
+from lockd.server.reports.spans import Claim, Claims, Period, Span
+from lockd.server.reports.steps import Steps, batches, discard, smallest
+from lockd_client.proto import lockd_pb2 as pb
+
+BARS_MAX = 8_000
+"""A response has at most this many spans and groups of merged spans."""
+
+BAR_BYTES = 300
+"""A row whose bars are larger than this on average gets fewer of them, so that a response stays below 3 MB."""
+
+ROW_BYTES = 300
+"""The estimated memory for one row, apart from its spans."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Layout:
+    """Says which rows a timeline has, and how finely they are drawn. The two filters must be case-folded."""
+
+    by_owner: bool
+    name_contains: str
+    owner_contains: str
+    offset: int
+    limit: int
+    columns: int
+
+
+class _Lane(Struct, gc=False):
+    """Holds either the holds or the waits of one row."""
+
+    spans: list[Span]
+    total_ms: int = 0
+
+
+class _Cell(Struct, gc=False):
+    """Sums up spans that began close together. The times are clipped to the period."""
+
+    first: Span
+    began_ms: int
+    ended_ms: int
+    count: int = 0
+    total_ms: int = 0
+    failures: int = 0
+
+
+def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]:
+    """Returns one page of the rows of the selected spans."""
+    holds = yield from _lanes(selection, selection.holds, layout)
+    waits = yield from _lanes(selection, selection.waits, layout)
+    for labels in batches(waits):
+        holds.update({label: _Lane([]) for label in labels if label not in holds})
+        yield
+    empty = _Lane([])
+
+    def rank(label: str) -> tuple[int, int, str]:
+        return -waits.get(label, empty).total_ms, -holds[label].total_ms, label
+
+    response = pb.TimelineResponse(total_rows=len(holds))
+    lanes: list[tuple[pb.TimelineRow, list[Span]]] = []
+    for label in (yield from smallest(holds, layout.offset + layout.limit, rank))[layout.offset :]:
+        held, waited = holds[label], waits.get(label, empty)
+        row = response.rows.add(
+            label=label,
+            holds=len(held.spans),
+            held_ms=held.total_ms,
+            waits=len(waited.spans),
+            waited_ms=waited.total_ms,
+        )
+        lanes += [(row, held.spans), (row, waited.spans)]
+
+    # The short lanes come first, so that the bars that they do not need are left for the long ones.
+    lanes.sort(key=lambda lane: len(lane[1]))
+    bars_left = BARS_MAX
+    for index, (row, spans) in enumerate(lanes):
+        bars_left -= yield from _draw(selection, layout, row, spans, bars_left // (len(lanes) - index))
+    for row in response.rows:
+        row.spans.sort(key=lambda span: span.began_ms)
+        row.merged.sort(key=lambda merged: merged.began_unix_ms)
+        response.merged_spans += row.holds + row.waits - len(row.spans)
+        yield
+    yield from discard(holds)
+    yield from discard(waits)
+    return response
+
+
+def _lanes(selection: Selection, spans: list[Span], layout: Layout) -> Steps[dict[str, _Lane]]:
+    """Groups the spans that pass the filters by the label of their row."""
+    lanes: dict[str, _Lane] = {}
+    time_of = selection.period.time_of
+    claims: Claims = ()
+    names: set[str] = set()
+    for batch in batches(spans):
+        for span in batch:
+            if span.claims is not claims:
+                claims = span.claims
+                names = {claim.name for claim in claims if layout.name_contains in claim.name.casefold()}
+            if not names or (layout.owner_contains and layout.owner_contains not in span.labels.owner.casefold()):
+                continue
+            for label in (span.labels.owner,) if layout.by_owner else names:
+                lane = lanes.get(label)
+                if lane is None:
+                    selection.source.memory.add(ROW_BYTES)
+                    lane = lanes[label] = _Lane([])
+                lane.spans.append(span)
+                lane.total_ms += time_of(span)
+        yield
+    return lanes
+
+
+def _draw(selection: Selection, layout: Layout, row: pb.TimelineRow, spans: list[Span], allowed: int) -> Steps[int]:
+    """Adds the spans of one lane to its row as at most `allowed` bars, and returns how much of that it has used."""
+    source, period = selection.source, selection.period
+    column_ms = max(1, (period.until_ms - period.from_ms) // layout.columns)
+    bars = allowed
+    while True:
+        single, cells = yield from _merge(spans, period, column_ms, bars)
+        messages: list[pb.Span] = []
+        size = 0
+        for span in single:
+            messages.append(source.message(span, _claim_shown(span, row.label, layout)))
+            size += messages[-1].ByteSize()
+            yield
+        if size <= allowed * BAR_BYTES or bars == 1:
+            break
+        bars //= 2
+    row.spans.extend(messages)
+    for cell in cells:
+        row.merged.add(
+            kind=pb.SPAN_WAIT if cell.first.is_wait else pb.SPAN_HOLD,
+            began_unix_ms=source.calendar.unix_ms(cell.began_ms),
+            ended_unix_ms=source.calendar.unix_ms(cell.ended_ms),
+            count=cell.count,
+            total_ms=cell.total_ms,
+            failures=cell.failures,
+        )
+        yield
+    return min(allowed, max(len(single), size // BAR_BYTES) + len(cells))
+
+
+def _claim_shown(span: Span, label: str, layout: Layout) -> Claim:
+    """Returns the claim that represents a span in the row with this label."""
+    if layout.by_owner:
+        return next(claim for claim in span.claims if layout.name_contains in claim.name.casefold())
+    return next(claim for claim in span.claims if claim.name == label)
+
+
+def _merge(spans: list[Span], period: Period, column_ms: int, bars: int) -> Steps[tuple[list[Span], list[_Cell]]]:
+    """Reduces spans to at most this many bars. Returns the spans that stay single, and the groups of the others.
+
+    Spans that are at least one column long stay single, longest first. The others are grouped by the column in which
+    they begin, and neighbouring columns are joined until the groups fit.
+    """
+    from_ms, until_ms = period
+    long: list[Span] = []
+    for batch in batches(spans):
+        long += [span for span in batch if span.ended_ms - span.began_ms >= column_ms]
+        yield
+    room = bars if len(spans) <= bars else bars // 2
+    single = yield from smallest(long, room, lambda span: -period.time_of(span))
+    kept = set(single)
+    cells: dict[int, _Cell] = {}
+    for batch in batches(spans):
+        for span in batch:
+            if span in kept:
+                continue
+            began_ms = span.began_ms if span.began_ms > from_ms else from_ms
+            ended_ms = span.ended_ms if span.ended_ms < until_ms else until_ms
+            column = (began_ms - from_ms) // column_ms
+            cell = cells.get(column)
+            if cell is None:
+                cell = cells[column] = _Cell(span, began_ms, ended_ms)
+            cell.began_ms = began_ms if began_ms < cell.began_ms else cell.began_ms
+            cell.ended_ms = ended_ms if ended_ms > cell.ended_ms else cell.ended_ms
+            cell.count += 1
+            cell.total_ms += ended_ms - began_ms
+            cell.failures += span.end != pb.EVENT_RELEASED and ended_ms < until_ms and span.failed
+        yield
+    while len(cells) > bars - len(single):
+        cells = yield from _join_neighbours(cells)
+    single += [cell.first for cell in cells.values() if cell.count == 1]
+    return single, [cell for cell in cells.values() if cell.count > 1]
+
+
+def _join_neighbours(cells: dict[int, _Cell]) -> Steps[dict[int, _Cell]]:
+    """Joins the cells of each pair of columns, which halves the resolution."""
+    joined: dict[int, _Cell] = {}
+    for batch in batches(cells.items()):
+        for column, cell in batch:
+            other = joined.setdefault(column // 2, cell)
+            if other is not cell:
+                other.began_ms, other.ended_ms = min(other.began_ms, cell.began_ms), max(other.ended_ms, cell.ended_ms)
+                other.count += cell.count
+                other.total_ms += cell.total_ms
+                other.failures += cell.failures
+        yield
+    return joined
