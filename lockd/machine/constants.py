@@ -1,6 +1,6 @@
 """Defines the state machine's constants. Replicas must agree on them, so changing one requires a new version."""
 
-VERSION = 5
+VERSION = 6
 """The newest state machine version that this code implements. A node refuses an epoch with a higher version."""
 
 RECORD_KEEP_MS = 300_000
@@ -25,6 +25,7 @@ HOLDERS_REPORTED_MAX = 32
 
 NAMES_PER_REQUEST_MAX = 64
 QUOTAS_MAX = 1_000
+SLOTS_MAX = 4_096
 LOCK_DELAY_MAX_MS = 60_000
 CYCLE_SEARCH_MAX = 20_000
 """Deadlock detection gives up after this many steps, and the request is then allowed to wait."""

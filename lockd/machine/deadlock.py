@@ -1,5 +1,8 @@
 """Detects deadlocks, so that a request whose wait would close a cycle of agents can be refused.
 
+This search applies while every waiter is for plain locks, and a cycle is therefore proof of a deadlock. wait_graph.py
+handles the other cases.
+
 An agent waits for everyone who blocks one of its requests: the incompatible holders of a lock, and the incompatible
 waiters ahead of it in the queue. The search follows the queue only up to and including the nearest waiter that has an
 agent and wants the lock exclusively, because that waiter already waits for those further ahead.
@@ -11,25 +14,36 @@ whose Cancel is still in flight) is followed like any other, and does not close 
 
 from collections.abc import Iterator
 
-from lockd.machine.commands import Acquire, Agent, Key, Mode, Want
+from lockd.machine.commands import Agent, Key, Mode, Want
 from lockd.machine.constants import CYCLE_SEARCH_MAX
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Link, Waiter
+from lockd.machine.wants import CONFLICTS
 
 
 class SearchTooLong(Exception):
     """Deadlock detection exceeded CYCLE_SEARCH_MAX steps, so it is unknown whether there is a cycle."""
 
 
-def find_cycle(state: State, command: Acquire) -> tuple[Link, ...]:
-    """Returns the deadlock cycle that the request would close by waiting, or an empty tuple if there is none.
+class Budget:
+    """Counts the steps of a search."""
+
+    def __init__(self) -> None:
+        self._steps_left = CYCLE_SEARCH_MAX
+
+    def spend(self, steps: int) -> None:
+        """Uses up some steps, and raises SearchTooLong if there are not enough."""
+        self._steps_left -= steps
+        if self._steps_left < 0:
+            raise SearchTooLong
+
+
+def find_cycle(state: State, request: Waiter) -> tuple[Link, ...]:
+    """Returns the deadlock cycle that a new request would close by waiting, or an empty tuple if there is none.
 
     The first link is the request's own. Raises SearchTooLong if the search exceeds its limit.
     """
-    requester = Agent(command.request.key.caller, command.session, command.agent)
-    if not command.agent or not state.of_agent(requester).holds:
-        return ()
-    return _Search(state, requester).run(command)
+    return _Search(state, Agent(request.key.caller, request.session, request.agent)).run(request)
 
 
 class _Search:
@@ -42,10 +56,10 @@ class _Search:
         self._todo: list[Agent] = []
         self._queues: dict[str, tuple[list[Key], dict[Key, int]]] = {}
         self._closing: tuple[Agent, Link] | None = None
-        self._steps_left = CYCLE_SEARCH_MAX
+        self._budget = Budget()
 
-    def run(self, command: Acquire) -> tuple[Link, ...]:
-        if self._follow(self._requester, command.owner, command.wants, None):
+    def run(self, request: Waiter) -> tuple[Link, ...]:
+        if self._follow(self._requester, request.owner, request.wants, None):
             return self._cycle()
         while self._todo:
             agent = self._todo.pop()
@@ -61,7 +75,7 @@ class _Search:
         """
         for want in wants:
             for blocker in self._blockers(want, key):
-                self._step(1)
+                self._budget.spend(1)
                 other = blocker.agent_id
                 link = Link(owner, agent.session, agent.name, want.name)
                 if other == self._requester and isinstance(blocker, Hold):
@@ -75,13 +89,13 @@ class _Search:
     def _blockers(self, want: Want, key: Key | None) -> Iterator[Hold | Waiter]:
         """Yields the holds and waiters that block the waiter with this key, or a new waiter if `key` is None."""
         lock = self._state.lock(want.name)
-        for token, mode in lock.holders.items():
-            if Mode.EXCLUSIVE in (mode, want.mode):
-                yield self._state.holds[token]
+        for held in self._state.locks.enclosing(want):
+            if held.mode in CONFLICTS[want.mode]:
+                yield from map(self._state.holds.__getitem__, held.holders)
         keys, positions = self._queue(want.name)
         for position in range(positions[key] if key else len(keys), 0, -1):
             ahead = keys[position - 1]
-            is_exclusive = ahead in lock.exclusives
+            is_exclusive = ahead in lock.queues.get(Mode.EXCLUSIVE, ())
             if is_exclusive or want.mode is Mode.EXCLUSIVE:
                 yield self._state.waiters[ahead]
             if is_exclusive and self._state.waiters[ahead].agent:
@@ -90,14 +104,9 @@ class _Search:
     def _queue(self, name: str) -> tuple[list[Key], dict[Key, int]]:
         if name not in self._queues:
             keys = list(self._state.lock(name).queue)
-            self._step(len(keys))
+            self._budget.spend(len(keys))
             self._queues[name] = keys, {key: position for position, key in enumerate(keys)}
         return self._queues[name]
-
-    def _step(self, steps: int) -> None:
-        self._steps_left -= steps
-        if self._steps_left < 0:
-            raise SearchTooLong
 
     def _cycle(self) -> tuple[Link, ...]:
         """Builds the cycle that was found, by walking back from its closing link to the requesting agent."""

@@ -6,7 +6,17 @@ acknowledgements are collected in a mark, which replaces the records that it cov
 
 from collections.abc import Collection
 
-from lockd.machine.commands import CLIENT, CLIENT_ID, NONE_ANSWERED, SEQUENCE, Answered, Key, QuotaResource, Request
+from lockd.machine.commands import (
+    CLIENT,
+    CLIENT_ID,
+    NONE_ANSWERED,
+    SEQUENCE,
+    Answered,
+    Key,
+    QuotaResource,
+    Request,
+    Want,
+)
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
     Cancelled,
@@ -14,6 +24,7 @@ from lockd.machine.outcomes import (
     Deadlock,
     Granted,
     HeldByOther,
+    HoldBusy,
     Lost,
     NotHeld,
     Opened,
@@ -25,12 +36,14 @@ from lockd.machine.outcomes import (
     Refusal,
     Released,
     SessionEnded,
+    SizeSet,
     TimedOut,
+    TooFewSlots,
     UpgradeRefused,
     Withdrawn,
 )
 from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record
-from lockd.machine.transaction import Transaction
+from lockd.machine.transaction import Transaction, granted, split_names
 
 
 def look_up(txn: Transaction, request: Request) -> Refusal | Record | None:
@@ -99,9 +112,9 @@ def replay(txn: Transaction, record: Record) -> Outcome:
                 return SessionEnded()
             return Opened(lease.id, txn.state.remaining_ms(lease.id), lease.ttl_ms)
         case "HeldByOther":
-            return HeldByOther(txn.conflict(record.names))
+            return HeldByOther(txn.conflict(record.names, record.trees, own=record.token))
         case "TimedOut":
-            return TimedOut(txn.conflict(record.names))
+            return TimedOut(txn.conflict(record.names, record.trees))
         case "NotHeld":
             return NotHeld(txn.conflict(record.names).holders)
         case "Deadlock":
@@ -118,6 +131,12 @@ def replay(txn: Transaction, record: Record) -> Outcome:
         case "QuotaSet":
             prefix, identity = record.names
             return QuotaSet(record.count > 0, txn.state.quota_usage(QuotaKey(prefix, identity)))
+        case "TooFewSlots":
+            return TooFewSlots(record.names[0], record.count, record.token)
+        case "SizeSet":
+            return SizeSet(record.count)
+        case "HoldBusy":
+            return HoldBusy()
         case "SessionEnded":
             return SessionEnded()
         case "Withdrawn":
@@ -132,7 +151,7 @@ def _replay_grant(txn: Transaction, record: Record) -> Outcome:
     hold = state.holds.get(record.token)
     if hold is None or (hold.lease and state.leases[hold.lease].ending):
         return Lost(record.token)
-    return Granted(hold.token, state.remaining_ms(hold.lease), count=hold.count)
+    return granted(state, hold)
 
 
 def record_outcome(
@@ -144,6 +163,7 @@ def record_outcome(
     count: int = 0,
     names: tuple[str, ...] = (),
     cycle: tuple[Link, ...] = (),
+    trees: tuple[str, ...] = (),
 ) -> Outcome:
     """Records the outcome of a request so that retries can be answered, and returns the outcome.
 
@@ -151,8 +171,15 @@ def record_outcome(
     """
     kind = type(outcome)
     until_ms = 0 if kind is Granted or kind is Queued else txn.record_expiry_ms
-    txn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms))
+    txn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms, trees))
     return outcome
+
+
+def record_conflict(txn: Transaction, request: Request, wants: tuple[Want, ...], *, own: int = 0) -> Outcome:
+    """Refuses a request that may not wait, and reports what blocks its wants, other than the hold `own`."""
+    names, trees = split_names(wants)
+    refusal = HeldByOther(txn.conflict(names, trees, own=own))
+    return record_outcome(txn, request, refusal, token=own, names=names, trees=trees)
 
 
 # -- sets of acknowledged sequence numbers

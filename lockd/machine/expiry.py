@@ -87,7 +87,7 @@ def _expire_delays(txn: Transaction) -> None:
     state, left = txn.state, WAITERS_PER_ENTRY
     while left and (due := state.delay_deadlines.due(txn.now)) is not None:
         left -= 1
-        txn.end_delay(state.delays[DelayKey(due[0], Mode[due[1]])])
+        txn.end_delay(state.delays[DelayKey(due[0], Mode[due[1]], due[2])])
 
 
 def _expire_leases(txn: Transaction) -> None:

@@ -1,12 +1,17 @@
 """Checks the invariants that the state must satisfy after every log entry."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Protocol
 
 from lockd.machine import tables as t
-from lockd.machine.commands import Key, Mode
-from lockd.machine.index.locks import NO_DEPENDENTS, Index
+from lockd.machine.commands import Key, Mode, Slots, Want
+from lockd.machine.constants import SLOTS_MAX
+from lockd.machine.index.locks import Locks
 from lockd.machine.index.quota_usage import QuotaCounter, QuotaCounters
+from lockd.machine.index.rows import NO_DEPENDENTS, Index
+from lockd.machine.index.slots import slot_set
+from lockd.machine.wants import CONFLICTS, EXCLUSIVE_MODES, SHARED_MODES
 
 
 class Tables(Protocol):
@@ -27,19 +32,16 @@ class Tables(Protocol):
 
 def violations(state: Tables, index: Index) -> Iterator[str]:
     """Yields a description of each invariant that the tables or their index violate."""
-    yield from _holds_invariants(state, index)
+    yield from _holds_invariants(state)
     yield from _waiters_invariants(state, index)
     yield from _others_invariants(state, index)
-    wants = [want for hold in state.holds.values() for want in hold.wants]
-    wants += [want for waiter in state.waiters.values() for want in waiter.wants]
-    names = {want.name for want in wants} | {delay.name for delay in state.delays.values()}
-    if list(index.locks.names) != sorted(names) or set(index.locks.by_name) != names:
-        yield "the name index differs from the locks"
+    yield from _conflicts(state, index.locks)
+    yield from _index_invariants(state, index.locks)
     if state.quota_counters != _recount(state):
         yield "the quota counters differ from the locks"
 
 
-def _holds_invariants(state: Tables, index: Index) -> Iterator[str]:
+def _holds_invariants(state: Tables) -> Iterator[str]:
     for token, hold in state.holds.items():
         if token != hold.token or not 0 < token <= state.scalars.last_token:
             yield f"hold {token} has a token that was never issued"
@@ -49,10 +51,57 @@ def _holds_invariants(state: Tables, index: Index) -> Iterator[str]:
             yield f"hold {token} names lease {hold.lease}, which is of another kind"
         if hold.count < 1:
             yield f"hold {token} has a count of {hold.count}"
-    for name, lock in index.locks.by_name.items():
-        modes = list(lock.holders.values())
-        if Mode.EXCLUSIVE in modes and len(modes) > 1:
-            yield f"{name!r} is held exclusively and by another hold"
+
+
+def _conflicts(state: Tables, locks: Locks) -> Iterator[str]:
+    """Checks that no two holds or lock delays conflict."""
+    for table in locks.names, locks.trees:
+        for name, lock in table.by_name.items():
+            modes = [*lock.holders.values(), *[key.mode for key in lock.delays]]
+            if not EXCLUSIVE_MODES.isdisjoint(modes) and len(modes) > 1:
+                yield f"{name!r} is held exclusively and by another hold"
+            elif any(mode is not lock.mode for mode in modes):
+                yield f"{name!r} is held in different modes"
+            for tree in locks.trees.above(name) if lock.mode else ():
+                is_conflict = tree is not lock and tree.mode and lock.mode in CONFLICTS[tree.mode]
+                if is_conflict and tree.holders and lock.holders and len(tree.holders | lock.holders) > 1:
+                    yield f"{name!r} is held beneath the tree lock {tree.name!r}"
+    taken = defaultdict[str, list[int]](list)
+    for hold in state.holds.values():
+        for slots in hold.slots:
+            taken[slots.name] += slots.held
+    for delay in state.delays.values():
+        if delay.slots:
+            taken[delay.name] += delay.slots
+    for name, numbers in taken.items():
+        if len(set(numbers)) < len(numbers):
+            yield f"a slot of {name!r} is held twice"
+        elif locks.names.by_name[name].semaphore.taken != slot_set(numbers):
+            yield f"the slot index of {name!r} differs from its holds"
+
+
+def _index_invariants(state: Tables, locks: Locks) -> Iterator[str]:
+    taken = {want for hold in state.holds.values() for want in hold.wants}
+    taken |= {Want(delay.name, delay.mode) for delay in state.delays.values()}
+    awaited = {want for waiter in state.waiters.values() for want in waiter.wants}
+    read = {want for want in taken if want.mode in SHARED_MODES}
+    for table in locks.names, locks.trees:
+        sets = (table.written, taken - read), (table.read, read), (table.awaited, awaited)
+        expected = [sorted({name for name, mode in wants if locks.table(mode) is table}) for _, wants in sets]
+        if [list(names) for names, _ in sets] != expected or set(table.by_name) != set().union(*expected):
+            yield "the name index differs from the locks"
+
+
+def slots_problem(row: t.Hold | t.Waiter) -> str:
+    """Describes what is wrong with the slots of a stored row, if anything. Such a row cannot be indexed."""
+    is_listed = [name for name, mode in row.wants if mode is Mode.SLOTS] == [slots.name for slots in row.slots]
+    is_valid = is_listed and all(_is_valid(slots, is_held=isinstance(row, t.Hold)) for slots in row.slots)
+    return "" if is_valid else f"request {row.key} has invalid slots"
+
+
+def _is_valid(slots: Slots, *, is_held: bool) -> bool:
+    in_range = 0 < slots.take <= SLOTS_MAX and max((slots.limit - 1, *slots.held)) < SLOTS_MAX
+    return in_range and len(slots.held) == (slots.take if is_held else 0)
 
 
 def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
@@ -66,7 +115,7 @@ def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
         record = state.records.get(key)
         if record is None or record.outcome != "Queued" or record.until_ms:
             yield f"waiter {key} has no lasting request record"
-    for name, lock in index.locks.by_name.items():
+    for name, lock in (*index.locks.names.by_name.items(), *index.locks.trees.by_name.items()):
         if list(lock.queue.values()) != sorted(lock.queue.values()):
             yield f"the queue of {name!r} is out of order"
 

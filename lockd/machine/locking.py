@@ -1,18 +1,16 @@
-"""Applies the commands that acquire, release, cancel, withdraw and renew locks."""
+"""Applies the commands that acquire, release, cancel, withdraw, renew and ask for locks."""
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Acquire, Agent, Cancel, Mode, QuotaResource, Release, Renew, Withdraw
-from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX
-from lockd.machine.deadlock import SearchTooLong, find_cycle
-from lockd.machine.dedup import is_answered, look_up, record_outcome, replay, replay_final
+from lockd.machine import blocking, wait_graph
+from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, QuotaResource, Release, Renew, Withdraw
+from lockd.machine.dedup import is_answered, look_up, record_conflict, record_outcome, replay, replay_final
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
     Cancelled,
     Deadlock,
     EventKind,
-    Granted,
-    HeldByOther,
+    HoldAsked,
     NotHeld,
     Outcome,
     Passed,
@@ -26,28 +24,27 @@ from lockd.machine.outcomes import (
     Withdrawn,
 )
 from lockd.machine.quotas import check_quotas
+from lockd.machine.semaphores import check_bounds, record_too_few
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, NodeKey, Record, Waiter
-from lockd.machine.transaction import Transaction
-from lockd.machine.validation import DURATION_MAX_MS, check_ttl
+from lockd.machine.tables import LATEST, Asked, Hold, NodeKey, Record, Waiter
+from lockd.machine.transaction import Transaction, granted
+from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_ttl, check_wants
+from lockd.machine.wants import PLAIN_MODES, covers
 
 # -- Acquire
 
 
 def validate_acquire(command: Acquire) -> str:
     """Returns the reason why an Acquire must not enter the log, or an empty string if it is valid."""
-    names = {name for name, _ in command.wants}
-    if not 0 < len(command.wants) <= NAMES_PER_REQUEST_MAX or len(names) < len(command.wants) or "" in names:
-        return f"wants: must be 1 to {NAMES_PER_REQUEST_MAX} different names"
+    if problem := check_wants(command):
+        return problem
     if command.session and command.ttl_ms:
         return "ttl_ms: must be 0 in a session"
     if command.wait_ms > DURATION_MAX_MS:
         return f"wait_ms: {command.wait_ms} is above {DURATION_MAX_MS}"
-    if command.lock_delay_ms > LOCK_DELAY_MAX_MS:
-        return f"lock_delay_ms: {command.lock_delay_ms} is above {LOCK_DELAY_MAX_MS}"
     if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         return "reentrant: requires a session, an agent and one name"
-    return check_ttl(command.ttl_ms)
+    return check_lock_delay(command.lock_delay_ms) or check_ttl(command.ttl_ms)
 
 
 def acquire(txn: Transaction, command: Acquire) -> Outcome:
@@ -93,33 +90,46 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     state, request = txn.state, command.request
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
-    if command.reentrant and command.session and (held := _held_by(state, command)) is not None:
-        return _reenter(txn, command, held)
+    if command.reentrant and command.session and (outcome := _reenter(txn, command)):
+        return outcome
+    if command.slots and (too_few := check_bounds(state, command.slots)):
+        return record_too_few(txn, request, too_few)
     if _is_free(state, command):
-        if state.quotas and (refusal := check_quotas(txn, request, QuotaResource.HOLDS, command.wants)):
-            return refusal
-        hold = txn.grant(command, request.key, txn.now, by_name=command.by_name)
-        return record_outcome(txn, request, Granted(hold.token, state.remaining_ms(hold.lease)), token=hold.token)
+        return _grant(txn, command, LATEST, {})
+    waiter = _new_waiter(txn, command)
+    verdict = wait_graph.examine(state, waiter, may_wait=bool(command.wait_ms))
+    if horizon := verdict.passes.pop(waiter.key, 0):
+        waiter = replace(waiter, passes=horizon)
+        if not blocking.is_blocked(state.locks, waiter.wants, waiter.slots, horizon):
+            return _grant(txn, command, horizon, verdict.passes)
     if not command.wait_ms:
-        names = tuple([name for name, _ in command.wants])
-        return record_outcome(txn, request, HeldByOther(txn.conflict(names)), names=names)
+        return record_conflict(txn, request, command.wants)
     if state.quotas and (refusal := check_quotas(txn, request, QuotaResource.WAITERS, command.wants)):
         return refusal
-    unchecked = False
-    try:
-        if cycle := find_cycle(state, command):
-            return record_outcome(txn, request, Deadlock(cycle), cycle=cycle)
-    except SearchTooLong:
-        unchecked = True
-    return _enqueue(txn, command, unchecked=unchecked)
+    if verdict.cycle:
+        return record_outcome(txn, request, Deadlock(verdict.cycle), cycle=verdict.cycle)
+    txn.let_pass(verdict.passes)
+    state.set_scalars(last_arrival=waiter.arrival)
+    state.put_waiter(waiter)
+    txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
+    return record_outcome(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
 
 
-def _enqueue(txn: Transaction, command: Acquire, *, unchecked: bool) -> Outcome:
-    state = txn.state
-    arrival = state.scalars.last_arrival + 1
-    state.set_scalars(last_arrival=arrival)
-    waiter = Waiter(
-        arrival=arrival,
+def _grant(txn: Transaction, command: Acquire, horizon: int, passes: dict[Key, int]) -> Outcome:
+    """Grants a new request that nothing blocks, unless that would exceed a quota. `passes` is for other waiters."""
+    state, request = txn.state, command.request
+    if state.quotas and (refusal := check_quotas(txn, request, QuotaResource.HOLDS, command.wants)):
+        return refusal
+    if passes:
+        txn.let_pass(passes)
+    hold = txn.grant(command, request.key, txn.now, horizon, by_name=command.by_name)
+    return record_outcome(txn, request, granted(state, hold), token=hold.token)
+
+
+def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
+    """Returns the row that the request gets if it waits."""
+    return Waiter(
+        arrival=txn.state.scalars.last_arrival + 1,
         key=command.request.key,
         wants=command.wants,
         session=command.session,
@@ -134,64 +144,60 @@ def _enqueue(txn: Transaction, command: Acquire, *, unchecked: bool) -> Outcome:
         call=command.call,
         attempt=command.attempt or 1,
         parked_ms=txn.now,
+        slots=command.slots,
     )
-    state.put_waiter(waiter)
-    txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
-    return record_outcome(txn, command.request, Queued(_position(state, waiter), unchecked))
 
 
 def _is_free(state: State, command: Acquire) -> bool:
-    """Returns whether no hold, lock delay or waiter conflicts with any lock of the request."""
+    """Returns whether nothing blocks a new request. For unused plain names, it leaves the lazy index alone."""
     for name, mode in command.wants:
-        lock = state.lock(name)
-        if lock is NO_LOCK:
-            continue
-        waiters_ahead = lock.queue if mode is Mode.EXCLUSIVE else lock.exclusives
-        if waiters_ahead or not lock.admits(mode):
-            return False
+        if mode not in PLAIN_MODES or state.lock(name) is not NO_LOCK or (state.trees and state.trees_above(name)):
+            return not blocking.is_blocked(state.locks, command.wants, command.slots)
     return True
 
 
 def _position(state: State, waiter: Waiter) -> int:
-    """Returns how many waiters are ahead of this one, summed over all its queues.
+    """Returns how many waiters are ahead of this one, summed over its queues and those of the trees above it.
 
     It counts from the tail of each queue, which is fast for a new waiter.
     """
-    position = 0
-    for name, _ in waiter.wants:
-        queue = state.lock(name).queue
-        behind = 0
-        for arrival in reversed(queue.values()):
-            if arrival <= waiter.arrival:
-                break
-            behind += 1
-        position += len(queue) - behind - 1
+    position, horizon = 0, waiter.horizon
+    for want in waiter.wants:
+        for lock in state.locks.enclosing(want):
+            position += len(lock.queue)
+            for arrival in reversed(lock.queue.values()):
+                if arrival < horizon:
+                    break
+                position -= 1
     return position
 
 
 # -- re-entrancy
 
 
-def _held_by(state: State, command: Acquire) -> Hold | None:
-    """Returns the hold that the requesting agent already has on the requested lock in its session, if any."""
-    agent = Agent(command.request.key.caller, command.session, command.agent)
-    return _hold_of(state, agent, command.wants[0].name)
+def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
+    """Re-enters a hold of the agent that covers the request, or returns None if the agent does not hold the lock.
+
+    The request is refused if the agent holds the lock in a weaker mode, or has too few of its slots.
+    """
+    state, (want,) = txn.state, command.wants
+    held = state.of_agent(Agent(command.request.key.caller, command.session, command.agent)).holds.keys()
+    tokens = {token for lock in state.locks.enclosing(want) for token in lock.holders.keys() & held}
+    mine = [state.holds[token] for token in sorted(tokens)]
+    for hold in mine:
+        if covers(hold.wants, hold.slots, want, command.slots):
+            counted = replace(hold, count=hold.count + 1)
+            state.put_hold(counted)
+            return record_outcome(txn, command.request, granted(state, counted), token=hold.token)
+    return record_outcome(txn, command.request, UpgradeRefused(mine[0].token), token=mine[0].token) if mine else None
 
 
 def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
-    holders = state.lock(name).holders
-    return next((state.holds[token] for token in state.of_agent(agent).holds if token in holders), None)
-
-
-def _reenter(txn: Transaction, command: Acquire, hold: Hold) -> Outcome:
-    """Re-enters a hold that the agent already has, unless the request would upgrade it from shared to exclusive."""
-    name, mode = command.wants[0]
-    if mode is Mode.EXCLUSIVE and txn.state.lock(name).holders[hold.token] is Mode.SHARED:
-        return record_outcome(txn, command.request, UpgradeRefused(hold.token), token=hold.token)
-    counted = replace(hold, count=hold.count + 1)
-    txn.state.put_hold(counted)
-    granted = Granted(hold.token, txn.state.remaining_ms(hold.lease), count=counted.count)
-    return record_outcome(txn, command.request, granted, token=hold.token)
+    """Returns the agent's hold on a lock name, or else its hold on the tree with that prefix."""
+    for lock in state.lock(name), state.tree(name):
+        if tokens := lock.holders.keys() & state.of_agent(agent).holds.keys():
+            return state.holds[min(tokens)]
+    return None
 
 
 def _release_once(txn: Transaction, hold: Hold, *, reason: str = "") -> int:
@@ -203,7 +209,7 @@ def _release_once(txn: Transaction, hold: Hold, *, reason: str = "") -> int:
     return 0
 
 
-# -- Release, Cancel, Withdraw, Renew
+# -- Release, Cancel, Withdraw, Renew, Ask
 
 
 def release(txn: Transaction, command: Release) -> Outcome:
@@ -233,7 +239,7 @@ def _hold_to_release(state: State, command: Release) -> Hold | None:
     if command.session:
         return _hold_of(state, Agent(caller, command.session, command.agent), command.name)
     hold = state.holds.get(command.token)
-    if hold is None or (command.name and command.token not in state.lock(command.name).holders):
+    if hold is None or (command.name and all(name != command.name for name, _ in hold.wants)):
         return None
     return hold if command.force or hold.key.caller == caller else None
 
@@ -249,6 +255,8 @@ def cancel(txn: Transaction, command: Cancel) -> Outcome:
     elif record.outcome == "Queued":
         txn.end_wait(state.waiters[command.key], Cancelled(), "cancelled")
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
+        if hold.replaces and hold.key == command.key:
+            return granted(state, hold)  # a Convert or TakeOver cannot be undone
         txn.expire_record(replace(record, outcome="Cancelled"))
         _release_once(txn, hold, reason="cancelled")
     return Cancelled()
@@ -284,3 +292,15 @@ def renew(txn: Transaction, command: Renew) -> Outcome:
     if deadline_ms >= lease.deadline_ms:
         state.put_lease(replace(lease, deadline_ms=deadline_ms, ttl_ms=command.ttl_ms))
     return Renewed(state.remaining_ms(lease.id))
+
+
+def ask(txn: Transaction, command: Ask) -> Outcome:
+    """Marks a hold as asked for, unless it already is."""
+    hold = txn.state.holds.get(command.token)
+    if hold is None:
+        return NotHeld()
+    asked = hold.asked
+    if asked is None:
+        asked = Asked(command.reason, command.owner, command.caller, txn.now)
+        txn.mark_asked(hold, asked)
+    return HoldAsked(asked)

@@ -7,8 +7,8 @@ from enum import Enum
 
 from msgspec import Struct
 
-from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Want
-from lockd.machine.tables import Hold, Link, Waiter
+from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Slots, Want
+from lockd.machine.tables import Asked, Hold, Link, Waiter
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):
@@ -31,6 +31,10 @@ class Holder(Struct, frozen=True, gc=False, kw_only=True):
     """The number of locks that were granted together in this hold."""
     identity: str = ""
     """The authenticated caller that acquired the hold. It is empty if authentication is disabled."""
+    tree: str = ""
+    """The prefix of a tree lock. If the caller asked about a name beneath it, `name` is that name."""
+    slots: Slots | None = None
+    asked: Asked | None = None
 
 
 class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
@@ -48,6 +52,10 @@ class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
     reason: str
     metadata: tuple[tuple[str, str], ...]
     identity: str = ""
+    tree: str = ""
+    slots: Slots | None = None
+    arrival: int = 0
+    passes: int = 0
 
 
 class Conflict(Struct, frozen=True, gc=False):
@@ -69,6 +77,9 @@ class Granted(Struct, frozen=True, gc=False):
     waited_ms: int = 0
     """The cluster time between the entry that queued this attempt and the entry that granted it."""
     count: int = 1
+    wants: tuple[Want, ...] = ()
+    """The locks of the hold. They are reported only if it has slots or has replaced another hold."""
+    slots: tuple[Slots, ...] = ()
 
 
 class Queued(Struct, frozen=True, gc=False):
@@ -100,6 +111,14 @@ class UpgradeRefused(Struct, frozen=True, gc=False):
     """The request was refused because its agent holds the lock shared and tried to re-enter it exclusively."""
 
     token: int
+
+
+class TooFewSlots(Struct, frozen=True, gc=False):
+    """The request takes more slots of a semaphore than it may use. `bound` is 0 if the semaphore has no size."""
+
+    name: str
+    take: int
+    bound: int
 
 
 class SessionEnded(Struct, frozen=True, gc=False):
@@ -141,6 +160,38 @@ class NotHeld(Struct, frozen=True, gc=False):
     holders: tuple[Holder, ...] = ()
 
 
+class HoldBusy(Struct, frozen=True, gc=False):
+    """A hold cannot be converted or taken over, because its re-entrancy count is above 1."""
+
+
+class HoldAsked(Struct, frozen=True, gc=False):
+    """The holder has been asked to release its hold. `asked` describes the first such request."""
+
+    asked: Asked
+
+
+class SizeSet(Struct, frozen=True, gc=False):
+    """Reports the size that a semaphore had before a SetSize, or 0 if it had none."""
+
+    previous: int
+
+
+class SizeInfo(Struct, frozen=True, gc=False):
+    """Reports the size of a semaphore, the number of held slots, and the number of waiters for slots."""
+
+    name: str
+    size: int
+    held: int
+    waiters: int
+
+
+class SizePage(Struct, frozen=True, gc=False):
+    """Holds one page of sizes. The next page starts after the name `next`, which is empty on the last page."""
+
+    sizes: tuple[SizeInfo, ...]
+    next: str = ""
+
+
 class Renewed(Struct, frozen=True, gc=False):
     lease_remaining_ms: int
 
@@ -167,6 +218,10 @@ class LockState(Struct, frozen=True, gc=False):
     holders_count: int = 0
     waiters_count: int = 0
     delayed_until_ms: int = 0
+    size: int = 0
+    """The number of slots that an admin has set, or 0."""
+    slots_held: int = 0
+    slots_reserved: int = 0
 
 
 class HoldPage(Struct, frozen=True, gc=False):
@@ -179,6 +234,9 @@ class HoldPage(Struct, frozen=True, gc=False):
 class TokenState(Struct, frozen=True, gc=False):
     is_current: bool
     holders: tuple[Holder, ...] = ()
+    wanted: bool = False
+    """True if the hold is current and blocks a waiter."""
+    asked: Asked | None = None
 
 
 class Registered(Struct, frozen=True, gc=False):
@@ -247,7 +305,7 @@ class QuotaUsage(Struct, frozen=True, gc=False):
 
 
 class OverQuota(Struct, frozen=True, gc=False):
-    """An Acquire or OpenSession was refused because it would exceed this limit of a quota."""
+    """A request was refused because it would exceed this limit of a quota."""
 
     usage: QuotaUsage
 
@@ -310,6 +368,11 @@ Outcome = (
     | OverQuota
     | QuotaSet
     | Quotas
+    | TooFewSlots
+    | HoldBusy
+    | HoldAsked
+    | SizeSet
+    | SizePage
     | Refusal
 )
 
@@ -334,6 +397,7 @@ class EventKind(Enum):
     LEFT = "left"
     """A waiter left the queue without being granted the lock."""
     DELAY_ENDED = "delay ended"
+    ASKED = "asked"
 
     __hash__ = object.__hash__  # Enum.__hash__ is slower, because it is written in Python
 
@@ -349,14 +413,19 @@ class Event(Struct, frozen=True, gc=False):
     owner: str = ""
     session: int = 0
     reason: str = ""
-    """The reason why a waiter left or a hold was broken."""
+    """The reason why a waiter left, or why a hold was broken, replaced or asked for."""
     by: str = ""
-    """The label given by the operator who broke the hold."""
+    """The label given by the caller who broke the hold or asked for it."""
     by_identity: str = ""
-    """The authenticated identity of the operator who broke the hold."""
+    """The authenticated identity of that caller."""
     by_credential: str = ""
     since_ms: int = 0
     """The time at which the wait began (for a grant or a waiter that left), or at which an ended hold was granted."""
+    slots: tuple[Slots, ...] = ()
+    replaces: int = 0
+    """For a grant through Convert or TakeOver, the fencing token of the previous hold."""
+    replaced_by: int = 0
+    """For a release through Convert or TakeOver, the fencing token of the next hold."""
 
 
 class Ended(Struct, frozen=True, gc=False):

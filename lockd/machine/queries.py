@@ -1,14 +1,18 @@
 """Answers the read-only commands about locks. They can also run on a lagging replica, and then return stale data."""
 
 from collections.abc import Iterator
-from itertools import islice
+from heapq import merge
+from itertools import chain, islice, repeat
+from operator import itemgetter
 
-from lockd.machine.commands import CheckToken, Get, IsLocked, ListHolds, Mode
+from lockd.machine import blocking
+from lockd.machine.commands import CheckToken, Get, IsLocked, ListHolds, Mode, Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_PAGE
+from lockd.machine.index.locks import Lock
 from lockd.machine.outcomes import Holder, HoldPage, LockState, TokenState, WaiterInfo
 from lockd.machine.state import State
-from lockd.machine.tables import Waiter
 from lockd.machine.transaction import holder, holders
+from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 
 
 def is_locked(state: State, command: IsLocked) -> LockState:
@@ -20,13 +24,18 @@ def get(state: State, command: Get) -> LockState:
 
 
 def _lock_state(state: State, name: str, *, holders_max: int, waiters_max: int) -> LockState:
-    lock = state.lock(name)
+    """Describes a lock. The trees above it count as holders, waiters and delays of the lock itself."""
+    own, size = state.lock(name), state.sizes.get(name)
+    locks = [*state.trees_above(name), own]
     return LockState(
         holders=tuple(holders(state, name, holders_max)),
-        waiters=tuple(_waiters(state, name, waiters_max)),
-        holders_count=len(lock.holders),
-        waiters_count=len(lock.queue),
-        delayed_until_ms=lock.delayed_until_ms,
+        waiters=tuple(islice(_waiters(state, locks, name), waiters_max)) if waiters_max else (),
+        holders_count=sum([len(lock.holders) for lock in locks]),
+        waiters_count=sum([len(lock.queue) for lock in locks]),
+        delayed_until_ms=max([lock.delayed_until_ms for lock in locks]),
+        size=size.size if size else 0,
+        slots_held=own.semaphore.held,
+        slots_reserved=blocking.reserved_count(state.locks, own) if own.semaphore.requests else 0,
     )
 
 
@@ -34,19 +43,22 @@ def list_holds(state: State, command: ListHolds) -> HoldPage:
     """Returns one page of holds, and optionally of waiters, in order of lock name.
 
     A lock is never split across pages, so a page may exceed its limit by the holds and waiters of its last lock (at
-    most `limit` of each).
+    most `limit` of each). A tree is listed under its prefix, and the trees above the listed prefix come first.
     """
     if command.token:
         return _names_of_hold(state, command)
     found: list[Holder] = []
     waiting: list[WaiterInfo] = []
     last = ""
-    for scanned, name in enumerate(state.names_after(command.prefix, command.after)):
+    above = [tree.name for tree in state.trees_above(command.prefix[:-1]) if tree.name > command.after]
+    for scanned, name in enumerate(chain(above, state.names_after(command.prefix, command.after))):
         if len(found) + len(waiting) >= command.limit or scanned == NAMES_PER_PAGE:
             return HoldPage(tuple(found), tuple(waiting), next=last)
-        found += _matching_holders(state, command, name)
-        if command.with_waiters:
-            waiting += _matching_waiters(state, command, name)
+        locks = [state.tree(name), state.lock(name)] if name.startswith(command.prefix) else [state.tree(name)]
+        found += islice(_matching_holders(state, command, locks), command.limit)
+        if command.with_waiters and any(lock.queue for lock in locks):
+            matching = (each for each in _waiters(state, locks, name) if _matches(command, each.owner, each.mode))
+            waiting += islice(matching, command.limit)
         last = name
     return HoldPage(tuple(found), tuple(waiting))
 
@@ -60,55 +72,52 @@ def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
     if hold is None:
         return HoldPage(())
     wants = [want for want in hold.wants if want.name.startswith(command.prefix) and want.name > command.after]
-    found = [holder(state, hold, name, mode) for name, mode in sorted(wants) if _matches(command, hold.owner, mode)]
-    return HoldPage(tuple(found))
+    matching = sorted(want for want in wants if _matches(command, hold.owner, want.mode))
+    return HoldPage(tuple([holder(state, hold, want, want.name) for want in matching]))
 
 
-def _matching_holders(state: State, command: ListHolds, name: str) -> list[Holder]:
-    held = [(state.holds[token], mode) for token, mode in state.lock(name).holders.items()]
-    found = [(hold, mode) for hold, mode in held if _matches(command, hold.owner, mode)]
-    return [holder(state, hold, name, mode) for hold, mode in found[: command.limit]]
-
-
-def _matching_waiters(state: State, command: ListHolds, name: str) -> list[WaiterInfo]:
-    found: list[WaiterInfo] = []
-    lock = state.lock(name)
-    for position, key in enumerate(lock.queue):
-        if len(found) == command.limit:
-            break
-        waiter = state.waiters[key]
-        mode = Mode.EXCLUSIVE if key in lock.exclusives else Mode.SHARED
-        if _matches(command, waiter.owner, mode):
-            found.append(_waiting(waiter, name, position))
-    return found
+def _matching_holders(state: State, command: ListHolds, locks: list[Lock]) -> Iterator[Holder]:
+    for lock in locks:
+        for token, mode in lock.holders.items():
+            hold = state.holds[token]
+            if _matches(command, hold.owner, mode):
+                yield holder(state, hold, Want(lock.name, mode), lock.name)
 
 
 def _matches(command: ListHolds, owner: str, mode: Mode) -> bool:
-    return command.owner in ("", owner) and command.mode in (None, mode)
+    """Applies the filters of a listing. Slots count as shared, and a tree as exclusive or shared."""
+    is_exclusive = command.mode is Mode.EXCLUSIVE
+    return command.owner in ("", owner) and (command.mode is None or is_exclusive == (mode in EXCLUSIVE_MODES))
 
 
 def check_token(state: State, command: CheckToken) -> TokenState:
-    is_current = command.token in state.lock(command.name).holders
-    return TokenState(is_current, tuple(holders(state, command.name, HOLDERS_REPORTED_MAX)))
+    """Reports whether the token's hold covers the lock, directly or as a tree, and whether anybody wants that hold."""
+    found = tuple(holders(state, command.name, HOLDERS_REPORTED_MAX))
+    if not any(command.token in lock.holders for lock in (*state.trees_above(command.name), state.lock(command.name))):
+        return TokenState(is_current=False, holders=found)
+    hold = state.holds[command.token]
+    return TokenState(is_current=True, holders=found, wanted=blocking.is_wanted(state.locks, hold), asked=hold.asked)
 
 
-def _waiters(state: State, name: str, limit: int) -> Iterator[WaiterInfo]:
-    for position, key in enumerate(islice(state.lock(name).queue, limit)):
-        yield _waiting(state.waiters[key], name, position)
-
-
-def _waiting(waiter: Waiter, name: str, position: int) -> WaiterInfo:
-    mode = next(want.mode for want in waiter.wants if want.name == name)
-    return WaiterInfo(
-        name=name,
-        mode=mode,
-        position=position,
-        owner=waiter.owner,
-        session=waiter.session,
-        agent=waiter.agent,
-        since_ms=waiter.since_ms,
-        until_ms=waiter.until_ms,
-        reason=waiter.reason,
-        metadata=waiter.metadata,
-        identity=waiter.key.caller,
-    )
+def _waiters(state: State, locks: list[Lock], name: str) -> Iterator[WaiterInfo]:
+    """Yields the waiters of these locks as one queue for the lock `name`, in arrival order."""
+    queues = [zip(lock.queue.values(), lock.queue, repeat(lock)) for lock in locks]
+    for position, (_, key, lock) in enumerate(merge(*queues, key=itemgetter(0))):
+        waiter, mode = state.waiters[key], lock.mode_of(key)
+        yield WaiterInfo(
+            name=name,
+            mode=mode,
+            position=position,
+            owner=waiter.owner,
+            session=waiter.session,
+            agent=waiter.agent,
+            since_ms=waiter.since_ms,
+            until_ms=waiter.until_ms,
+            reason=waiter.reason,
+            metadata=waiter.metadata,
+            identity=waiter.key.caller,
+            tree=lock.name if mode in TREE_MODES else "",
+            slots=slots_of(waiter.slots, lock.name),
+            arrival=waiter.arrival,
+            passes=waiter.passes,
+        )

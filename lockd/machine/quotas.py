@@ -12,7 +12,7 @@ from lockd.machine.constants import QUOTAS_MAX
 from lockd.machine.dedup import look_up, record_outcome, replay_final
 from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, Refusal
 from lockd.machine.state import State
-from lockd.machine.tables import Quota, QuotaKey
+from lockd.machine.tables import Hold, Quota, QuotaKey
 from lockd.machine.transaction import Transaction
 
 QUOTA_MAX = 2**32 - 1
@@ -64,8 +64,19 @@ def check_quotas(
     """
     state, caller = txn.state, request.key.caller
     needed = Counter(state.quota_counters.applicable(caller, wants) if wants else [QuotaKey("", caller)])
+    return _check(txn, request, counts, needed)
+
+
+def check_replacement(txn: Transaction, request: Request, old: Hold, wants: tuple[Want, ...]) -> Outcome | None:
+    """Returns OverQuota if replacing a hold would add more to a quota on holds than it has room for."""
+    applicable = txn.state.quota_counters.applicable
+    added = Counter(applicable(request.key.caller, wants)) - Counter(applicable(old.key.caller, old.wants))
+    return _check(txn, request, QuotaResource.HOLDS, added)
+
+
+def _check(txn: Transaction, request: Request, counts: QuotaResource, needed: Counter[QuotaKey]) -> Outcome | None:
     for key, more in needed.items():
-        for usage in state.quota_usage(key):
+        for usage in txn.state.quota_usage(key):
             if usage.counts is counts and usage.used + more > usage.most:
                 names = (usage.prefix, usage.identity, counts.name)
                 return record_outcome(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)

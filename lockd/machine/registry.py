@@ -30,7 +30,9 @@ def unregister(txn: Transaction, command: Unregister) -> Outcome:
 
 def _is_in_use(state: State, entry: RegistryEntry) -> bool:
     """Returns whether a client entry owns a hold or waiter, or whether the lock of a resource entry is in use."""
-    return state.owns_anything(entry.name) if entry.kind is RegistryKind.CLIENT else not state.lock(entry.name).is_idle
+    if entry.kind is RegistryKind.CLIENT:
+        return state.owns_anything(entry.name)
+    return not state.lock(entry.name).is_idle or entry.name in state.trees
 
 
 def list_registered(state: State, command: ListRegistered) -> Registered:

@@ -7,7 +7,7 @@ functions return the additional cost of its names, strings and lists.
 
 from collections.abc import Iterable
 
-from lockd.machine.tables import Credential, Hold, Lease, Link, Mark, Record, RegistryEntry, Waiter
+from lockd.machine.tables import Asked, Credential, Delay, Hold, Lease, Link, Mark, Record, RegistryEntry, Size, Waiter
 
 ROW_BYTES = {
     "leases": 720,
@@ -20,6 +20,7 @@ ROW_BYTES = {
     "registry": 300,
     "credentials": 700,
     "quotas": 1500,
+    "sizes": 300,
 }
 """The fixed cost of one row in bytes, by table."""
 
@@ -27,14 +28,31 @@ _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
 """The cost in bytes of one lock name in a hold, in a waiter, and in any other row."""
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
+_SEMAPHORE, _SLOT, _ASKED = 1_300, 40, 250
 
 
 def of_hold(hold: Hold) -> int:
-    return len(hold.wants) * _HELD + _of_request(hold)
+    """Returns the cost of a hold without its `asked` field, which is set later."""
+    size = len(hold.wants) * _HELD + _of_request(hold)
+    if hold.slots or hold.heir:
+        size += sum([_SEMAPHORE + slots.take * _SLOT for slots in hold.slots]) + _string_bytes((hold.heir,))
+    return size
+
+
+def of_asked(asked: Asked | None) -> int:
+    return _ASKED + _string_bytes((asked.reason, asked.by, asked.by_identity)) if asked else 0
+
+
+def of_delay(delay: Delay) -> int:
+    return _SEMAPHORE + len(delay.slots) * _SLOT if delay.slots else 0
+
+
+def of_size(size: Size) -> int:
+    return _string_bytes((size.name,))
 
 
 def of_waiter(waiter: Waiter) -> int:
-    return len(waiter.wants) * _WAITED_FOR + _of_request(waiter)
+    return len(waiter.wants) * _WAITED_FOR + len(waiter.slots) * _SEMAPHORE + _of_request(waiter)
 
 
 def _of_request(row: Hold | Waiter) -> int:
@@ -51,9 +69,10 @@ def _of_request(row: Hold | Waiter) -> int:
 
 
 def of_record(record: Record) -> int:
-    if not (record.names or record.cycle):
+    names = record.names + record.trees
+    if not (names or record.cycle):
         return 0
-    return len(record.names) * _NAMED + _string_bytes(record.names) + sum(map(_of_link, record.cycle))
+    return len(names) * _NAMED + _string_bytes(names) + sum(map(_of_link, record.cycle))
 
 
 def _of_link(link: Link) -> int:

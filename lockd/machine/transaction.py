@@ -4,10 +4,16 @@ An operation that may unblock a waiter marks the lock as dirty. grant_waiters() 
 order.
 """
 
+from collections.abc import Iterator
+from itertools import chain, islice
+from typing import Any
+
 from msgspec.structs import replace
 
-from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Want
+from lockd.machine import blocking
+from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Slots, Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
+from lockd.machine.index.locks import Lock
 from lockd.machine.outcomes import (
     Answer,
     Applied,
@@ -21,7 +27,8 @@ from lockd.machine.outcomes import (
     TimedOut,
 )
 from lockd.machine.state import State
-from lockd.machine.tables import Delay, Hold, Lease, Mark, Record, Waiter
+from lockd.machine.tables import LATEST, Asked, Delay, Hold, Lease, Mark, Record, Waiter
+from lockd.machine.wants import TREE_MODES, slots_of
 
 
 class Transaction:
@@ -39,8 +46,8 @@ class Transaction:
         self.answers: list[Answer] = []
         self._events: list[Event] = []
         self._ended: list[Ended] = []
-        self.dirty: dict[str, None] = {}
-        """The names of the locks whose waiters may have been unblocked since the last grant_waiters()."""
+        self.dirty: dict[Want, None] = {}
+        """The wants that have stopped blocking since the last grant_waiters(). Waiters that overlap them are tried."""
         scalars = state.scalars
         self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
         """These counters are written back to the state by finish()."""
@@ -59,8 +66,15 @@ class Transaction:
     def emit(self, kind: EventKind, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
         """Appends an event about a hold or waiter, and returns it. `token` is 0 for a waiter."""
         revision = self._revision = self._revision + 1
-        event = Event(revision, kind, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms)
+        event = Event(
+            revision, kind, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms, row.slots
+        )
         self._events.append(event)
+        return event
+
+    def _amend_event(self, **fields: Any) -> Event:
+        """Sets further fields of the last event, and returns it."""
+        event = self._events[-1] = replace(self._events[-1], **fields)
         return event
 
     def expire_record(self, record: Record) -> None:
@@ -69,17 +83,22 @@ class Transaction:
 
     # -- holds
 
-    def grant(self, row: Acquire | Waiter, key: Key, since_ms: int, *, by_name: bool = False) -> Hold:
-        """Creates a hold for a request that arrived at `since_ms`. Only the request's own call may
-        deliver the grant.
-        """
+    def new_lease(self, ttl_ms: int) -> int:
+        """Creates the lease of a single hold, and returns its ID."""
+        id = self.last_lease = self.last_lease + 1
+        self.state.put_lease(Lease(id=id, deadline_ms=self.now + ttl_ms, ttl_ms=ttl_ms))
+        return id
+
+    def grant(
+        self, row: Acquire | Waiter, key: Key, since_ms: int, horizon: int = LATEST, *, by_name: bool = False
+    ) -> Hold:
+        """Creates a hold for a request that arrived at `since_ms`. Only the request's own call may deliver it."""
         state = self.state
         token = self._last_token = self._last_token + 1
         assert token <= TOKEN_MAX, "fencing tokens are exhausted"
         lease = row.session
         if not lease and row.ttl_ms:
-            lease = self.last_lease = self.last_lease + 1
-            state.put_lease(Lease(id=lease, deadline_ms=self.now + row.ttl_ms, ttl_ms=row.ttl_ms))
+            lease = self.new_lease(row.ttl_ms)
         hold = Hold(
             token,
             key,
@@ -95,105 +114,127 @@ class Transaction:
             row.call,
             1,
             by_name,
+            row.slots and blocking.choose_slots(state.locks, row.slots, horizon),
         )
         state.put_hold(hold)
         self.emit(EventKind.GRANTED, hold, token, hold.reason, since_ms)
         return hold
 
-    def end_hold(self, hold: Hold, kind: EventKind, *, reason: str = "", by: Release | None = None) -> None:
-        """Ends a hold and its own lease, and starts the expiry of its request records.
+    def replace_hold(self, old: Hold, new: Hold, reason: str) -> Hold:
+        """Ends a hold and grants `new` in its place, with the next fencing token. No waiter is served in between."""
+        token = self._last_token = self._last_token + 1
+        assert token <= TOKEN_MAX, "fencing tokens are exhausted"
+        hold = replace(new, token=token, replaces=old.token, acquired_ms=self.now)
+        self.end_hold(old, EventKind.RELEASED, reason=reason, successor=hold)
+        self.state.put_hold(hold)
+        self.emit(EventKind.GRANTED, hold, token, hold.reason, self.now)
+        self._amend_event(replaces=old.token)
+        return hold
+
+    def mark_asked(self, hold: Hold, asked: Asked) -> None:
+        self.state.put_hold(replace(hold, asked=asked))
+        self.emit(EventKind.ASKED, hold, hold.token, asked.reason, hold.acquired_ms)
+        self._amend_event(by=asked.by, by_identity=asked.by_identity)
+
+    def end_hold(
+        self, hold: Hold, kind: EventKind, *, reason: str = "", by: Release | None = None, successor: Hold | None = None
+    ) -> None:
+        """Ends a hold and its own lease, unless a successor keeps that, and starts the expiry of its request records.
 
         If the hold expired or was broken, its lock delay begins.
         """
         state = self.state
         with_session = hold.session > 0 and state.leases[hold.session].ending
         state.drop_hold(hold)
-        if hold.lease and not hold.session:
+        if hold.lease and not hold.session and not (successor and successor.lease == hold.lease):
             state.drop_lease(state.leases[hold.lease])
         for record in state.records_of_hold(hold):
             self.expire_record(record)
         if hold.lock_delay_ms and kind in (EventKind.EXPIRED, EventKind.BROKEN):
-            until_ms = self.now + hold.lock_delay_ms
-            for name, mode in hold.wants:
-                if until_ms > state.lock(name).delays.get(mode, 0):
-                    state.put_delay(Delay(name, mode, until_ms))
+            self._begin_delays(hold)
         if state.waiters:
-            for name, _ in hold.wants:
-                if state.lock(name).queue:
-                    self.dirty[name] = None
+            for want in hold.wants:
+                if self._may_be_awaited(want):
+                    self.dirty[want] = None
         event = self.emit(kind, hold, hold.token, reason, hold.acquired_ms)
         if by:
-            identity = by.request.key.caller
-            event = self._events[-1] = replace(event, by=by.owner, by_identity=identity, by_credential=by.credential)
+            event = self._amend_event(by=by.owner, by_identity=by.request.key.caller, by_credential=by.credential)
+        elif successor:
+            event = self._amend_event(replaced_by=successor.token)
         self._ended.append(Ended(hold, event, with_session))
+
+    def _may_be_awaited(self, want: Want) -> bool:
+        state = self.state
+        if want.mode in TREE_MODES or state.lock(want.name).queue:
+            return True
+        return bool(state.trees) and any(tree.queue for tree in state.trees_above(want.name))
+
+    def _begin_delays(self, hold: Hold) -> None:
+        for name, mode in hold.wants:
+            slots = slots_of(hold.slots, name)
+            delay = Delay(name, mode, self.now + hold.lock_delay_ms, slots.held if slots else ())
+            present = self.state.delays.get(delay.key)
+            if present is None or delay.until_ms > present.until_ms:
+                self.state.put_delay(delay)
 
     def end_delay(self, delay: Delay) -> None:
         self.state.drop_delay(delay)
-        self.dirty[delay.name] = None
+        want = Want(delay.name, delay.mode)
+        slots = (Slots(delay.name, len(delay.slots), held=delay.slots),) if delay.slots else ()
+        self.dirty[want] = None
         self._revision += 1
-        self._events.append(Event(self._revision, EventKind.DELAY_ENDED, (Want(delay.name, delay.mode),), self.now))
+        self._events.append(Event(self._revision, EventKind.DELAY_ENDED, (want,), self.now, slots=slots))
 
     # -- waiters
 
-    def end_wait(self, waiter: Waiter, outcome: Outcome, reason: str) -> None:
-        """Removes a waiter without granting it, records the outcome, and sends that to the waiting call."""
-        self._dequeue(waiter, type(outcome).__name__, reason)
+    def let_pass(self, passes: dict[Key, int]) -> None:
+        """Gives queued waiters the earlier horizons that a deadlock search chose."""
+        for key, horizon in passes.items():
+            waiter = self.state.waiters[key]
+            self.state.put_waiter(replace(waiter, passes=horizon))
+            self.dirty.update(dict.fromkeys(waiter.wants))
+
+    def end_wait(self, waiter: Waiter, outcome: Outcome, reason: str, **recorded: Any) -> None:
+        """Removes a waiter without granting it, records the outcome, and sends that to the waiting call.
+
+        `recorded` has the fields of the request record from which a retry rebuilds the outcome, if it needs any.
+        """
+        self._dequeue(waiter, reason, outcome=type(outcome).__name__, **recorded)
         self.answer(waiter.call, outcome, waiter.key)
 
     def time_out(self, waiter: Waiter) -> None:
         """Removes a waiter whose wait has timed out, and tells its call which other requests block the locks."""
-        names = self._dequeue(waiter, TimedOut.__name__, "timed out")
-        self.answer(waiter.call, TimedOut(self.conflict(names)), waiter.key)
+        self._dequeue(waiter, "timed out", outcome=TimedOut.__name__)
+        self.answer(waiter.call, TimedOut(self.conflict(*split_names(waiter.wants))), waiter.key)
 
-    def _dequeue(self, waiter: Waiter, outcome: str, reason: str) -> tuple[str, ...]:
+    def _dequeue(self, waiter: Waiter, reason: str, **recorded: Any) -> None:
         state = self.state
         state.drop_waiter(waiter)
-        names = tuple(name for name, _ in waiter.wants)
-        self.expire_record(replace(state.records[waiter.key], outcome=outcome, names=names))
-        self.dirty.update(dict.fromkeys(names))
+        names, trees = split_names(waiter.wants)
+        self.expire_record(replace(state.records[waiter.key], **{"names": names, "trees": trees, **recorded}))
+        self.dirty.update(dict.fromkeys(waiter.wants))
         event = self.emit(EventKind.LEFT, waiter, 0, reason, waiter.since_ms)
         self._ended.append(Ended(waiter, event, with_session=False))
-        return names
 
     # -- the queues
 
     def grant_waiters(self) -> None:
-        """Grants, in arrival order, every waiter on a dirty lock that is no longer blocked.
+        """Grants, in arrival order, every waiter that overlaps a dirty want and is no longer blocked.
 
-        One pass is enough: a grant turns queue positions into holds of the same modes, which unblocks nobody.
+        Only a grant of slots can unblock another waiter, and so needs a further pass (see apply.py).
         """
-        if not self.dirty:
-            return
-        dirty, self.dirty = self.dirty, {}
-        candidates = {arrival: key for name in dirty for key, arrival in self._heads(name)}
-        for arrival in sorted(candidates):
-            waiter = self.state.waiters[candidates[arrival]]
-            if self._is_alive(waiter) and all(self._is_first(want, waiter) for want in waiter.wants):
-                self._grant_waiter(waiter)
+        while self.dirty:
+            state, locks = self.state, self.state.locks
+            dirty, self.dirty = self.dirty, {}
+            awaited = {lock for want in dirty for lock in locks.awaited(want)}
+            candidates = {lock.queue[key]: key for lock in awaited for key in blocking.candidates(locks, lock)}
+            for arrival in sorted(candidates):
+                waiter = state.waiters[candidates[arrival]]
+                if self._is_alive(waiter) and not self._is_blocked(waiter):
+                    self._grant_waiter(waiter)
 
-    def _heads(self, name: str) -> list[tuple[Key, int]]:
-        """Returns the waiters at the head of a lock's queue that its holds and delays do not block.
-
-        They are either one exclusive waiter, or all the shared waiters before the first exclusive one.
-        """
-        lock = self.state.lock(name)
-        heads: list[tuple[Key, int]] = []
-        if lock.is_exclusive:
-            return heads
-        for key, arrival in lock.queue.items():
-            if key in lock.exclusives:
-                if not heads and lock.admits(Mode.EXCLUSIVE):
-                    heads.append((key, arrival))
-                break
-            heads.append((key, arrival))
-        return heads
-
-    def _is_first(self, want: Want, waiter: Waiter) -> bool:
-        """Returns whether no hold, lock delay or earlier waiter blocks this waiter on one of its locks."""
-        lock = self.state.lock(want.name)
-        before = lock.queue if want.mode is Mode.EXCLUSIVE else lock.exclusives
-        first = next(iter(before.values()), waiter.arrival)
-        return first >= waiter.arrival and lock.admits(want.mode)
+    def _is_blocked(self, waiter: Waiter) -> bool:
+        return blocking.is_blocked(self.state.locks, waiter.wants, waiter.slots, waiter.horizon)
 
     def _is_alive(self, waiter: Waiter) -> bool:
         return not waiter.session or not self.state.leases[waiter.session].ending
@@ -201,42 +242,71 @@ class Transaction:
     def _grant_waiter(self, waiter: Waiter) -> None:
         state = self.state
         state.drop_waiter(waiter)
-        hold = self.grant(waiter, waiter.key, waiter.since_ms)
+        hold = self.grant(waiter, waiter.key, waiter.since_ms, waiter.horizon)
         state.put_record(replace(state.records[waiter.key], outcome="Granted", token=hold.token))
-        granted = Granted(hold.token, state.remaining_ms(hold.lease), self.now - waiter.parked_ms)
-        self.answer(waiter.call, granted, waiter.key)
+        self.answer(waiter.call, granted(state, hold, self.now - waiter.parked_ms), waiter.key)
+        for slots in waiter.slots:
+            self.dirty[Want(slots.name, Mode.SLOTS)] = None
 
     # -- conflicts
 
-    def conflict(self, names: tuple[str, ...]) -> Conflict:
-        """Describes what blocks these locks: up to HOLDERS_REPORTED_MAX holders, the number of waiters, and the
-        end of the longest lock delay.
+    def conflict(self, names: tuple[str, ...], trees: tuple[str, ...] = (), *, own: int = 0) -> Conflict:
+        """Describes what blocks these lock names and tree prefixes, apart from the hold with the fencing token `own`.
+
+        The result has up to HOLDERS_REPORTED_MAX holders, the number of waiters, and the end of the longest lock delay.
         """
+        state = self.state
         found: list[Holder] = []
         waiters = delayed_until_ms = 0
-        for name in names:
-            lock = self.state.lock(name)
+        for name, lock in chain(_locks_on(state, names), _locks_in(state, trees)):
             waiters += len(lock.queue)
             delayed_until_ms = max(delayed_until_ms, lock.delayed_until_ms)
-            found += holders(self.state, name, HOLDERS_REPORTED_MAX - len(found))
+            others = ((token, mode) for token, mode in lock.holders.items() if token != own)
+            for token, mode in islice(others, HOLDERS_REPORTED_MAX - len(found)):
+                found.append(holder(state, state.holds[token], Want(lock.name, mode), name))
         return Conflict(tuple(found), waiters, delayed_until_ms)
 
 
+def split_names(wants: tuple[Want, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Returns the lock names and the tree prefixes of a request."""
+    names = tuple([name for name, mode in wants if mode not in TREE_MODES])
+    return names, tuple([name for name, mode in wants if mode in TREE_MODES])
+
+
+def _locks_on(state: State, names: tuple[str, ...]) -> Iterator[tuple[str, Lock]]:
+    """Yields each name with the trees above it and with its own lock."""
+    for name in names:
+        for lock in (*state.trees_above(name), state.lock(name)):
+            yield name, lock
+
+
+def _locks_in(state: State, prefixes: tuple[str, ...]) -> Iterator[tuple[str, Lock]]:
+    """Yields the trees above each prefix, and the first locks that are held beneath it, each with the name to show."""
+    for prefix in prefixes:
+        above = state.trees_above(prefix)
+        yield from ((prefix, tree) for tree in above)
+        beneath = (lock for lock in state.locks.occupying(Want(prefix, Mode.EXCLUSIVE_TREE)) if lock not in above)
+        yield from ((lock.name, lock) for lock in islice(beneath, HOLDERS_REPORTED_MAX))
+
+
+def granted(state: State, hold: Hold, waited_ms: int = 0) -> Granted:
+    """Returns the outcome that reports a hold to the request that has it."""
+    wants = hold.wants if hold.slots or hold.replaces else ()
+    return Granted(hold.token, state.remaining_ms(hold.lease), waited_ms, hold.count, wants, hold.slots)
+
+
 def holders(state: State, name: str, limit: int) -> list[Holder]:
-    """Returns up to `limit` holders of a lock, in the order in which they were granted."""
-    found: list[Holder] = []
-    for token, mode in state.lock(name).holders.items():
-        if len(found) >= limit:
-            break
-        found.append(holder(state, state.holds[token], name, mode))
-    return found
+    """Returns up to `limit` holders of a lock: those of the trees above it, and then its own in grant order."""
+    held = ((lock, token, mode) for _, lock in _locks_on(state, (name,)) for token, mode in lock.holders.items())
+    return [holder(state, state.holds[token], Want(lock.name, mode), name) for lock, token, mode in islice(held, limit)]
 
 
-def holder(state: State, hold: Hold, name: str, mode: Mode) -> Holder:
+def holder(state: State, hold: Hold, want: Want, name: str) -> Holder:
+    """Describes one want of a hold. `name` is the want's own name, or a name beneath it if the want is a tree."""
     lease = state.leases.get(hold.lease)
     return Holder(
         name=name,
-        mode=mode,
+        mode=want.mode,
         token=hold.token,
         owner=hold.owner,
         session=hold.session,
@@ -249,4 +319,7 @@ def holder(state: State, hold: Hold, name: str, mode: Mode) -> Holder:
         count=hold.count,
         names=len(hold.wants),
         identity=hold.key.caller,
+        tree=want.name if want.mode in TREE_MODES else "",
+        slots=slots_of(hold.slots, want.name) if hold.slots else None,
+        asked=hold.asked,
     )

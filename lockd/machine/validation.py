@@ -8,6 +8,7 @@ Each check returns a description of the problem, or an empty string. apply.valid
 """
 
 from lockd.machine import commands as c
+from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX, SLOTS_MAX
 
 DURATION_MAX_MS = 2**53
 """The longest valid TTL or wait. Adding it to any clock value still fits in 64 bits."""
@@ -20,6 +21,22 @@ _CLIENT_ID_BYTES = 1 + 16 + 8
 
 def check_ttl(ttl_ms: int) -> str:
     return f"ttl_ms: {ttl_ms} is above {DURATION_MAX_MS}" if ttl_ms > DURATION_MAX_MS else ""
+
+
+def check_lock_delay(delay_ms: int) -> str:
+    return f"lock_delay_ms: {delay_ms} is above {LOCK_DELAY_MAX_MS}" if delay_ms > LOCK_DELAY_MAX_MS else ""
+
+
+def check_wants(command: c.Acquire | c.Convert) -> str:
+    names = {name for name, _ in command.wants}
+    if not 0 < len(command.wants) <= NAMES_PER_REQUEST_MAX or len(names) < len(command.wants) or "" in names:
+        return f"wants: must be 1 to {NAMES_PER_REQUEST_MAX} different names"
+    if [name for name, mode in command.wants if mode is c.Mode.SLOTS] != [slots.name for slots in command.slots]:
+        return "slots: must have one entry for each want of the mode SLOTS"
+    for _, take, limit, held in command.slots:
+        if held or not 0 < take <= SLOTS_MAX or not 0 <= limit <= SLOTS_MAX:
+            return f"slots: take must be 1 to {SLOTS_MAX}, limit 0 to {SLOTS_MAX}, and held empty"
+    return ""
 
 
 def check_request(request: c.Request) -> str:

@@ -3,7 +3,7 @@
 A new command or rule takes effect once its version is in force, which `state.scalars.version` shows. The leader raises
 that version when all members support it (lockd/raft/version_gate.py). A new rule must therefore check the version in
 force, and a new command sets `since` in its row of apply.COMMANDS. A service that proposes such a command checks
-apply.is_in_force() first, and returns an error if it is not.
+apply.required_version() first, and returns an error if that version is not in force.
 """
 
 FIRST = 1
@@ -21,7 +21,10 @@ QUOTAS = 4
 IDENTITY = 5
 """From this version on, the cluster has an ID, elections start with a pre-vote, and replicas compare state digests."""
 
-ON_DEMAND = frozenset({QUOTAS})
+MODES = 6
+"""From this version on, there are semaphores and tree locks, and holds can be converted, taken over and asked for."""
+
+ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.
 """

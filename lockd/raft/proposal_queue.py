@@ -6,10 +6,11 @@ from itertools import compress
 
 import structlog
 
-from lockd.machine.apply import is_in_force
+from lockd.machine.apply import required_version
 from lockd.machine.commands import CallId, Command, Deny
 from lockd.machine.outcomes import Refusal
 from lockd.machine.state import State
+from lockd.machine.versions import FIRST
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
 from lockd.raft.proposals import PRIORITY_QUEUE, RENEWAL_QUEUE, Proposal, split_into_proposals
@@ -174,7 +175,8 @@ def decode_forwarded(commands: Iterable[tuple[bytes, str]], peer: int, state: St
         except CodecError as error:
             log.warning("proposal dropped", peer=peer, error=str(error))
             continue
-        if is_in_force(state, type(command)):  # if not, this leader is behind, and the follower will resend
+        # If the version is not in force, this leader is behind, and the follower will resend the command.
+        if required_version(command) <= max(state.scalars.version, FIRST):
             by_credential.setdefault(credential, []).append(command)
     for credential, decoded in by_credential.items():
         yield from split_into_proposals(decoded, credential, queue_key=credential or f"node {peer}")

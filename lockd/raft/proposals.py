@@ -70,6 +70,8 @@ def weight(command: Command) -> int:
     if type(command) is c.Release:
         return 1
     match command:
+        case c.Convert(wants=wants):
+            return len(wants)
         case c.ListHolds(token=token) if token:
             return 1 + NAMES_PER_REQUEST_MAX // ROWS_PER_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:
@@ -77,7 +79,12 @@ def weight(command: Command) -> int:
         case c.ListHolds(limit=limit):
             is_filtered = bool(command.owner) or command.mode is not None
             return 1 + max(limit, NAMES_PER_PAGE if is_filtered else 0) // ROWS_PER_WEIGHT
-        case c.Get(limit=limit) | c.ListRegistered(limit=limit) | c.ListCredentials(limit=limit):
+        case (
+            c.Get(limit=limit)
+            | c.ListRegistered(limit=limit)
+            | c.ListCredentials(limit=limit)
+            | c.ListSizes(limit=limit)
+        ):
             return 1 + limit // ROWS_PER_WEIGHT
         case c.ListQuotas():
             return 1 + QUOTAS_MAX // ROWS_PER_WEIGHT

@@ -222,6 +222,7 @@ class ModelState:
                 mode=want.mode,
                 position=position,
                 identity=waiter.key.caller,
+                arrival=waiter.arrival,
                 **{field: getattr(waiter, field) for field in WAITING_AS_WAITER},
             )
             for position, (waiter, want) in enumerate(places)

@@ -22,7 +22,7 @@ COMMANDS = get_args(c.Command)
 VALUES = get_args(t.Value)
 _IN_ORDER = (
     (t.Scalars, t.Quota, t.Lease, t.Hold, t.Waiter, t.Delay),
-    (t.Record, t.Mark, t.NodeLease, t.RegistryEntry, t.Credential, t.Member),
+    (t.Record, t.Mark, t.NodeLease, t.RegistryEntry, t.Credential, t.Member, t.Size),
 )
 TABLE_OF = dict(zip((kind for kinds in _IN_ORDER for kind in kinds), t.TABLES, strict=True))
 CALL = c.CallId(1, 7, 1)
@@ -40,6 +40,8 @@ NARROWER = {
     "part": uint32s,
     "version": uint32s,
     "limit": uint32s,
+    "take": uint32s,
+    "size": uint32s,
     "wait_ms": st.integers(-(2**63), 2**63 - 1),
 }
 PLAIN: dict[object, st.SearchStrategy[Any]] = {int: uint64s, str: texts, bytes: blobs, bool: st.booleans()}
@@ -61,6 +63,8 @@ def values(hint: Any, name: str = "") -> st.SearchStrategy[Any]:
     """Returns a Hypothesis strategy for values of this type in a field of this name."""
     if name in NARROWER:
         return NARROWER[name]
+    if name in ("held", "slots") and hint == tuple[int, ...]:
+        return st.lists(uint32s, max_size=3).map(tuple)
     if name == "outcome":
         return st.sampled_from(t.RECORDED)
     if hint in PLAIN:
@@ -88,10 +92,10 @@ def key_of(value: t.Value) -> object:
             return value.id
         case t.Hold():
             return value.token
-        case t.Waiter() | t.Record():
+        case t.Waiter() | t.Record() | t.Delay():
             return value.key
-        case t.Delay():
-            return t.DelayKey(value.name, value.mode)
+        case t.Size():
+            return value.name
         case t.Mark():
             return t.MarkKey(value.caller, value.client)
         case t.NodeLease():
@@ -127,7 +131,7 @@ def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
         parts = get_args(hint)
         return tuple(filled(part, "", numbers) for part in (parts[:1] * 2 if parts[-1] is ... else parts))
     assert issubclass(hint, Enum)
-    return list(hint)[-1]
+    return c.Mode.SHARED if hint is c.Mode else list(hint)[-1]  # packed.txt was written with SHARED
 
 
 # -- round trips
@@ -219,6 +223,9 @@ few_keys = st.one_of(
     st.tuples(st.sampled_from(["records", "waiters"]), st.builds(c.Key, short_texts, short_blobs)),
     st.tuples(st.just("marks"), st.builds(t.MarkKey, short_texts, short_blobs)),
     st.tuples(st.just("delays"), st.builds(t.DelayKey, st.text("\x00\x01", max_size=2), st.sampled_from(c.Mode))),
+    st.tuples(
+        st.just("delays"), st.builds(t.DelayKey, st.text("1", max_size=2), st.just(c.Mode.SLOTS), st.integers(0, 12))
+    ),
     st.tuples(st.just("nodes"), st.builds(t.NodeKey, st.sampled_from([0, 1, 256]), st.sampled_from([0, 1, 256]))),
     st.just(("scalars", None)),
 )
@@ -404,9 +411,9 @@ def test_what_is_no_message_is_a_codec_error(data):
 @pytest.mark.parametrize(
     ("message", "words"),
     [
-        (pb.Command(acquire={"wants": [{"name": "a", "mode": 2}]}), "2 is not a known mode"),
+        (pb.Command(acquire={"wants": [{"name": "a", "mode": 5}]}), "5 is not a known mode"),
         (pb.Command(acquire={"wants": [{"name": "a", "mode": -1}]}), "-1 is not a known mode"),
-        (pb.Command(list_holds={"mode": 2}), "2 is not a known mode"),
+        (pb.Command(list_holds={"mode": 5}), "5 is not a known mode"),
         (pb.Command(register={"kind": 2}), "2 is not a known mode, kind or role"),
         (pb.Command(acquire={"request": {"answered": {"ranges": [1, 3, 5]}}}), "argument 2 is shorter"),
     ],

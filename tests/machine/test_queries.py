@@ -59,6 +59,7 @@ def test_get_lists_holders_and_waiters_in_order(machine):
         reason="why",
         metadata=(("k", "v"),),
         identity="ann",
+        arrival=1,
     )
     assert [(waiting.owner, waiting.mode, waiting.position) for waiting in state.waiters[1:]] == [("dan", SHARED, 1)]
     assert (state.holders_count, state.waiters_count) == (2, 2)

@@ -109,6 +109,7 @@ def busy(replica):
         ),
         c.ChangeMember(call=CALL, after=0, part=0, node=2, disk=2**62, founders=(c.Founder(1, 1),)),
         c.SetQuota(call=CALL, request=request("quota"), prefix="do", bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, 0),)),
+        c.SetSize(call=CALL, request=request("size"), name="gpu", size=4),
         at=300,
     )
     return replica

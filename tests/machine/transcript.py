@@ -138,6 +138,8 @@ class Play:
                 return value.name + "+" * (value.mode is c.Mode.SHARED)
             case Link():
                 return f"{value.agent} waits for {value.name}"
+            case DelayKey(name, mode, 0):
+                return f"{name} {mode.name}"
             case DelayKey() | NodeKey() | MarkKey():
                 return " ".join(map(self._value, value))
             case bytes():

@@ -9,8 +9,8 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from lockd.machine import apply as applying
+from lockd.machine import blocking, dedup, locking
 from lockd.machine import commands as c
-from lockd.machine import dedup, locking
 from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import Record, Waiter
@@ -104,7 +104,7 @@ def a_request_jumps_the_queue() -> Off:
     """A new request is granted whenever the current holds allow it, ahead of waiting requests."""
 
     def barging(state: State, ask: c.Acquire) -> bool:
-        return all(state.lock(name).admits(mode) for name, mode in ask.wants)
+        return not blocking.is_blocked(state.locks, ask.wants, ask.slots, horizon=0)
 
     with patch.object(locking, "_is_free", barging):
         yield
@@ -114,10 +114,10 @@ def a_request_jumps_the_queue() -> Off:
 def a_waiting_set_is_overtaken() -> Off:
     """A waiting set has no place in the queues of free names, so later requests pass it."""
 
-    def alone(self: Transaction, want: c.Want, waiter: Waiter) -> bool:
-        return self.state.lock(want.name).admits(want.mode)
+    def alone(self: Transaction, waiter: Waiter) -> bool:
+        return blocking.is_blocked(self.state.locks, waiter.wants, waiter.slots, horizon=0)
 
-    with patch.object(Transaction, "_is_first", alone):
+    with patch.object(Transaction, "_is_blocked", alone):
         yield
 
 

@@ -135,8 +135,8 @@ class CallerLimits:
 
     def _check_waiters(self, command: c.Acquire) -> None:
         state, limits = self._replica.state, self._limits
-        for name, _ in command.wants:
-            check_limit("waiters_per_name_max", state.waiters_of(name), limits.waiters_per_name_max)
+        for want in command.wants:
+            check_limit("waiters_per_name_max", state.waiters_of(want), limits.waiters_per_name_max)
         if command.session:
             in_session = state.waiters_in(command.session)
             check_limit("waiters_per_session_max", in_session, limits.waiters_per_session_max)

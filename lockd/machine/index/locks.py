@@ -1,74 +1,90 @@
-"""Indexes holds, waiters and lock delays by lock name, and holds and waiters by lease and by agent."""
+"""Indexes holds, waiters and lock delays by lock name and by tree prefix."""
 
-from collections import OrderedDict, defaultdict
-from typing import TypeVar
+from collections import Counter, OrderedDict
+from collections.abc import Iterator, Mapping
 
-from lockd.machine import sizes
-from lockd.machine.commands import Key, Mode
+from lockd.machine.commands import Key, Mode, Slots, Want
 from lockd.machine.index.names import SortedNames
-from lockd.machine.tables import Hold, Waiter
+from lockd.machine.index.slots import Semaphore, slot_set
+from lockd.machine.tables import LATEST, Delay, DelayKey, Hold, Size, Waiter
+from lockd.machine.wants import CONFLICTS, EXCLUSIVE_MODES, SHARED_MODES, TREE_MODES, is_plain
 
-KeyT = TypeVar("KeyT")
+Queue = OrderedDict[Key, int]
+"""A queue has the arrival number of each waiter, by request key in arrival order."""
 
-_EMPTY_QUEUE: OrderedDict[Key, int] = OrderedDict()
-_NO_DELAYS: dict[Mode, int] = {}
-_NO_WAITERS: dict[Key, None] = {}
-"""These empty containers are shared by all objects without waiters or delays, which is most. Never modify them."""
+_EMPTY_QUEUE: Queue = OrderedDict()
+_NO_QUEUES: dict[Mode, Queue] = {}
+_NO_PASSING: dict[Key, int] = {}
+_NO_DELAYS: dict[DelayKey, int] = {}
+_NO_SEMAPHORE = Semaphore()
+"""These empty values are shared by all locks without waiters, delays or slots, which is most. Never modify them."""
 
 
 class Lock:
-    """Tracks the holders, waiters and lock delays of one lock name. It exists only while there are any."""
+    """Tracks the holders, waiters and lock delays of one lock name or one tree. It exists only while there are any."""
 
-    __slots__ = ("delays", "exclusives", "holders", "queue")
+    __slots__ = ("delays", "holders", "mode", "name", "passing", "queue", "queues", "semaphore")
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.mode: Mode | None = None
+        """The mode of all the holds and lock delays, or None if there are none. Different modes never coexist."""
         self.holders: dict[int, Mode] = {}
-        """The mode of each hold, by fencing token in grant order. There is one exclusive hold or any number of shared
-        ones.
-        """
-        self.queue = _EMPTY_QUEUE
-        """The arrival number of each waiter, by request key in arrival order."""
-        self.exclusives = _EMPTY_QUEUE
-        """The part of `queue` that wants the lock exclusively."""
+        """The mode of each hold, by fencing token in grant order."""
         self.delays = _NO_DELAYS
+        """The end time of each lock delay."""
+        self.queue = _EMPTY_QUEUE
+        self.queues = _NO_QUEUES
+        """The part of `queue` that waits for each mode. None of these parts is empty."""
+        self.passing = _NO_PASSING
+        """The horizon of each waiter in `queue` that passes earlier ones."""
+        self.semaphore = _NO_SEMAPHORE
 
     @property
     def is_idle(self) -> bool:
         return not (self.holders or self.queue or self.delays)
 
     @property
-    def is_exclusive(self) -> bool:
-        """Returns whether the lock is held exclusively, or is under the lock delay of an exclusive hold."""
-        alone = len(self.holders) == 1  # an exclusive holder is always the only one
-        return Mode.EXCLUSIVE in self.delays or (alone and Mode.EXCLUSIVE in self.holders.values())
-
-    @property
     def delayed_until_ms(self) -> int:
         return max(self.delays.values(), default=0)
 
-    def enqueue(self, key: Key, arrival: int, mode: Mode) -> None:
-        if self.queue is _EMPTY_QUEUE:
-            self.queue, self.exclusives = OrderedDict(), OrderedDict()
-        self.queue[key] = arrival
-        if mode is Mode.EXCLUSIVE:
-            self.exclusives[key] = arrival
+    def first_conflict(self, mode: Mode) -> int:
+        """Returns the arrival number of the first waiter whose mode conflicts with `mode`, or LATEST."""
+        first, conflicts = LATEST, CONFLICTS[mode]
+        for other, queue in self.queues.items():
+            if other in conflicts:
+                first = min(first, next(iter(queue.values())))
+        return first
 
-    def set_delay(self, mode: Mode, until_ms: int) -> None:
-        if self.delays is _NO_DELAYS:
-            self.delays = {}
-        self.delays[mode] = until_ms
+    def mode_of(self, key: Key) -> Mode:
+        """Returns the mode for which a waiter in the queue is waiting."""
+        return next(mode for mode, queue in self.queues.items() if key in queue)
 
-    def admits(self, mode: Mode) -> bool:
-        """Returns whether the current holds and lock delays are compatible with another hold in this mode."""
-        return not self.is_exclusive if mode is Mode.SHARED else not self.holders and not self.delays
+    def own_semaphore(self) -> Semaphore:
+        """Returns the lock's semaphore in order to change it, and creates it if necessary."""
+        if self.semaphore is _NO_SEMAPHORE:
+            self.semaphore = Semaphore()
+        return self.semaphore
 
 
-class Locks:
-    """Indexes by name all locks that are held, waited for or under a lock delay."""
+NO_LOCK = Lock("")
+"""This shared empty value is returned for a name that has no holds, waiters or delays."""
+
+
+class LockTable:
+    """Finds the locks of one kind, either plain names or trees, by name and by prefix.
+
+    The names are sorted in three sets, so that a tree request finds a conflict without scanning the locks beneath it.
+    """
 
     def __init__(self) -> None:
         self.by_name: dict[str, Lock] = {}
-        self.names = SortedNames()
+        self.written = SortedNames()
+        """The locks with holds or delays that are exclusive or have slots."""
+        self.read = SortedNames()
+        """The locks with shared holds or delays."""
+        self.awaited = SortedNames()
+        """The locks with waiters."""
         self._others: dict[str, Lock] = {}
         """The locks that have had anything other than a single hold. Every other lock has one hold and no waiters."""
 
@@ -76,137 +92,215 @@ class Locks:
         """Returns the lock to which a hold, waiter or delay is about to be added, and creates it if necessary."""
         lock = self.by_name.get(name)
         if lock is None:
-            lock = self.by_name[name] = Lock()
-            self.names.add(name)
+            lock = self.by_name[name] = Lock(name)
             if by_hold:
                 return lock
         self._others[name] = lock
         return lock
 
-    def forget_if_idle(self, name: str) -> None:
-        if self.by_name[name].is_idle:
-            del self.by_name[name]
-            self._others.pop(name, None)
-            self.names.remove(name)
+    def occupy(self, lock: Lock, mode: Mode) -> None:
+        """Notes that a hold or delay was added to the lock."""
+        if lock.mode is None:
+            lock.mode = mode
+            (self.read if mode in SHARED_MODES else self.written).add(lock.name)
+
+    def vacate(self, lock: Lock) -> None:
+        """Notes that a hold or delay was removed from the lock."""
+        if not (lock.holders or lock.delays):
+            (self.read if lock.mode in SHARED_MODES else self.written).remove(lock.name)
+            lock.mode = None
+            if not lock.queue:
+                self._forget(lock.name)
+
+    def enqueue(self, want: Want, waiter: Waiter) -> None:
+        lock = self.get_or_create(want.name)
+        if not lock.queue:
+            lock.queue, lock.queues, lock.passing = OrderedDict(), {}, {}
+            self.awaited.add(want.name)
+        if want.mode not in lock.queues:
+            lock.queues[want.mode] = OrderedDict()
+        lock.queue[waiter.key] = lock.queues[want.mode][waiter.key] = waiter.arrival
+
+    def dequeue(self, want: Want, key: Key) -> None:
+        lock = self.by_name[want.name]
+        del lock.queue[key], lock.queues[want.mode][key]
+        lock.passing.pop(key, None)
+        if not lock.queues[want.mode]:
+            del lock.queues[want.mode]
+        if not lock.queue:
+            self.awaited.remove(want.name)
+            if lock.mode is None:
+                self._forget(want.name)
+
+    def beneath(self, names: SortedNames, prefix: str, *, strictly: bool = False) -> Iterator[Lock]:
+        """Yields the locks in one of the three sets that start with the prefix. `strictly` omits the prefix itself."""
+        for name in names.iter_from(prefix, after=strictly):
+            if not name.startswith(prefix):
+                return
+            yield self.by_name[name]
 
     def count(self, prefix: str) -> tuple[int, int]:
         """Returns the numbers of holds and waiters on the locks with this prefix, without visiting every lock."""
         others = [lock for name, lock in self._others.items() if name.startswith(prefix)]
-        holds = self.names.count(prefix) + sum(len(lock.holders) - 1 for lock in others)
+        holds = self.written.count(prefix) + self.read.count(prefix)
+        holds += sum(len(lock.holders) - 1 for lock in others if lock.mode)
         return holds, sum(len(lock.queue) for lock in others)
 
-
-class Dependents:
-    """Tracks the holds and waiters that belong to one session, lease or agent."""
-
-    __slots__ = ("holds", "waiters")
-
-    def __init__(self) -> None:
-        self.holds: dict[int, None] = {}
-        self.waiters = _NO_WAITERS
-
-    def add_waiter(self, key: Key) -> None:
-        if self.waiters is _NO_WAITERS:
-            self.waiters = {}
-        self.waiters[key] = None
-
-    @property
-    def is_empty(self) -> bool:
-        return not self.holds and not self.waiters
+    def _forget(self, name: str) -> None:
+        del self.by_name[name]
+        self._others.pop(name, None)
 
 
-def dependents_of(index: dict[KeyT, Dependents], key: KeyT) -> Dependents:
-    """Returns the holds and waiters that belong to a lease or agent, and creates an empty entry if there is none."""
-    dependents = index.get(key)
-    if dependents is None:
-        dependents = index[key] = Dependents()
-    return dependents
-
-
-def remove_dependent(index: dict[KeyT, Dependents], key: KeyT, item: int | Key) -> None:
-    """Removes a hold (by fencing token) or a waiter (by request key) from the entry of a lease or agent."""
-    dependents = index[key]
-    if isinstance(item, int):
-        del dependents.holds[item]
-    else:
-        del dependents.waiters[item]
-    if dependents.is_empty:
-        del index[key]
-
-
-NO_LOCK, NO_DEPENDENTS = Lock(), Dependents()
-"""These shared empty values are returned for a lock name, lease or agent that has no holds or waiters."""
-
-
-class Index:
-    """Finds holds and waiters by lock name, lease and agent, and counts them by owner and identity.
-
-    Agents are plain tuples here, because those are faster to create than named ones.
-    """
+class TreeTable(LockTable):
+    """Holds the tree locks, and also finds those above a name, with one look-up for each length of their prefixes."""
 
     def __init__(self) -> None:
-        self.locks = Locks()
-        self.leases: dict[int, Dependents] = {}
-        self.agents: dict[tuple[str, int, str], Dependents] = {}
-        self.owners: dict[str, int] = {}
-        """The number of holds and waiters of each owner label that has any."""
-        self.names_held: defaultdict[str, int] = defaultdict(int)
-        self.names_awaited: defaultdict[str, int] = defaultdict(int)
-        """These count the locks that each identity holds and waits for. A new quota starts from these counts."""
-        self.bytes = 0
-        """The bytes taken by the names and strings of holds and waiters, in addition to the fixed cost of each row."""
+        super().__init__()
+        self._counts: Counter[int] = Counter()
+        """The number of trees for each length of prefix."""
+        self._lengths: list[int] = []
+
+    def above(self, name: str) -> list[Lock]:
+        """Returns the trees that contain this name, outermost first."""
+        found = []
+        for length in self._lengths:
+            if length > len(name):
+                break
+            if tree := self.by_name.get(name[:length]):
+                found.append(tree)
+        return found
+
+    def get_or_create(self, name: str, *, by_hold: bool = False) -> Lock:
+        if name not in self.by_name:
+            self._count(len(name), 1)
+        return super().get_or_create(name, by_hold=by_hold)
+
+    def _forget(self, name: str) -> None:
+        super()._forget(name)
+        self._count(len(name), -1)
+
+    def _count(self, length: int, change: int) -> None:
+        self._counts[length] += change
+        if self._counts[length] <= 1:
+            self._lengths = sorted(+self._counts)
+
+
+class Locks:
+    """Indexes all locks that are held, waited for or under a lock delay, and finds the ones that overlap a want."""
+
+    def __init__(self, sizes: Mapping[str, Size]) -> None:
+        """`sizes` is the state's live table of semaphore sizes."""
+        self.names, self.trees, self.sizes = LockTable(), TreeTable(), sizes
+        self.special_waiters: set[Key] = set()
+        """The waiters that wait for slots or a tree, or that pass other waiters."""
+
+    # -- reading
+
+    def table(self, mode: Mode) -> LockTable:
+        return self.trees if mode in TREE_MODES else self.names
+
+    def bound(self, slots: Slots) -> int:
+        """Returns how many of a semaphore's slots a request may use, or 0 if neither it nor an admin gave a number."""
+        size = self.sizes.get(slots.name)
+        return min(slots.limit or size.size, size.size) if size else slots.limit
+
+    def enclosing(self, want: Want) -> list[Lock]:
+        """Returns the trees above a want, outermost first, and then the want's own lock if it is in use."""
+        found = self.trees.above(want.name)
+        if want.mode not in TREE_MODES and (lock := self.names.by_name.get(want.name)):
+            found.append(lock)
+        return found
+
+    def occupying(self, want: Want) -> Iterator[Lock]:
+        """Yields the locks whose holds or delays conflict with a want."""
+        conflicts = CONFLICTS[want.mode]
+        for lock in self.enclosing(want):
+            if lock.mode in conflicts:
+                yield lock
+        if want.mode in TREE_MODES:
+            for table in self.names, self.trees:
+                yield from table.beneath(table.written, want.name, strictly=table is self.trees)
+                if want.mode in EXCLUSIVE_MODES:
+                    yield from table.beneath(table.read, want.name, strictly=table is self.trees)
+
+    def awaited(self, want: Want) -> Iterator[Lock]:
+        """Yields the locks that overlap a want and have waiters, in any mode."""
+        for lock in self.enclosing(want):
+            if lock.queue:
+                yield lock
+        if want.mode in TREE_MODES:
+            for table in self.names, self.trees:
+                yield from table.beneath(table.awaited, want.name, strictly=table is self.trees)
+
+    def count(self, prefix: str) -> tuple[int, int]:
+        """Returns the numbers of holds and waiters on the names and trees that start with the prefix."""
+        names, trees = self.names.count(prefix), self.trees.count(prefix)
+        return names[0] + trees[0], names[1] + trees[1]
+
+    # -- changing
 
     def add_hold(self, hold: Hold) -> None:
         """Indexes a new hold. Holds must be added in the order of their fencing tokens."""
-        self.bytes += sizes.of_hold(hold)
         for name, mode in hold.wants:
-            self.locks.get_or_create(name, by_hold=True).holders[hold.token] = mode
-        if hold.lease:
-            dependents_of(self.leases, hold.lease).holds[hold.token] = None
-        if hold.agent:
-            dependents_of(self.agents, (hold.key.caller, hold.session, hold.agent)).holds[hold.token] = None
-        self.owners[hold.owner] = self.owners.get(hold.owner, 0) + 1
-        self.names_held[hold.key.caller] += len(hold.wants)
+            table = self.table(mode)
+            lock = table.get_or_create(name, by_hold=True)
+            lock.holders[hold.token] = mode
+            table.occupy(lock, mode)
+        for slots in hold.slots:
+            semaphore = self.names.by_name[slots.name].own_semaphore()
+            semaphore.taken |= slot_set(slots.held)
+            semaphore.held += slots.take
 
     def remove_hold(self, hold: Hold) -> None:
-        self.bytes -= sizes.of_hold(hold)
-        for name, _ in hold.wants:
-            del self.locks.by_name[name].holders[hold.token]
-            self.locks.forget_if_idle(name)
-        if hold.lease:
-            remove_dependent(self.leases, hold.lease, hold.token)
-        if hold.agent:
-            remove_dependent(self.agents, (hold.key.caller, hold.session, hold.agent), hold.token)
-        self._disown(hold.owner)
-        self.names_held[hold.key.caller] -= len(hold.wants)
+        for slots in hold.slots:
+            semaphore = self.names.by_name[slots.name].semaphore
+            semaphore.taken &= ~slot_set(slots.held)
+            semaphore.held -= slots.take
+        for name, mode in hold.wants:
+            table = self.table(mode)
+            lock = table.by_name[name]
+            del lock.holders[hold.token]
+            table.vacate(lock)
 
     def add_waiter(self, waiter: Waiter) -> None:
-        """Indexes a new waiter, and appends it to the queue of each lock that it wants."""
-        self.bytes += sizes.of_waiter(waiter)
+        """Appends a new waiter to the queue of each lock that it wants."""
+        for want in waiter.wants:
+            self.table(want.mode).enqueue(want, waiter)
+        for slots in waiter.slots:
+            self.names.by_name[slots.name].own_semaphore().add_request(waiter.key, slots)
+        if waiter.passes:
+            self.note_passing(waiter)
+        elif not is_plain(waiter.wants):
+            self.special_waiters.add(waiter.key)
+
+    def note_passing(self, waiter: Waiter) -> None:
+        """Notes that a queued waiter now passes earlier ones."""
+        self.special_waiters.add(waiter.key)
         for name, mode in waiter.wants:
-            self.locks.get_or_create(name).enqueue(waiter.key, waiter.arrival, mode)
-        if waiter.session:
-            dependents_of(self.leases, waiter.session).add_waiter(waiter.key)
-        if agent := waiter.agent_id:
-            dependents_of(self.agents, agent).add_waiter(waiter.key)
-        self.owners[waiter.owner] = self.owners.get(waiter.owner, 0) + 1
-        self.names_awaited[waiter.key.caller] += len(waiter.wants)
+            self.table(mode).by_name[name].passing[waiter.key] = waiter.passes
 
     def remove_waiter(self, waiter: Waiter) -> None:
-        self.bytes -= sizes.of_waiter(waiter)
-        for name, _ in waiter.wants:
-            lock = self.locks.by_name[name]
-            del lock.queue[waiter.key]
-            lock.exclusives.pop(waiter.key, None)
-            self.locks.forget_if_idle(name)
-        if waiter.session:
-            remove_dependent(self.leases, waiter.session, waiter.key)
-        if agent := waiter.agent_id:
-            remove_dependent(self.agents, agent, waiter.key)
-        self._disown(waiter.owner)
-        self.names_awaited[waiter.key.caller] -= len(waiter.wants)
+        self.special_waiters.discard(waiter.key)
+        for slots in waiter.slots:
+            self.names.by_name[slots.name].semaphore.remove_request(waiter.key)
+        for want in waiter.wants:
+            self.table(want.mode).dequeue(want, waiter.key)
 
-    def _disown(self, owner: str) -> None:
-        self.owners[owner] -= 1
-        if not self.owners[owner]:
-            del self.owners[owner]
+    def put_delay(self, delay: Delay) -> None:
+        """Indexes a new lock delay, or extends an existing one."""
+        table = self.table(delay.mode)
+        lock = table.get_or_create(delay.name)
+        if lock.delays is _NO_DELAYS:
+            lock.delays = {}
+        lock.delays[delay.key] = delay.until_ms
+        table.occupy(lock, delay.mode)
+        if delay.slots:
+            lock.own_semaphore().taken |= slot_set(delay.slots)
+
+    def remove_delay(self, delay: Delay) -> None:
+        table = self.table(delay.mode)
+        lock = table.by_name[delay.name]
+        del lock.delays[delay.key]
+        if delay.slots:
+            lock.semaphore.taken &= ~slot_set(delay.slots)
+        table.vacate(lock)

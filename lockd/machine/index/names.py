@@ -1,6 +1,7 @@
 """Keeps the names of the locks in use sorted, for listings and for counts by prefix."""
 
 from collections.abc import Iterable, Iterator
+from itertools import takewhile
 
 from lockd.machine.index.sorted_set import SortedSet
 
@@ -32,6 +33,12 @@ class SortedNames:
     def iter_from(self, name: str, *, after: bool) -> Iterator[str]:
         """Iterates over the names in order, starting at `name`, or just after it if `after` is set."""
         return self._flush().iter_from(name, after=after)
+
+    def starting_with(self, prefix: str, after: str = "") -> Iterator[str]:
+        """Iterates in order over the names that start with `prefix` and sort after `after`."""
+        is_after = after >= prefix
+        names = self.iter_from(after if is_after else prefix, after=is_after)
+        return takewhile(lambda name: name.startswith(prefix), names)
 
     def count(self, prefix: str) -> int:
         """Returns how many names start with the prefix. Only the chunks at either end of that range are scanned."""

@@ -1,0 +1,161 @@
+"""Decides whether anything blocks a request, which slots it gets, and which waiters to try when a lock changes.
+
+A request waits only for the waiters that arrived before its *horizon*. That is LATEST for a new request, and a waiter's
+own arrival number unless it passes others (wait_graph.py).
+
+Each waiter for slots reserves the highest free slots that it could use, in arrival order, and later requests may take
+the rest. A large request therefore collects slots as they are released, and never starves.
+"""
+
+from collections.abc import Iterator
+
+from lockd.machine.commands import Key, Mode, Slots, Want
+from lockd.machine.constants import SLOTS_MAX
+from lockd.machine.index.locks import NO_LOCK, Lock, Locks
+from lockd.machine.index.slots import below, highest, lowest_numbers
+from lockd.machine.tables import LATEST, Hold
+from lockd.machine.wants import CONFLICTS
+
+_ALL_SLOTS = below(SLOTS_MAX)
+
+
+def is_blocked(
+    locks: Locks, wants: tuple[Want, ...], slots: tuple[Slots, ...], horizon: int = LATEST, own: int = 0
+) -> bool:
+    """Returns whether a hold, a lock delay, an earlier waiter or a lack of slots blocks any of a request's wants.
+
+    The hold with the fencing token `own` does not count, because the request would replace it.
+    """
+    for want in wants:
+        for lock in locks.occupying(want):
+            if lock.delays or len(lock.holders) > (own in lock.holders):
+                return True
+    for want in wants:
+        for lock in locks.awaited(want):
+            if lock.first_conflict(want.mode) < horizon:
+                return True
+    return any(lacks_slots(locks, entry, horizon) for entry in slots)
+
+
+def candidates(locks: Locks, lock: Lock) -> Iterator[Key]:
+    """Yields every waiter in a lock's queue that may be grantable. Other locks may still block it.
+
+    These are the waiters that pass others, and those at the head of the queue that can hold the lock together.
+    """
+    yield from lock.passing
+    first, arrival = next(iter(lock.queue.items()))
+    mode = lock.mode_of(first)
+    for other in locks.enclosing(Want(lock.name, mode)):
+        if other.mode in CONFLICTS[mode] or other.first_conflict(mode) < arrival:
+            return
+    last = lock.first_conflict(mode)
+    if mode is Mode.SLOTS:
+        reservations = _reservations(locks, lock, last)
+        yield from (key for key, slots, reserved in reservations if reserved.bit_count() == slots.take)
+        return
+    for key, arrival in lock.queues[mode].items():
+        if arrival > last:
+            return
+        yield key
+
+
+def is_wanted(locks: Locks, hold: Hold) -> bool:
+    """Returns whether a hold blocks any waiter.
+
+    A waiter that lacks slots is blocked by every hold whose slots it, or a waiter ahead of it, could use.
+    """
+    if any(lock.first_conflict(want.mode) < LATEST for want in hold.wants for lock in locks.awaited(want)):
+        return True
+    return any(_is_slot_wanted(locks, locks.names.by_name[slots.name], slots.held[0]) for slots in hold.slots)
+
+
+# -- slots
+
+
+def lacks_slots(locks: Locks, slots: Slots, horizon: int) -> bool:
+    """Returns whether too few free slots are left for a request after the waiters ahead have reserved theirs."""
+    return _available(locks, slots, horizon).bit_count() < slots.take
+
+
+def choose_slots(locks: Locks, slots: tuple[Slots, ...], horizon: int = LATEST) -> tuple[Slots, ...]:
+    """Assigns the lowest available slot numbers to a request that is not blocked."""
+    return tuple(each._replace(held=lowest_numbers(_available(locks, each, horizon), each.take)) for each in slots)
+
+
+def reserved_count(locks: Locks, lock: Lock) -> int:
+    """Returns how many of a semaphore's free slots its waiters have reserved."""
+    return SLOTS_MAX - lock.semaphore.taken.bit_count() - _unreserved(locks, lock).bit_count()
+
+
+def widest_bound(locks: Locks, lock: Lock, horizon: int) -> int:
+    """Returns the highest bound of any waiter for slots that arrived before the horizon."""
+    return max((locks.bound(slots) for _, slots in _requests(lock, horizon)), default=0)
+
+
+def _available(locks: Locks, slots: Slots, horizon: int) -> int:
+    """Returns the set of free slots below a request's bound that no waiter ahead of it has reserved."""
+    lock, usable = locks.names.by_name.get(slots.name, NO_LOCK), below(locks.bound(slots))
+    if not lock.queue or horizon > next(reversed(lock.queue.values())):
+        return _unreserved(locks, lock) & usable
+    free = usable & ~lock.semaphore.taken
+    for _, _, reserved in _reservations(locks, lock, horizon):
+        if not free:
+            break
+        free &= ~reserved
+    return free
+
+
+def _unreserved(locks: Locks, lock: Lock) -> int:
+    """Returns the set of free slots that no waiter has reserved.
+
+    The order of the waiters decides who reserves which slot, but not which slots are reserved. So the waiters that gave
+    the same limit can count as one, and the queue is not scanned.
+    """
+    free = _ALL_SLOTS & ~lock.semaphore.taken
+    for limit, take in lock.semaphore.demand.items():
+        free ^= _reservation(locks, Slots(lock.name, take, limit), free)
+    return free
+
+
+def _reservation(locks: Locks, slots: Slots, free: int) -> int:
+    """Returns the slots that a waiter reserves out of the set `free`."""
+    return highest(free & below(locks.bound(slots)), slots.take)
+
+
+def _requests(lock: Lock, horizon: int) -> Iterator[tuple[Key, Slots]]:
+    """Yields the waiters for slots that arrived before the horizon, in arrival order."""
+    for key, arrival in lock.queues.get(Mode.SLOTS, {}).items():
+        if arrival >= horizon:
+            return
+        yield key, lock.semaphore.requests[key]
+
+
+def _reservations(locks: Locks, lock: Lock, horizon: int) -> Iterator[tuple[Key, Slots, int]]:
+    """Yields the waiters before the horizon that reserve any slots, in arrival order, each with the set it reserves."""
+    free, open_limits = _ALL_SLOTS & ~lock.semaphore.taken, set(lock.semaphore.demand)
+    for key, slots in _requests(lock, horizon):
+        if slots.limit not in open_limits:
+            continue
+        if reserved := _reservation(locks, slots, free):
+            free ^= reserved
+            yield key, slots, reserved
+        else:
+            open_limits.remove(slots.limit)  # no later waiter with this limit finds a slot either
+            if not open_limits:
+                return
+
+
+def _is_slot_wanted(locks: Locks, lock: Lock, number: int) -> bool:
+    """Returns whether any waiter lacks slots, while it or a waiter ahead of it could use the slot with this number."""
+    free, widest = _ALL_SLOTS & ~lock.semaphore.taken, 0
+    for key, slots in _requests(lock, LATEST):
+        reserved = _reservation(locks, slots, free)
+        free ^= reserved
+        widest = max(widest, locks.bound(slots))
+        if horizon := lock.passing.get(key):
+            could_use = number < max(locks.bound(slots), widest_bound(locks, lock, horizon))
+            if could_use and lacks_slots(locks, slots, horizon):
+                return True
+        elif number < widest and reserved.bit_count() < slots.take:
+            return True
+    return False

@@ -1,0 +1,122 @@
+"""Indexes holds and waiters by lock, lease and agent."""
+
+from collections import defaultdict
+from typing import TypeVar
+
+from lockd.machine import sizes
+from lockd.machine.commands import Key
+from lockd.machine.index.locks import Locks
+from lockd.machine.tables import Hold, Waiter
+
+KeyT = TypeVar("KeyT")
+
+_NO_WAITERS: dict[Key, None] = {}
+"""This empty container is shared by all leases and agents without waiters, which is most. Never modify it."""
+
+
+class Dependents:
+    """Tracks the holds and waiters that belong to one session, lease or agent."""
+
+    __slots__ = ("holds", "waiters")
+
+    def __init__(self) -> None:
+        self.holds: dict[int, None] = {}
+        self.waiters = _NO_WAITERS
+
+    def add_waiter(self, key: Key) -> None:
+        if self.waiters is _NO_WAITERS:
+            self.waiters = {}
+        self.waiters[key] = None
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.holds and not self.waiters
+
+
+def dependents_of(index: dict[KeyT, Dependents], key: KeyT) -> Dependents:
+    """Returns the holds and waiters that belong to a lease or agent, and creates an empty entry if there is none."""
+    dependents = index.get(key)
+    if dependents is None:
+        dependents = index[key] = Dependents()
+    return dependents
+
+
+def remove_dependent(index: dict[KeyT, Dependents], key: KeyT, item: int | Key) -> None:
+    """Removes a hold (by fencing token) or a waiter (by request key) from the entry of a lease or agent."""
+    dependents = index[key]
+    if isinstance(item, int):
+        del dependents.holds[item]
+    else:
+        del dependents.waiters[item]
+    if dependents.is_empty:
+        del index[key]
+
+
+NO_DEPENDENTS = Dependents()
+"""This shared empty value is returned for a lease or agent that has no holds or waiters."""
+
+
+class Index:
+    """Finds holds and waiters by lock name, lease and agent, and counts them by owner and identity.
+
+    Agents are plain tuples here, because those are faster to create than named ones.
+    """
+
+    def __init__(self, locks: Locks) -> None:
+        self.locks = locks
+        self.leases: dict[int, Dependents] = {}
+        self.agents: dict[tuple[str, int, str], Dependents] = {}
+        self.owners: dict[str, int] = {}
+        """The number of holds and waiters of each owner label that has any."""
+        self.names_held: defaultdict[str, int] = defaultdict(int)
+        self.names_awaited: defaultdict[str, int] = defaultdict(int)
+        """These count the locks that each identity holds and waits for. A new quota starts from these counts."""
+        self.bytes = 0
+        """The bytes taken by the names and strings of holds and waiters, in addition to the fixed cost of each row."""
+
+    def add_hold(self, hold: Hold) -> None:
+        """Indexes a new hold. Holds must be added in the order of their fencing tokens."""
+        self.bytes += sizes.of_hold(hold)
+        self.locks.add_hold(hold)
+        if hold.lease:
+            dependents_of(self.leases, hold.lease).holds[hold.token] = None
+        if hold.agent:
+            dependents_of(self.agents, (hold.key.caller, hold.session, hold.agent)).holds[hold.token] = None
+        self.owners[hold.owner] = self.owners.get(hold.owner, 0) + 1
+        self.names_held[hold.key.caller] += len(hold.wants)
+
+    def remove_hold(self, hold: Hold) -> None:
+        self.bytes -= sizes.of_hold(hold)
+        self.locks.remove_hold(hold)
+        if hold.lease:
+            remove_dependent(self.leases, hold.lease, hold.token)
+        if hold.agent:
+            remove_dependent(self.agents, (hold.key.caller, hold.session, hold.agent), hold.token)
+        self._disown(hold.owner)
+        self.names_held[hold.key.caller] -= len(hold.wants)
+
+    def add_waiter(self, waiter: Waiter) -> None:
+        """Indexes a new waiter, and appends it to the queue of each lock that it wants."""
+        self.bytes += sizes.of_waiter(waiter)
+        self.locks.add_waiter(waiter)
+        if waiter.session:
+            dependents_of(self.leases, waiter.session).add_waiter(waiter.key)
+        if agent := waiter.agent_id:
+            dependents_of(self.agents, agent).add_waiter(waiter.key)
+        self.owners[waiter.owner] = self.owners.get(waiter.owner, 0) + 1
+        self.names_awaited[waiter.key.caller] += len(waiter.wants)
+
+    def remove_waiter(self, waiter: Waiter) -> None:
+        self.bytes -= sizes.of_waiter(waiter)
+        self.locks.remove_waiter(waiter)
+        if waiter.session:
+            remove_dependent(self.leases, waiter.session, waiter.key)
+        if agent := waiter.agent_id:
+            remove_dependent(self.agents, agent, waiter.key)
+        self._disown(waiter.owner)
+        self.names_awaited[waiter.key.caller] -= len(waiter.wants)
+
+    def _disown(self, owner: str) -> None:
+        self.owners[owner] -= 1
+        if not self.owners[owner]:
+            del self.owners[owner]

@@ -1,0 +1,337 @@
+"""Finds deadlocks that involve slots, trees or conversions, and resolves those that passing a waiter can resolve.
+
+With slots, a cycle does not prove a deadlock, because a holder outside the cycle may release a slot. So the search
+copies the holds and waiters that a request waits for into an index of its own, and removes every agent that could
+finish. The agents that remain are stuck.
+
+A stuck waiter *passes* a waiter ahead of it that is itself waiting, directly or not, for a hold of the first one's
+agent. From then on it ignores that waiter and all later ones. This is how the holders beneath a waiting freeze get
+their further locks and finish. Two plain requests never pass each other.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from lockd.machine import blocking
+from lockd.machine.commands import Agent, Key, Want
+from lockd.machine.deadlock import Budget, SearchTooLong, find_cycle
+from lockd.machine.index.locks import Locks
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Link, Waiter
+from lockd.machine.wants import CONFLICTS, TREE_MODES, conflict, is_plain, overlap, slots_of
+
+PartyId = Agent | Key
+"""A party is an agent, or a single request that has no agent."""
+
+
+@dataclass(slots=True)
+class Verdict:
+    """Describes what happens if a request waits. None of it has been applied to the state."""
+
+    passes: dict[Key, int] = field(default_factory=dict)
+    """The new horizon of each waiter that has to pass others. The request itself may be one of them."""
+    cycle: tuple[Link, ...] = ()
+    """The deadlock that remains after passing, if there is one."""
+    is_unchecked: bool = False
+    """True if the search reached its limit, so that there may be a deadlock after all."""
+
+
+def examine(state: State, request: Waiter, *, may_wait: bool, converts: Hold | None = None) -> Verdict:
+    """Checks a blocked request that is not queued yet. If it may not wait, only the request itself can pass others.
+
+    For a Convert, `converts` is its hold, and `request` has only the wants that this hold does not cover.
+    """
+    verdict, agent = Verdict(), request.agent_id
+    if not converts and not (agent and state.of_agent(agent).holds):
+        return verdict
+    try:
+        if converts or state.locks.special_waiters or not is_plain(request.wants):
+            _examine(state, request, verdict, may_wait=may_wait, converts=converts)
+        elif may_wait:
+            verdict.cycle = find_cycle(state, request)
+    except SearchTooLong:
+        verdict.is_unchecked = True
+    return verdict
+
+
+def _examine(state: State, request: Waiter, verdict: Verdict, *, may_wait: bool, converts: Hold | None) -> None:
+    locks, own = state.locks, converts.token if converts else 0
+    if not may_wait and blocking.is_blocked(locks, request.wants, request.slots, horizon=0, own=own):
+        return  # even passing every waiter would not help
+    holds = [state.holds[token] for token in state.of_agent(agent).holds] if (agent := request.agent_id) else []
+    if converts and not agent:
+        holds.append(converts)
+    held = [want for hold in holds for want in hold.wants]
+    if arrival := _first_tree_to_pass(locks, request, held):
+        verdict.passes[request.key] = arrival
+        request = replace(request, passes=arrival)
+        if not blocking.is_blocked(locks, request.wants, request.slots, arrival, own):
+            return
+    if not any(any(locks.awaited(each)) or any(overlap(each, want) for want in request.wants) for each in held):
+        return  # nobody waits for this agent, so its wait cannot close a cycle
+    graph = WaitGraph(state, [request], Budget(), converts)
+    if graph.has_holds(request):
+        graph.let_pass(request.key, verdict.passes, others=may_wait)
+        if may_wait:
+            verdict.cycle = graph.cycle(request.key)
+
+
+def _first_tree_to_pass(locks: Locks, request: Waiter, held: list[Want]) -> int:
+    """Returns the arrival number of the first waiting tree that blocks the request and is blocked by `held`, or 0.
+
+    This is the usual case under a freeze. It needs no search, so it works however many requests are waiting.
+    """
+    arrivals = [
+        next(iter(queue.values()))
+        for want in request.wants
+        for tree in locks.trees.above(want.name)
+        for mode, queue in tree.queues.items()
+        if mode in CONFLICTS[want.mode] and any(conflict(Want(tree.name, mode), each) for each in held)
+    ]
+    return min(arrivals, default=0)
+
+
+@dataclass(slots=True)
+class _Party:
+    """Groups the waiters of one party with those of its holds that block anybody in the graph."""
+
+    waiters: dict[Key, Waiter]
+    holds: dict[int, Hold] = field(default_factory=dict)
+
+
+_Visited = dict[object, int]
+"""This maps each want that a search has followed to the latest horizon up to which it was followed."""
+
+
+class WaitGraph:
+    """Holds the stuck parties among those that some waiters wait for, directly or through others.
+
+    All methods raise SearchTooLong when the budget runs out.
+    """
+
+    def __init__(self, state: State, starts: Iterable[Waiter], budget: Budget, converts: Hold | None = None) -> None:
+        """Builds the graph. `starts` are queued waiters, or one new request, whose hold is `converts` for a Convert."""
+        self._state, self._budget, self._converts = state, budget, converts
+        self._starts = list(starts)
+        self._parties: dict[PartyId, _Party] = {}
+        self._waiters: dict[Key, Waiter] = {}
+        self._locks = Locks(state.sizes)
+        self._collect()
+        if any(party.holds for party in self._parties.values()):
+            self._index()
+            self._remove_finishers()
+        else:
+            self._parties, self._waiters = {}, {}
+
+    def is_stuck(self, key: Key) -> bool:
+        return key in self._waiters
+
+    def has_holds(self, waiter: Waiter) -> bool:
+        """Returns whether a waiter is stuck, and its party has a hold that anybody in the graph may be waiting for."""
+        return self.is_stuck(waiter.key) and bool(self._parties[self._party_of(waiter)].holds)
+
+    def let_pass(self, key: Key, passes: dict[Key, int], *, others: bool) -> None:
+        """Lets waiters pass, one at a time, while that can help this one. Each new horizon is added to `passes`."""
+        while self.is_stuck(key) and (found := self._next_pass(self._waiters[key], others=others)):
+            waiter = replace(found[0], passes=found[1].arrival)
+            passes[waiter.key] = waiter.passes
+            self._waiters[waiter.key] = self._parties[self._party_of(waiter)].waiters[waiter.key] = waiter
+            self._remove_finishers()
+
+    def cycle(self, key: Key, *, through_queues: bool = False) -> tuple[Link, ...]:
+        """Returns a deadlock that leads from this waiter to a hold of its own agent, or an empty tuple.
+
+        With `through_queues`, the cycle may also end at one of the agent's waiters. Waiters without an agent cannot
+        prove a deadlock, so this removes them from the graph.
+        """
+        for id in [id for id in self._parties if not isinstance(id, Agent)]:
+            self._remove(id)
+        self._remove_finishers()
+        if not self.is_stuck(key):
+            return ()
+        start = self._waiters[key]
+        reached_by: dict[Key, tuple[Waiter, str]] = {}
+        for waiter, name, blocker in self._search(start, {}):
+            if self._party_of(blocker) == start.agent_id and (through_queues or isinstance(blocker, Hold)):
+                links = [Link(waiter.owner, waiter.session, waiter.agent, name)]
+                while waiter.key != key:
+                    waiter, name = reached_by[waiter.key]  # walks back along the path
+                    links.append(Link(waiter.owner, waiter.session, waiter.agent, name))
+                return tuple(reversed(links))
+            for other in self._parties[self._party_of(blocker)].waiters:
+                reached_by.setdefault(other, (waiter, name))
+        return ()
+
+    # -- building
+
+    def _party_of(self, row: Hold | Waiter) -> PartyId:
+        if self._converts and isinstance(row, Hold) and row.token == self._converts.token:
+            row = self._starts[0]
+        return row.agent_id or row.key
+
+    def _collect(self) -> None:
+        """Finds the waiters that the starting ones may wait for, and the blocking holds of agents that wait."""
+        state, todo = self._state, list[Waiter]()
+        visited: _Visited = {}
+
+        def add(waiter: Waiter) -> None:
+            if waiter.key in self._waiters:
+                return
+            keys = state.of_agent(agent).waiters if (agent := waiter.agent_id) else {}
+            waiters = {key: state.waiters[key] for key in keys} | {waiter.key: waiter}
+            self._parties[self._party_of(waiter)] = _Party(waiters)
+            self._waiters |= waiters
+            todo.extend(waiters.values())
+
+        for start in self._starts:
+            add(start)
+        while todo:
+            waiter = todo.pop()
+            for want in waiter.wants:
+                for hold in self._holds_on(want) if want not in visited else ():
+                    if (agent := hold.agent_id) and (first := next(iter(state.of_agent(agent).waiters), None)):
+                        add(state.waiters[first])
+                    if party := self._parties.get(self._party_of(hold)):
+                        party.holds[hold.token] = hold
+                if _visit(visited, want, waiter.horizon):
+                    for key in self._ahead(state.locks, want, waiter.horizon, with_slots=True):
+                        add(state.waiters[key])
+
+    def _holds_on(self, want: Want) -> Iterator[Hold]:
+        """Yields the holds that may block a want. For a tree, it checks the agents that wait, and not its locks."""
+        state = self._state
+        if want.mode in TREE_MODES:
+            agents = dict.fromkeys(waiter.agent_id for waiter in (*self._starts, *state.waiters.values()))
+            tokens = [token for agent in agents if agent for token in state.of_agent(agent).holds]
+            tokens += [self._converts.token] if self._converts else []
+        else:
+            tokens = [token for lock in state.locks.enclosing(want) for token in lock.holders]
+        self._budget.spend(len(tokens))
+        for token in tokens:
+            hold = state.holds[token]
+            if any(conflict(want, held) or (hold.slots and held == want) for held in hold.wants):
+                yield hold
+
+    def _ahead(self, locks: Locks, want: Want, horizon: int, *, with_slots: bool) -> Iterator[Key]:
+        """Yields the waiters before the horizon that conflict with a want, and optionally those for the same slots."""
+        for lock in locks.awaited(want):
+            self._budget.spend(1)
+            for key, arrival in lock.queue.items():
+                if arrival >= horizon:
+                    break
+                self._budget.spend(1)
+                mode = lock.mode_of(key)
+                if mode in CONFLICTS[want.mode] or (with_slots and key in lock.semaphore.requests):
+                    yield key
+
+    def _index(self) -> None:
+        holds = [hold for party in self._parties.values() for hold in party.holds.values()]
+        for hold in sorted(holds, key=lambda hold: hold.token):
+            self._locks.add_hold(hold)
+        for waiter in sorted(self._waiters.values(), key=lambda waiter: waiter.arrival):
+            self._locks.add_waiter(waiter)
+        self._parties = dict(sorted(self._parties.items(), key=lambda item: _first_arrival(item[1])))
+
+    # -- removing the parties that could finish
+
+    def _remove_finishers(self) -> None:
+        count = None
+        while count != len(self._parties):
+            count = len(self._parties)
+            self._budget.spend(count)
+            for id, party in list(self._parties.items()):
+                if not any(map(self._is_blocked, party.waiters.values())):
+                    self._remove(id)
+
+    def _remove(self, id: PartyId) -> None:
+        party = self._parties.pop(id)
+        for hold in party.holds.values():
+            self._locks.remove_hold(hold)
+        for waiter in party.waiters.values():
+            self._locks.remove_waiter(waiter)
+            del self._waiters[waiter.key]
+
+    def _is_blocked(self, waiter: Waiter) -> bool:
+        return blocking.is_blocked(self._locks, waiter.wants, waiter.slots, waiter.horizon, self._own_token(waiter))
+
+    def _own_token(self, waiter: Waiter) -> int:
+        """Returns the fencing token of the hold that the waiter would replace, or 0 unless it is the Convert."""
+        return self._converts.token if self._converts and waiter.key == self._starts[0].key else 0
+
+    # -- searching
+
+    def _next_pass(self, start: Waiter, *, others: bool) -> tuple[Waiter, Waiter] | None:
+        """Returns the first waiter that can pass another, and the earliest waiter that it can pass."""
+        for waiter in self._possible_passers(start, others=others):
+            party, visited = self._party_of(waiter), _Visited()
+            ahead = {row.arrival: row for *_, row in self._search(waiter, {}, queues_only=True) if type(row) is Waiter}
+            for _, passed in sorted(ahead.items()):
+                if passed.arrival >= waiter.horizon or (self._is_plain(waiter) and self._is_plain(passed)):
+                    continue
+                # The searches share `visited`, because whatever a failed one reached cannot lead to the party.
+                if any(type(row) is Hold and self._party_of(row) == party for *_, row in self._search(passed, visited)):
+                    return waiter, passed
+        return None
+
+    def _possible_passers(self, start: Waiter, *, others: bool) -> Iterator[Waiter]:
+        """Yields `start` and then the waiters that it waits for, in arrival order, if their parties have holds."""
+        if self.has_holds(start):
+            yield start
+        if others:
+            reached = {self._party_of(row) for *_, row in self._search(start, {})}
+            waiters = [waiter for id in reached for waiter in self._parties[id].waiters.values()]
+            yield from filter(self.has_holds, sorted(waiters, key=lambda waiter: waiter.arrival))
+
+    def _is_plain(self, waiter: Waiter) -> bool:
+        return is_plain(waiter.wants) and not self._own_token(waiter)
+
+    def _search(
+        self, start: Waiter, visited: _Visited, *, queues_only: bool = False
+    ) -> Iterator[tuple[Waiter, str, Hold | Waiter]]:
+        """Yields each waiter that `start` waits for, with a lock name and a hold or waiter that blocks it there.
+
+        With `queues_only`, it does not continue from a blocker to the other waiters of the blocker's agent.
+        """
+        todo, seen = [start], {start.key}
+        while todo:
+            waiter = todo.pop()
+            for want in waiter.wants:
+                for blocker in self._blockers(waiter, want, visited):
+                    yield waiter, want.name, blocker
+                    party = self._parties[self._party_of(blocker)]
+                    for other in party.waiters.values():
+                        if other.key not in seen and (not queues_only or other is blocker):
+                            seen.add(other.key)
+                            todo.append(other)
+
+    def _blockers(self, waiter: Waiter, want: Want, visited: _Visited) -> Iterator[Hold | Waiter]:
+        """Yields the holds and waiters that block one want of a waiter, unless the search has seen them all."""
+        locks, own, slots = self._locks, self._own_token(waiter), slots_of(waiter.slots, want.name)
+        lacking = slots if slots and blocking.lacks_slots(locks, slots, waiter.horizon) else None
+        if not _visit(visited, (want, own, lacking and lacking.limit), waiter.horizon):
+            return
+        tokens = [token for lock in locks.occupying(want) for token in lock.holders]
+        if lacking:
+            lock = locks.names.by_name[want.name]
+            bound = max(locks.bound(lacking), blocking.widest_bound(locks, lock, waiter.horizon))
+            for token in lock.holders:
+                held = slots_of(self._state.holds[token].slots, want.name)
+                if held and held.held[0] < bound:
+                    tokens.append(token)
+        self._budget.spend(len(tokens))
+        yield from (self._state.holds[token] for token in tokens if token != own)
+        yield from map(self._waiters.__getitem__, self._ahead(locks, want, waiter.horizon, with_slots=bool(lacking)))
+
+
+def _visit(visited: _Visited, what: object, horizon: int) -> bool:
+    """Notes that a search follows a want up to a horizon. Returns False if it has already done so."""
+    if visited.get(what, 0) >= horizon:
+        return False
+    visited[what] = horizon
+    return True
+
+
+def _first_arrival(party: _Party) -> int:
+    return min(waiter.arrival for waiter in party.waiters.values())
