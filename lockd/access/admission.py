@@ -19,11 +19,14 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused, over_quota
 from lockd.access.idless_calls import IdlessCalls, has_generated_id, with_new_id
 from lockd.access.limits.per_caller import CallerLimits
+from lockd.access.prerequisites import catch_up, enable_version
 from lockd.access.revoked_waiters import RevokedWaiters
 from lockd.access.rules import rule_of
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.apply import VERSION, required_version
+from lockd.machine.versions import FIRST
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
 from lockd.raft.pending_calls import CallResult, Timeout
 from lockd.raft.proposals import weight
@@ -97,6 +100,8 @@ class Admission:
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
         """The commands submitted by commit() that are waiting for a lock, with the futures for their outcomes."""
         self._revoked_waiters = RevokedWaiters(replica, policy)
+        self._deferred: dict[Pending, asyncio.Task[None]] = {}
+        """The commands that are waiting for a prerequisite, with the tasks that will submit them."""
 
     @property
     def clock_ms(self) -> int:
@@ -142,34 +147,67 @@ class Admission:
 
     # -- a batch of commands
 
-    def submit(self, batch: Sequence[P], timeout: Timeout, on_answers: OnAnswers[P]) -> None:
+    def submit(
+        self, batch: Sequence[P], timeout: Timeout, on_answers: OnAnswers[P], *, is_prepared: bool = False
+    ) -> None:
         """Checks a batch of commands from one caller, and submits those that pass to the log together.
 
-        The callback receives all answers. It is called immediately for the commands that are refused here.
+        The callback receives all answers. It is called immediately for the commands that are refused here. A command
+        with an unmet prerequisite is submitted later, with `is_prepared` set.
         """
         caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.policy, self.caller_limits
+        version = self.replica.state.scalars.version or FIRST
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
         for pending in batch:
-            command = pending.command
+            command = authorized = pending.command
             try:
                 if self.is_stopping:
                     raise Refused(Reason.STOPPING)
                 rule = rule_of(command)
-                if rule.unrestricted_only or not policy.is_open:
-                    pending.command = policy.authorize(caller.credential, command)
+                is_behind = rule.by_token and not is_prepared and policy.lacks_hold(caller.credential, command)
+                if not is_behind and (rule.unrestricted_only or not policy.is_open):
+                    authorized = policy.authorize(caller.credential, command)
                 rule.check(command, limits)
                 caller_limits.check(command, rule, caller)
             except Exception as error:  # noqa: BLE001  # only this command fails
                 refused.append(_failed(pending, error))
             else:
-                pending.is_audited = rule.audit is not None
+                if is_behind or (version < VERSION and required_version(command) > version):
+                    self._defer(pending, timeout, on_answers, is_behind=is_behind)
+                    continue
+                pending.command, pending.is_audited = authorized, rule.audit is not None
                 admitted[command.call.number] = pending
                 caller_limits.take(caller, command, pending.weight)
         if admitted:
             self._send(admitted, caller, timeout, on_answers)
         if refused:
             on_answers(refused)
+
+    def _defer(self, pending: P, timeout: Timeout, on_answers: OnAnswers[P], *, is_behind: bool) -> None:
+        """Submits a command again once this node has caught up, or else once its state machine version is in force.
+
+        Meanwhile it counts as one of the caller's calls in flight.
+        """
+
+        async def prepare() -> None:
+            failure = None
+            try:
+                if is_behind:
+                    await catch_up(self.replica, timeout.work_s)
+                else:
+                    await enable_version(self.replica, required_version(pending.command), timeout.work_s)
+            except Exception as error:  # noqa: BLE001  # only this command fails
+                failure = error
+            del self._deferred[pending]
+            self.caller_limits.end(pending.caller.key, pending.weight, is_parked=False)
+            if failure:
+                on_answers([_failed(pending, failure)])
+            else:
+                self.submit([pending], timeout, on_answers, is_prepared=True)
+
+        self.caller_limits.reserve(pending.caller.key, pending.weight)
+        self._deferred[pending] = asyncio.get_running_loop().create_task(prepare())
 
     def _send(self, admitted: dict[int, P], caller: Caller, timeout: Timeout, on_answers: OnAnswers[P]) -> None:
         """Hands admitted commands, keyed by call number, to the replica."""
@@ -224,6 +262,8 @@ class Admission:
 
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
         """
+        if task := self._deferred.pop(pending, None):
+            task.cancel()
         if pending.outcome is None:
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
             pending.outcome, pending.is_parked = o.Withdrawn(), False
@@ -233,13 +273,17 @@ class Admission:
 
     # -- without the log
 
+    def check(self, command: c.Command, caller: Caller) -> None:
+        """Raises Refused if the command is unauthorized or invalid, without submitting it."""
+        self.policy.check(caller.credential, command)
+        rule_of(command).check(command, self.limits)
+
     def read_stale(self, command: c.Command, caller: Caller) -> o.Outcome:
         """Answers a read from this node's applied state, without going through the log.
 
         Raises Refused if the command is unauthorized or invalid, or if the node is quarantined.
         """
-        self.policy.check(caller.credential, command)
-        rule_of(command).check(command, self.limits)
+        self.check(command, caller)
         if self.replica.monitor.is_quarantined:
             raise Refused(Reason.NO_LEADER, "this node's state differs from its cluster's; run `lockd doctor`")
         return self.policy.redact_outcome(caller.credential, command, self.replica.read_stale(command))

@@ -24,9 +24,10 @@ _DENIED = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 def log_command(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity: str, credential: str) -> None:
     """Logs an audited command with its outcome. The node that received the call does this once."""
     describe = rule_of(command).audit
-    if describe is None:
+    entry = describe(command, outcome) if describe else None
+    if entry is None:
         return
-    event, succeeded, fields = describe(command, outcome)
+    event, succeeded, fields = entry
     result = "done" if succeeded else outcome.name if isinstance(outcome, o.Refusal) else type(outcome).__name__
     log.info(event, **{"outcome": result, "identity": identity, "credential": credential, "peer": peer, **fields})
 

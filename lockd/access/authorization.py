@@ -13,7 +13,7 @@ import hashlib
 import hmac
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,7 +26,8 @@ from lockd.machine.commands import Role
 from lockd.machine.outcomes import Refusal
 from lockd.machine.quotas import list_quotas
 from lockd.machine.state import State
-from lockd.machine.tables import Credential, Link
+from lockd.machine.tables import Credential, Hold, Link
+from lockd.machine.wants import TREE_MODES
 
 _TOKEN, _FILE, _CERT = "token:", "file:", "cert:"
 _DIGITS = 16
@@ -65,6 +66,13 @@ class Grant:
     def covers(self, text: str) -> bool:
         """Returns whether the grant's prefixes include this lock name, or every name that starts with it."""
         return not self.prefixes or text.startswith(self.prefixes)
+
+    def reaches(self, hold: Hold) -> bool:
+        """Returns whether the hold covers any name within the grant's prefixes, as a tree lock above them does."""
+        return any(
+            self.covers(name) or (mode in TREE_MODES and any(prefix.startswith(name) for prefix in self.prefixes))
+            for name, mode in hold.wants
+        )
 
 
 _HIDDEN_LINK = Link(owner="", session=0, agent="", name="")
@@ -163,10 +171,17 @@ class AccessPolicy:
         """
         if self.is_open and not isinstance(command, c.CreateCredential):
             return command
-        if isinstance(command, c.Release | c.Unregister):
+        if isinstance(command, c.Release | c.Unregister | c.Ask):
             command = self.mask_command(credential, command)
         self.check(credential, command)
         return command
+
+    def lacks_hold(self, credential: str, command: Any) -> bool:
+        """Returns whether this node must catch up before it can authorize a command whose rule is `by_token`.
+
+        That is so if the caller has prefixes, and this node has not seen the fencing token being issued.
+        """
+        return command.token > self._state().scalars.last_token and self.is_restricted(credential)
 
     def check(self, credential: str, command: c.Command) -> None:
         """Raises Refused unless the credential may run the command."""
@@ -267,7 +282,7 @@ class AccessPolicy:
         The rewritten command is answered as if that object did not exist, except that a caller's own hold is still
         released. Any other command is returned unchanged.
         """
-        by_number = (isinstance(command, c.Release) and command.force) or isinstance(command, c.Unregister)
+        by_number = (isinstance(command, c.Release) and command.force) or isinstance(command, c.Unregister | c.Ask)
         grant = self.grant(credential) if by_number else None
         if grant is None or not grant.prefixes:
             return command
@@ -275,8 +290,12 @@ class AccessPolicy:
         match command:
             case c.Release(force=True, token=token) if grant.role is Role.ADMIN:
                 hold = state.holds.get(token)
-                if hold and not any(grant.covers(name) for name, _ in hold.wants):
+                if hold and not grant.reaches(hold):
                     return replace(command, force=False)
+            case c.Ask(token=token):
+                hold = state.holds.get(token)
+                if hold and not grant.reaches(hold):
+                    return replace(command, token=0)
             case c.Unregister(kind=c.RegistryKind.RESOURCE, id=id):
                 entry = state.registry.get(id)
                 if entry and entry.kind is c.RegistryKind.RESOURCE and not grant.covers(entry.name):
@@ -313,6 +332,8 @@ class AccessPolicy:
         self._check_is_issued(grant, command)
         for name in rule.names(command, self._state()):
             _check_covers(grant, name, _label(command, name))
+        if isinstance(command, c.Ask) and (hold := self._state().holds.get(command.token)) and not grant.reaches(hold):
+            raise Refused(Reason.PERMISSION_DENIED, f"hold {command.token} is outside the prefixes of {grant.name}")
 
     def _require_role(self, credential: str, role: Role) -> Grant:
         """Returns the credential's grant. Raises Refused if the credential is unknown or has a lower
@@ -335,7 +356,7 @@ class AccessPolicy:
         """
         scalars = self._state().scalars
         match command:
-            case c.Release(force=True, token=number):
+            case c.Release(force=True, token=number) | c.TakeOver(token=number) | c.Ask(token=number):
                 last = scalars.last_token
             case c.Unregister(kind=c.RegistryKind.RESOURCE, id=number):
                 last = scalars.last_entry_id
@@ -397,6 +418,8 @@ def _label(command: c.Command, name: str | None) -> str:
     """Returns how an error should refer to a lock, without revealing its name to a caller who gave only a number."""
     match command:
         case c.Release() if name != command.name:
+            return f"hold {command.token}"
+        case c.TakeOver() | c.Ask():
             return f"hold {command.token}"
         case c.Unregister():
             return f"resource {command.id}"

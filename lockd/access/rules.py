@@ -23,9 +23,10 @@ from lockd.config import NAME, NAME_RULE, Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import Role
-from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX
+from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX, SLOTS_MAX
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
+from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
 PREFIXES_MAX = 64
@@ -36,23 +37,30 @@ SHA256_BYTES = 32
 
 
 def check_acquire(command: c.Acquire, limits: Limits) -> None:
-    if len(command.wants) == 1:
-        check_name(command.wants[0].name, limits)
+    if len(command.wants) > 1:
+        _check_set(command.wants, command.slots, limits)
+    elif command.slots or not (command.wants and command.wants[0].name):
+        _check_set(command.wants, command.slots, limits, path="")
     else:
-        _check_set(command.wants, limits)
+        check_name(command.wants[0].name, limits)
+    if command.wait_ms > limits.wait_max_ms:
+        problem = f"is {command.wait_ms}; the limit is {limits.wait_max_ms} (a negative value waits forever)"
+        raise invalid("wait_ms", problem, "wait_max_ms")
+    if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
+        raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
+    _check_holder(command, limits)
+
+
+def _check_holder(command: c.Acquire | c.TakeOver, limits: Limits) -> None:
+    """Checks the fields that describe a new hold's lease and holder, and the request ID."""
     if command.session and command.ttl_ms:
         raise invalid(
             "ttl_ms", f"is {command.ttl_ms}, but cannot be combined with session_id; the session's TTL applies"
         )
     if command.ttl_ms:
-        check_ttl(command.ttl_ms, limits, may_be_zero=True)
-    if command.wait_ms > limits.wait_max_ms:
-        problem = f"is {command.wait_ms}; the limit is {limits.wait_max_ms} (a negative value waits forever)"
-        raise invalid("wait_ms", problem, "wait_max_ms")
+        check_ttl(command.ttl_ms, limits, may_be_zero=type(command) is c.Acquire)
     if command.lock_delay_ms > LOCK_DELAY_MAX_MS:
         raise invalid("lock_delay_ms", f"is {command.lock_delay_ms}; the limit is {LOCK_DELAY_MAX_MS}")
-    if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
-        raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
     if command.agent:
         check_text("agent", command.agent, AGENT_BYTES_MAX)
     if command.owner:
@@ -64,15 +72,60 @@ def check_acquire(command: c.Acquire, limits: Limits) -> None:
     check_request(command.request)
 
 
-def _check_set(wants: tuple[c.Want, ...], limits: Limits) -> None:
+def _check_set(wants: tuple[c.Want, ...], slots: tuple[c.Slots, ...], limits: Limits, path: str = "wants[{}].") -> None:
+    """Checks the locks of a request. In errors, `path` comes before each field, with the lock's index filled in."""
     if not 0 < len(wants) <= NAMES_PER_REQUEST_MAX:
         raise invalid("wants", f"has {len(wants)} names; it must have 1 to {NAMES_PER_REQUEST_MAX}")
-    seen: set[str] = set()
-    for index, (name, _) in enumerate(wants):
-        check_name(name, limits, f"wants[{index}].name")
+    seen: dict[str, str] = {}
+    for index, (name, mode) in enumerate(wants):
+        at = path.format(index)
+        if not name and mode in TREE_MODES:
+            raise invalid(f"{at}name", f"is empty; a tree lock requires a prefix of 1 to {limits.name_bytes} bytes")
+        check_name(name, limits, f"{at}name")
         if name in seen:
-            raise invalid(f"wants[{index}].name", "is a duplicate; a request may name each lock only once")
-        seen.add(name)
+            raise invalid(f"{at}name", "is a duplicate; a request may name each lock only once")
+        seen[name] = at
+    for each in slots:
+        _check_slots(f"{seen[each.name]}take", each.take)
+        _check_slots(f"{seen[each.name]}slots", each.limit)
+
+
+def _check_slots(field: str, count: int) -> None:
+    if count > SLOTS_MAX:
+        raise invalid(field, f"is {count}; the limit is {SLOTS_MAX}")
+
+
+def check_convert(command: c.Convert, limits: Limits) -> None:
+    check_token(command.token)
+    _check_set(command.wants, command.slots, limits)
+    check_request(command.request)
+
+
+def check_take_over(command: c.TakeOver, limits: Limits) -> None:
+    check_token(command.token)
+    if not (command.ttl_ms or command.session):
+        raise invalid("ttl_ms and session_id", "are both missing; a take-over requires one of them")
+    if command.heir and not NAME.fullmatch(command.heir):
+        raise invalid("heir", f"is not a valid identity: it must be {NAME_RULE}")
+    _check_holder(command, limits)
+
+
+def check_ask(command: c.Ask, limits: Limits) -> None:
+    check_token(command.token)
+    check_text("reason", command.reason, limits.reason_bytes, "reason_bytes")
+    check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
+
+
+def check_set_size(command: c.SetSize, limits: Limits) -> None:
+    check_name(command.name, limits)
+    _check_slots("size", command.size)
+    check_request(command.request)
+
+
+def check_list_sizes(command: c.ListSizes, limits: Limits) -> None:
+    check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
+    check_text("after", command.after, limits.name_bytes, "name_bytes")
+    check_page(command.limit, limits)
 
 
 def check_release(command: c.Release, limits: Limits) -> None:
@@ -236,6 +289,25 @@ def _audit_set_quota(command: c.SetQuota, outcome: object) -> AuditEntry:
     return AuditEntry("quota set" if command.bounds else "quota removed", isinstance(outcome, o.QuotaSet), fields)
 
 
+def _audit_set_size(command: c.SetSize, outcome: object) -> AuditEntry:
+    previous = {"previous_size": outcome.previous} if isinstance(outcome, o.SizeSet) else {}
+    event = "semaphore size set" if command.size else "semaphore size removed"
+    return AuditEntry(event, bool(previous), {"name": command.name, "size": command.size, **previous})
+
+
+def _audit_ask(command: c.Ask, outcome: object) -> AuditEntry:
+    fields = {"token": command.token, "reason": command.reason, "label": command.owner}
+    return AuditEntry("holder asked", isinstance(outcome, o.HoldAsked), fields)
+
+
+def _audit_take_over(command: c.TakeOver, outcome: object) -> AuditEntry | None:
+    """Describes a take-over that names an heir, because it gives another identity a right to the hold."""
+    if not command.heir:
+        return None
+    ticket = {"ticket": outcome.token} if isinstance(outcome, o.Granted) else {}
+    return AuditEntry("heir named", bool(ticket), {"token": command.token, "heir": command.heir, **ticket})
+
+
 # -- the table
 
 
@@ -257,7 +329,9 @@ class Rule:
     """True if the command releases or keeps alive what a caller has. It then gets extra capacity under load."""
     is_recorded: bool = False
     """True if the command leaves a request record in the state."""
-    audit: Callable[[Any, object], AuditEntry] | None = None
+    by_token: bool = False
+    """True if a caller with prefixes is authorized by the locks of the hold whose fencing token it gives."""
+    audit: Callable[[Any, object], AuditEntry | None] | None = None
     """The function that describes the command and its outcome for the audit log, or None if it is not audited."""
 
 
@@ -265,7 +339,7 @@ def _named(command: Any, _state: State) -> Iterable[str]:
     return (command.name,)
 
 
-def _wanted(command: c.Acquire, _state: State) -> Iterable[str]:
+def _wanted(command: c.Acquire | c.Convert, _state: State) -> Iterable[str]:
     return [name for name, _ in command.wants]
 
 
@@ -278,6 +352,14 @@ def _to_break(command: c.Release, state: State) -> Iterable[str]:
     hold = state.holds.get(command.token)
     names = [name for name, _ in hold.wants] if hold else []
     return [command.name, *names] if command.name else names
+
+
+def _to_take_over(command: c.TakeOver, state: State) -> Iterable[str]:
+    """Returns all names of the hold, if the caller is its holder or heir. Anyone else is told that it is not held."""
+    hold = state.holds.get(command.token)
+    if hold is None or command.request.key.caller not in (hold.key.caller, hold.heir):
+        return ()
+    return [name for name, _ in hold.wants]
 
 
 def _of_entry(command: c.Register | c.ListRegistered, _state: State) -> Iterable[str]:
@@ -297,6 +379,24 @@ RULES: Mapping[type, Rule] = {
     c.Release: Rule(check=check_release, role=Role.LOCK, has_priority=True, is_recorded=True),
     c.Cancel: Rule(check=check_cancel, role=Role.LOCK, has_priority=True, is_recorded=True),
     c.Renew: Rule(check=check_renew, role=Role.LOCK, has_priority=True),
+    c.Convert: Rule(check=check_convert, role=Role.LOCK, names=_wanted, is_recorded=True),
+    c.TakeOver: Rule(
+        check=check_take_over,
+        role=Role.LOCK,
+        names=_to_take_over,
+        by_token=True,
+        is_recorded=True,
+        audit=_audit_take_over,
+    ),
+    c.Ask: Rule(check=check_ask, role=Role.LOCK, by_token=True, audit=_audit_ask),
+    c.SetSize: Rule(
+        check=check_set_size,
+        role=Role.ADMIN,
+        names=_named,
+        has_priority=True,
+        is_recorded=True,
+        audit=_audit_set_size,
+    ),
     c.OpenSession: Rule(check=check_open_session, role=Role.LOCK, is_recorded=True),
     c.KeepAlive: Rule(check=check_session, role=Role.LOCK, has_priority=True),
     c.CloseSession: Rule(check=check_session, role=Role.LOCK, has_priority=True),
@@ -304,6 +404,9 @@ RULES: Mapping[type, Rule] = {
     c.Get: Rule(check=check_get, role=Role.READ, names=_named, is_read_only=True),
     c.ListHolds: Rule(check=check_list, role=Role.READ, names=_listed, is_read_only=True),
     c.CheckToken: Rule(check=check_token_of_name, role=Role.READ, names=_named, is_read_only=True),
+    c.ListSizes: Rule(
+        check=check_list_sizes, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
+    ),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, is_read_only=True),
@@ -340,7 +443,7 @@ RULES: Mapping[type, Rule] = {
     c.ListCredentials: Rule(check=check_list_credentials, role=Role.ADMIN, unrestricted_only=True, is_read_only=True),
 }
 
-BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, audit=_audit_break)
+BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, by_token=True, audit=_audit_break)
 """This rule applies to a Release with `force`, which can break another caller's hold."""
 
 

@@ -40,6 +40,7 @@ from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
 from lockd.server.services.reports import ReportService
 from lockd.server.services.search import SearchService
+from lockd.server.services.sizes import SizeService
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Pace, Streams
 from lockd.server.services.transfer import TransferService
@@ -104,6 +105,7 @@ class Services:
                 self.streams,
                 self.watches,
                 Overview(self.admission),
+                SizeService(self.admission),
                 SearchService(self.admission),
                 HistoryService(self.admission),
                 ReportService(self.admission),

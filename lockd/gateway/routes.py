@@ -35,6 +35,9 @@ class Route(NamedTuple):
 
 _LOCK = {"name": "nightly-report", "ttlMs": 60_000, "owner": "me", "reason": "tried in a browser"}
 _CANCEL = {"request": {"id": "bXktZmlyc3QtcmVxdWVzdA==", "notAfterMs": "240000"}}
+_CONVERT = {"token": "17", "wants": [{"name": "nightly-report", "mode": "SHARED"}]}
+_TAKE_OVER = {"token": "17", "ttlMs": 60_000, "owner": "worker"}
+_ASK = {"token": "17", "reason": "deploy at 14:00", "owner": "me"}
 _QUOTA = {"prefix": "ci/", "holds": 500, "waiters": 200}
 _TOKEN = {"name": "ci", "role": "LOCK", "prefixes": ["ci/"], "secretSha256": f"{'A' * 43}="}
 
@@ -43,6 +46,11 @@ ROUTES = (
     Route("POST", "/v1/unlock", "LockService", "Unlock", errors=(409,), example={"token": "17"}),
     Route("POST", "/v1/cancel", "LockService", "Cancel", errors=(409,), example=_CANCEL),
     Route("POST", "/v1/renew", "LockService", "Renew", errors=(409,), example={"token": "17", "ttlMs": 60_000}),
+    Route("POST", "/v1/convert", "LockService", "Convert", errors=(409,), example=_CONVERT),
+    Route("POST", "/v1/take-over", "LockService", "TakeOver", errors=(409, 410), example=_TAKE_OVER),
+    Route("POST", "/v1/ask", "LockService", "Ask", errors=(409,), example=_ASK),
+    Route("POST", "/v1/sizes", "LockService", "SetSize", errors=(409,), example={"name": "gpu", "size": 8}),
+    Route("GET", "/v1/sizes", "LockService", "ListSizes"),
     Route("GET", "/v1/is-locked", "LockService", "IsLocked"),
     Route("GET", "/v1/check-token", "LockService", "CheckToken"),
     Route("GET", "/v1/locks", "LockService", "List"),

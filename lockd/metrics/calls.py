@@ -149,7 +149,7 @@ class CallTimer:
             has_waited = response is None
         else:
             self._calls.count(self._method, outcome, seconds)
-            has_waited = outcome == pb.TIMED_OUT or (outcome == pb.GRANTED and response.waited_ms > 0)
+            has_waited = outcome == pb.TIMED_OUT or getattr(response, "waited_ms", 0) > 0
         if not has_waited:
             self._calls.durations[self._method].observe(seconds)
 

@@ -26,15 +26,19 @@ class LockMetrics:
         """The times from a request to its grant. An immediate grant counts as 0."""
         self.holds: Times = defaultdict(lambda: Histogram(SECONDS))
         """The times from a grant to the end of the hold."""
-        self._templates = NameTemplates()
+        self.replacements = {"converted": 0, "taken_over": 0}
+        """The number of holds that Convert and TakeOver have replaced."""
+        self.templates = NameTemplates()
 
     def record(self, events: Sequence[Event]) -> None:
         """Records one log entry's events, and counts equal observations together (bench/README.md, Fast paths)."""
         observations: dict[tuple[bool, str, int], int] = defaultdict(int)
-        granted, templates = EventKind.GRANTED, self._templates
+        granted, asked, templates = EventKind.GRANTED, EventKind.ASKED, self.templates
         for event in events:
             self._events[event.kind] += 1
-            if event.token:
+            if event.replaced_by:
+                self.replacements[event.reason.replace(" ", "_")] += 1
+            if event.token and event.kind is not asked:
                 is_grant, duration_ms = event.kind is granted, event.clock_ms - event.since_ms
                 for name, _ in event.wants:
                     observations[is_grant, templates.known.get(name) or templates.for_name(name), duration_ms] += 1

@@ -18,6 +18,7 @@ from lockd.access.authorization import AccessPolicy
 from lockd.access.errors import Reason
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
+from lockd.metrics import modes
 from lockd.metrics.calls import CallMetrics
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth, all_pass
@@ -113,6 +114,7 @@ class NodeCollector(Collector):
             yield from self._calls()
             yield from self._totals()
         yield from self._quotas()
+        yield from modes.semaphores(self._sources.replica.state, self._sources.locks.templates, self._can_see)
         yield from self._times()
         yield from self._raft()
         yield from self._peers()
@@ -187,6 +189,13 @@ class NodeCollector(Collector):
             ("event",),
             (((what,), count) for what, count in self._sources.locks.events().items()),
         )
+        yield counter(
+            "lockd_holds_replaced",
+            "Conversions and take-overs since this node started. Every node counts those of the whole cluster.",
+            ("how",),
+            (((how,), count) for how, count in self._sources.locks.replacements.items()),
+        )
+        yield from modes.totals(self._sources.replica.state)
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""

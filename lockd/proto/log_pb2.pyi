@@ -854,7 +854,7 @@ class Size(_message.Message):
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class Past(_message.Message):
-    __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at")
+    __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at", "slots", "replaces", "replaced_by", "asked")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -869,6 +869,10 @@ class Past(_message.Message):
     BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
     BY_CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
     AT_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FIELD_NUMBER: _ClassVar[int]
     token: int
     wants: _containers.RepeatedCompositeFieldContainer[Want]
     owner: str
@@ -883,7 +887,11 @@ class Past(_message.Message):
     by_identity: str
     by_credential: str
     at: str
-    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ...) -> None: ...
+    slots: _containers.RepeatedCompositeFieldContainer[Slots]
+    replaces: int
+    replaced_by: int
+    asked: Asked
+    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("disk", "node", "part")

@@ -9,15 +9,18 @@ from lockd.access.admission import ERROR_OUTCOMES
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Link
+from lockd.machine.tables import Asked, Link
 from lockd.server.services import translate
 from lockd.server.services.dispatch import ACCESS_METHODS, BY_FIELD, METHODS, REGISTRY_METHODS, Method
+from lockd.server.services.sizes import LIST_SIZES, SET_SIZE
 from lockd.server.status_codes import CODES
 from lockd_client.proto import lockd_pb2 as pb
 
 SERVICE = pb.DESCRIPTOR.services_by_name["LockService"]
 STREAMED = {"Watch", "Stream"}
 BESIDE_THE_LOG = {"Report", "Timeline", "Blockers", "Activity", "History", "ListAwaited", "ListSessions", "Search"}
+OF_SIZES = {"SetSize", "ListSizes"}
+"""These calls are defined in server/services/sizes.py."""
 
 
 def test_every_reason_has_a_code():
@@ -32,7 +35,7 @@ def brings_an_id(method: Method) -> bool:
 
 
 def test_every_call_is_in_the_table():
-    assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG
+    assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG - OF_SIZES
     for name, method in METHODS.items():
         assert SERVICE.methods_by_name[name].output_type is method.response.DESCRIPTOR
 
@@ -95,6 +98,11 @@ ANSWERS = (
     o.Credentials(()),
     o.Registered(c.RegistryKind.CLIENT, ((7, "ann"),)),
     o.Unregistered(found=True),
+    o.SizeSet(4),
+    o.SizePage((o.SizeInfo("gpu", 4, 2, 1),)),
+    o.TooFewSlots("gpu", 5, 4),
+    o.HoldBusy(),
+    o.HoldAsked(Asked("deploy", "ann", "ops", 5)),
 )
 NEVER_TO_CALLERS = (o.Passed, o.Refusal)
 OF_MEMBERS = (o.MemberChanged,)
@@ -112,7 +120,7 @@ def test_every_outcome_is_an_answer_or_an_error():
 @pytest.mark.parametrize("outcome", ANSWERS, ids=lambda outcome: type(outcome).__name__)
 def test_every_answer_fits_its_message(outcome):
     fitting = 0
-    for method in (*METHODS.values(), *ACCESS_METHODS.values(), *REGISTRY_METHODS.values()):
+    for method in (*METHODS.values(), *ACCESS_METHODS.values(), *REGISTRY_METHODS.values(), SET_SIZE, LIST_SIZES):
         try:
             fields = method.encode(outcome, 1234)
         except (AssertionError, Refused):
@@ -126,4 +134,6 @@ def test_every_outcome_of_the_api_but_none_more_is_used():
     said = {METHODS["Lock"].encode(answer, 0)["outcome"] for answer in ANSWERS[:8]}
     said |= {METHODS["Unlock"].encode(answer, 0)["outcome"] for answer in ANSWERS[8:10]}
     said |= {METHODS["Renew"].encode(ANSWERS[10], 0)["outcome"]}
+    said |= {METHODS["Convert"].encode(answer, 0)["outcome"] for answer in ANSWERS[-3:-1]}
+    said |= {METHODS["Ask"].encode(ANSWERS[-1], 0)["outcome"]}
     assert said == set(pb.Outcome.values()) - {pb.OUTCOME_UNSPECIFIED}

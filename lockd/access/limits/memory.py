@@ -19,7 +19,7 @@ WARNING_FRACTION = 0.8
 
 RESERVE = 1.25
 """Releases and cancellations of requests unknown to this node, which may lag, are accepted up to this multiple of the
-limit.
+limit. So are take-overs, and conversions that add no lock.
 """
 
 RECOUNT_S = 0.1
@@ -55,7 +55,7 @@ class MemoryLimit:
             self._log.warning("the state is close to its memory limit", limit=LIMIT, detail=detail)
             return
         self._log.warning("the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail)
-        if _frees(command, state) or (isinstance(command, c.Release | c.Cancel) and used < RESERVE * limit):
+        if _frees(command, state) or (_may_use_reserve(command, state) and used < RESERVE * limit):
             return
         message = (
             f"{LIMIT}: locks, waits, sessions and request records use {detail} of memory; nothing was done. "
@@ -65,7 +65,7 @@ class MemoryLimit:
 
 
 def _frees(command: c.Command, state: State) -> bool:
-    """Returns whether the command releases a hold, or cancels a request, that exists in this node's state."""
+    """Returns whether the command releases a hold, cancels a request or removes a size that exists on this node."""
     match command:
         case c.Release():
             tokens = (command.token,) if command.token else state.lock(command.name).holders
@@ -73,4 +73,14 @@ def _frees(command: c.Command, state: State) -> bool:
             return any(command.force or hold.key.caller == command.request.key.caller for hold in holds)
         case c.Cancel():
             return command.key in state.records
+        case c.SetSize(size=0):
+            return command.name in state.sizes
     return False
+
+
+def _may_use_reserve(command: c.Command, state: State) -> bool:
+    """Returns whether the command helps a holder to finish, and adds no lock to the state."""
+    if isinstance(command, c.Convert):
+        hold = state.holds.get(command.token)
+        return hold is not None and len(command.wants) <= len(hold.wants)
+    return isinstance(command, c.Release | c.Cancel | c.TakeOver)

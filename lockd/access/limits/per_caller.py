@@ -76,6 +76,10 @@ class CallerLimits:
             answered = None if type(command) is c.Cancel else command.request.answered
             self._anonymous.add_records(caller.key, 1 + len(answered.ranges) if answered else 1)
 
+    def reserve(self, key: str, weight: int) -> None:
+        """Counts a command as in flight while it waits to be admitted."""
+        self.in_flight[key] = self.in_flight.get(key, 0) + weight
+
     def park(self, key: str, weight: int) -> None:
         """Counts a call as waiting for a lock instead of in flight."""
         _drop(self.in_flight, key, weight)

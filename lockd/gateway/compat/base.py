@@ -18,6 +18,7 @@ from lockd.gateway import problems, requests
 from lockd.gateway.calls import HttpContext, query
 from lockd.gateway.problems import Problem
 from lockd_client._config import files
+from lockd_client.proto import lockd_pb2 as pb
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +103,14 @@ def error_response(error: Refused | Problem) -> Response:
         body["reason"] = error.reason.name
     headers = {key: value for key, value in problem.headers.items() if key not in ("content-type", "content-length")}
     return JSONResponse(body, problem.status_code, headers)
+
+
+def describe_holder(holder: pb.Holder) -> str:
+    """Says who holds a lock, for an error message. These APIs have no fields for tree locks or slots."""
+    text = f"{holder.owner or 'someone'} with fencing token {holder.token}"
+    if holder.tree:
+        return f"{text}, as part of everything under {holder.tree}" + (f" ({holder.reason})" if holder.reason else "")
+    return f"{text}, as a semaphore" if holder.held_slots else text
 
 
 def check_unicode(name: str, text: str) -> str:

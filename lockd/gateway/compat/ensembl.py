@@ -20,6 +20,7 @@ from lockd_client._ensembl.resources import Client, LockException, Missing, Reso
 from lockd_client._rpc import calls
 from lockd_client._rpc.registry import Entry, Kind
 from lockd_client.errors import InvalidArgument
+from lockd_client.proto.lockd_pb2 import ListRequest
 
 if TYPE_CHECKING:
     from lockd_client._core.lock_state import Flow
@@ -86,7 +87,16 @@ async def _get_lock(request: CompatRequest) -> Response:
 
 
 async def _unlock(request: CompatRequest) -> Response:
+    """Releases a lock, unless it is a tree lock.
+
+    A freeze is listed as a write lock of each resource beneath it, and a script that clears one must not end it.
+    """
     id = _id(request, "/locks")
+    if 0 < id <= resources.TOKEN_MAX:
+        held = await request.invoke("LockService", "List", ListRequest(token=id))
+        if prefix := next((holder.tree for holder in held.holders if holder.tree), ""):
+            problem = f"lock {id} covers everything under {prefix}, and cannot be released through this API"
+            raise Problem(HTTPStatus.FAILED_DEPENDENCY, problem)
     await _run(request, resources.release_lock(id))
     return JSONResponse({"id": id})
 

@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from lockd.gateway.calls import HttpContext
-from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, invalid
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, describe_holder, invalid
 from lockd.gateway.requests import REST
 from lockd_client.proto.lockapi_pb2 import LockName
 from lockd_client.proto.lockd_pb2 import UnlockResponse
@@ -84,8 +84,7 @@ async def _unlock(request: CompatRequest, name: str) -> UnlockResponse:
 
 
 def _conflict_message(result: UnlockResponse) -> str:
-    holder = result.holders[0]
-    return f"Held by {holder.owner or 'someone'} with fencing token {holder.token}, not through this API"
+    return f"Held by {describe_holder(result.holders[0])}, not through this API"
 
 
 def _holders(result: UnlockResponse) -> Any:

@@ -15,7 +15,7 @@ from starlette.types import Receive, Scope, Send
 
 from lockd.access.authentication import HEADER
 from lockd.gateway.calls import HttpContext
-from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode, invalid
+from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode, describe_holder, invalid
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd_client.proto import lockd_pb2 as pb
@@ -98,6 +98,8 @@ def _info(request: CompatRequest) -> dict[str, str]:
 
 def _info_of(holder: pb.Holder) -> dict[str, str]:
     """Returns the Terraform lock info stored with a hold. It is empty if the lock was not taken through this API."""
+    if holder.tree or holder.held_slots:  # force-unlock must never end a freeze, whatever its metadata
+        return {}
     try:
         result = json.loads(holder.metadata[INFO]) if INFO in holder.metadata else None
     except ValueError:  # Any client can write anything into the metadata.
@@ -109,11 +111,7 @@ def _conflict_info(holder: pb.Holder) -> dict[str, str]:
     """Returns lock info to report a conflict. Terraform prints the ID, so for other holders the ID explains who they
     are.
     """
-    who = holder.owner or "someone"
-    return _info_of(holder) or {
-        "ID": f"none, it is held by {who} with fencing token {holder.token}",
-        "Who": holder.owner,
-    }
+    return _info_of(holder) or {"ID": f"none, it is held by {describe_holder(holder)}", "Who": holder.owner}
 
 
 class _BasicAuthAdapter:

@@ -10,10 +10,10 @@ from typing import cast
 
 from google.protobuf.message import DecodeError
 
-from lockd.machine.commands import Mode, Want
+from lockd.machine.commands import Mode, Slots, Want
 from lockd.machine.outcomes import EventKind
 from lockd.machine.state import State
-from lockd.machine.tables import Hold
+from lockd.machine.tables import Asked, Hold
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
 from lockd.raft.history.pruning import KEPT_MS
@@ -85,6 +85,18 @@ class HistoryRow:
     by_credential: str = ""
     began_wall_ms: int = 0
     ended_wall_ms: int = 0
+    slots: tuple[Slots, ...] = ()
+    replaces: int = 0
+    replaced_by: int = 0
+    asked: Asked | None = None
+
+    @property
+    def size(self) -> int:
+        """Estimates the bytes that the row takes in a response."""
+        texts = [self.owner, self.identity, self.reason, self.why, self.by, *[name for name, _ in self.wants]]
+        if self.asked:
+            texts += self.asked.reason, self.asked.by
+        return len("".join(texts).encode()) + 2 * sum([len(slots.held) for slots in self.slots])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +128,7 @@ def _held(state: State, query: HistoryQuery) -> tuple[list[HistoryRow], Cursor |
     if not query.name:
         names = chain((after.name,) if after else (), state.names_after(query.prefix, after.name if after else ""))
     for examined, name in enumerate(names, 0 if after else 1):  # the previous page has counted after.name
-        for token in reversed(state.lock(name).holders):
+        for token in sorted([*state.lock(name).holders, *state.tree(name).holders], reverse=True):
             cursor = cursor_of_hold(name, token)
             if after is None or cursor > after:
                 held.append(_current_row(state.holds[token], cursor))
@@ -137,6 +149,9 @@ def _current_row(hold: Hold, cursor: Cursor) -> HistoryRow:
         session=hold.session,
         reason=hold.reason,
         began_ms=hold.acquired_ms,
+        slots=hold.slots,
+        replaces=hold.replaces,
+        asked=hold.asked,
     )
 
 
@@ -160,6 +175,7 @@ class _PageReader:
             self._examined += 1
             if row and self._matches(row := self._completed(row)):
                 self._rows.append(row)
+                self._size += row.size
             if self._is_full:
                 self._next = cursor
                 return False
@@ -200,7 +216,6 @@ class _PageReader:
                 row = self._decoded(cursor, data)
                 is_kept = cursor.revision >= head.first and row.ended_ms >= head.clock_ms - KEPT_MS
                 if is_kept and (not row.ended_wall_ms or row.ended_wall_ms >= query.from_wall_ms):
-                    self._size += len(data)
                     yield cursor, row
                 else:
                     yield cursor, None
@@ -215,6 +230,7 @@ class _PageReader:
         except DecodeError as error:
             raise CodecError(f"a row of the history of {cursor.name!r}: {error}") from error
         wants = tuple(Want(want.name, _MODES[want.mode]) for want in stored.wants)
+        asked = stored.asked if stored.HasField("asked") else None
         return HistoryRow(
             cursor=cursor,
             wants=wants or (Want(cursor.name, Mode.EXCLUSIVE),),
@@ -230,6 +246,10 @@ class _PageReader:
             by=stored.by,
             by_identity=stored.by_identity,
             by_credential=stored.by_credential,
+            slots=tuple(Slots(each.name, each.take, each.limit, tuple(each.held)) for each in stored.slots),
+            replaces=stored.replaces,
+            replaced_by=stored.replaced_by,
+            asked=Asked(asked.reason, asked.by, asked.by_identity, asked.since_ms) if asked else None,
             ended_wall_ms=self._wall(stored.ended_ms),
         )
 

@@ -14,8 +14,11 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from msgspec.structs import asdict
+
 from lockd.machine.commands import Mode
 from lockd.machine.outcomes import Ended, EventKind
+from lockd.machine.tables import Hold
 from lockd.proto import log_pb2 as pb
 
 HISTORY = b"p/"
@@ -27,7 +30,13 @@ _HEAD = struct.Struct(">9Q")
 _LAST = 2**64 - 1
 _TOKENS = 2**53
 
-STORED_MODES = {Mode.EXCLUSIVE: pb.EXCLUSIVE, Mode.SHARED: pb.SHARED}
+STORED_MODES = {
+    Mode.EXCLUSIVE: pb.EXCLUSIVE,
+    Mode.SHARED: pb.SHARED,
+    Mode.SLOTS: pb.SLOTS,
+    Mode.EXCLUSIVE_TREE: pb.EXCLUSIVE_TREE,
+    Mode.SHARED_TREE: pb.SHARED_TREE,
+}
 STORED_ENDS = {
     EventKind.RELEASED: pb.RELEASED,
     EventKind.EXPIRED: pb.EXPIRED,
@@ -127,6 +136,8 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
         name, mode = row.wants[0]
         # Consecutive rows mostly differ in two numbers only, so the message is reused (bench/README.md, Fast paths).
         is_plain = len(row.wants) == 1 and mode is exclusive and event.kind is not broken
+        if type(row) is Hold and (row.replaces or row.asked or event.replaced_by):
+            is_plain = False
         others = row.owner, row.key.caller, row.session, row.reason, event.kind, event.reason, ended.with_session
         if is_plain and others == previous:
             stored.token, stored.since_ms = event.token, event.since_ms
@@ -156,8 +167,13 @@ def _stored_row(ended: Ended) -> pb.Past:
         end=STORED_ENDS[event.kind],
         why="session ended" if ended.with_session else event.reason,
     )
-    if len(row.wants) > 1 or row.wants[0].mode is Mode.SHARED:
+    if len(row.wants) > 1 or row.wants[0].mode is not Mode.EXCLUSIVE:
         stored.wants.extend(pb.Want(name=name, mode=STORED_MODES[mode]) for name, mode in row.wants)
+        stored.slots.extend(pb.Slots(**slots._asdict()) for slots in row.slots)
+    if isinstance(row, Hold):
+        stored.replaces, stored.replaced_by = row.replaces, event.replaced_by
+        if row.asked:
+            stored.asked.CopyFrom(pb.Asked(**asdict(row.asked)))
     if event.kind is EventKind.BROKEN:
         stored.by, stored.by_identity, stored.by_credential = event.by, event.by_identity, event.by_credential
     return stored

@@ -98,6 +98,27 @@ METHODS = {
         command=translate.check_token,
         encode=translate.check_token_response,
     ),
+    "Convert": Method(
+        field="convert",
+        response=pb.LockResponse,
+        command_type=c.Convert,
+        command=translate.convert,
+        encode=translate.lock_response,
+    ),
+    "TakeOver": Method(
+        field="take_over",
+        response=pb.LockResponse,
+        command_type=c.TakeOver,
+        command=translate.take_over,
+        encode=translate.lock_response,
+    ),
+    "Ask": Method(
+        field="ask",
+        response=pb.AskResponse,
+        command_type=c.Ask,
+        command=translate.ask,
+        encode=translate.ask_response,
+    ),
     "OpenSession": Method(
         field="open_session",
         response=pb.OpenSessionResponse,

@@ -80,11 +80,17 @@ def _cursor(message: pb.HistoryRequest) -> Cursor | None:
 
 def _entry(row: HistoryRow, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
     """Converts a history row into its message, leaving out the hold's other locks that the caller may not see."""
-    wants = dict(row.wants)
+    wants = {want.name: translate.want(want, row.slots) for want in row.wants}
+    own = wants.pop(row.cursor.name)
     return pb.HistoryEntry(
         name=row.cursor.name,
-        mode=translate.mode_number(wants.pop(row.cursor.name)),
-        others=[pb.Want(name=name, mode=translate.mode_number(mode)) for name, mode in wants.items() if may_see(name)],
+        mode=own["mode"],
+        tree=own.get("tree"),
+        held_slots=own.get("held_slots"),
+        others=[want for name, want in wants.items() if may_see(name)],
+        replaces=row.replaces,
+        replaced_by=row.replaced_by,
+        asked=translate.asked(row.asked),
         token=row.token,
         owner=row.owner,
         identity=row.identity,

@@ -5,7 +5,7 @@ chunks, and other calls run in between.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice
 from typing import TypeVar
@@ -13,9 +13,14 @@ from typing import TypeVar
 from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
+from lockd.machine.commands import Want
+from lockd.machine.constants import HOLDERS_REPORTED_MAX
+from lockd.machine.index.locks import Lock
+from lockd.machine.outcomes import Holder
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
-from lockd.machine.transaction import holders
+from lockd.machine.transaction import holder, holders
+from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
@@ -30,7 +35,7 @@ class Overview:
         self._admission = admission
 
     async def ListAwaited(self, message: pb.ListAwaitedRequest, caller: Caller) -> pb.ListAwaitedResponse:  # noqa: N802 - gRPC's name
-        """Returns a page of the locks that have waiters, longest wait first.
+        """Returns a page of the locks that have waiters, longest wait first, after the trees above the prefix.
 
         If the request has a fencing token, it returns the locks for which that hold's agent is waiting.
         """
@@ -43,18 +48,18 @@ class Overview:
             policy.check_read(caller.credential, message.prefix)
         may_see = policy.name_filter(caller.credential)
         waiters = _waits_of_holder(state, message.token) if message.token else state.waiters.values()
-        found: list[pb.AwaitedLock] = []
+        found = [] if message.token or message.after else _awaited_above(state, message.prefix)
         last = next_ = 0
         async for waiter in _in_chunks(waiters):
             if waiter.arrival <= message.after:
                 continue
-            if len(found) >= limit:
+            if last and len(found) >= limit:
                 next_ = last
                 break
-            for name, _ in waiter.wants:
-                is_first = message.token or next(iter(state.lock(name).queue), None) == waiter.key
-                if is_first and name.startswith(message.prefix) and may_see(name):
-                    found.append(_awaited(state, name, waiter))
+            for want in waiter.wants:
+                is_first = message.token or next(iter(_lock_of(state, want).queue), None) == waiter.key
+                if is_first and want.name.startswith(message.prefix) and may_see(want.name):
+                    found.append(_awaited(state, want, waiter))
                     last = waiter.arrival  # the cursor must not reveal a hidden waiter
         return pb.ListAwaitedResponse(locks=found, next=next_, clock_ms=admission.clock_ms, staleness=self._staleness())
 
@@ -108,16 +113,40 @@ def _waits_of_holder(state: State, token: int) -> list[Waiter]:
     )
 
 
-def _awaited(state: State, name: str, first: Waiter) -> pb.AwaitedLock:
-    lock = state.lock(name)
-    shown = translate.holders(holders(state, name, 1))
+def _lock_of(state: State, want: Want) -> Lock:
+    return state.tree(want.name) if want.mode in TREE_MODES else state.lock(want.name)
+
+
+def _awaited_above(state: State, prefix: str) -> list[pb.AwaitedLock]:
+    """Describes the tree locks with waiters that contain all names with this prefix."""
+    firsts = [(tree, next(iter(tree.queue))) for tree in state.trees_above(prefix[:-1]) if tree.queue]
+    return [_awaited(state, Want(tree.name, tree.mode_of(key)), state.waiters[key], prefix) for tree, key in firsts]
+
+
+def _awaited(state: State, want: Want, first: Waiter, within: str = "") -> pb.AwaitedLock:
+    """Describes a lock that has waiters. For a tree, `within` limits its holders to those that concern this prefix."""
+    is_tree = want.mode in TREE_MODES
+    if is_tree:
+        found = list(islice(_blockers_of_tree(state, Want(within or want.name, want.mode)), HOLDERS_REPORTED_MAX))
+        count = len(found)
+    else:
+        found = holders(state, want.name, 1)
+        count = sum(len(lock.holders) for lock in state.locks.enclosing(want))
     return pb.AwaitedLock(
-        name=name,
-        waiters_count=len(lock.queue),
+        name=want.name,
+        tree=want.name if is_tree else "",
+        waiters_count=state.waiters_of(want),
         since_ms=first.since_ms,
-        holders_count=len(lock.holders),
-        holder=shown[0] if shown else None,
+        holders_count=count,
+        holder=translate.holders(found[:1])[0] if found else None,
     )
+
+
+def _blockers_of_tree(state: State, want: Want) -> Iterator[Holder]:
+    """Yields the first holders that conflict with a tree lock. A tree above it appears under the want's prefix."""
+    for lock in islice(state.locks.occupying(want), HOLDERS_REPORTED_MAX):
+        for token, mode in lock.holders.items():
+            yield holder(state, state.holds[token], Want(lock.name, mode), max(lock.name, want.name, key=len))
 
 
 def _session(state: State, lease: Lease) -> pb.SessionEntry:

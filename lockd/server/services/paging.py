@@ -22,6 +22,9 @@ ENTRY_BYTES = 128
 PAIR_BYTES = 8
 """The estimated size of one metadata pair, not counting its key and value."""
 
+SLOT_BYTES = 2
+"""The size of one slot number."""
+
 T = TypeVar("T")
 EntryT = TypeVar("EntryT", o.Holder, o.WaiterInfo)
 
@@ -64,6 +67,11 @@ def registered(found: o.Registered) -> o.Registered:
     return found if len(entries) == len(found.entries) else o.Registered(found.kind, tuple(entries), entries[-1][0])
 
 
+def sizes(found: o.SizePage) -> o.SizePage:
+    shown, _ = _fitting(found.sizes, lambda each: _text_bytes((each.name,)))
+    return found if len(shown) == len(found.sizes) else o.SizePage(tuple(shown), next=shown[-1].name)
+
+
 def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
     """Returns as many of one lock's holds or waiters as fit in a response. Where it matters, the response has the
     total.
@@ -88,7 +96,11 @@ def _fitting(entries: Sequence[T], size_of: Callable[[T], int]) -> tuple[Sequenc
 
 
 def _entry_bytes(entry: o.Holder | o.WaiterInfo) -> int:
-    size = _text_bytes((entry.name, entry.owner, entry.agent, entry.reason, entry.identity))
+    size = _text_bytes((entry.name, entry.owner, entry.agent, entry.reason, entry.identity, entry.tree))
+    if entry.slots:
+        size += SLOT_BYTES * len(entry.slots.held)
+    if isinstance(entry, o.Holder) and entry.asked:
+        size += _text_bytes((entry.asked.reason, entry.asked.by, entry.asked.by_identity))
     return size + sum(_text_bytes(pair, PAIR_BYTES) for pair in entry.metadata)
 
 

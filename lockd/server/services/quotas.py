@@ -1,6 +1,5 @@
 """Implements QuotaService, which sets, removes and lists quotas."""
 
-import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Any, Literal
@@ -9,18 +8,12 @@ from lockd.access.admission import Admission
 from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.apply import is_in_force
-from lockd.machine.versions import QUOTAS
 from lockd.server.services.dispatch import Method
 from lockd.server.services.translate import Fields, RequestContext, request
-from lockd.server.services.unary import answer
+from lockd.server.services.unary import answer, answer_if_in_force
 from lockd_client.proto import lockd_pb2 as pb
-
-IN_FORCE_S, POLL_S = 3.0, 0.02
-"""The first SetQuota waits this long for the state machine version with quotas, and polls at this interval."""
 
 WARNING_FRACTION = 0.8
 """Status reports a quota as nearly exhausted once this fraction of a limit is used."""
@@ -35,63 +28,14 @@ class QuotaService:
         if message.identity and self._admission.policy.is_open:
             problem = "authentication is disabled, so no caller has that name; set a quota by prefix"
             raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {problem}")
-        await self._bring_into_force(message, caller)
         return await answer(self._admission, SET_QUOTA, message, caller)
 
     async def RemoveQuota(self, message: pb.RemoveQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Removes a quota. Until quotas have been enabled there are none, so the node then answers without the log."""
-        if not self._is_in_force:
-            self._check(_removed(message, *self._new_call(caller)), caller)
-            return pb.RemoveQuotaResponse(clock_ms=self._admission.clock_ms)
-        return await answer(self._admission, REMOVE_QUOTA, message, caller)
+        return await answer_if_in_force(self._admission, REMOVE_QUOTA, message, caller)
 
     async def ListQuotas(self, message: pb.ListQuotasRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Lists the quotas that the caller may see, with their usage."""
-        if not self._is_in_force:
-            self._admission.policy.check_valid(caller.credential)
-            return pb.ListQuotasResponse(clock_ms=self._admission.clock_ms)
-        return await answer(self._admission, LIST_QUOTAS, message, caller)
-
-    # -- enabling the state machine version with quotas
-
-    @property
-    def _is_in_force(self) -> bool:
-        return is_in_force(self._admission.replica.state, c.SetQuota)
-
-    async def _bring_into_force(self, message: pb.SetQuotaRequest, caller: Caller) -> None:
-        """Enables the state machine version with quotas. Raises Refused if some node does not support it.
-
-        This waits for the first quota, so that until then any node can be downgraded to a release without quotas.
-        """
-        if self._is_in_force:
-            return
-        self._check(_set(message, *self._new_call(caller)), caller)
-        loop = asyncio.get_running_loop()
-        replica, end = self._admission.replica, loop.time() + IN_FORCE_S
-        with replica.version_gate.wanting(QUOTAS):
-            while not self._is_in_force:
-                outdated = replica.version_gate.peers_below(QUOTAS, replica.members.followers)
-                if outdated or loop.time() > end:
-                    raise Refused(Reason.OLDER_NODES, _older_nodes_message(outdated))
-                await asyncio.sleep(POLL_S)
-
-    def _check(self, command: c.SetQuota, caller: Caller) -> None:
-        """Raises Refused if the command is unauthorized or invalid, without submitting it."""
-        admission = self._admission
-        admission.policy.check(caller.credential, command)
-        rule_of(command).check(command, admission.limits)
-
-    def _new_call(self, caller: Caller) -> tuple[c.CallId, RequestContext]:
-        admission = self._admission
-        context = RequestContext(caller.identity, caller.credential, admission.clock_ms)
-        return admission.replica.calls.new_call(), context
-
-
-def _older_nodes_message(nodes: list[int]) -> str:
-    if not nodes:
-        return "not every node has reported support for quotas: start the nodes that are down, and upgrade older ones"
-    whom = f"node {nodes[0]} runs" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))} run"
-    return f"{whom} an older lockd, which does not know quotas: upgrade all nodes first; nothing was done"
+        return await answer_if_in_force(self._admission, LIST_QUOTAS, message, caller)
 
 
 # -- messages

@@ -18,7 +18,8 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Link
+from lockd.machine.tables import Asked, Link
+from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -26,8 +27,10 @@ LIST_PAGE = 100
 
 Value = TypeVar("Value")
 Fields = dict[str, Any]
+Wants = tuple[tuple[c.Want, ...], tuple[c.Slots, ...]]
+"""The locks that a request asks for, and the slots of those that are semaphores."""
 
-_MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED)
+_MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS, c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE)
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
 
@@ -39,6 +42,7 @@ EVENT_KINDS = {
     o.EventKind.WAITING: pb.EVENT_WAITING,
     o.EventKind.LEFT: pb.EVENT_LEFT,
     o.EventKind.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
+    o.EventKind.ASKED: pb.EVENT_ASKED,
 }
 
 
@@ -112,10 +116,12 @@ def _digest_prefix(descriptor: Any) -> "hashlib.blake2b":
 
 
 def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) -> c.Acquire:
+    wants, slots = _requested(message)
     return c.Acquire(
         call=call,
         request=request(message, call, context),
-        wants=_wants(message),
+        wants=wants,
+        slots=slots,
         attempt=message.attempt,
         session=message.session_id,
         agent=message.agent,
@@ -129,13 +135,68 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
     )
 
 
-def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
-    wants = message.wants
-    if not wants:
-        return (c.Want(message.name, _one_of(_MODES, "mode", message.mode)),)
-    if message.name or message.mode:
-        raise Refused(Reason.INVALID_ARGUMENT, "wants cannot be combined with name or mode; give one of them")
-    return tuple([c.Want(want.name, _one_of(_MODES, "mode", want.mode)) for want in wants])
+def _requested(message: pb.LockRequest) -> Wants:
+    """Returns what a Lock request asks for, from either its `wants` or its `name` and `mode`."""
+    if message.wants:
+        if message.name or message.mode:
+            raise Refused(Reason.INVALID_ARGUMENT, "wants cannot be combined with name or mode; give one of them")
+        if message.take or message.slots:
+            raise validation.invalid("wants", "cannot be combined with take or slots; set them in each of the wants")
+        return _wants(message.wants)
+    wanted = (c.Want(message.name, _one_of(_MODES, "mode", message.mode)),)
+    if message.mode == pb.SLOTS or message.take or message.slots:
+        return wanted, (_slots(message, ""),)
+    return wanted, ()
+
+
+def _wants(messages: Iterable[pb.Want]) -> Wants:
+    wants: list[c.Want] = []
+    slots: list[c.Slots] = []
+    for index, message in enumerate(messages):
+        wants.append(c.Want(message.name, _one_of(_MODES, "mode", message.mode)))
+        # Ignoring these fields would turn a tree lock that was copied from a response into a plain lock.
+        if message.tree:
+            problem = "is only set in responses; use name with the mode EXCLUSIVE_TREE or SHARED_TREE"
+            raise validation.invalid(f"wants[{index}].tree", problem)
+        if message.held_slots:
+            raise validation.invalid(f"wants[{index}].held_slots", "is only set in responses; slots cannot be chosen")
+        if message.mode == pb.SLOTS or message.take or message.slots:
+            slots.append(_slots(message, f"wants[{index}]."))
+    return tuple(wants), tuple(slots)
+
+
+def _slots(message: pb.LockRequest | pb.Want, path: str) -> c.Slots:
+    """Returns the slots that a message asks for. Raises Refused unless its mode is SLOTS."""
+    if message.mode != pb.SLOTS:
+        field = "take" if message.take else "slots"
+        problem = f"is {getattr(message, field)}, but the mode is {pb.Mode.Name(message.mode)}; it requires SLOTS"
+        raise validation.invalid(path + field, problem)
+    return c.Slots(message.name, message.take or 1, message.slots)
+
+
+def convert(message: pb.ConvertRequest, call: c.CallId, context: RequestContext) -> c.Convert:
+    wants, slots = _wants(message.wants)
+    return c.Convert(call=call, request=request(message, call, context), token=message.token, wants=wants, slots=slots)
+
+
+def take_over(message: pb.TakeOverRequest, call: c.CallId, context: RequestContext) -> c.TakeOver:
+    return c.TakeOver(
+        call=call,
+        request=request(message, call, context),
+        token=message.token,
+        ttl_ms=message.ttl_ms,
+        session=message.session_id,
+        agent=message.agent,
+        owner=message.owner,
+        reason=message.reason,
+        metadata=tuple(sorted(message.metadata.items())),
+        lock_delay_ms=message.lock_delay_ms,
+        heir=message.heir,
+    )
+
+
+def ask(message: pb.AskRequest, call: c.CallId, context: RequestContext) -> c.Ask:
+    return c.Ask(call=call, token=message.token, caller=context.identity, reason=message.reason, owner=message.owner)
 
 
 def _one_of(values: Sequence[Value], field: str, number: int) -> Value:
@@ -214,9 +275,10 @@ def is_stale(message: pb.IsLockedRequest | pb.GetRequest | pb.ListRequest) -> bo
 
 
 def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    """Builds the response to Lock, Convert or TakeOver."""
     match outcome:
         case o.Granted():
-            return {
+            fields = {
                 "outcome": pb.GRANTED,
                 "acquired": True,
                 "token": outcome.token,
@@ -225,6 +287,9 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
                 "count": outcome.count,
                 "clock_ms": clock_ms,
             }
+            if outcome.wants:
+                return {**fields, "granted": [want(each, outcome.slots) for each in outcome.wants]}
+            return fields
         case o.Queued(position):
             return {"outcome": pb.QUEUED, "queue_position": position, "clock_ms": clock_ms}
         case o.HeldByOther(conflict):
@@ -243,6 +308,12 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
             return {"outcome": pb.LOST, "token": token, "clock_ms": clock_ms}
         case o.Cancelled():
             return {"outcome": pb.CANCELLED, "clock_ms": clock_ms}
+        case o.TooFewSlots():
+            return {"outcome": pb.TOO_FEW_SLOTS, "clock_ms": clock_ms}
+        case o.HoldBusy():
+            return {"outcome": pb.HOLD_BUSY, "clock_ms": clock_ms}
+        case o.NotHeld():
+            return {"outcome": pb.NOT_HELD, "clock_ms": clock_ms}
     raise AssertionError(f"a Lock cannot end as {outcome}")
 
 
@@ -258,9 +329,21 @@ def unlock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def cancel_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    if isinstance(outcome, o.Cancelled):
-        return {"outcome": pb.CANCELLED, "clock_ms": clock_ms}
+    match outcome:
+        case o.Cancelled():
+            return {"outcome": pb.CANCELLED, "clock_ms": clock_ms}
+        case o.Granted(token):
+            return {"outcome": pb.GRANTED, "token": token, "clock_ms": clock_ms}
     raise AssertionError(f"a Cancel cannot end as {outcome}")
+
+
+def ask_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    match outcome:
+        case o.HoldAsked():
+            return {"outcome": pb.ASKED, "asked": asked(outcome.asked), "clock_ms": clock_ms}
+        case o.NotHeld():
+            return {"outcome": pb.NOT_HELD, "clock_ms": clock_ms}
+    raise AssertionError(f"an Ask cannot end as {outcome}")
 
 
 def renew_response(outcome: o.Outcome, clock_ms: int) -> Fields:
@@ -316,6 +399,9 @@ def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
         "waiters": waiters(outcome.waiters),
         "holders_count": outcome.holders_count,
         "waiters_count": outcome.waiters_count,
+        "size": outcome.size,
+        "slots_held": outcome.slots_held,
+        "slots_reserved": outcome.slots_reserved,
         "delayed_until_ms": outcome.delayed_until_ms,
         "clock_ms": clock_ms,
     }
@@ -334,7 +420,13 @@ def list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.TokenState)
-    return {"is_current": outcome.is_current, "holders": holders(outcome.holders), "clock_ms": clock_ms}
+    return {
+        "is_current": outcome.is_current,
+        "holders": holders(outcome.holders),
+        "wanted": outcome.wanted,
+        "asked": asked(outcome.asked),
+        "clock_ms": clock_ms,
+    }
 
 
 # -- parts
@@ -351,7 +443,7 @@ def waiters(found: Iterable[o.WaiterInfo]) -> list[Fields]:
 
 
 def _holder(holder: o.Holder) -> Fields:
-    return {
+    fields = {
         "name": holder.name,
         "mode": mode_number(holder.mode),
         "token": holder.token,
@@ -367,6 +459,13 @@ def _holder(holder: o.Holder) -> Fields:
         "names": holder.names,
         "identity": holder.identity,
     }
+    if holder.tree:
+        fields["tree"] = holder.tree
+    if holder.slots:
+        fields |= {"held_slots": holder.slots.held, "slots": holder.slots.limit}
+    if holder.asked:
+        fields["asked"] = asked(holder.asked)
+    return fields
 
 
 def _waiter(waiter: o.WaiterInfo) -> Fields:
@@ -382,15 +481,45 @@ def _waiter(waiter: o.WaiterInfo) -> Fields:
         "reason": waiter.reason,
         "metadata": dict(waiter.metadata),
         "identity": waiter.identity,
+        "tree": waiter.tree,
+        "take": waiter.slots.take if waiter.slots else 0,
+        "slots": waiter.slots.limit if waiter.slots else 0,
+        "arrival": waiter.arrival,
+        "passes": waiter.passes,
     }
 
 
-def event(found: o.Event, may_see: Callable[[str], bool]) -> Fields:
-    """Converts a lock event into message fields, leaving out the lock names that the watcher may not see."""
+def asked(found: Asked | None) -> Fields | None:
+    if found is None:
+        return None
+    return {"reason": found.reason, "by": found.by, "by_identity": found.by_identity, "since_ms": found.since_ms}
+
+
+def want(found: c.Want, slots: tuple[c.Slots, ...]) -> Fields:
+    """Converts one lock of a hold or waiter into the fields of a Want. `slots` has the slots of all its semaphores."""
+    name, mode = found
+    fields: Fields = {"name": name, "mode": mode_number(mode)}
+    if mode in TREE_MODES:
+        fields["tree"] = name
+    elif slots and (taken := slots_of(slots, name)):
+        fields |= {"take": taken.take, "slots": taken.limit, "held_slots": taken.held}
+    return fields
+
+
+def event(found: o.Event, may_see: Callable[[str], bool], watched: str) -> Fields:
+    """Converts a lock event into message fields, leaving out the lock names that the watcher may not see.
+
+    A tree lock above the `watched` prefix appears under that prefix. A client that watches one lock compares names, and
+    so learns of the tree even if it predates tree locks.
+    """
+    wants = [want(each, found.slots) for each in found.wants]
+    for each in wants:
+        if "tree" in each and watched.startswith(each["tree"]):
+            each["name"] = watched
     return {
         "revision": found.revision,
         "kind": EVENT_KINDS[found.kind],
-        "wants": [{"name": name, "mode": mode_number(mode)} for name, mode in found.wants if may_see(name)],
+        "wants": [each for each in wants if may_see(each["name"])],
         "clock_ms": found.clock_ms,
         "token": found.token,
         "owner": found.owner,
@@ -399,11 +528,14 @@ def event(found: o.Event, may_see: Callable[[str], bool]) -> Fields:
         "by": found.by,
         "by_identity": found.by_identity,
         "by_credential": found.by_credential,
+        "replaces": found.replaces,
+        "replaced_by": found.replaced_by,
     }
 
 
 def mode_number(mode: c.Mode) -> pb.Mode:
-    return pb.SHARED if mode is c.Mode.SHARED else pb.EXCLUSIVE
+    """Returns the mode for a response. Only EXCLUSIVE and SHARED are used, because older clients know no others."""
+    return pb.EXCLUSIVE if mode in EXCLUSIVE_MODES else pb.SHARED
 
 
 def _conflict(conflict: o.Conflict) -> Fields:

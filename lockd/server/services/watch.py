@@ -15,6 +15,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.limits.scheduler import BYTES_PER_START, FairScheduler
 from lockd.access.limits.slots import FairSlots
 from lockd.machine.outcomes import Event
+from lockd.machine.wants import TREE_MODES
 from lockd.server.rpc import Send
 from lockd.server.services import translate
 from lockd.server.services.stream import Pace
@@ -46,7 +47,10 @@ class Watches:
         self._scheduler = FairScheduler()
         """Watches have their own scheduler, so they do not use up the budget of other calls."""
         self._encoded: dict[int, bytes] = {}
-        """A cache of encoded events by revision, for watchers that may see all of an event's lock names."""
+        """A cache of encoded events by revision, for watchers that may see all of an event's lock names.
+
+        The events of tree locks are not cached, because they depend on the watcher's prefix.
+        """
 
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Streams the events of a prefix until the client disconnects or the watch fails.
@@ -138,7 +142,7 @@ class Watches:
                 await self._scheduler.take(caller.key)
                 may_see = policy.name_filter(caller.credential)
                 self._scheduler.charge(min(EVENTS_PER_CHUNK, len(events) - index) // EVENTS_PER_START * BYTES_PER_START)
-            part = self._encode(event, may_see)
+            part = self._encode(event, may_see, watcher.prefix)
             if parts and size + len(part) > MESSAGE_BYTES_MAX:
                 await send(self._message(parts, last, progress=progress))
                 parts, size = [], 0
@@ -146,15 +150,15 @@ class Watches:
             size, last = size + len(part), event.revision
         await send(self._message(parts, revision, progress=progress))
 
-    def _encode(self, event: Event, may_see: Callable[[str], bool]) -> bytes:
+    def _encode(self, event: Event, may_see: Callable[[str], bool], prefix: str) -> bytes:
         """Encodes one event as a WatchResponse. Concatenating such messages gives one response with all
         their events.
         """
-        if not all(may_see(name) for name, _ in event.wants):
-            return pb.WatchResponse(events=[translate.event(event, may_see)]).SerializeToString()
+        if not all(mode not in TREE_MODES and may_see(name) for name, mode in event.wants):
+            return pb.WatchResponse(events=[translate.event(event, may_see, prefix)]).SerializeToString()
         part = self._encoded.get(event.revision)
         if part is None:
-            part = pb.WatchResponse(events=[translate.event(event, may_see)]).SerializeToString()
+            part = pb.WatchResponse(events=[translate.event(event, may_see, prefix)]).SerializeToString()
             self._encoded[event.revision] = part
             if len(self._encoded) > self._hub.retained_max:
                 del self._encoded[next(iter(self._encoded))]

@@ -12,6 +12,7 @@ from itertools import islice
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import check_limit
 from lockd.machine.outcomes import Event
+from lockd.machine.wants import TREE_MODES
 
 
 class Watcher:
@@ -61,7 +62,7 @@ class Watcher:
         events.
         """
         past, prefix = islice(retained, max(0, skipped), None), self.prefix
-        self._waiting = [event for event in past if event.wants[0][0].startswith(prefix) or _concerns(event, prefix)]
+        self._waiting = [event for event in past if _concerns(event, prefix)]
 
     def put(self, event: Event) -> None:
         if event.revision < self._from or self._failure:
@@ -169,9 +170,12 @@ class WatchHub:
 
     def _watchers_of(self, event: Event) -> Iterator[Watcher]:
         """Yields each watcher that matches the event once. It needs one lookup per lock name and distinct prefix
-        length.
+        length. Only the events of tree locks, which also concern the watchers beneath them, scan all prefixes.
         """
         prefixes = {name[:length] for name, _ in event.wants for length in self._lengths if length <= len(name)}
+        for name, mode in event.wants:
+            if mode in TREE_MODES:
+                prefixes.update([prefix for prefix in self._watchers if prefix.startswith(name)])
         return (watcher for prefix in prefixes for watcher in self._watchers.get(prefix, ()))
 
     def _wake_idle_watchers(self) -> None:
@@ -188,4 +192,8 @@ class WatchHub:
 
 
 def _concerns(event: Event, prefix: str) -> bool:
-    return len(event.wants) > 1 and any(name.startswith(prefix) for name, _ in event.wants)
+    """Returns whether the event is about a lock with this prefix, or about a tree lock above it."""
+    for name, mode in event.wants:  # noqa: SIM110  # a replay calls this for every event, and any() is slower
+        if name.startswith(prefix) or (mode in TREE_MODES and prefix.startswith(name)):
+            return True
+    return False

@@ -1693,18 +1693,20 @@ class ListAwaitedResponse(_message.Message):
     def __init__(self, locks: _Optional[_Iterable[_Union[AwaitedLock, _Mapping]]] = ..., next: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class AwaitedLock(_message.Message):
-    __slots__ = ("name", "waiters_count", "since_ms", "holders_count", "holder")
+    __slots__ = ("name", "waiters_count", "since_ms", "holders_count", "holder", "tree")
     NAME_FIELD_NUMBER: _ClassVar[int]
     WAITERS_COUNT_FIELD_NUMBER: _ClassVar[int]
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
     HOLDER_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
     name: str
     waiters_count: int
     since_ms: int
     holders_count: int
     holder: Holder
-    def __init__(self, name: _Optional[str] = ..., waiters_count: _Optional[int] = ..., since_ms: _Optional[int] = ..., holders_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ...) -> None: ...
+    tree: str
+    def __init__(self, name: _Optional[str] = ..., waiters_count: _Optional[int] = ..., since_ms: _Optional[int] = ..., holders_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ..., tree: _Optional[str] = ...) -> None: ...
 
 class SearchRequest(_message.Message):
     __slots__ = ("prefix", "owner", "mode", "session_id", "only_awaited", "group", "order", "reverse", "after", "limit")

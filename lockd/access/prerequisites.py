@@ -1,0 +1,66 @@
+"""Waits for what some commands need before they may enter the log: a state machine version, or an up-to-date node.
+
+An on-demand version is enabled when the first command needs it, so that any node can be downgraded until then.
+"""
+
+import asyncio
+
+from lockd.access.errors import Reason, Refused
+from lockd.machine import versions
+from lockd.raft.errors import RaftError
+from lockd.raft.replica import Replica
+
+POLL_S = 0.02
+
+ANNOUNCE_S = 1.5
+"""A peer has this long to report its version. Clients allow 2.5 s per attempt, and the refusal must arrive before."""
+
+FEATURES = {
+    versions.MEMBERS: "membership changes",
+    versions.QUOTAS: "quotas",
+    versions.MODES: "semaphores, tree locks, conversions, hand-overs or asks",
+}
+"""This names what each state machine version adds, for error messages."""
+
+
+async def catch_up(replica: Replica, timeout_s: float | None) -> None:
+    """Waits until this node has applied everything committed before the call. Raises Refused without a leader."""
+    try:
+        await replica.calls.pass_barrier(timeout_s)
+    except RaftError as error:
+        raise Refused(Reason.NO_LEADER) from error
+
+
+async def enable_version(replica: Replica, version: int, timeout_s: float | None) -> None:
+    """Asks the leader to enable a state machine version, and waits until it is in force on this node.
+
+    Raises Refused with OLDER_NODES if a member is too old or does not report its version, or with NO_LEADER.
+    """
+    gate, loop = replica.version_gate, asyncio.get_running_loop()
+    began = loop.time()
+    with gate.wanting(version):
+        while replica.state.scalars.version < version:
+            waited_s, peers = loop.time() - began, replica.members.followers
+            outdated = gate.peers_below(version, peers) + [replica.me] * (gate.supported < version)
+            silent = [peer for peer in sorted(peers) if not gate.supported_by(peer)]
+            if outdated or (silent and waited_s > ANNOUNCE_S):
+                # This node may lag. If the version is in force after all, an earlier attempt may have taken effect.
+                await catch_up(replica, timeout_s and max(POLL_S, timeout_s - waited_s))
+                if replica.state.scalars.version < version:
+                    raise Refused(Reason.OLDER_NODES, _older_nodes_message(FEATURES[version], outdated, silent))
+            elif timeout_s is not None and waited_s > timeout_s:
+                raise Refused(Reason.NO_LEADER, f"machine version {version} was not enabled in time; nothing was done")
+            else:
+                await asyncio.sleep(POLL_S)
+
+
+def _older_nodes_message(feature: str, outdated: list[int], silent: list[int]) -> str:
+    if outdated:
+        problem = f"{_nodes(outdated, 'runs', 'run')} an older lockd, which does not know {feature}"
+        return f"{problem}: upgrade all nodes first; nothing was done"
+    problem = f"{_nodes(silent, 'is', 'are')} down, or may have an older lockd, which does not know {feature}"
+    return f"{problem}: all nodes must be upgraded and running for the first use; nothing was done"
+
+
+def _nodes(ids: list[int], singular: str, plural: str) -> str:
+    return f"node {ids[0]} {singular}" if len(ids) == 1 else f"nodes {', '.join(map(str, ids))} {plural}"
