@@ -1,7 +1,8 @@
 """Keeps all blocking and asyncio clients of this process in step with the manual clock.
 
-An asyncio client takes part only while its event loop runs, in a different thread from the one that advances the clock.
-Application code that uses the clients is not waited for.
+An asyncio client is driven through its event loop, which must run in a different thread from the one that advances the
+clock. If that loop is not running, the client moves to background threads, as it would in real time. Application code
+that uses the clients is not waited for.
 """
 
 import asyncio
@@ -64,6 +65,12 @@ class Clients:
 
         Returns False if threads or tasks keep making new calls. The work that was in progress has finished even then.
         """
+        for driver in _drivers():
+            if isinstance(driver, AioTransport) and driver.loop is not None and not driver.loop.is_running():
+                with driver.locked_engine() as engine:
+                    has_leases = bool(engine.leases)
+                if has_leases:
+                    driver.move_to_threads()
         idle = [self._wait_until_idle(driver) for driver in _drivers()]
         return all(idle)
 
@@ -134,7 +141,7 @@ class Clients:
                 work(engine)
             return True
 
-        if isinstance(driver, AioTransport) and driver.loop is running_loop():
+        if isinstance(driver, AioTransport) and (driver.threads is not None or driver.loop is running_loop()):
             inside(driver)
         elif not self._run_on_client(driver, inside, False):
             raise RuntimeError("this client's event loop is not running")

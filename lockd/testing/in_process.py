@@ -332,7 +332,9 @@ class InProcessLockd:
             self._close_async(async_client)
 
     def _close_async(self, client: AsyncLockdClient) -> None:
-        loop = client._transport.loop
+        loop, threads = client._transport.loop, client._transport.threads
+        if threads is not None:
+            threads.close()
         if loop is None or loop.is_closed():
             return
         if loop is running_loop():

@@ -62,9 +62,8 @@ class AsyncLockdClient(_Administration):
     If the endpoints lead to more than one cluster, the client logs a warning and uses only one of them, or raises
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
-    Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. A forked
-    child can use an inherited client, except an asyncio client that the parent has used. The parent keeps its locks,
-    and the child sees them as lost.
+    A client can be a module-level variable. Threads, event loops and forked children can all share it. After a fork,
+    the parent keeps its locks, and the child sees them as lost.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 
@@ -80,7 +79,7 @@ class AsyncLockdClient(_Administration):
         host: str | None = None,
         port: int | None = None,
         *,
-        endpoints: Sequence[str] | None = None,
+        endpoints: str | Sequence[str] | None = None,
         timeout: float | timedelta = 10.0,
         token: str | None = None,
         token_file: str | Path | None = None,
@@ -92,10 +91,10 @@ class AsyncLockdClient(_Administration):
         """The constructor only checks and stores the settings.
 
         Args:
-            host: The host of a single node, as an alternative to `endpoints`.
-            port: The port of that node. The default is 2080.
-            endpoints: The addresses of the nodes, each as `host`, `host:port` or `[ipv6]:port`. The default is
-                `127.0.0.1:2080`.
+            host: The host of a single node, or a string of addresses as for `endpoints`.
+            port: The port of a host that is given without one. The default is 2080.
+            endpoints: The addresses of the nodes, each as `host`, `host:port` or `[ipv6]:port`, in a list or
+                separated by commas. The default is `127.0.0.1:2080`.
             timeout: The time limit for one call in seconds, including retries. A call that waits for a lock fails only
                 if no node responds for this long.
             token: The access token.

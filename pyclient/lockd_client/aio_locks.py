@@ -8,6 +8,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Self
 
+from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._async.transport import AioTransport
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_state import LockSpec, LockState
@@ -17,12 +18,7 @@ from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Flow
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, NotOwned
-from lockd_client.values import CycleLink
-
-
-def _setter(event: asyncio.Event) -> Callable[[bool], None]:
-    """Returns a loss callback that refers only to the event, so that the lock object can be garbage-collected."""
-    return lambda _is_inherited: event.set()
+from lockd_client.values import CycleLink, State
 
 
 class AsyncLock(_Lock):
@@ -37,8 +33,8 @@ class AsyncLock(_Lock):
 
     The object can be reused, and tasks that share it take turns. The lock is renewed in the background after a third of
     its TTL, but only while the object exists, so keep a reference to it. If no renewal succeeds in time, the client
-    considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. Renewal runs on the event loop, so do not
-    block the loop.
+    considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. Renewal continues while the event loop is
+    blocked. After a fork, the parent keeps the lock and the child sees it as lost.
     """
 
     def __init__(
@@ -52,7 +48,8 @@ class AsyncLock(_Lock):
         session: Callable[[], Flow[SessionState]] | None,
         progress_within: float = math.inf,
     ) -> None:
-        self.lost = asyncio.Event()
+        lost = Event()
+        self.lost: asyncio.Event = lost
         """An `asyncio.Event` that is set when the lock is lost, and cleared when it is acquired again."""
         self._wait = time_limit(wait, "wait")
         self._transport = transport
@@ -62,12 +59,11 @@ class AsyncLock(_Lock):
             transport,
             wants,
             auto_renew=auto_renew,
-            signal=_setter(self.lost),
+            signal=lost.notify,
             session=session,
             progress_within=progress_within,
         )
-        self._taken_by = ""  # the task that holds or is acquiring the lock
-        self._mutex = asyncio.Lock()  # held by that task
+        self._mutex = TaskMutex()  # held by the task that holds or is acquiring the lock
         self.in_session: AsyncSession | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
@@ -146,32 +142,28 @@ class AsyncLock(_Lock):
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return await self._transport.run(self._holding.locked())
 
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        super().on_lost(self._transport.on_loop(callback))
+
+    def on_state(self, callback: Callable[[State], object]) -> None:
+        super().on_state(self._transport.on_loop(callback))
+
     async def _lock_mutex(self, agent: str, wait: float) -> bool:
         """Waits until no other task is using this object. Returns False if `wait` seconds pass first."""
-        if self._taken_by == agent:
+        mutex = self._mutex
+        if mutex.reset_if_inherited():
+            self._holding.forget_inherited_hold()
+        if mutex.agent == agent:
             if self._reentrant:
                 return True
             if wait:
                 own = CycleLink(owner="", session_id=0, agent=agent, name=self._holding.wants.names[0][0])
                 raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
-        if not self._mutex.locked():
-            await self._mutex.acquire()
-        elif not wait:
-            return False
-        else:
-            try:
-                async with asyncio.timeout(None if math.isinf(wait) else wait):
-                    await self._mutex.acquire()
-            except TimeoutError:
-                return False
-        self._taken_by = agent
-        return True
+        return mutex.try_acquire(agent) or (wait > 0 and await mutex.acquire(agent, wait))
 
     def _unlock_mutex(self, is_held: bool) -> None:
         if not is_held:
-            self._taken_by = ""
-            if self._mutex.locked():
-                self._mutex.release()
+            self._mutex.release()
 
 
 class AsyncSession(_Session):
@@ -182,11 +174,18 @@ class AsyncSession(_Session):
     """
 
     def __init__(self, transport: AioTransport, ttl: float | timedelta, owner: str | None) -> None:
-        self.lost = asyncio.Event()
+        lost = Event()
+        self.lost: asyncio.Event = lost
         """An `asyncio.Event` that is set when the session is lost."""
         self._transport = transport
-        self.hold = SessionState(transport, ttl, owner, _setter(self.lost))
+        self.hold = SessionState(transport, ttl, owner, lost.notify)
         weakref.finalize(self, self.hold.abandon).atexit = False
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        super().on_lost(self._transport.on_loop(callback))
+
+    def on_state(self, callback: Callable[[State], object]) -> None:
+        super().on_state(self._transport.on_loop(callback))
 
     async def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.

@@ -222,19 +222,3 @@ def test_a_waiting_lock_goes_on_through_the_next_node() -> None:
                 assert await task
 
     asyncio.run(main())
-
-
-def test_a_client_belongs_to_one_loop() -> None:
-    with FakeNode() as node:
-        client = AsyncLockdClient(port=node.port)
-
-        async def use() -> None:
-            await client.status()
-
-        async def close() -> None:
-            await client.status()
-            await client.close()
-
-        asyncio.run(close())
-        with pytest.raises(RuntimeError, match="event loop of its first call"):
-            asyncio.run(use())

@@ -41,6 +41,11 @@ def test_not_an_endpoint(text: str) -> None:
         ("::1", 9, None, {}, ("[::1]:9",)),
         (None, None, ["a", "b:1", "a:2080"], {"LOCKD_ENDPOINTS": "x"}, ("a:2080", "b:1")),
         (None, None, None, {"LOCKD_ENDPOINTS": "a:1, b ,"}, ("a:1", "b:2080")),
+        ("db1:90", None, None, {"LOCKD_ENDPOINTS": "x"}, ("db1:90",)),
+        ("[::1]:90", None, None, {}, ("[::1]:90",)),
+        ("::1", None, None, {}, ("[::1]:2080",)),
+        ("a:1, b", None, None, {}, ("a:1", "b:2080")),
+        (None, None, "a:1,[::1]:2", {"LOCKD_ENDPOINTS": "x"}, ("a:1", "[::1]:2")),
         (None, None, None, {"LOCKD_ENDPOINTS": " , "}, ("127.0.0.1:2080",)),
     ],
 )
@@ -59,7 +64,9 @@ def test_arguments_over_environment_over_default(
     [
         ({"host": "a", "endpoints": ["b"]}, "either host and port, or endpoints"),
         ({"endpoints": []}, "endpoints must not be empty"),
-        ({"endpoints": "a:1"}, "endpoints must be a list"),
+        ({"endpoints": " , "}, "endpoints must not be empty"),
+        ({"host": "a:1", "port": 2}, "port cannot be combined with 'a:1'"),
+        ({"host": ["a:1", "b:1"]}, r"as in endpoints=\['a:1', 'b:1'\]"),
         ({"port": 0}, "port of .* not 0"),
         ({"timeout": 0}, "timeout must .* not 0"),
         ({"timeout": float("nan")}, "timeout must .* not nan"),

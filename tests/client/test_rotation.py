@@ -154,7 +154,9 @@ def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: Certificate
             node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
             replace(authority.ca, authority.ca.read_bytes() * 2)
             await seen(lambda: len(set(node.peers_of_streams)) == 2)
-            await seen(lambda: not client._transport._channels._retired)
+            connections = client._transport._connections
+            assert connections is not None
+            await seen(lambda: not connections.channels._retired)
             before = done
             await seen(lambda: done > before + 20)
             node.break_streams(reason="RECONNECT")

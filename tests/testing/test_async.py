@@ -110,14 +110,14 @@ def test_blocking_and_asyncio_clients_move_together(lockd_server, lockd_client, 
     asyncio.run(main())
 
 
-def test_a_client_whose_loop_does_not_run_is_as_one_that_is_stopped(lockd_server):
+def test_a_client_renews_its_locks_while_its_loop_is_not_running(lockd_server):
     with asyncio.Runner() as runner:
         client = AsyncLockdClient()
         lock = client.lock("a", ttl=30)
         runner.run(lock.acquire())
-        lockd_server.advance(31)
-        assert lockd_server.holders("a") == ()
-        assert not lock.owned
+        lockd_server.advance(100)
+        assert [holder.token for holder in lockd_server.holders("a")] == [lock.token]
+        assert lock.owned
         runner.run(client.close())
 
 

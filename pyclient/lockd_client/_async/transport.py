@@ -1,89 +1,76 @@
-"""Connects the engine (`_core/engine.py`) to grpc.aio, for the asyncio client.
+"""Connects the engine (`_core/engine.py`) to gRPC, for the asyncio client.
 
-Everything runs on the event loop of the first call. Each stream has one reader task and one writer task. Renewals,
-deadlines and background calls are driven by a loop timer, so they continue if all tasks are cancelled, as at the end of
-`asyncio.run()`. The engine treats a stream whose task was cancelled as a broken connection. grpc.aio does not survive a
-fork, so a child cannot use a client that its parent has used.
+The client starts with grpc.aio on the event loop of its first call, where a call needs no thread switch. Renewals,
+deadlines and background calls are driven by a loop timer, so they continue if all tasks are cancelled.
+
+grpc.aio works only while that loop runs, and does not support several loops at once. So the engine moves to a blocking
+transport, whose threads serve any number of loops, when one of these happens:
+
+- The client is called from a second loop.
+- The first loop ends.
+- The first loop is blocked or stopped while a lease needs to be renewed.
+
+The move is permanent. To the engine it is a reconnect, so leases continue and waiters keep their places.
 """
 
+import _thread
 import asyncio
-import logging
+import atexit
 import math
 import os
 import random
+import threading
 import weakref
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from lockd_client._async import any_loop
+from lockd_client._async.connections import LoopConnections, grpc_tasks
+from lockd_client._async.forks import FORKS
+from lockd_client._async.watchdog import SLEEP_MAX_S, Watchdog
 from lockd_client._config.credentials import Credentials
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import Action, CancelCall, Close, Open, Replace, UnaryCall, Warn
-from lockd_client._core.operation import Answer, Link, Operation
+from lockd_client._core.operation import Answer, Operation
 from lockd_client._core.retry import Failure
-from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call, single_call
-from lockd_client._rpc.channels import Channels, PooledChannel, grpc
+from lockd_client._rpc.channels import PooledChannel
 from lockd_client._runtime import greenlets
-from lockd_client.clock import grpc_timeout, now
+from lockd_client._sync.transport import Transport
+from lockd_client.clock import now
 from lockd_client.errors import ClientClosed
-from lockd_client.proto import lockd_pb2
 
-SLEEP_MAX_S = 1.0
-"""The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 SHUTDOWN_S = 1.0
-"""The time that calls in progress get to finish when the event loop shuts down."""
+"""The time that calls in progress get to finish when the event loop or the process ends."""
 
 T = TypeVar("T")
 
-_log = logging.getLogger("lockd_client")
-
-
-class _Stream:
-    """The gRPC stream that implements one link, with its writer task."""
-
-    def __init__(self, link: Link, pooled: PooledChannel) -> None:
-        self.link = link
-        self.pooled = pooled
-        self.is_closed = False
-        self.call: Any = None
-        self.writer: asyncio.Task[None] | None = None
-        self.writable: asyncio.Future[None] | None = None  # resolved when there is something to write
-
-    def wake(self) -> None:
-        if self.writable is not None and not self.writable.done():
-            self.writable.set_result(None)
-
-    def close(self) -> None:
-        """Cancels the call and the writer task, which would otherwise wait forever if the call has no
-        connection yet.
-        """
-        self.is_closed = True
-        self.call.cancel()
-        if self.writer is not None:
-            self.writer.cancel()
-
 
 class AioTransport:
-    """Performs the engine's network actions on one event loop, and reports the results back to the engine."""
+    """Runs the engine for the tasks of any event loop. It is thread-safe."""
 
     def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
         greenlets.check_asyncio_usable()
+        self._endpoints = endpoints
         self._credentials = credentials
         self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
-        self.loop: asyncio.AbstractEventLoop | None = None  # set by the first call
+        self.threads: Transport | None = None
+        """The blocking transport, once the engine has moved there."""
+        self._begin()
+        _OPEN.add(self)
+
+    def _begin(self) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = None  # the loop of the latest call
+        self._mutex = threading.RLock()  # protects the engine until it has moved
+        self._connections: LoopConnections | None = None  # on the first loop
+        self._watchdog: Watchdog | None = None
         self._shutdown_generator: AsyncGenerator[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
         self._callbacks_due: list[Callable[[], object]] = []
-        self._channels = Channels(credentials, partial(channels.make, grpc.aio))
-        self._streams: dict[Link, _Stream] = {}
-        self._unary: dict[int, Any] = {}
         self._pending_calls: dict[object, Operation] = {}  # by flow, until it has read the result
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._progress = asyncio.Event()  # set on every change during shutdown
-        _OPEN.add(self)
+        self._progress = any_loop.Event()  # set on every change during shutdown
 
     # ---- calls
 
@@ -93,18 +80,21 @@ class AioTransport:
 
     async def run(self, flow: Generator[Call[Any], Any, T]) -> T:
         """Makes the calls that a flow yields, in order, and returns the flow's result."""
-        engine = self._engine
+        loop = asyncio.get_running_loop()
+        if loop is not self.loop:
+            self._use_loop(loop)
         try:
             call = next(flow)
             while True:
                 try:
-                    answered = self._begin().create_future()
-                    operation = self._pending_calls[flow] = engine.submit(call, partial(_notify, answered), now())
-                    self._process_actions()
+                    answered = loop.create_future()
+                    with self as engine:
+                        operation = engine.submit(call, partial(self._notify, answered), now())
+                        self._pending_calls[flow] = operation
                     try:
                         await answered
                     except BaseException:
-                        with self.locked_engine():
+                        with self as engine:
                             engine.abandon(operation, now())
                         raise
                     result = operation.result
@@ -122,96 +112,240 @@ class AioTransport:
         finally:
             self._pending_calls.pop(flow, None)
 
+    def _notify(self, answered: "asyncio.Future[None]", _operation: Operation) -> None:
+        if self.threads is not None:
+            any_loop.resolve(answered)
+        elif not answered.done():
+            answered.set_result(None)
+
     def locked_engine(self) -> AbstractContextManager[Engine]:
-        """Returns a context manager that yields the engine, and performs the engine's actions on exit."""
+        """Returns a context manager that locks and yields the engine, and performs the engine's actions on exit.
+
+        Any thread may use it. The code in the block must not wait or await.
+        """
         return self
 
     def __enter__(self) -> Engine:
-        return self._engine
+        self._mutex.acquire()
+        if self.threads is None:
+            return self._engine
+        self._mutex.release()
+        return self.threads.__enter__()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            self._process_actions()
-
-    def _process_actions(self) -> None:
-        """Performs the engine's pending actions and resets the timer. Call this after every use of the engine."""
-        engine = self._engine
-        if engine.links.actions:
-            for action in engine.take_actions():
-                self._do(action)
-        if self._channels.has_changed:
-            for channel in self._channels.take_idle():
-                self._start(channel.close())
-        if engine.alarm < self._wakes_at:
-            self._wake(engine.alarm)
-        if engine.is_ending:
-            self._progress.set()
+        if self.threads is not None:
+            self.threads.__exit__(kind)
+            return
+        try:
+            engine, connections, watchdog = self._engine, self._connections, self._watchdog
+            if kind is not None or connections is None or watchdog is None:
+                return
+            if engine.leases.alarm < watchdog.wakes_at:
+                watchdog.wake()
+            if (
+                engine.links.actions
+                or engine.alarm < self._wakes_at
+                or engine.is_ending
+                or self._callbacks_due
+                or connections.channels.has_changed
+            ):
+                self._process_actions(connections)
+        finally:
+            self._mutex.release()
 
     @property
     def is_idle(self) -> bool:
         """Whether every result has been read by its task and no callback is pending."""
-        has_result = any(operation.result is not None for operation in self._pending_calls.values())
+        has_result = any(operation.result is not None for operation in list(self._pending_calls.values()))
         return not (has_result or self._callbacks_due)
 
     def schedule_callback(self, callback: Callable[[], object]) -> None:
-        self._callbacks_due.append(callback)
-        self._wake(-math.inf)
+        """Schedules `callback` on the first loop, or in the background thread. The engine must be locked."""
+        if self.threads is None:
+            self._callbacks_due.append(callback)
+        else:
+            self.threads.schedule_callback(callback)
+
+    def on_loop(self, callback: Callable[..., object]) -> Callable[..., None]:
+        """Wraps a user's callback so that it runs on the current loop, or on the latest one once that is closed."""
+        wrapped: Callable[..., None] = any_loop.on_loop(callback, lambda: self.loop)
+        return wrapped
 
     @contextmanager
     def channel_to(self, endpoint: str) -> Iterator[tuple[PooledChannel, int, Any]]:
-        """Lends a channel for one call, with the version of the credentials and the call's metadata.
+        """Lends a channel for one streaming call, with the version of the credentials and the call's metadata.
 
-        Raises ClientClosed if the client is closed.
+        The channel may be a blocking one, so read the call with `responses()`. Raises ClientClosed if the client is
+        closed.
         """
-        self._begin()
-        if self._engine.is_closed:
-            raise ClientClosed
-        version = self._credentials.reload()
-        pooled = self._channels.acquire(endpoint)
+        self._use_loop(asyncio.get_running_loop())
+        with self._mutex:
+            threads, connections = self.threads, self._connections
+            if threads is None:
+                if connections is None or self._engine.is_closed:
+                    raise ClientClosed
+                version = self._credentials.reload()
+                pooled = connections.channels.acquire(endpoint)
+        if threads is not None:
+            with threads.channel_to(endpoint) as lent:
+                yield lent
+            return
+        assert connections is not None
         try:
             yield pooled, version, self._credentials.metadata
         finally:
-            self._channels.release(pooled)
+            connections.channels.release(pooled)
 
     def classify(self, pooled: PooledChannel, version: int, failure: Failure) -> Failure:
         """Records a failure on its channel, and makes it retryable if the call used outdated credentials."""
-        self._channels.record_failure(pooled, failure)
-        return self._credentials.classify(failure, version)
+        with self._mutex:
+            if self.threads is not None:
+                return self.threads.classify(pooled, version, failure)
+            if self._connections is not None:
+                self._connections.channels.record_failure(pooled, failure)
+            return self._credentials.classify(failure, version)
 
     def responses(self, call: Any) -> AsyncIterator[Any]:
         """Iterates over the responses of a streaming call."""
-        return aiter(call)
+        if hasattr(call, "__aiter__"):
+            return aiter(call)
+        assert self.threads is not None
+        return _read_in_threads(self.threads.responses(call))
+
+    # ---- loops and threads
+
+    def _use_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Prepares the transport for a call from `loop`."""
+        FORKS.check_usable()
+        with self._mutex:
+            if self.threads is None and self.loop is not loop:
+                if self.loop is None:
+                    self._connections = LoopConnections(loop, self, self._credentials)
+                    FORKS.begin(self._connections, self._endpoints[0])
+                    self._watchdog = Watchdog(self._engine, self._mutex, loop, self.move_to_threads)
+                    self._shutdown_generator = self._shutdown_hook()
+                    with suppress(StopIteration):  # runs the generator up to its yield
+                        self._shutdown_generator.__anext__().send(None)
+                else:
+                    self.move_to_threads()
+            self.loop = loop
+
+    def move_to_threads(self) -> Transport:
+        """Moves the engine to a blocking transport, unless it is there already. Any thread may call this."""
+        with self._mutex:
+            if self.threads is not None:
+                return self.threads
+            self._stop_watchdog()
+            threads = Transport(self._endpoints, self._credentials, self._engine.timeout, self._engine)
+            # A finalizer may run while the engine is locked, so it closes the transport in a new thread.
+            weakref.finalize(self, _thread.start_new_thread, threads.close, ()).atexit = False
+            with threads.locked_engine() as engine:
+                self.threads = threads
+                engine.pause()  # so that the actions taken here concern only the old connections
+                engine.disconnect(now())
+                last_actions = engine.take_actions()
+                engine.resume(now())
+                engine.due(now())
+                while self._callbacks_due:
+                    threads.schedule_callback(self._callbacks_due.pop(0))
+                if self._connections is not None:
+                    with suppress(RuntimeError):  # The loop is closed.
+                        self._connections.loop.call_soon_threadsafe(self._connections.perform, last_actions)
+            self._progress.set()
+            return threads
+
+    def in_child(self) -> None:
+        """Marks the parent's leases as lost in a forked child, and forgets its loops and connections."""
+        if self.threads is None:  # A blocking transport has its own fork hook.
+            self._engine.reset_after_fork()
+        _INHERITED.append((self._connections, self._shutdown_generator))
+        self._begin()
+
+    def _stop_watchdog(self) -> None:
+        with self._mutex:
+            if self._watchdog is not None:
+                self._watchdog.stop()
+
+    # ---- on the first loop, until the engine moves
+
+    def _process_actions(self, connections: LoopConnections) -> None:
+        """Performs the engine's pending actions and resets the timer. The engine must be locked."""
+        engine, loop = self._engine, connections.loop
+        if asyncio._get_running_loop() is not loop:  # for example, lock.progress() in a worker thread
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(self._catch_up)
+            return
+        connections.perform(engine.take_actions())
+        moment = -math.inf if self._callbacks_due else math.inf if engine.is_closed else engine.alarm
+        if moment < self._wakes_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._wakes_at = moment
+            left = max(0.0, moment - now())
+            self._timer = loop.call_later(min(left, SLEEP_MAX_S) if engine.leases else left, self._on_timer)
+        if engine.is_ending:
+            self._progress.set()
+
+    def _catch_up(self) -> None:
+        with self:
+            pass
+
+    def _on_timer(self) -> None:
+        try:
+            self._run_callbacks()
+        finally:
+            with self as engine:
+                self._wakes_at = math.inf
+                engine.due(now())
+
+    def _run_callbacks(self) -> None:
+        with self._mutex:
+            callbacks, self._callbacks_due = self._callbacks_due, []
+        for callback in callbacks:
+            try:
+                callback()
+            except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals
+                context = {"message": "an on_lost callback failed", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+
+    # ---- closing
 
     async def linger(self, seconds: float) -> None:
         """Waits up to `seconds` for background calls to finish."""
+        if self.loop not in (None, asyncio.get_running_loop()):
+            self.move_to_threads()
         engine = self._engine
         await self._wait_while(lambda: engine.has_background and engine.links.ready is not None, seconds)
+        if self.threads is not None:
+            await any_loop.in_thread(partial(self.threads.linger, seconds))
 
     async def close(self) -> None:
         """Closes all connections, and fails calls in progress with ClientClosed. It is safe to call this twice."""
-        await self._end()
-        if self._shutdown_generator is not None:
-            await self._shutdown_generator.aclose()
-
-    def in_child(self) -> None:
-        """Marks the parent's leases as lost in a forked child, and closes the client if the parent has used it."""
-        self._engine.reset_after_fork()
-        self._engine.is_closed |= self.loop is not None
-
-    def _begin(self) -> asyncio.AbstractEventLoop:
-        """Binds the transport to the running event loop on first use, and returns that loop."""
         loop = asyncio.get_running_loop()
-        if self.loop is not loop:
-            if self.loop is not None:
-                raise RuntimeError("an AsyncLockdClient belongs to the event loop of its first call")
-            self.loop = loop
-            self._shutdown_generator = self._shutdown_hook()
-            with suppress(StopIteration):  # runs the generator up to its yield
-                self._shutdown_generator.__anext__().send(None)
-        return loop
+        if self.loop not in (None, loop):
+            self.move_to_threads()
+        self._stop_watchdog()
+        with self as engine:
+            engine.close(now())
+        self._run_callbacks()
+        if self.threads is not None:
+            self.threads.close()
+        connections = self._connections
+        if connections is not None and connections.loop is not loop:
+            with suppress(RuntimeError):  # The loop is closed.
+                connections.loop.call_soon_threadsafe(self._end_shutdown_hook)
+        elif connections is not None:
+            await self._close_connections()
+            generator, self._shutdown_generator = self._shutdown_generator, None
+            if generator is not None:
+                await generator.aclose()
+
+    def _end_shutdown_hook(self) -> None:
+        """Drops the shutdown hook, which makes its loop finalize it now."""
+        self._shutdown_generator = None
 
     async def _shutdown_hook(self) -> AsyncGenerator[None]:
-        """Shuts the client down before the event loop closes.
+        """Moves the engine off the first loop and closes its connections, before that loop closes.
 
         This is an asynchronous generator because `asyncio.run()` finalizes those just before it closes the loop.
         """
@@ -219,186 +353,50 @@ class AioTransport:
             yield
         finally:
             self._shutdown_generator = None
-            if not self._engine.is_closed:
+            if self._connections is not None:
                 await asyncio.sleep(0)  # other finalizers may have locks to release
                 await self._wait_while(lambda: bool(self._engine.unfinished), SHUTDOWN_S)
-                await self._end()
-                if tasks := _grpc_tasks():
+                if not self._engine.is_closed:
+                    self._run_callbacks()
+                    self.move_to_threads()
+                await self._close_connections()
+                if tasks := grpc_tasks():
                     await asyncio.wait(tasks, timeout=SHUTDOWN_S)
 
     async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Waits up to `seconds` for `condition` to become false."""
-        self._engine.is_ending = True
+        """Waits up to `seconds` for `condition` to become false, or for the engine to move."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                while condition():
-                    self._progress.clear()
+                while True:
+                    with self._mutex:
+                        if self.threads is not None or not condition():
+                            return
+                        self._engine.is_ending = True
+                        self._progress.clear()
                     await self._progress.wait()
 
-    async def _end(self) -> None:
-        with self.locked_engine() as engine:
-            engine.close(now())
-        self._run_callbacks()
+    async def _close_connections(self) -> None:
+        await asyncio.sleep(0)  # lets the last actions close the streams
         if self._timer is not None:
             self._timer.cancel()
-        for channel in self._channels.take_all():
-            await channel.close()
-        tasks = [task for task in self._tasks if task is not asyncio.current_task()]
-        await asyncio.gather(*tasks, return_exceptions=True)
+        if (connections := self._connections) is not None:
+            await connections.close()
+            FORKS.in_use.discard(connections)
+            self._connections = self._watchdog = None
 
-    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        assert self.loop is not None
-        task = self.loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
-    # ---- in the background
-
-    def _wake(self, moment: float) -> None:
-        """Schedules `_on_timer()` for `moment`, unless it is already scheduled earlier."""
-        if moment >= self._wakes_at or self.loop is None or self.loop.is_closed():
-            return
-        if self._engine.is_closed and not self._callbacks_due:
-            return
-        if self._timer is not None:
-            self._timer.cancel()
-        self._wakes_at = moment
-        left = max(0.0, moment - now())
-        self._timer = self.loop.call_later(min(left, SLEEP_MAX_S) if self._engine.leases else left, self._on_timer)
-
-    def _on_timer(self) -> None:
-        self._wakes_at = math.inf
-        try:
-            self._run_callbacks()
-        finally:
-            with self.locked_engine() as engine:
-                engine.due(now())
-
-    def _run_callbacks(self) -> None:
-        callbacks, self._callbacks_due = self._callbacks_due, []
-        for callback in callbacks:
-            try:
-                callback()
-            except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals
-                _report(self.loop, error)
-
-    def _do(self, action: Action) -> None:
-        match action:
-            case Link():
-                if action in self._streams:
-                    self._streams[action].wake()
-            case Open(link):
-                self._open(link)
-            case Close(link):
-                self._streams.pop(link).close()
-            case Replace(endpoint):
-                self._channels.replace(endpoint)
-            case UnaryCall():
-                self._start(self._ask(action)).add_done_callback(partial(self._returned, action))
-            case CancelCall():
-                call = self._unary.pop(action.key, None)
-                if call is not None:
-                    call.cancel()
-            case Warn(message):
-                _log.warning("%s", message)
-
-    # ---- streams
-
-    def _open(self, link: Link) -> None:
-        stream = self._streams[link] = _Stream(link, self._channels.acquire(link.endpoint))
-        stream.call = stream.pooled.channel.stream_stream(
-            methods.STREAM.path,
-            request_serializer=lockd_pb2.StreamRequest.SerializeToString,
-            response_deserializer=lockd_pb2.StreamResponse.FromString,
-        )(metadata=self._credentials.metadata)
-        stream.writer = self._start(self._write(stream))
-        stream.writer.add_done_callback(partial(self._written, stream))
-        self._start(self._read(stream)).add_done_callback(partial(self._ended, stream))
-
-    async def _write(self, stream: _Stream) -> None:
-        link = stream.link
-        try:
-            while not stream.is_closed:
-                request = self._engine.take_outbox(link, now()) if link.outbox or link.wants_ping else None
-                if request is None:
-                    stream.writable = asyncio.get_running_loop().create_future()
-                    await stream.writable
-                else:
-                    self._wake(self._engine.alarm)
-                    await stream.call.write(request)
-        except (grpc.RpcError, asyncio.InvalidStateError):
-            pass  # the reader gets the cause
-
-    def _written(self, stream: _Stream, writer: asyncio.Task[None]) -> None:
-        if writer.cancelled():
-            stream.call.cancel()
-
-    async def _read(self, stream: _Stream) -> Failure:
-        """Reads the stream until it ends, and returns the reason why it ended."""
-        link = stream.link
-        try:
-            while (response := await stream.call.read()) is not grpc.aio.EOF:
-                stream.pooled.has_responded = True
-                self._engine.received(link, response, now())
-                self._process_actions()
-        except grpc.RpcError as error:
-            return channels.restore_lost_status(channels.failure_of(link.endpoint, error, stream.pooled.pem))
-        return channels.ended(link.endpoint)
-
-    def _ended(self, stream: _Stream, reader: asyncio.Task[Failure]) -> None:
-        failure = channels.closed(stream.link.endpoint) if reader.cancelled() else reader.result()
-        self._channels.release(stream.pooled)
-        self._channels.record_failure(stream.pooled, failure)
-        with self.locked_engine() as engine:
-            engine.broken(stream.link, failure, now())
-
-    # ---- unary calls
-
-    async def _ask(self, ask: UnaryCall) -> Any:
-        """Makes a unary call, and returns its response or a Failure."""
-        try:
-            with self.channel_to(ask.endpoint) as (pooled, _, metadata):
-                call = self._unary[ask.key] = pooled.channel.unary_unary(
-                    ask.method.path,
-                    request_serializer=ask.method.request.SerializeToString,
-                    response_deserializer=ask.method.answer.FromString,
-                )(
-                    ask.message,
-                    timeout=grpc_timeout(ask.timeout),
-                    metadata=channels.for_cluster(metadata, ask.cluster_id),
-                )
-                try:
-                    answer = await call
-                    pooled.has_responded = True
-                    return answer
-                except grpc.RpcError as error:
-                    failure = channels.failure_of(ask.endpoint, error, pooled.pem)
-                    self._channels.record_failure(pooled, failure)
-                    return failure
-        except ClientClosed:
-            return channels.closed(ask.endpoint)
-
-    def _returned(self, ask: UnaryCall, task: asyncio.Task[Any]) -> None:
-        self._unary.pop(ask.key, None)
-        cancelled = channels.closed(ask.endpoint, sent=True)
-        with self.locked_engine() as engine:
-            engine.returned(ask.key, cancelled if task.cancelled() else task.result(), now())
+    def at_exit(self) -> None:
+        """Lets background calls finish, such as a release that the end of a later event loop interrupted."""
+        self._stop_watchdog()
+        if self.threads is not None:
+            self.threads.linger(SHUTDOWN_S)
 
 
-def _notify(answered: "asyncio.Future[None]", _operation: Operation) -> None:
-    if not answered.done():
-        answered.set_result(None)
+async def _read_in_threads(responses: Iterator[Any]) -> AsyncIterator[Any]:
+    while (response := await any_loop.in_thread(partial(next, responses, None))) is not None:
+        yield response
 
 
-def _grpc_tasks() -> list[asyncio.Task[Any]]:
-    """Returns grpc.aio's internal tasks, which outlive their cancelled streams by a moment.
-
-    grpc.aio does not expose them, so they are found by name.
-    """
-    return [task for task in asyncio.all_tasks() if "_AioCall." in getattr(task.get_coro(), "__qualname__", "")]
-
-
+_INHERITED: list[object] = []  # Finalizing a parent's calls in a child would disturb the parent.
 _OPEN: weakref.WeakSet[AioTransport] = weakref.WeakSet()
 
 
@@ -411,6 +409,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_in_child)
 
 
-def _report(loop: asyncio.AbstractEventLoop | None, error: Exception) -> None:
-    assert loop is not None
-    loop.call_exception_handler({"message": "an on_lost callback failed", "exception": error})
+@atexit.register  # This runs before the blocking transports are closed, because it is registered later.
+def _at_exit() -> None:
+    for transport in list(_OPEN):
+        transport.at_exit()

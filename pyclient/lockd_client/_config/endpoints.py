@@ -86,17 +86,29 @@ def choose_endpoints(
 ) -> tuple[str, ...]:
     """Returns the endpoints from the arguments, the environment, client.toml (`in_file`) or the default, in
     that order.
+
+    A string means the same everywhere: one or more addresses, separated by commas.
     """
     if endpoints is not None and (host is not None or port is not None):
         raise InvalidArgument("pass either host and port, or endpoints")
-    if isinstance(endpoints, str):
-        raise InvalidArgument(f"endpoints must be a list, as in endpoints=[{endpoints!r}]")
-    if host is not None or port is not None:
+    if isinstance(host, list | tuple):
+        raise InvalidArgument(f"host must be a str; pass a list by keyword, as in endpoints={list(host)!r}")
+    if isinstance(host, str) and ("," in host or host.startswith("[") or host.count(":") == 1):
+        if port is not None:
+            raise InvalidArgument(f"port cannot be combined with {host!r}, which is not a plain host")
+        endpoints = host
+    elif host is not None or port is not None:
         return (endpoint_of(host or DEFAULT_HOST, DEFAULT_PORT if port is None else port),)
-    if endpoints is None:
-        given = [part for part in environment.get(ENVIRONMENT, "").split(",") if part.strip()]
+    if isinstance(endpoints, str):
+        endpoints = _split(endpoints)
+    elif endpoints is None:
+        given = _split(environment.get(ENVIRONMENT, ""))
         endpoints = given or ([endpoint_of(DEFAULT_HOST, DEFAULT_PORT)] if in_file is None else in_file)
     chosen = tuple(dict.fromkeys(parse_endpoint(address) for address in endpoints))
     if not chosen:
         raise InvalidArgument("endpoints must not be empty")
     return chosen
+
+
+def _split(text: str) -> list[str]:
+    return [part for part in text.split(",") if part.strip()]

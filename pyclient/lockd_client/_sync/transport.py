@@ -65,11 +65,14 @@ class _Stream:
 class Transport(Forkable):
     """Performs the engine's network actions, and reports the results back to the engine. It is thread-safe."""
 
-    def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], credentials: Credentials, timeout: float, engine: Engine | None = None
+    ) -> None:
+        """Creates an engine, unless an asyncio client passes its own."""
         greenlets.prepare_grpc()
         ensure_native_lock()
         self._credentials = credentials
-        self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
+        self._engine = engine or Engine(endpoints, credentials, timeout=timeout, rng=random.random)
         self._inherited: list[object] = []  # closing a parent's channels in a child would disturb the parent
         self._begin()
         forks.begin(self)

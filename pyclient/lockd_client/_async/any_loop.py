@@ -1,0 +1,185 @@
+"""Provides asyncio primitives that work across event loops and threads, which asyncio's own do not."""
+
+import asyncio
+import math
+import os
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Literal, TypeVar
+
+T = TypeVar("T")
+
+_guard = threading.RLock()
+"""Protects all TaskMutex objects. Each process has its own, which also tells a mutex that it was inherited."""
+
+
+def _in_child() -> None:
+    global _guard
+    _guard = threading.RLock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_in_child)
+
+
+def resolve(future: asyncio.Future[None]) -> bool:
+    """Wakes the task that awaits `future`, from any thread. Returns False if its loop is closed."""
+    loop = future.get_loop()
+    if loop is asyncio._get_running_loop():
+        _set(future)
+        return True
+    try:
+        loop.call_soon_threadsafe(_set, future)
+    except RuntimeError:
+        return False
+    return True
+
+
+def _set(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+async def in_thread(function: Callable[[], T]) -> T:
+    """Calls a blocking function in a daemon thread of its own.
+
+    `asyncio.to_thread()` would occupy the application's thread pool, and delay the end of the loop and of the process.
+    """
+    finished = asyncio.get_running_loop().create_future()
+    results, errors = list[T](), list[Exception]()
+
+    def run() -> None:
+        try:
+            results.append(function())
+        except Exception as error:  # noqa: BLE001  # It is raised again in the calling task.
+            errors.append(error)
+        finally:
+            resolve(finished)
+
+    threading.Thread(target=run, name="lockd-aside", daemon=True).start()
+    await finished
+    if errors:
+        raise errors.pop()
+    return results[0]
+
+
+def on_loop(callback: Callable[..., object], find_loop: Callable[[], asyncio.AbstractEventLoop | None]) -> Any:
+    """Wraps a callback so that it runs on the loop that is running now.
+
+    If there is none, or it has been closed by then, the callback runs on the loop that `find_loop` returns. If that is
+    closed too, it runs in the calling thread.
+    """
+    return partial(_call_on_loop, callback, asyncio._get_running_loop(), find_loop)
+
+
+def _call_on_loop(
+    callback: Callable[..., object],
+    preferred: asyncio.AbstractEventLoop | None,
+    find_loop: Callable[[], asyncio.AbstractEventLoop | None],
+    *arguments: object,
+) -> None:
+    for loop in filter(None, (preferred, find_loop())):
+        if loop is asyncio._get_running_loop():
+            break
+        try:
+            loop.call_soon_threadsafe(callback, *arguments)
+        except RuntimeError:  # The loop is closed.
+            continue
+        return
+    callback(*arguments)
+
+
+class Event(asyncio.Event):
+    """An `asyncio.Event` that any thread can set, and that tasks of any event loop can wait for."""
+
+    _value: bool
+    _waiters: Any
+
+    def __init__(self) -> None:
+        self._value = False
+        self._waiters = []
+
+    def set(self) -> None:
+        self._value = True
+        for waiter in self._waiters.copy():
+            resolve(waiter)
+
+    def notify(self, in_child: bool) -> None:
+        """Sets the event. In a forked child, this does not wake the waiters, because they are the parent's tasks."""
+        if in_child:
+            self._value = True
+        else:
+            self.set()
+
+    async def wait(self) -> Literal[True]:
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
+        try:
+            if not self._value:
+                await waiter
+        finally:
+            self._waiters.remove(waiter)
+        return True
+
+
+class TaskMutex:
+    """Lets the tasks that share a lock object take turns in order of arrival, whichever loops they run on.
+
+    In a forked child, the mutex is free.
+    """
+
+    __slots__ = ("_guard", "_waiters", "agent")
+
+    def __init__(self) -> None:
+        self.agent = ""
+        """The label of the task that holds the mutex, or an empty string."""
+        self._guard = _guard
+        self._waiters: list[tuple[str, asyncio.Future[None]]] = []
+
+    def reset_if_inherited(self) -> bool:
+        """Frees the mutex and returns True, if this is its first use since the process was forked."""
+        if self._guard is _guard:
+            return False
+        with _guard:
+            if self._guard is _guard:
+                return False
+            self.agent, self._waiters, self._guard = "", [], _guard
+            return True
+
+    def try_acquire(self, agent: str) -> bool:
+        with _guard:
+            if self.agent:
+                return False
+            self.agent = agent
+            return True
+
+    async def acquire(self, agent: str, wait: float) -> bool:
+        """Acquires the mutex. Returns False if that takes longer than `wait` seconds."""
+        waiter = (agent, asyncio.get_running_loop().create_future())
+        with _guard:
+            if self.try_acquire(agent):
+                return True
+            self._waiters.append(waiter)
+        try:
+            async with asyncio.timeout(None if math.isinf(wait) else wait):
+                await waiter[1]
+        except BaseException as error:
+            with _guard:
+                if waiter in self._waiters:
+                    self._waiters.remove(waiter)
+                elif self.agent == agent:  # Its turn came at the same moment.
+                    self.release()
+            if isinstance(error, TimeoutError):
+                return False
+            raise
+        return True
+
+    def release(self) -> None:
+        """Passes the mutex to the first waiter whose loop is not closed, or frees it."""
+        with _guard:
+            while self._waiters and self._guard is _guard:
+                self.agent, turn = self._waiters.pop(0)
+                if resolve(turn):
+                    return
+            self.agent = ""

@@ -1,0 +1,57 @@
+"""Stops grpc.aio before a fork if no event loop needs it, so that the child can use gRPC.
+
+grpc.aio has a polling thread, which runs until its last channel and call are freed. That thread is always inside gRPC,
+so gRPC skips its own fork handlers, and the child crashes or hangs in its first call (tested with grpcio 1.86.1).
+"""
+
+import gc
+import os
+import threading
+import weakref
+
+from lockd_client._rpc import channels
+from lockd_client._rpc.channels import grpc
+from lockd_client.errors import ClientClosed
+
+
+class _Forks:
+    """Tracks this process's use of grpc.aio, and runs the fork hooks."""
+
+    def __init__(self) -> None:
+        self.in_use: weakref.WeakSet[object] = weakref.WeakSet()
+        """The clients' connections that have not been closed."""
+        self._idle_channel: object = None
+        self._was_polling = False
+        self._is_broken = False
+
+    def begin(self, connections: object, endpoint: str) -> None:
+        """Registers a client's connections before it uses grpc.aio."""
+        self.in_use.add(connections)
+        # When the last channel is freed, gRPC shuts down in a background thread, and a child forked then would hang.
+        self._idle_channel = self._idle_channel or channels.make(grpc, endpoint, None)
+
+    def check_usable(self) -> None:
+        """Raises ClientClosed if this process was forked while grpc.aio was running."""
+        if self._is_broken:
+            raise ClientClosed(
+                "This process was forked while an event loop was using gRPC, so gRPC does not work here. Fork after "
+                "asyncio.run() has returned, or use multiprocessing's 'spawn' or 'forkserver' start method."
+            )
+
+    def before(self) -> None:
+        self._was_polling = self._idle_channel is not None and _is_polling()
+        if self._was_polling and not self.in_use:
+            gc.collect()  # grpc.aio's calls are in reference cycles.
+            self._was_polling = _is_polling()
+
+    def in_child(self) -> None:
+        self._is_broken |= self._was_polling
+
+
+def _is_polling() -> bool:
+    return any(thread.name.endswith("(_poll_wrapper)") for thread in threading.enumerate())
+
+
+FORKS = _Forks()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=FORKS.before, after_in_child=FORKS.in_child)

@@ -1,0 +1,278 @@
+"""Checks that one asyncio client works on several event loops, with a blocked loop, and after a fork."""
+
+import asyncio
+import gc
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from lockd_client import AsyncLockdClient, ClientClosed, LockLost, LockTimeout
+from lockd_client._async import watchdog
+from lockd_client.proto import lockd_pb2
+from tests.client.fake_node import FakeNode
+from tests.client.test_fork import run
+from tests.support.eventually import async_eventually, eventually, stretched
+
+WITHIN_S = 60.0
+
+
+@pytest.fixture
+def node() -> Iterator[FakeNode]:
+    with FakeNode() as node:
+        yield node
+
+
+@pytest.fixture
+def client(node: FakeNode) -> Iterator[AsyncLockdClient]:
+    client = AsyncLockdClient(node.endpoint, timeout=WITHIN_S)
+    yield client
+    asyncio.run(client.close())
+
+
+def open_streams(node: FakeNode) -> int:
+    """Counts the threads in which the fake node reads its streams."""
+    return sum(getattr(thread, "_target", None) == node._serve for thread in threading.enumerate())
+
+
+def renewals(node: FakeNode) -> int:
+    return len(node.calls(lockd_pb2.RenewRequest))
+
+
+def test_a_client_on_one_responsive_loop_never_moves_to_threads(
+    node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "BLOCKED_S", stretched(watchdog.BLOCKED_S))
+
+    async def main() -> None:
+        async with client.lock("a", ttl=stretched(0.6)):
+            await async_eventually(lambda: renewals(node) >= 2, WITHIN_S)
+        assert client._transport.threads is None
+
+    asyncio.run(main())
+
+
+def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClient) -> None:
+    async def use() -> None:
+        async with client.lock("a"):
+            assert len(node.holds) == 1
+
+    for _ in range(5):
+        asyncio.run(use())
+    assert not node.holds
+    assert len(node.peers_of_streams) == 2
+    eventually(lambda: open_streams(node) == 1, WITHIN_S)
+
+
+def test_a_lock_is_renewed_between_loops(node: FakeNode, client: AsyncLockdClient) -> None:
+    lock = client.lock("a", ttl=stretched(0.9))
+    assert asyncio.run(lock.acquire())
+    eventually(lambda: renewals(node) >= 2, WITHIN_S)
+    asyncio.run(lock.release())
+    assert not node.holds
+
+
+@pytest.mark.parametrize("shares_object", [False, True])
+def test_loops_in_several_threads_take_turns(node: FakeNode, client: AsyncLockdClient, shares_object: bool) -> None:
+    shared, inside, tokens = client.lock("a"), [], []
+
+    async def use() -> None:
+        async with shared if shares_object else client.lock("a") as lock:
+            inside.append(lock.token)
+            await asyncio.sleep(0)
+            assert inside == [lock.token]
+            tokens.append(inside.pop())
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda _: asyncio.run(use()), range(40)))
+    assert tokens == sorted(set(tokens))
+    assert len(tokens) == 40
+    assert not node.holds
+
+
+def test_a_task_that_gives_up_on_a_shared_object_lets_the_next_one_in(client: AsyncLockdClient) -> None:
+    lock = client.lock("a", wait=0)
+
+    async def main() -> None:
+        await lock.acquire()
+        assert not await asyncio.create_task(lock.acquire(timeout=0.01))
+        with pytest.raises(LockTimeout, match="already in use"):
+            await asyncio.create_task(lock.__aenter__())
+        first, second = asyncio.create_task(lock.acquire()), asyncio.create_task(lock.acquire())
+        await asyncio.sleep(0)
+        await lock.release()
+        first.cancel()  # It has been given its turn, but has not run yet.
+        assert await second
+
+    asyncio.run(main())
+
+
+def test_a_waiter_on_the_first_loop_survives_the_arrival_of_a_second(node: FakeNode, client: AsyncLockdClient) -> None:
+    async def main() -> None:
+        token = (await client.try_lock("a", ttl=0)).token
+        waiting = asyncio.create_task(client.lock("a").acquire())
+        await async_eventually(lambda: node.state.waiters, WITHIN_S)
+        await asyncio.to_thread(asyncio.run, client.unlock(token))
+        assert await waiting
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("in_session", [False, True])
+def test_renewals_continue_while_the_loop_is_blocked(
+    node: FakeNode, client: AsyncLockdClient, in_session: bool
+) -> None:
+    kind = lockd_pb2.KeepAliveRequest if in_session else lockd_pb2.RenewRequest
+
+    async def main() -> None:
+        async with client.lock("a", ttl=stretched(2), reentrant=in_session) as lock:
+            eventually(lambda: len(node.calls(kind)) >= 4 or lock.lost.is_set(), WITHIN_S)  # longer than the TTL
+            lock.check()
+
+    asyncio.run(main())
+    assert not node.holds
+
+
+@pytest.mark.slow
+def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(node: FakeNode, client: AsyncLockdClient) -> None:
+    async def main() -> None:
+        async with client.lock("a", ttl=stretched(2)) as lock:
+            node.before.append(node.hang)
+            await async_eventually(lambda: not node.before, WITHIN_S)
+            eventually(lambda: renewals(node) >= 4 or lock.lost.is_set(), WITHIN_S)
+            lock.check()
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient) -> None:
+    async def main() -> None:
+        lock, called_on = client.lock("a", ttl=stretched(0.6), progress_within=0.1), []
+        lock.on_lost(lambda: called_on.append(asyncio.get_running_loop()))
+        await lock.acquire()
+        waiting = asyncio.create_task(lock.lost.wait())
+        await asyncio.sleep(0)
+        eventually(lock.lost.is_set, WITHIN_S)
+        await waiting
+        assert await async_eventually(lambda: called_on, WITHIN_S) == [asyncio.get_running_loop()]
+        with pytest.raises(LockLost):
+            await lock.release()
+
+    asyncio.run(main(), debug=True)
+
+
+def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdClient) -> None:
+    lock, called = client.lock("a", ttl=stretched(0.3), auto_renew=False), threading.Event()
+    lock.on_lost(called.set)
+    asyncio.run(lock.acquire())
+    assert called.wait(WITHIN_S)
+    assert asyncio.run(lock.lost.wait())
+
+
+def test_a_worker_thread_can_report_progress(node: FakeNode, client: AsyncLockdClient) -> None:
+    async def main() -> None:
+        async with client.lock("a", ttl=stretched(0.9), progress_within=0.1) as lock:
+
+            def is_renewed() -> bool:
+                lock.progress()
+                return renewals(node) >= 1
+
+            await async_eventually(lambda: lock._holding.lease and lock._holding.lease.is_stalled, WITHIN_S)
+            await asyncio.to_thread(eventually, is_renewed, WITHIN_S)
+
+    asyncio.run(main(), debug=True)  # Debug mode rejects loop calls that are not thread-safe.
+
+
+def test_a_later_loop_can_watch(node: FakeNode, client: AsyncLockdClient) -> None:
+    async def main() -> None:
+        events = client.watch("", from_revision=1)
+        assert [(await anext(events)).revision for _ in range(2)] == [1, 2]
+        following = asyncio.ensure_future(anext(events))
+        await asyncio.sleep(0)
+        await client.close()
+        with pytest.raises(ClientClosed):
+            await following
+
+    node.state.events.extend(lockd_pb2.Event(revision=number) for number in (1, 2))
+    asyncio.run(client.status())
+    asyncio.run(main())
+
+
+def test_a_closed_client_stays_closed_on_other_loops(client: AsyncLockdClient) -> None:
+    async def use_and_close() -> None:
+        async with client:
+            await client.status()
+
+    asyncio.run(use_and_close())
+    with pytest.raises(ClientClosed):
+        asyncio.run(client.status())
+
+
+def test_a_discarded_client_leaves_no_thread_or_connection(node: FakeNode) -> None:
+    before = set(threading.enumerate())
+    client = AsyncLockdClient(node.endpoint)
+    for _ in range(2):
+        asyncio.run(client.try_lock("a", ttl=0))
+    del client
+    gc.collect()
+    eventually(lambda: not open_streams(node), WITHIN_S)
+    eventually(lambda: not [t for t in set(threading.enumerate()) - before if t.name.startswith("lockd")], WITHIN_S)
+
+
+@pytest.mark.slow
+def test_a_child_can_use_a_client_and_a_lock_that_its_parent_has_used(node: FakeNode) -> None:
+    out = run(
+        """
+        import asyncio, os
+        from lockd_client import AsyncLockdClient
+        client = AsyncLockdClient()
+        lock = client.lock("a")
+
+        async def in_child():
+            print(lock.lost.is_set(), await lock.acquire(blocking=False), flush=True)
+            async with client.lock("b"), AsyncLockdClient().lock("c") as other:
+                print(other.owned, flush=True)
+
+        asyncio.run(lock.acquire())
+        for _ in range(2):  # The parent has a blocking connection the second time.
+            if (child := os.fork()) == 0:
+                asyncio.run(in_child())
+                os._exit(0)
+            assert os.waitpid(child, 0)[1] == 0
+            print(asyncio.run(lock.locked()), flush=True)
+        asyncio.run(lock.release())
+        """,
+        node,
+    )
+    assert out.split() == ["True", "False", "True", "True"] * 2
+    assert not node.holds
+
+
+@pytest.mark.slow
+def test_a_child_of_a_running_loop_gets_an_error_instead_of_a_hang(node: FakeNode) -> None:
+    out = run(
+        """
+        import asyncio, os
+        os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Otherwise gRPC's own threads can crash the child at any time.
+        from lockd_client import AsyncLockdClient, ClientClosed
+        client = AsyncLockdClient()
+
+        async def main():
+            async with client.lock("a"):
+                if (child := os.fork()) == 0:
+                    try:
+                        asyncio.run(client.status())
+                    except ClientClosed as error:
+                        print(error, flush=True)
+                    os._exit(0)
+                assert os.waitpid(child, 0)[1] == 0
+
+        asyncio.run(main())
+        """,
+        node,
+    )
+    assert "'spawn' or 'forkserver'" in out
+    assert not node.holds
