@@ -124,6 +124,10 @@ bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two m
 bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about two minutes; ARGS: --kind
 	@$(BIN)/python bench/greedy.py $(ARGS)
 
+.PHONY: bench-reports
+bench-reports: $(STAMP)  ## measure reports and timelines on a full history, about two minutes; ARGS: --holds, --load
+	@$(BIN)/python bench/reports.py $(ARGS)
+
 .PHONY: bench-copy
 bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump | mysql, about three minutes; ARGS: --megabytes
 	@$(BIN)/python bench/database_copy.py $(ARGS)

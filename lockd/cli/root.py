@@ -30,6 +30,7 @@ COMMANDS = {
     "info": "queries",
     "explain": "explain",
     "history": "history",
+    "report": "report",
     "watch": "watch",
     "break": "locks",
     "status": "status",

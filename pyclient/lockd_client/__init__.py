@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     )
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
+    from lockd_client.reports import BlockingOwner, Contention, Report, ReportTotals, Span
     from lockd_client.values import (
         AccessToken,
         Asked,
@@ -87,10 +88,12 @@ __all__ = [
     "AsyncLock",
     "AsyncLockdClient",
     "AsyncSession",
+    "BlockingOwner",
     "CallFailed",
     "ClientClosed",
     "ClusterMismatch",
     "Compacted",
+    "Contention",
     "CycleLink",
     "DeadlockError",
     "Event",
@@ -124,6 +127,8 @@ __all__ = [
     "Quota",
     "QuotaBound",
     "RenewAnswer",
+    "Report",
+    "ReportTotals",
     "RequestId",
     "RequestTooOld",
     "Role",
@@ -131,6 +136,7 @@ __all__ = [
     "Session",
     "SessionLost",
     "Slots",
+    "Span",
     "State",
     "Status",
     "TokenCheck",
@@ -150,11 +156,16 @@ _ELSEWHERE = {
     "AsyncLock": "aio_locks",
     "AsyncLockdClient": "aio_client",
     "AsyncSession": "aio_locks",
+    "BlockingOwner": "reports",
+    "Contention": "reports",
     "History": "history",
     "HistoryEntry": "history",
     "Lock": "locks",
     "LockdClient": "client",
+    "Report": "reports",
+    "ReportTotals": "reports",
     "Session": "locks",
+    "Span": "reports",
     "now": "clock",
 }
 """The module of each public name that is not defined in `values` or `errors`."""

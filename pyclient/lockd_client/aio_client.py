@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
-from lockd_client import aio_locks, history
+from lockd_client import aio_locks, history, reports
 from lockd_client._async.admin import _Administration
 from lockd_client._async.transport import AioTransport
 from lockd_client._async.watch import stream_events
@@ -491,6 +491,19 @@ class AsyncLockdClient(_Administration):
             until: Omit entries that began after this Unix time.
         """
         return await self._transport.run(history.read(name, prefix, limit, since, until))
+
+    async def report(
+        self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10
+    ) -> reports.Report:
+        """Return a report on which locks were waited for during a period, and who was in the way.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            since: The start of the period, as a Unix time. By default, it is 24 hours before the end.
+            until: The end of the period, as a Unix time. By default, it is now.
+            limit: The maximum length of each list in the report, up to 100.
+        """
+        return await self._transport.ask(reports.report(prefix, since, until, limit))
 
     async def check_token(self, name: str, token: int) -> TokenCheck:
         """Return an answer that is true if the lock is currently held with this fencing token.

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
-from lockd_client import history, locks
+from lockd_client import history, locks, reports
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._config.settings import ClientArguments, resolve
@@ -493,6 +493,17 @@ class LockdClient(_Administration):
             until: Omit entries that began after this Unix time.
         """
         return self._transport.run(history.read(name, prefix, limit, since, until))
+
+    def report(self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10) -> reports.Report:
+        """Return a report on which locks were waited for during a period, and who was in the way.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            since: The start of the period, as a Unix time. By default, it is 24 hours before the end.
+            until: The end of the period, as a Unix time. By default, it is now.
+            limit: The maximum length of each list in the report, up to 100.
+        """
+        return self._transport.ask(reports.report(prefix, since, until, limit))
 
     def check_token(self, name: str, token: int) -> TokenCheck:
         """Return an answer that is true if the lock is currently held with this fencing token.

@@ -1,6 +1,5 @@
 """Reads the history of a lock: who held it, when, and why each hold ended."""
 
-import math
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -8,7 +7,7 @@ from typing import SupportsFloat
 
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.arguments import build, wrong_type
+from lockd_client._rpc.arguments import build, unix_milliseconds, wrong_type
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
@@ -102,8 +101,8 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
             prefix=prefix,
             after=after,
             limit=min(PAGE, limit - len(entries)),
-            from_unix_ms=_milliseconds(since, "since"),
-            until_unix_ms=_milliseconds(until, "until"),
+            from_unix_ms=unix_milliseconds(since, "since"),
+            until_unix_ms=unix_milliseconds(until, "until"),
         )
         answer: lockd_pb2.HistoryResponse = yield Call(
             method=methods.HISTORY, message=message, decode=lambda answer, _: answer, repeat=Repeat.READ
@@ -117,14 +116,6 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
                 complete_since=answer.complete_since_unix_ms / 1000 if answer.complete_since_ms else None,
                 news_age=answer.staleness.news_age_ms / 1000,
             )
-
-
-def _milliseconds(moment: float, name: str) -> int:
-    """Converts a Unix time argument to milliseconds. Infinity becomes 0, which means no limit."""
-    try:
-        return 0 if math.isinf(moment) else int(1000 * moment)
-    except (TypeError, ValueError):
-        raise InvalidArgument(f"{name} must be a Unix time in seconds, not {moment!r}") from None
 
 
 def _lasted(entry: lockd_pb2.HistoryEntry, clock_ms: int) -> float:

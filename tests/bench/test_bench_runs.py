@@ -114,6 +114,14 @@ def test_database_copy():
     assert float(table["lockd, with verification"][1]) > 0
 
 
+def test_reports(tmp_path):
+    few = ("--holds", "300", "--names", "20", "--rounds", "1", "--no-targets")
+    table = rows(printed("reports.py", *few, "--folder", str(tmp_path)))
+    for title in ("report", "timeline by lock", "timeline by owner", "activity"):
+        assert int(table[title][0]) > 300
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_handovers():
     text = printed("handovers.py", "--count", "5", "--every", "1")
     assert "5 submitted in" in text

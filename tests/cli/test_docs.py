@@ -77,7 +77,7 @@ def test_every_field_is_documented(heading: str, emitted: set[str]) -> None:
     assert documented(heading) == emitted
 
 
-@pytest.mark.parametrize("name", ["Waiter", "Event", "History", "Status", "Member", "AccessToken", "Quota"])
+@pytest.mark.parametrize("name", ["Waiter", "Event", "History", "Report", "Status", "Member", "AccessToken", "Quota"])
 def test_the_python_reference_has_every_field_of_an_object(name: str) -> None:
     kind = getattr(lockd_client, name)
     assert f"`{name}`" in TEXT

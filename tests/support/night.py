@@ -56,8 +56,8 @@ class Night:
     """Holds the requests of a night that lasts `hours` and ends now. The same arguments give the same requests.
 
     There are exactly `holds` holds, on about `names` locks. `load` is the share of the time for which a lock is held,
-    which is roughly the share of the requests that have to wait. Holds last 20 s at most on average, so a small night
-    is quieter than that.
+    which is roughly the share of the requests that have to wait. No routine hold lasts longer than four minutes, so a
+    night with few holds for each lock is quieter than that.
     """
 
     def __init__(self, holds: int = 2_000, *, hours: float = 8, names: int = 100, load: float = 0.1) -> None:
@@ -92,7 +92,7 @@ class Night:
         """Yields requests for one lock that arrive at random, and are served in order."""
         chance, (job, reason) = self._random.random, _JOBS[name.partition("/")[0]]
         length_ms = self.length_ms - 15 * MINUTE_MS  # The last requests need time to finish.
-        mean_ms = min(20_000, load * length_ms / max(1, holds))
+        mean_ms = min(2 * MINUTE_MS, load * length_ms / max(1, holds))
         free_ms = 0
         for asked_ms in sorted(1 + int(length_ms * chance()) for _ in range(holds)):
             worker = int(20 * chance())

@@ -16,20 +16,19 @@ from lockd.machine.state import State
 from lockd.machine.tables import Asked, Hold
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
+from lockd.raft.history.coverage import complete_since_ms
 from lockd.raft.history.pruning import KEPT_MS
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import (
     ROWS,
     STORED_ENDS,
     STORED_MODES,
-    TIMES,
     WAITS,
     WALL,
     Cursor,
     cursor_of_end,
     cursor_of_hold,
     decode_number,
-    decode_time,
     number_key,
     number_of,
 )
@@ -185,7 +184,7 @@ class _PageReader:
         return False
 
     def page(self) -> HistoryPage:
-        since_ms = self._complete_since_ms()
+        since_ms = complete_since_ms(self._view)
         return HistoryPage(
             rows=self._rows,
             next=self._next,
@@ -264,14 +263,3 @@ class _PageReader:
             self._walls += [(number_of(key), decode_number(data)) for key, data in self._view.scan(WALL)]
         noted_ms, wall_ms = self._walls[bisect_right(self._walls, clock_ms, key=itemgetter(0)) - 1]
         return wall_ms + clock_ms - noted_ms if wall_ms else 0
-
-    def _complete_since_ms(self) -> int:
-        head = self._view.head
-        since_ms = max(0, head.clock_ms - KEPT_MS)
-        if head.begin > 1:
-            since_ms = max(since_ms, head.begin_ms)
-        revision = max(head.unthinned_from, head.first)
-        if revision > max(1, head.begin):
-            data = next(self._view.scan(TIMES, number_key(TIMES, revision)), (b"", b""))[1]
-            since_ms = max(since_ms, decode_time(data)[0] if data else head.clock_ms)
-        return since_ms

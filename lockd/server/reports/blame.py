@@ -7,11 +7,16 @@ behind another, and its time goes where the time of the oldest such waiter goes.
 The computation replays the period. To keep it linear in long queues and with many shared holders, holds with the same
 claim form a pool, and waiters with the same claims form a queue. A pool has a meter that shows how much waiting a hold
 would have caused had it always been in the pool, so a hold's share is the difference between two readings.
+
+Most locks are only ever requested alone and exclusively. Such a lock has one holder at a time, who is in the way of all
+its waiters, so it needs no replay.
 """
 
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
+from itertools import accumulate
 
 from msgspec import Struct
 
@@ -28,6 +33,8 @@ SLICES = 2048
 
 CLAIM_BYTES = 1200
 """The estimated memory for one claim of a queue, together with its pools."""
+
+PLAIN_LOCK_BYTES = 700
 
 _PoolKey = Claim | tuple[str, pb.Mode]
 """A claim stands for the holds with that claim. A prefix and a mode stand for all holds beneath it in that mode."""
@@ -84,6 +91,24 @@ class _Queue(Struct, gc=False, eq=False):
         return [pair for pair in self.conflicts if pair[1].holds] or [pair for pair in self.semaphores if pair[1].holds]
 
 
+class _Moments(Struct, gc=False):
+    """Holds either the starts or the ends of the waits for a plain lock, in ascending order."""
+
+    times: list[int]
+    sums: list[int]
+    """The sums of the first 0, 1, 2 and so on of those times."""
+
+    @classmethod
+    def of(cls, times: list[int]) -> "_Moments":
+        times.sort()  # The history is almost in order already, so this takes linear time.
+        return cls(times, [0, *accumulate(times)])
+
+    def elapsed(self, now_ms: int) -> int:
+        """Returns the sum of the times that have passed since each moment before `now_ms`."""
+        count = bisect_left(self.times, now_ms)
+        return count * now_ms - self.sums[count]
+
+
 class Blame:
     """Sets `caused` in the holds of a selection, and divides the waits of sets among their locks."""
 
@@ -109,9 +134,12 @@ class Blame:
             self._trees.update(claim.name for claim in claims if claim.tree)
             yield
         self._tree_lengths = sorted(set(map(len, self._trees)))
+        plain = yield from self._plain_locks()
+        waits, holds = yield from self._attribute_plain(plain)
+        yield from discard(plain)
         try:
-            yield from self._add_waits()
-            yield from self._add_holds()
+            yield from self._add_waits(waits)
+            yield from self._add_holds(holds)
             yield from self._replay()
         except BaseException:
             self._break_cycles()
@@ -126,11 +154,64 @@ class Blame:
             pool.queues.clear()
             pool.followers.clear()
 
-    # -- preparing
+    # -- plain locks
 
-    def _add_waits(self) -> Steps[None]:
+    def _plain_locks(self) -> Steps[dict[Claims, list[Span]]]:
+        """Returns the waits for each lock that is not part of any set, tree lock, semaphore or shared request."""
+        mixed: set[str] = set()
+        for claims in batches(self._selection.claims):
+            mixed.update([name for name, mode, _ in claims if mode != pb.EXCLUSIVE or self._trees_above(name)])
+            yield
+        for claims_of_sets in batches(self._selection.sets, BATCH // 4):
+            mixed.update([claim.name for claims in claims_of_sets for claim in claims])
+            yield
+        plain: dict[Claims, list[Span]] = {}
+        for waits in batches(self._selection.waits):
+            for wait in waits:
+                if wait.claims in plain:
+                    plain[wait.claims].append(wait)
+                elif wait.claims[0].name not in mixed:
+                    self._selection.source.memory.add(PLAIN_LOCK_BYTES)
+                    plain[wait.claims] = [wait]
+            yield
+        return plain
+
+    def _attribute_plain(self, plain: dict[Claims, list[Span]]) -> Steps[tuple[list[Span], list[Span]]]:
+        """Attributes the waits for plain locks, and returns the waits and the holds of all other locks."""
+        from_ms, until_ms = self._selection.period
+        moments: dict[Claims, tuple[_Moments, _Moments]] = {}
+        for claims, waits in plain.items():
+            starts, ends = list[int](), list[int]()
+            for batch in batches(waits if self._only is None else [self._only] * (self._only in waits)):
+                starts += [wait.began_ms if wait.began_ms > from_ms else from_ms for wait in batch]
+                ends += [wait.ended_ms if wait.ended_ms < until_ms else until_ms for wait in batch]
+                yield
+            sorted_starts = _Moments.of(starts)
+            yield
+            moments[claims] = sorted_starts, _Moments.of(ends)
+        other_waits, other_holds = list[Span](), list[Span]()
+        for batch in batches(self._selection.waits):
+            other_waits += [wait for wait in batch if wait.claims not in plain]
+            yield
+        for batch in batches(self._selection.holds):
+            for hold in batch:
+                found = moments.get(hold.claims)
+                if found is None:
+                    other_holds.append(hold)
+                    continue
+                (arrived, left), began_ms, ended_ms = found, hold.began_ms, hold.ended_ms
+                if bisect_left(arrived.times, ended_ms) > bisect_right(left.times, began_ms):  # A wait overlaps it.
+                    waited_before = arrived.elapsed(began_ms) - left.elapsed(began_ms)
+                    hold.caused = SCALE * (arrived.elapsed(ended_ms) - left.elapsed(ended_ms) - waited_before)
+            yield
+        yield from discard(moments)
+        return other_waits, other_holds
+
+    # -- preparing the replay
+
+    def _add_waits(self, all_waits: list[Span]) -> Steps[None]:
         period = self._selection.period
-        for waits in batches(self._selection.waits, BATCH // 4):
+        for waits in batches(all_waits, BATCH // 4):
             for wait in waits:
                 if period.time_of(wait):
                     queue = self._queues.get(wait.claims) or self._new_queue(wait.claims)
@@ -144,12 +225,12 @@ class Blame:
                 queue.joins = self._pools_joined(queue.claims)
             yield
 
-    def _add_holds(self) -> Steps[None]:
+    def _add_holds(self, all_holds: list[Span]) -> Steps[None]:
         period = self._selection.period
         claims: Claims = ()
         pools: list[_Pool] = []
         wanted = 0
-        for holds in batches(self._selection.holds if self._pools else ()):
+        for holds in batches(all_holds if self._pools else ()):
             for hold in holds:
                 if hold.claims is not claims:
                     claims, pools, wanted = hold.claims, self._pools_joined(hold.claims), 0

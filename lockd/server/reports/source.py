@@ -1,20 +1,15 @@
 """Reads the spans of a period from a node's history and from its current holds and waiters."""
 
-from collections.abc import Iterable, Iterator
-from itertools import islice
-
-from google.protobuf.message import DecodeError
+from collections.abc import Iterable
 
 from lockd.machine.commands import Mode, Want
 from lockd.machine.state import State
-from lockd.proto import log_pb2
-from lockd.raft.errors import CodecError
 from lockd.raft.history import coverage
-from lockd.raft.history.pruning import KEPT_MS
-from lockd.raft.history.records import ROWS, STORED_MODES, WAITS, Cursor, cursor_of_end, decode_number, number_of
+from lockd.raft.history.scan import Scan
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
-from lockd.server.reports.steps import BATCH, Memory, Steps, batches, discard
+from lockd.server.reports.steps import Memory, Steps, batches, discard
+from lockd.server.services.translate import EVENT_KINDS
 from lockd_client.proto import lockd_pb2 as pb
 
 SPAN_BYTES = 300
@@ -23,19 +18,14 @@ SPAN_BYTES = 300
 SHARED_VALUE_BYTES = 500
 """The estimated memory for one distinct Claim or Labels, apart from its text."""
 
-SKIP_ROWS = 64
-"""After this many consecutive rows that are too old, seeking to the next lock is cheaper than reading on."""
-
-_MODES = {Mode.EXCLUSIVE: (pb.EXCLUSIVE, False), Mode.SHARED: (pb.SHARED, False)}
-"""For each mode of the state machine, this has the mode of a claim and whether it is for a tree."""
-
-_STORED_MODES = {number: mode for mode, number in STORED_MODES.items()}
-_ENDS = {
-    log_pb2.RELEASED: pb.EVENT_RELEASED,
-    log_pb2.EXPIRED: pb.EVENT_EXPIRED,
-    log_pb2.BROKEN: pb.EVENT_BROKEN,
-    log_pb2.LEFT: pb.EVENT_LEFT,
+_MODES = {
+    Mode.EXCLUSIVE: (pb.EXCLUSIVE, False),
+    Mode.SHARED: (pb.SHARED, False),
+    Mode.SLOTS: (pb.SLOTS, False),
+    Mode.EXCLUSIVE_TREE: (pb.EXCLUSIVE, True),
+    Mode.SHARED_TREE: (pb.SHARED, True),
 }
+"""For each mode of the state machine, this has the mode of a claim and whether it is for a tree."""
 
 
 class Source:
@@ -107,26 +97,21 @@ class Selection:
         self.waits: list[Span] = []
         self.claims: dict[Claim, Claims] = {}
         """Every claim of those spans, each with the tuple that all spans with only this claim share."""
+        self.sets: list[Claims] = []
+        """The claims of the spans that have more than one."""
         self._labels: dict[tuple[str, ...], Labels] = {}
-        self._waited_since: dict[int, int] = {}
-        """The start of the wait for each fencing token that was granted after one."""
-        self._sets_seen: set[int] = set()
+        self._scan = Scan(source.view, *period)
         self._counted = 0
 
     def load(self) -> Steps[None]:
         """Reads the spans. Raises Refused if they need too much memory, and CodecError if a row is damaged."""
-        for batch in batches(self.source.view.scan(WAITS)):
-            self._waited_since.update({number_of(key): decode_number(data) for key, data in batch})
-            yield
+        yield from self._scan.load_waits()
         yield from self._load_current()
-        for prefix in self.scope.prefixes:
-            yield from self._load_rows(ROWS + prefix.encode())
-        for name in self.scope.single_names:
-            yield from self._load_rows(ROWS + name.encode() + b"\0")
-        yield from discard(self._waited_since)
+        yield from self._load_rows()
+        yield from discard(self._scan.waited_since)
 
     def discard(self) -> Steps[None]:
-        for items in (self.holds, self.waits, self.claims, self._labels):
+        for items in (self.holds, self.waits, self.sets, self.claims, self._labels):
             yield from discard(items)
 
     def _load_current(self) -> Steps[None]:
@@ -144,56 +129,19 @@ class Selection:
                     self.waits.append(Span(True, claims, labels, 0, waiter.since_ms, now_ms, in_progress))
             yield from self._pause()
 
-    def _load_rows(self, prefix: bytes) -> Steps[None]:
-        """Reads the stored rows whose keys have this prefix. They are sorted by lock, and then newest first."""
-        view, (from_ms, until_ms), parse = self.source.view, self.period, log_pb2.Past.FromString
-        oldest_ms = max(from_ms, view.head.clock_ms - KEPT_MS)
-        oldest_number = cursor_of_end("", view.head.first).key[-8:]
-        rows: Iterator[tuple[bytes, bytes]] = view.scan(prefix)
-        lock, plain, too_old = b"", None, 0
-        while batch := list(islice(rows, BATCH)):
-            for key, data in batch:
-                if key[:-9] != lock:
-                    lock, plain, too_old = key[:-9], None, 0
-                if too_old or key[-8:] > oldest_number:
-                    too_old += 1
-                    continue
-                try:
-                    row = parse(data)
-                    ended_ms = row.ended_ms
-                    if not ended_ms and row.at:
-                        if row.at.startswith(self.scope.prefixes):
-                            continue
-                        row = parse(view.get(cursor_of_end(row.at, Cursor.of_key(key).revision).key) or b"")
-                        ended_ms = row.ended_ms
-                except DecodeError as error:
-                    raise CodecError(f"a row of the history of {Cursor.of_key(key).name!r}: {error}") from error
-                if ended_ms < oldest_ms:
-                    too_old = 1
-                    continue
-                began_ms, token = row.since_ms, row.token
-                if began_ms >= until_ms and self._waited_since.get(token, began_ms) >= until_ms:
-                    continue
-                if row.wants:
-                    claims = self._claims_of_row(key, row)
-                elif (claims := plain) is None:
-                    claims = plain = self._claims_of([Want(lock[len(ROWS) :].decode(), Mode.EXCLUSIVE)])
-                if claims:
-                    self._add_row(claims, row, token, began_ms, ended_ms)
-            if too_old >= SKIP_ROWS:
-                rows = view.scan(prefix, lock + b"\1")
+    def _load_rows(self) -> Steps[None]:
+        previous: tuple[Want, ...] = ()
+        claims: Claims = ()
+        for rows in self._scan.rows(self.scope.prefixes, self.scope.single_names):
+            for wants, texts, token, began_ms, ended_ms, kind in rows:
+                if wants is not previous:
+                    previous, claims = wants, self._claims_of(wants)
+                if claims and token:
+                    self._add_hold(claims, texts, token, began_ms, ended_ms, EVENT_KINDS[kind])
+                elif claims:
+                    labels = self._shared_labels(texts)
+                    self.waits.append(Span(True, claims, labels, 0, began_ms, ended_ms, EVENT_KINDS[kind]))
             yield from self._pause()
-        yield
-
-    def _add_row(self, claims: Claims, row: log_pb2.Past, token: int, began_ms: int, ended_ms: int) -> None:
-        texts: tuple[str, ...] = row.owner, row.identity, row.reason
-        end, why = _ENDS[row.end], row.why
-        if why or end == pb.EVENT_BROKEN:
-            texts += (why, row.by or row.by_identity)
-        if token:
-            self._add_hold(claims, texts, token, began_ms, ended_ms, end)
-        else:
-            self.waits.append(Span(True, claims, self._shared_labels(texts), 0, began_ms, ended_ms, end))
 
     def _add_hold(
         self, claims: Claims, texts: tuple[str, ...], token: int, began_ms: int, ended_ms: int, end: pb.EventKind
@@ -203,18 +151,10 @@ class Selection:
         labels = self._labels.get(texts) or self._shared_labels(texts)
         if began_ms < until_ms:
             self.holds.append(Span(False, claims, labels, token, began_ms, ended_ms, end))
-        since_ms = self._waited_since.get(token)
+        since_ms = self._scan.waited_since.get(token)
         if since_ms is not None and since_ms < until_ms and began_ms >= from_ms:
             labels = self._shared_labels(texts[:3])
             self.waits.append(Span(True, claims, labels, token, since_ms, began_ms, pb.EVENT_GRANTED))
-
-    def _claims_of_row(self, key: bytes, row: log_pb2.Past) -> Claims:
-        """Returns the claims of a stored row, or none if it is a set that was already found under another name."""
-        if len(row.wants) > 1:
-            if number_of(key) in self._sets_seen:
-                return ()
-            self._sets_seen.add(number_of(key))
-        return self._claims_of([Want(want.name, _STORED_MODES[want.mode]) for want in row.wants])
 
     def _claims_of(self, wants: Iterable[Want]) -> Claims:
         found: list[Claims] = []
@@ -226,10 +166,11 @@ class Selection:
                 self.source.memory.add(SHARED_VALUE_BYTES + len(claim.name))
                 self.claims[claim] = (claim,)
             found.append(self.claims[claim])
-        if len(found) == 1:
-            return found[0]
+        if len(found) <= 1:
+            return found[0] if found else ()
         self.source.memory.add(8 * len(found))
-        return tuple(alone[0] for alone in found)
+        self.sets.append(tuple(alone[0] for alone in found))
+        return self.sets[-1]
 
     def _shared_labels(self, texts: tuple[str, ...]) -> Labels:
         labels = self._labels.get(texts)

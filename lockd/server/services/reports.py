@@ -152,7 +152,7 @@ def _check_period(message: PeriodRequest) -> None:
     if message.duration_ms > PERIOD_MAX_MS:
         raise invalid("duration_ms", f"is {message.duration_ms}; the limit is {PERIOD_MAX_MS} (31 days)")
     if 0 < message.until_unix_ms <= message.from_unix_ms:
-        problem = f"is {message.from_unix_ms}; it must be less than until_unix_ms, which is {message.until_unix_ms}"
+        problem = f"is {message.from_unix_ms}; it must be earlier than the end of the period, {message.until_unix_ms}"
         raise invalid("from_unix_ms", problem)
 
 

@@ -79,6 +79,14 @@ def milliseconds(duration: float) -> int:
     return math.ceil(round(min(duration * 1000, sys.float_info.max), 6))  # The product may overflow to infinity.
 
 
+def unix_milliseconds(moment: float, name: str) -> int:
+    """Converts a Unix time argument to milliseconds. Infinity becomes 0, which means no limit."""
+    try:
+        return 0 if math.isinf(moment) else int(1000 * moment)
+    except (TypeError, ValueError):
+        raise InvalidArgument(f"{name} must be a Unix time in seconds, not {moment!r}") from None
+
+
 def lock_names(names: Iterable[str | tuple[str, bool]]) -> tuple[tuple[str, bool], ...]:
     """Converts the `names` argument of `lock_all()` to `(name, shared)` pairs, or raises InvalidArgument."""
     if isinstance(names, str):

@@ -1,0 +1,167 @@
+"""Implements `lockd report`, which shows where time was spent waiting for locks, and who was in the way."""
+
+import math
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.commands.history import PointInTime
+from lockd.cli.connect import Cluster, connected
+from lockd.cli.filters import visible_prefixes_with_note
+from lockd.cli.options import cluster_options, output_option
+from lockd.cli.output import terminal
+from lockd.cli.output.hints import SHORTENED
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.tables import INDENT
+from lockd.cli.output.terminal import is_terminal, print_stderr
+from lockd.cli.output.text import CUT, aligned, duration, local_time, shell_word, timestamp, wrapped
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Contention, Report, Span
+
+LIMIT_MAX = 100
+
+
+@click.command("report", short_help="Show which locks were waited for, and who was in the way.")
+@click.argument("prefix", default="")
+@click.option("--since", type=PointInTime(), metavar="WHEN", help="Start of the period. Default: 24h before its end.")
+@click.option("--until", type=PointInTime(), metavar="WHEN", help="End of the period. Default: now.")
+@click.option(
+    "-n",
+    "--top",
+    "limit",
+    type=click.IntRange(1, LIMIT_MAX),
+    default=5,
+    metavar="N",
+    help="Show at most N rows in each list. Default: 5.",
+)
+@output_option
+@cluster_options
+def report_command(
+    prefix: str, since: float | None, until: float | None, limit: int, output: str, cluster: Cluster, timeout: float
+) -> None:
+    """Report on contention for the locks whose names begin with PREFIX, or for all locks.
+
+    The report lists the holders that made others wait longest, the locks and name patterns that were waited for
+    longest, the waits that timed out, and the holds that expired or were broken. Waiting times are summed over all
+    waiters, so they can exceed the length of the period.
+
+    WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00").
+
+    \b
+    Examples:
+      lockd report
+      lockd report db/ --since 22:00 --until 06:00
+      lockd report --since 7d -o json
+    """
+    if since is not None and since >= (time.time() if until is None else until):
+        end = "now" if until is None else f"--until ({local_time(until)})"
+        exits.fail(f"--since ({local_time(since)}) must be earlier than {end}", exits.USAGE)
+    with connected(cluster, timeout) as client:
+        visible_prefixes_with_note(client, prefix)
+        report = client.report(prefix, since=since or 0, until=math.inf if until is None else until, limit=limit)
+    if output == "json":
+        click.echo(as_json(asdict(report)))
+        return
+    lines = [*summary(report, prefix), *_lists(report)]
+    click.echo("\n".join(lines))
+    if not report.totals.holds and "*" in prefix:
+        literal = shell_word(prefix.partition("*")[0])
+        print_stderr(f"PREFIX is not a pattern. To include all locks that begin alike:\n  lockd report {literal}")
+    if is_terminal(sys.stdout) and any(CUT in line for line in lines):
+        print_stderr(SHORTENED)
+
+
+def summary(report: "Report", prefix: str) -> Iterator[str]:
+    """Yields the lines that give the period, its totals, and any gaps in its history."""
+    totals = report.totals
+    subject = f"Locks that begin with {escaped(prefix)}" if prefix else "All locks"
+    since, until = (timestamp(round(1000 * moment)) for moment in (report.since, report.until))
+    sentences = [f"{subject}, from {since} to {until}:"]
+    waits = f"{_counted(totals.waits, 'wait')} ({duration(totals.waited)} in total)" if totals.waits else "no waits"
+    sentences.append(f"{_counted(totals.holds, 'hold')}, {waits}.")
+    if totals.unattributed:
+        sentences.append(f"For {duration(totals.unattributed)} of the waiting, no holder is known.")
+    if not report.is_complete:
+        sentences.append(f"This report is incomplete: {_gaps(report)}.")
+    for sentence in sentences:
+        yield from wrapped(sentence, terminal.width())
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def _gaps(report: "Report") -> str:
+    """Describes what is missing from the history of an incomplete report."""
+    if report.complete_since is None:
+        return "some of its history is missing"
+    if report.kept_since == report.complete_since:
+        return f"the node has no history before {local_time(report.complete_since)}"
+    sample = f"the node has only a sample of the history before {local_time(report.complete_since)}"
+    if report.kept_since is None or report.kept_since <= report.since:
+        return sample
+    return f"{sample}, and none before {local_time(report.kept_since)}"
+
+
+def _lists(report: "Report") -> Iterator[str]:
+    totals = report.totals
+    yield from _section(
+        "Holders that made others wait",
+        totals.blocking_owners,
+        ("OWNER", "CAUSED", "HOLDS", "WORST HOLD", "START", "HELD FOR", "REASON"),
+        [
+            (escaped(each.owner), duration(each.caused_wait), str(each.holds), *_hold_cells(each.worst))
+            for each in report.holders
+        ],
+    )
+    headings = ("WAITED", "WAITS", "LONGEST", "TIMEOUTS")
+    rows = [(_name(each), *_contention_cells(each)) for each in report.names]
+    yield from _section("Locks by time waited", totals.contended_names, ("NAME", *headings), rows)
+    rows = [(_name(each), *_contention_cells(each), str(each.names)) for each in report.patterns]
+    yield from _section("Patterns by time waited", len(rows), ("PATTERN", *headings, "LOCKS"), rows)
+    for title, total, spans, lasted in (
+        ("Waits that timed out", totals.timeouts, report.timeouts, "WAITED"),
+        ("Holds that expired", totals.expiries, report.expiries, "HELD FOR"),
+        ("Holds that were broken", totals.breaks, report.breaks, "HELD FOR"),
+    ):
+        rows = [(escaped(each.owner), *_hold_cells(each), *_break_cells(each)) for each in spans]
+        yield from _section(title, total, ("OWNER", "NAME", "START", lasted, "REASON", "BROKEN BY", "WHY"), rows)
+
+
+def _section(title: str, total: int, headings: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Yields a table under its title, or nothing if it has no rows."""
+    if not rows:
+        return
+    yield ""
+    yield f"{title} ({len(rows)} of {total:,}):" if total > len(rows) else f"{title}:"
+    flexible = ("NAME", "WORST HOLD", "PATTERN", "OWNER", "BROKEN BY")
+    spare = ("REASON", "HOLDS", "WHY")
+    for line in aligned(headings, rows, terminal.width() - len(INDENT), flexible=flexible, spare=spare):
+        yield f"{INDENT}{line}".rstrip()
+
+
+def _name(row: "Contention | Span") -> str:
+    return f"{escaped(row.name)} (tree)" if row.tree else escaped(row.name)
+
+
+def _contention_cells(row: "Contention") -> tuple[str, ...]:
+    return duration(row.waited), str(row.waits), duration(row.longest_wait), str(row.timeouts or "")
+
+
+def _hold_cells(span: "Span") -> tuple[str, ...]:
+    """Returns the name, start, duration and reason of a hold or wait."""
+    name = f"{_name(span)} +{span.other_names}" if span.other_names else _name(span)
+    lasted = duration(span.lasted) if span.end else f"{duration(span.lasted)} so far"
+    return name, local_time(span.began), lasted, escaped(span.reason)
+
+
+def _break_cells(span: "Span") -> tuple[str, str]:
+    """Returns who broke a hold and why, or empty cells if it was not broken."""
+    return (escaped(span.by), escaped(span.why)) if span.end == "BROKEN" else ("", "")

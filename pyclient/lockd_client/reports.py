@@ -1,0 +1,236 @@
+"""Reads the contention report of a period: which locks were waited for, and who was in the way."""
+
+from dataclasses import dataclass
+
+from lockd_client._core.retry import Repeat
+from lockd_client._rpc import methods, translate
+from lockd_client._rpc.arguments import build, unix_milliseconds
+from lockd_client._rpc.calls import Call
+from lockd_client.proto import lockd_pb2
+from lockd_client.values import EventKind, Mode
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Span:
+    """One hold or one wait in a report. Its times are not clipped to the report's period.
+
+    Attributes:
+        name: The name of the lock. For a set, this is the lock that was waited for longest.
+        mode: Whether it was exclusive or shared.
+        tree: Whether `name` is the prefix of a tree lock.
+        other_names: The number of other locks in the same set.
+        token: The fencing token, or 0 for a wait.
+        owner: The label of the holder or waiter.
+        identity: The authenticated caller, if any.
+        reason: The reason that the caller gave.
+        began: When it began, in Unix time.
+        ended: When it ended, in Unix time, or None if it is still in progress.
+        lasted: How many seconds it lasted, or has lasted so far.
+        end: How it ended, or None if it is still in progress.
+        why: Why it ended.
+        by: Who broke the hold.
+    """
+
+    name: str
+    mode: Mode
+    tree: bool
+    other_names: int
+    token: int
+    owner: str
+    identity: str
+    reason: str
+    began: float
+    ended: float | None
+    lasted: float
+    end: EventKind | None
+    why: str
+    by: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contention:
+    """The waits for one lock, or for all locks that match a pattern.
+
+    Attributes:
+        name: The name of the lock, or a pattern in which `*` stands for one part of a name between slashes.
+        tree: Whether `name` is the prefix of a tree lock.
+        names: The number of matching locks that were waited for.
+        waited: The total number of seconds waited.
+        waits: The number of waits.
+        longest_wait: The longest of those waits, in seconds.
+        timeouts: The number of waits that timed out.
+    """
+
+    name: str
+    tree: bool
+    names: int
+    waited: float
+    waits: int
+    longest_wait: float
+    timeouts: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockingOwner:
+    """An owner whose holds made others wait.
+
+    Attributes:
+        owner: The owner's label.
+        caused_wait: The seconds of waiting that are attributed to this owner, summed over all waiters.
+        holds: The number of this owner's holds that made others wait.
+        worst: The hold that caused the most waiting.
+        worst_caused_wait: The seconds of waiting that are attributed to that hold.
+    """
+
+    owner: str
+    caused_wait: float
+    holds: int
+    worst: Span
+    worst_caused_wait: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportTotals:
+    """The figures for all locks in a report. A set of locks counts once, and times are clipped to the period.
+
+    Attributes:
+        holds: The number of holds.
+        held: The total number of seconds for which they were held.
+        waits: The number of waits, however they ended.
+        waited: The total number of seconds for which they waited.
+        unattributed: The part of `waited` for which no holder is known.
+        timeouts: The number of waits that timed out.
+        expiries: The number of holds whose lease expired.
+        breaks: The number of holds that were broken.
+        contended_names: The number of locks that were waited for.
+        blocking_owners: The number of owners that made others wait.
+    """
+
+    holds: int
+    held: float
+    waits: int
+    waited: float
+    unattributed: float
+    timeouts: int
+    expiries: int
+    breaks: int
+    contended_names: int
+    blocking_owners: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """The result of `LockdClient.report()`.
+
+    Attributes:
+        since: The start of the period, in Unix time.
+        until: The end of the period, in Unix time.
+        totals: The figures for all matching locks together.
+        holders: The owners that made others wait, starting with the one that caused the most waiting.
+        names: The locks that were waited for, starting with the one that was waited for longest.
+        patterns: The same for patterns such as `db/*/load`.
+        timeouts: The waits that timed out, longest first.
+        expiries: The holds whose lease expired, latest first.
+        breaks: The holds that were broken, latest first.
+        is_complete: Whether the node has the whole history of the period. If not, the totals are lower bounds.
+        complete_since: The Unix time from which the history is complete, or None if nothing is missing.
+        kept_since: The Unix time before which the node has no history at all, or None if none was dropped.
+        news_age: The seconds since the responding node last heard from a leader.
+    """
+
+    since: float
+    until: float
+    totals: ReportTotals
+    holders: tuple[BlockingOwner, ...]
+    names: tuple[Contention, ...]
+    patterns: tuple[Contention, ...]
+    timeouts: tuple[Span, ...]
+    expiries: tuple[Span, ...]
+    breaks: tuple[Span, ...]
+    is_complete: bool
+    complete_since: float | None
+    kept_since: float | None
+    news_age: float
+
+
+def report(prefix: str, since: float, until: float, limit: int) -> Call[Report]:
+    """Returns the call that fetches a report."""
+    message = build(
+        lockd_pb2.ReportRequest,
+        prefix=prefix,
+        from_unix_ms=unix_milliseconds(since, "since"),
+        until_unix_ms=unix_milliseconds(until, "until"),
+        limit=limit,
+    )
+    return Call(method=methods.REPORT, message=message, decode=lambda answer, _: _report(answer), repeat=Repeat.READ)
+
+
+def _report(answer: lockd_pb2.ReportResponse) -> Report:
+    coverage, totals = answer.coverage, answer.totals
+    return Report(
+        since=coverage.from_unix_ms / 1000,
+        until=coverage.until_unix_ms / 1000,
+        totals=ReportTotals(
+            holds=totals.holds,
+            held=totals.held_ms / 1000,
+            waits=totals.waits,
+            waited=totals.waited_ms / 1000,
+            unattributed=totals.unattributed_ms / 1000,
+            timeouts=totals.timeouts,
+            expiries=totals.expiries,
+            breaks=totals.breaks,
+            contended_names=totals.contended_names,
+            blocking_owners=totals.blocking_owners,
+        ),
+        holders=tuple(map(_blocking_owner, answer.holders)),
+        names=tuple(map(_contention, answer.names)),
+        patterns=tuple(map(_contention, answer.patterns)),
+        timeouts=tuple(map(_span, answer.timeouts)),
+        expiries=tuple(map(_span, answer.expiries)),
+        breaks=tuple(map(_span, answer.breaks)),
+        is_complete=coverage.complete,
+        complete_since=coverage.complete_since_unix_ms / 1000 or None,
+        kept_since=coverage.kept_since_unix_ms / 1000 or None,
+        news_age=coverage.staleness.news_age_ms / 1000,
+    )
+
+
+def _blocking_owner(row: lockd_pb2.BlockingOwner) -> BlockingOwner:
+    return BlockingOwner(
+        owner=row.owner,
+        caused_wait=row.caused_wait_ms / 1000,
+        holds=row.holds,
+        worst=_span(row.worst),
+        worst_caused_wait=row.worst.caused_wait_ms / 1000,
+    )
+
+
+def _contention(row: lockd_pb2.Contention) -> Contention:
+    return Contention(
+        name=row.name,
+        tree=row.tree,
+        names=row.names,
+        waited=row.waited_ms / 1000,
+        waits=row.waits,
+        longest_wait=row.longest_wait_ms / 1000,
+        timeouts=row.timeouts,
+    )
+
+
+def _span(span: lockd_pb2.Span) -> Span:
+    return Span(
+        name=span.name,
+        mode=Mode.EXCLUSIVE if span.mode == lockd_pb2.EXCLUSIVE else Mode.SHARED,
+        tree=span.tree,
+        other_names=span.other_names,
+        token=span.token,
+        owner=span.owner,
+        identity=span.identity,
+        reason=span.reason,
+        began=span.began_unix_ms / 1000,
+        ended=span.ended_unix_ms / 1000 if span.end else None,
+        lasted=span.duration_ms / 1000,
+        end=translate.event_kind(span.end) if span.end else None,
+        why=span.why,
+        by=span.by,
+    )

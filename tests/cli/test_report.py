@@ -1,0 +1,131 @@
+"""Tests `lockd report` and the clients' `report()` against a real node with a made-up night."""
+
+import asyncio
+import json
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from lockd.cli.commands.report import summary
+from lockd.cli.output.text import local_time
+from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
+from tests.cli.command import run
+from tests.support.cluster import Cluster
+from tests.support.night import CULPRIT, CULPRIT_LOCK, Night
+
+HOSTILE = "evil\u202e/x"
+
+
+def start(cluster: Cluster, night: Night) -> str:
+    night.write(cluster.nodes[1].data)
+    cluster.start()
+    cluster.wait_until_healthy()
+    return cluster.nodes[1].endpoint
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with Cluster(tmp_path_factory.mktemp("report"), 1) as cluster:
+        endpoint = start(cluster, Night())
+        with cluster.client(timeout=60) as client, cluster.client(timeout=60) as other:
+            client.try_lock(HOSTILE, ttl=0, owner=HOSTILE)
+            with pytest.raises(LockTimeout), other.lock(HOSTILE, wait=0.2):
+                pass
+        yield endpoint
+
+
+def section(output: str, title: str) -> list[list[str]]:
+    """Returns the rows of the table whose title starts with this text, split into words."""
+    (block,) = (block for block in output.split("\n\n") if block.startswith(title))
+    return [line.split() for line in block.splitlines()[2:]]
+
+
+def test_the_culprit_comes_first(endpoint: str) -> None:
+    result = run(endpoint, "report")
+    assert result.exit_code == 0, result.output
+    assert result.stdout.splitlines()[1].startswith("2,001 holds, ")
+    assert section(result.stdout, "Holders that made others wait (5 of ")[0][:4] == [
+        CULPRIT,
+        "4h47m",
+        "1",
+        CULPRIT_LOCK,
+    ]
+    assert section(result.stdout, "Locks by time waited")[0] == [CULPRIT_LOCK, "4h59m", "13", "39m00s", "4"]
+    assert section(result.stdout, "Patterns")[0][0] == "db/*/load"
+    assert section(result.stdout, "Waits that timed out")[0][-3:] == ["10m00s", "nightly", "load"]
+    assert section(result.stdout, "Holds that were broken")[0][-4:] == ["oncall@desk", "the", "job", "hangs"]
+    assert "incomplete" not in result.stdout
+
+
+@pytest.mark.slow
+def test_the_culprit_comes_first_among_100_000_holds(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        result = run(start(cluster, Night(100_000)), "report", "--timeout", "60s")
+    assert result.stdout.splitlines()[1].startswith("100,000 holds, "), result.output
+    assert section(result.stdout, "Holders")[0][0] == CULPRIT
+    assert section(result.stdout, "Locks by")[0][0] == CULPRIT_LOCK
+
+
+def test_the_prefix_the_period_and_the_limit_narrow_the_report(endpoint: str) -> None:
+    assert [row[0] for row in section(run(endpoint, "report", "db/", "-n", "1").stdout, "Locks by")] == [CULPRIT_LOCK]
+    assert CULPRIT not in run(endpoint, "report", "export/").stdout
+    assert CULPRIT not in run(endpoint, "report", "--since", "1h").stdout
+    assert run(endpoint, "report", "--until", "9h").stdout.splitlines()[1:] == ["0 holds, no waits."]
+    assert "  lockd report db/\n" in run(endpoint, "report", "db/*/load").stderr
+    for arguments in (("--since", "1h", "--until", "2h"), ("--since", "2999-01-01")):
+        result = run(endpoint, "report", *arguments)
+        assert (result.exit_code, "must be earlier than" in result.stderr) == (64, True)
+
+
+def test_names_are_escaped_and_a_current_hold_is_marked(endpoint: str) -> None:
+    output = run(endpoint, "report", "evil").stdout
+    assert "\u202e" not in output
+    assert section(output, "Holders")[0][-2:] == ["so", "far"]
+
+
+def test_json_and_both_clients_have_the_same_figures(endpoint: str) -> None:
+    async def fetch() -> object:
+        async with AsyncLockdClient(endpoints=[endpoint]) as client:
+            return (await client.report("db/", limit=5)).holders
+
+    content = json.loads(run(endpoint, "report", "db/", "-o", "json").stdout)
+    with LockdClient(endpoints=[endpoint]) as client:
+        report = client.report("db/", limit=5)
+    assert report.holders == asyncio.run(fetch())
+    first = report.holders[0]
+    assert (first.owner, first.caused_wait, first.worst.lasted, first.worst.end) == (
+        CULPRIT,
+        17_220,
+        2_400,
+        EventKind.RELEASED,
+    )
+    assert (report.is_complete, report.complete_since, round(report.until - report.since)) == (True, None, 86_400)
+    assert (content["holders"][0]["caused_wait"], content["holders"][0]["worst"]["end"]) == (17_220, "RELEASED")
+    assert content["totals"]["waited"] == report.totals.waited
+
+
+def test_the_client_names_its_own_arguments_in_errors(endpoint: str) -> None:
+    with LockdClient(endpoints=[endpoint]) as client:
+        with pytest.raises(InvalidArgument, match="limit is 101; it must be 1 to 100"):
+            client.report(limit=101)
+        with pytest.raises(InvalidArgument, match="since must be a Unix time in seconds, not 'monday'"):
+            client.report(since="monday")  # type: ignore[arg-type]
+        with pytest.raises(InvalidArgument, match="since is 20 s; it must be earlier than the end of the period, 10 s"):
+            client.report(since=20, until=10)
+
+
+def test_gaps_in_the_history_are_explained(endpoint: str) -> None:
+    with LockdClient(endpoints=[endpoint]) as client:
+        report = replace(client.report(), is_complete=False)
+    early, late = time.time() - 7200, time.time() - 3600
+    sample = f"the node has only a sample of the history before {local_time(late)}"
+    for kept_since, gaps in (
+        (None, sample),
+        (early, f"{sample}, and none before {local_time(early)}"),
+        (late, f"the node has no history before {local_time(late)}"),
+    ):
+        lines = list(summary(replace(report, complete_since=late, kept_since=kept_since), ""))
+        assert lines[-1] == f"This report is incomplete: {gaps}."

@@ -1,0 +1,292 @@
+"""Tests Report, Timeline, Blockers and Activity on a node: results, access, bad input, limits and gaps in history."""
+
+import asyncio
+import json
+from functools import cache, partial
+from typing import Any
+
+import pytest
+
+from lockd.gateway.messages import to_json, to_json_in_steps
+from lockd.raft.history import records as stored
+from lockd.raft.history.pruning import Retention
+from lockd.server.reports import steps, timeline
+from lockd.server.services.reports import CALLS_MAX, DAY_MS
+from lockd_client.proto import lockd_pb2 as pb
+from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
+from tests.server.test_history import on_a_node
+from tests.support.eventually import async_eventually
+from tests.support.night import CULPRIT, CULPRIT_HELD_MS, CULPRIT_LOCK, DELAYED, HOUR_MS, MINUTE_MS, Night
+from tests.support.node import WITHIN_S, Node, Refusal, running_with_http
+
+
+@cache
+def night() -> Night:
+    return Night(2_000, names=20)
+
+
+def test_the_culprit_is_the_first_row_and_is_found_from_a_delayed_job() -> None:
+    made_up = night()
+
+    async def scenario() -> None:
+        async with running_with_http(records=made_up.records()) as (_, http):
+
+            async def get(path: str, **params: str) -> Any:
+                return (await http.get(path, params=params)).raise_for_status().json()
+
+            report = await get("/v1/report")
+            first, totals = report["holders"][0], report["totals"]
+            assert (first["owner"], first["worst"]["durationMs"]) == (CULPRIT, str(CULPRIT_HELD_MS))
+            assert first["worst"]["beganUnixMs"] == str(made_up.from_unix_ms + made_up.culprit_began_ms)
+            assert report["names"][0]["name"] == CULPRIT_LOCK
+            assert {"db/*/load", "db/orders/*"} <= {row["name"] for row in report["patterns"]}
+            waited_ms = sum((each.granted_ms or each.ended_ms) - each.asked_ms for each in made_up.requests)
+            assert (totals["holds"], totals["waitedMs"], totals["unattributedMs"]) == ("2000", str(waited_ms), "0")
+            assert report["coverage"]["complete"]
+
+            (row,) = (await get("/v1/timeline", groupBy="BY_OWNER", ownerContains="INVOICES"))["rows"]
+            wait = row["spans"][0]
+            assert (row["label"], wait["kind"], wait["end"]) == (DELAYED, "SPAN_WAIT", "EVENT_GRANTED")
+            found = await get("/v1/blockers", name=wait["name"], owner=wait["owner"], beganMs=wait["beganMs"])
+            assert [(each["owner"], each["causedWaitMs"]) for each in found["holders"]] == [(CULPRIT, "2340000")]
+
+    asyncio.run(scenario())
+
+
+def test_the_report_equals_what_real_calls_were_told() -> None:
+    async def scenario(node: Node) -> None:
+        ann = await node.lock("db/a", owner="ann", reason="load")
+        assert (await node.lock("db/a", owner="eve", wait_ms=20)).outcome == pb.TIMED_OUT
+        waiting = asyncio.ensure_future(node.lock("db/a", owner="bob", wait_ms=60_000))
+        await node.waiters("db/a", 1)
+        in_progress = await node.call("Report")
+        assert (in_progress.totals.waits, in_progress.holders[0].worst.ended_unix_ms) == (2, 0)
+        await node.lock("other", wait_ms=0)
+        assert (await node.lock("other", wait_ms=5)).outcome == pb.TIMED_OUT  # Bob has now waited for some time.
+        await node.unlock(token=ann.token, force=True, owner="ops", reason="hangs")
+        bob = await waiting
+        await node.unlock(token=bob.token)
+        report = await node.call("Report", prefix="db/")
+        (timeout,), (broken,), (holder,) = report.timeouts, report.breaks, report.holders
+        assert timeout.duration_ms >= 20
+        assert report.totals.waited_ms == holder.caused_wait_ms == bob.waited_ms + timeout.duration_ms
+        assert (holder.owner, holder.worst.token, holder.worst.reason) == ("ann", ann.token, "load")
+        assert (broken.by, broken.why, broken.duration_ms) == ("ops", "hangs", bob.clock_ms - ann.clock_ms)
+        assert (report.totals.holds, report.totals.waits, report.totals.timeouts) == (2, 2, 1)
+        assert report.coverage.until_unix_ms - report.coverage.from_unix_ms == DAY_MS
+        assert report.coverage.staleness.applied_index
+
+    on_a_node(scenario)
+
+
+def test_the_timeline_filters_pages_and_resolves_merged_spans_on_zooming_in() -> None:
+    async def scenario(node: Node) -> None:
+        async def labels(**fields: Any) -> list[str]:
+            return [row.label for row in (await node.call("Timeline", **fields)).rows]
+
+        whole = await node.call("Timeline", columns=50)
+        assert (whole.total_rows, whole.rows[0].label) == (20, CULPRIT_LOCK)
+        assert await labels(offset=3, limit=4) == [row.label for row in whole.rows[3:7]]
+        assert await labels(name="db/users/load") == ["db/users/load"]
+        assert sorted(await labels(prefix="db/", name_contains="ORDERS")) == [CULPRIT_LOCK, "db/orders/vacuum"]
+        assert await labels(owner_contains="batch7") == [CULPRIT_LOCK]
+        assert await labels(name_contains="users", owner_contains="batch7", group_by=pb.BY_OWNER) == []
+        row = whole.rows[1]
+        group = next(group for group in row.merged if group.kind == pb.SPAN_HOLD)
+        period = {"from_unix_ms": group.began_unix_ms, "until_unix_ms": group.ended_unix_ms}
+        zoomed = await node.call("Timeline", name=row.label, columns=4_000, **period)
+        assert (zoomed.merged_spans, zoomed.rows[0].holds) == (0, group.count)
+        assert json.loads(to_json(whole)) == json.loads(await to_json_in_steps(whole))
+
+    on_a_node(scenario, records=night().records())
+
+
+@pytest.mark.parametrize("bar_bytes", [timeline.BAR_BYTES, 20])
+def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
+    monkeypatch: pytest.MonkeyPatch, bar_bytes: int
+) -> None:
+    monkeypatch.setattr(timeline, "BARS_MAX", 400)
+    monkeypatch.setattr(timeline, "BAR_BYTES", bar_bytes)
+
+    async def scenario(node: Node) -> None:
+        rows = (await node.call("Timeline", columns=4_000)).rows
+        assert sum(len(row.spans) + len(row.merged) for row in rows) <= 400
+        assert sum(span.ByteSize() for row in rows for span in row.spans) <= 400 * bar_bytes
+        assert all(len(row.spans) + sum(each.count for each in row.merged) == row.holds + row.waits for row in rows)
+        assert CULPRIT in [span.owner for span in rows[0].spans]
+
+    on_a_node(scenario, records=night().records())
+
+
+def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockd.daemon.node.IN_MEMORY", Retention(window=200, recent=1, rows_per_name=2, rows=70))
+    made_up = Night(600, names=16)
+
+    async def scenario(node: Node) -> None:
+        await async_eventually(lambda: node.replica.history.head.first > 1, WITHIN_S)
+        report = await node.call("Report")
+        coverage = report.coverage
+        assert not coverage.complete
+        assert report.totals.holds < 600
+        assert made_up.from_unix_ms < coverage.kept_since_unix_ms < coverage.complete_since_unix_ms
+        since_unix_ms = coverage.complete_since_unix_ms + 1
+        recent = await node.call("Report", from_unix_ms=since_unix_ms)
+        since_ms = since_unix_ms - made_up.from_unix_ms
+        assert recent.coverage.complete
+        assert recent.totals.holds == sum(
+            bool(each.granted_ms) and each.ended_ms >= since_ms for each in made_up.requests
+        )
+        assert not (await node.call("Timeline")).coverage.complete
+        buckets = (await node.call("Activity")).buckets
+        assert [each.complete for each in buckets] == [each.from_unix_ms >= since_unix_ms for each in buckets]
+
+    on_a_node(scenario, records=made_up.records(may_thin=True))
+
+
+def test_times_stay_right_after_the_cluster_was_down() -> None:
+    made_up, records = night(), night().records()
+    # The cluster stood still for an hour in the middle of the culprit's hold.
+    down_ms = made_up.culprit_began_ms + 10 * MINUTE_MS
+    up_unix_ms = made_up.from_unix_ms + down_ms
+    records[stored.number_key(stored.WALL, 0)] = stored.encode_number(made_up.from_unix_ms - HOUR_MS)
+    records[stored.number_key(stored.WALL, down_ms)] = stored.encode_number(up_unix_ms)
+
+    async def scenario(node: Node) -> None:
+        worst = (await node.call("Report")).holders[0].worst
+        assert (worst.duration_ms, worst.ended_unix_ms - worst.began_unix_ms) == (40 * MINUTE_MS, 100 * MINUTE_MS)
+        for until_unix_ms, held_ms in ((up_unix_ms - MINUTE_MS, 0), (up_unix_ms + MINUTE_MS, MINUTE_MS)):
+            period = {"from_unix_ms": up_unix_ms - 30 * MINUTE_MS, "until_unix_ms": until_unix_ms}
+            assert (await node.call("Report", prefix=CULPRIT_LOCK, **period)).totals.held_ms == held_ms
+            buckets = (await node.call("Activity", prefix=CULPRIT_LOCK, **period)).buckets
+            assert {bucket.held for bucket in buckets} == {1}
+
+    on_a_node(scenario, records=records)
+
+
+def test_a_caller_sees_only_its_prefixes() -> None:
+    async def scenario(node: Node) -> None:
+        await ask(node, ADMIN, "Lock", name="secret", owner="spy")
+        wants = [pb.Want(name="secret"), pb.Want(name="ci/x")]
+        assert (await ask(node, ADMIN, "Lock", wants=wants, owner="both", wait_ms=5)).outcome == pb.TIMED_OUT
+        assert (await ask(node, READER, "Report")).holders[0].owner == "spy"
+        report = await ask(node, CI, "Report")
+        (wait,) = report.timeouts
+        assert (wait.name, wait.other_names, report.totals.unattributed_ms) == ("ci/x", 0, wait.duration_ms)
+        blockers = await ask(node, CI, "Blockers", name="ci/x", owner="both", began_ms=wait.began_ms)
+        assert blockers.wait == wait
+        timelines = [await ask(node, CI, "Timeline", prefix="c", group_by=by) for by in (pb.BY_LOCK, pb.BY_OWNER)]
+        for response in (report, blockers, *timelines):
+            assert "secret" not in str(response)
+            assert "spy" not in str(response)
+        assert sum(bucket.grants for bucket in (await ask(node, CI, "Activity")).buckets) == 0
+        for call, field in (("Report", "prefix"), ("Activity", "prefix"), ("Timeline", "name"), ("Blockers", "name")):
+            with pytest.raises(Refusal, match="PERMISSION_DENIED"):
+                await ask(node, CI, call, **{field: "secret"})
+            with pytest.raises(Refusal, match="UNAUTHENTICATED"):
+                await ask(node, "w" * 40, call, **{field: "ci/x"})
+
+    on_a_node(scenario, auth=AUTH)
+
+
+def test_a_name_above_the_callers_prefix_reveals_nothing_unless_it_is_a_tree() -> None:
+    async def scenario(node: Node) -> None:
+        await ask(node, ADMIN, "Lock", name="ci", owner="spy")
+        await ask(node, ADMIN, "Lock", name="ci", owner="late", wait_ms=5)
+        (wait,) = (await ask(node, READER, "Report")).timeouts
+        assert (await ask(node, CI, "Report")).totals == pb.ReportTotals()
+        assert not (await ask(node, CI, "Blockers", name="ci", owner="late", began_ms=wait.began_ms)).HasField("wait")
+
+    on_a_node(scenario, auth=AUTH)
+
+
+BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
+    ("Report", {"limit": 101}, "limit is 101; it must be 1 to 100, or 0 for 10"),
+    ("Report", {"prefix": "x" * 513}, "prefix has 513 bytes; the limit is 512"),
+    ("Report", {"prefix": "a\0"}, "prefix has the control character U+0000 at position 2"),
+    ("Report", {"duration_ms": 2**64 - 1}, f"duration_ms is {2**64 - 1}; the limit is 2678400000 (31 days)"),
+    ("Report", {"from_unix_ms": 5, "duration_ms": 1}, "duration_ms cannot be combined with from_unix_ms"),
+    (
+        "Report",
+        {"from_unix_ms": 5, "until_unix_ms": 5},
+        "from_unix_ms is 5; it must be earlier than the end of the period, 5",
+    ),
+    ("Activity", {"from_unix_ms": 2**64 - 1}, f"from_unix_ms is {2**64 - 1}; it must be in the past"),
+    ("Activity", {"buckets": 501}, "buckets is 501; it must be 1 to 500, or 0 for 120"),
+    ("Timeline", {"name": "a", "prefix": "b"}, "name cannot be combined with prefix"),
+    ("Timeline", {"limit": 201}, "limit is 201; it must be 1 to 200, or 0 for 50"),
+    ("Timeline", {"offset": 10_001}, "offset is 10001; the limit is 10000"),
+    ("Timeline", {"columns": 4_001}, "columns is 4001; it must be 1 to 4000, or 0 for 1000"),
+    ("Timeline", {"group_by": 7}, "group_by is 7; it must be BY_LOCK or BY_OWNER"),
+    ("Timeline", {"owner_contains": "x" * 257}, "owner_contains has 257 bytes; the limit is 256"),
+    ("Timeline", {"name_contains": "\n"}, "name_contains has the control character U+000A"),
+    ("Blockers", {}, "name is empty; it must have 1 to 512 bytes"),
+]
+
+
+def test_bad_input_is_refused_with_its_field_and_limit() -> None:
+    async def scenario(node: Node) -> None:
+        for call, fields, message in BAD_INPUT:
+            with pytest.raises(Refusal, match="INVALID_ARGUMENT") as refusal:
+                await node.call(call, **fields)
+            assert message in refusal.value.message
+
+    on_a_node(scenario)
+
+
+def test_extreme_but_valid_periods_get_answers() -> None:
+    periods = [{"from_unix_ms": 1}, {"until_unix_ms": 1}, {"until_unix_ms": 2**64 - 1}, {"duration_ms": 1}]
+
+    async def scenario(node: Node) -> None:
+        await node.lock("a")
+        for period, holds in zip(periods, (1, 0, 1, 1), strict=True):
+            assert (await node.call("Report", **period)).totals.holds == holds
+            assert (await node.call("Timeline", **period)).total_rows == holds
+            assert len((await node.call("Activity", **period)).buckets) == 120
+        for began_ms in (0, 2**64 - 1):
+            assert not (await node.call("Blockers", name="a", began_ms=began_ms)).HasField("wait")
+
+    on_a_node(scenario)
+
+
+@pytest.mark.parametrize(("limit", "message"), [("MEMORY_MAX_BYTES", "MiB of memory"), ("CPU_MAX_S", "s of CPU time")])
+def test_a_report_that_exceeds_a_limit_is_refused(monkeypatch: pytest.MonkeyPatch, limit: str, message: str) -> None:
+    async def scenario(node: Node) -> None:
+        with monkeypatch.context() as patch, pytest.raises(Refusal, match=f"{message}; use a longer prefix"):
+            patch.setattr(steps, "STEP_S", 0)
+            patch.setattr(steps, limit, 0)
+            await node.call("Report")
+        assert (await node.call("Report")).totals.holds == 2_000
+
+    on_a_node(scenario, records=night().records())
+
+
+def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    running: list[object] = []
+
+    def endless(selection: object, _limit: int) -> steps.Steps[None]:
+        running.append(selection)
+        while True:
+            yield
+
+    monkeypatch.setattr("lockd.server.services.reports.report", endless)
+
+    async def is_answered(node: Node) -> bool | None:
+        try:
+            return bool((await node.call("Activity")).buckets)
+        except Refusal:
+            return None
+
+    async def scenario(node: Node) -> None:
+        calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX + 1)]
+        (refused,), waiting = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+        assert "LIMIT_REACHED: reports: 8 of 8 are in use" in str(refused.exception())
+        await async_eventually(lambda: running, WITHIN_S)
+        assert (await node.lock("a")).outcome == pb.GRANTED
+        assert len(running) == 1
+        for call in waiting:
+            call.cancel()
+        assert await async_eventually(partial(is_answered, node), WITHIN_S)
+
+    on_a_node(scenario)
