@@ -152,6 +152,8 @@ class WaitGraph:
         if not self.is_stuck(key):
             return ()
         start = self._waiters[key]
+        if through_queues and not any(isinstance(blocker, Hold) for *_, blocker in self._search(start, {})):
+            return ()  # an agent that merely waits behind its own earlier request is not refused
         reached_by: dict[Key, tuple[Waiter, str]] = {}
         for waiter, name, blocker in self._search(start, {}):
             if self._party_of(blocker) == start.agent_id and (through_queues or isinstance(blocker, Hold)):

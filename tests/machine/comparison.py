@@ -15,8 +15,9 @@ from lockd.machine import commands as c
 from lockd.machine import dedup, expiry, queries, quotas, transaction
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
+from lockd.machine.blocking import is_wanted
 from lockd.machine.state import State
-from tests.machine.driver import EXCLUSIVE, SHARED, client_key, free_key, whole
+from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
 from tests.machine.model_state import Limits
@@ -41,6 +42,40 @@ WANTS = [
         [("a", S), ("a/b", X), ("b", S)],
     )
 ]
+XT, ST, N = c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE, c.Mode.SLOTS
+TREE_WANTS = [
+    tuple(c.Want(name, mode) for name, mode in wants)
+    for wants in (
+        [("a/", XT)],
+        [("a/", ST)],
+        [("a/", XT), ("b", X)],
+        [("a/c/", XT)],
+        [("a/c/", ST), ("a/b", X)],
+        [("a/", X)],
+        [("a/b", X)],
+        [("a/b", S)],
+        [("a/c/1", X)],
+        [("a/c/1", S)],
+        [("a/d", X)],
+        [("é", X)],
+    )
+]
+SLOT_WANTS = [
+    tuple(c.Want(name, mode) for name, mode in wants)
+    for wants in (
+        *[[("g", N)]] * 5,
+        [("a/g", N)],
+        [("a/g", N), ("g", N)],
+        [("g", N), ("é", X)],
+        [("é", X)],
+        [("g", X)],
+        [("g", S)],
+    )
+]
+MENUS = [WANTS, WANTS, TREE_WANTS, SLOT_WANTS, WANTS + TREE_WANTS + SLOT_WANTS]
+"""Each run takes its requests from one menu, so that they meet often."""
+SLOTS = [(1, 2), (1, 3), (1, 3), (1, 4), (2, 3), (2, 4), (3, 4), (1, 0), (2, 0)]
+"""Each pair is (take, limit)."""
 WAITS = [(-1, 0), (-1, 0), (-1, 5), (0, 0), (0, 9), (5, 0), (1_000, 0), (GRACE_MS, 0)]
 """Each pair is (wait_ms, lock_delay_ms)."""
 TTLS_MS = [0, 0, 5, 10, 1_000, KEEP_MS + 5]
@@ -61,6 +96,8 @@ OFTEN = ["lock"] * 6 + ["retry"] * 3 + ["reenter", "unlock", "unlock", "cancel",
 KINDS = [*OFTEN, "open", "open", "keep", "close", "renew", "node", "registry", "credential", "read"]
 QUOTAS = ["", "", "quota", "quota"]
 """Only half of the runs use quotas, because quotas prevent many other things from happening."""
+REPLACING = ["convert", "convert", "take_over", "repeat", "ask", "size", "read"]
+"""Every run has these commands too, except for half of those with plain locks."""
 CROWD = ["lock", "lock", "lock", "lock", "retry", "unlock"]
 
 
@@ -103,7 +140,11 @@ class Comparison:
         """Every attempt at a lock request so far."""
         self.seen: set[str] = set()
         """The outcomes that have occurred so far."""
-        self.kinds = [*KINDS, *filter(None, pick([QUOTAS[:2], QUOTAS]))]
+        self.replacements: list[c.Convert | c.TakeOver | c.SetSize] = []
+        self.menu = pick(MENUS)
+        replacing = pick([[], REPLACING]) if self.menu is WANTS else REPLACING
+        self.kinds = [*KINDS, *replacing, *filter(None, pick([QUOTAS[:2], QUOTAS]))]
+        self.crowd_kinds = [*CROWD * 2, *replacing[1::4]]
 
     # -- entries
 
@@ -162,8 +203,21 @@ class Comparison:
         self.batch(self.pick(JUMPS_MS), self.renewals() + commands)
 
     def crowd(self) -> None:
-        commands = [self.command(CROWD) for _ in range(self.pick(range(3, 10)))]
+        commands = [self.command(self.crowd_kinds) for _ in range(self.pick(range(3, 10)))]
         self.batch(self.pick([0, 0, 1]), self.renewals() + commands)
+
+    def contend(self) -> None:
+        """Lets an agent that is not waiting take a further lock, or sometimes release one, so that long chains form."""
+        waiting = {waiter.agent for waiter in self.model.waiters}
+        idle = [agent for agent in "pqrstuv" if agent not in waiting]
+        holding = [hold.agent for hold in self.model.holds.values() if hold.agent in idle]
+        command = self.command([*["lock"] * 10, "unlock", "convert", "size"])
+        if isinstance(command, c.Acquire):
+            agent, wait_ms = self.pick([*idle, *holding, "", ""]), self.pick([-1] * 9 + [0])
+            command = replace(command, session=0, agent=agent, wait_ms=wait_ms, reentrant=False)
+        if hasattr(command, "request"):
+            command = replace(command, request=c.Request(free_key(b"%d" % self.calls), b"contend", FOREVER))
+        self.batch(0, [command])
 
     def begin_epoch(self) -> None:
         epoch = max(0, self.model.scalars.epoch + self.pick([1, 1, 2, 0, -1]))
@@ -203,6 +257,9 @@ class Comparison:
         command = make(call)
         if isinstance(command, c.Acquire):
             self.attempts.append((command.request.key, command.call))
+        elif isinstance(command, c.Convert | c.TakeOver | c.SetSize) and kind != "repeat":
+            self.replacements.append(command)
+            self.attempts.append((command.request.key, command.call))
         return command
 
     def request(self, kind: bytes) -> c.Request:
@@ -219,12 +276,13 @@ class Comparison:
     def new_lock(self, call: c.CallId) -> c.Acquire:
         sessions = [id for id, lease in self.model.leases.items() if lease.is_session]
         session = self.pick([0, 0, 0, *sessions * 3, 99])
-        wants, agent = self.pick(WANTS), self.pick(AGENTS)
+        wants, agent = self.pick(self.menu), self.pick(AGENTS)
         (wait_ms, lock_delay_ms), words = self.pick(WAITS), self.pick(WORDS)
         ask = c.Acquire(
             call=call,
             request=self.request(b"lock"),
             wants=wants,
+            slots=self.slots_for(wants),
             session=session,
             agent=agent,
             wait_ms=wait_ms,
@@ -236,14 +294,63 @@ class Comparison:
         self.locks[ask.request.key] = ask
         return ask
 
+    def slots_for(self, wants: tuple[c.Want, ...]) -> tuple[c.Slots, ...]:
+        return tuple(c.Slots(name, *self.pick(SLOTS)) for name, mode in wants if mode is N)
+
+    def other_mode(self, want: c.Want) -> c.Want:
+        modes = [N, N, N, X] if want.mode is N else [XT, ST, X] if want.mode in (XT, ST) else [X, S]
+        return want._replace(mode=self.pick(modes))
+
+    def some_token(self) -> int:
+        return int(self.pick([*self.model.holds, *self.model.holds, 1]))
+
+    def new_convert(self, call: c.CallId) -> c.Command:
+        token, wants = self.some_token(), self.pick(self.menu)
+        if token in self.model.holds and self.pick([False, True]):
+            wants = tuple(map(self.other_mode, self.model.holds[token].wants))
+        return c.Convert(
+            call=call, request=self.request(b"convert"), token=token, wants=wants, slots=self.slots_for(wants)
+        )
+
+    def new_take_over(self, call: c.CallId) -> c.Command:
+        session = self.pick([0, 0, 1, *self.model.leases])
+        return c.TakeOver(
+            call=call,
+            request=self.request(b"take over"),
+            token=self.some_token(),
+            session=session,
+            ttl_ms=0 if session else self.pick([5, 1_000]),
+            agent=self.pick(AGENTS),
+            owner="worker",
+            lock_delay_ms=self.pick([0, 5]),
+            heir=self.pick(["", "bo", "ann"]),
+        )
+
+    def new_size(self, call: c.CallId) -> c.Command:
+        name, size = self.pick(["g", "g", "g", "a/g"]), self.pick([0, 1, 2, 2, 3, 4, 4])
+        return c.SetSize(call=call, request=self.request(b"size"), name=name, size=size)
+
+    def new_ask(self, call: c.CallId) -> c.Command:
+        return c.Ask(
+            call=call, token=self.some_token(), caller="bo", reason=self.pick(["deploy", "backup"]), owner="ops"
+        )
+
+    def new_repeat(self, call: c.CallId) -> c.Command:
+        """Retries or cancels a recent Convert, TakeOver or SetSize."""
+        if not self.replacements:
+            return c.Barrier(call=call)
+        earlier: c.Convert = self.pick(self.replacements[-3:])
+        return replace(earlier, call=call) if self.pick([False, True]) else c.Cancel(call=call, key=earlier.request.key)
+
     def new_reenter(self, call: c.CallId) -> c.Command:
         held = [hold for hold in self.model.holds.values() if hold.session and hold.agent]
         if not held:
             return c.Barrier(call=call)
         hold: t.Hold = self.pick(held)
-        wants = (hold.wants[0]._replace(mode=self.pick([X, S])),)
+        wants = (self.pick([self.other_mode(hold.wants[0]), self.other_mode(hold.wants[0]), self.pick(self.menu)[0]]),)
         asked: dict[str, Any] = {
             "wants": wants,
+            "slots": self.slots_for(wants),
             "session": hold.session,
             "agent": hold.agent,
             "reentrant": True,
@@ -347,15 +454,17 @@ class Comparison:
         return c.SetQuota(call=call, request=self.request(b"quota%d" % len(bounds)), bounds=bounds, **whose)
 
     def new_read(self, call: c.CallId) -> c.Command:
-        what, name = self.pick("iglct"), self.pick(["a", "b", "a/b", "zz"])
+        what, name = self.pick("igglttz"), self.pick([*[wants[0].name for wants in self.menu], "a/c/2", "zz"])
         match what:
             case "i":
                 return c.IsLocked(call=call, name=name)
             case "g":
                 return c.Get(call=call, name=name, limit=self.pick([1, 2, 3]))
+            case "z":
+                return c.ListSizes(call=call, prefix=self.pick(["", "a/"]), after=self.pick(["", "a/g"]), limit=1)
             case "t":
                 return c.CheckToken(call=call, name=name, token=self.pick([*self.model.holds, 99]))
-        prefix, after = self.pick(["", "", "a", "a/"]), self.pick(["", "", "a", "é"])
+        prefix, after = self.pick(["", "", "a", "a/", "a/c/1"]), self.pick(["", "", "a", "a/", "é"])
         owner, mode = self.pick([("", None), ("ann", None), ("", X), ("bob", S)])
         limit, with_waiters = self.pick([1, 2, 3, 4]), self.pick([True, False])
         ask = c.ListHolds(
@@ -384,6 +493,9 @@ class Comparison:
         assert state.registry == model.registry
         assert state.credentials == model.credentials
         assert state.quotas == model.quotas
+        assert state.sizes == model.sizes
+        world = model.world()
+        assert all(is_wanted(state.locks, hold) == world.is_wanted(hold) for hold in world.holds)
 
     def a_store_that_followed_restores_the_same(self) -> None:
         records = whole(self.state)

@@ -33,7 +33,8 @@ EXCLUSIVE, SHARED = c.Mode.EXCLUSIVE, c.Mode.SHARED
 LIFE = 7
 """The incarnation of nodes 1, 2 and 3, whose leases never end."""
 
-AskedT = TypeVar("AskedT", c.Acquire, c.Release, c.OpenSession)
+Wanted = str | c.Want | c.Slots
+AskedT = TypeVar("AskedT", c.Acquire, c.Release, c.OpenSession, c.Convert, c.TakeOver, c.SetSize)
 _fresh = count(1)
 
 
@@ -61,10 +62,31 @@ def request(
     return c.Request(key or free_key(), asked, not_after_ms, answered)
 
 
-def lock(*names: str | c.Want, mode: c.Mode = EXCLUSIVE, req: c.Request | None = None, **how: Any) -> c.Acquire:
+def lock(*names: Wanted, mode: c.Mode = EXCLUSIVE, req: c.Request | None = None, **how: Any) -> c.Acquire:
     """Builds an Acquire for these locks. Plain names get `mode`, and further keywords are fields of the command."""
-    wants = tuple(c.Want(name, mode) if isinstance(name, str) else name for name in names)
-    return c.Acquire(**{"call": call(), **how}, request=req or request(), wants=wants)
+    return c.Acquire(**{"call": call(), **_wanted(names, mode), **how}, request=req or request())
+
+
+def _wanted(names: tuple[Wanted, ...], mode: c.Mode) -> dict[str, Any]:
+    wants = [c.Want(name, mode) if isinstance(name, str) else name for name in names]
+    return {
+        "wants": tuple(c.Want(want.name, c.Mode.SLOTS) if isinstance(want, c.Slots) else want for want in wants),
+        "slots": tuple(want for want in wants if isinstance(want, c.Slots)),
+    }
+
+
+def convert(token: int, *names: Wanted, caller: str = "ann") -> c.Convert:
+    return c.Convert(call=call(), request=request(free_key(caller=caller)), token=token, **_wanted(names, EXCLUSIVE))
+
+
+def take_over(token: int, *, caller: str = "ann", **how: Any) -> c.TakeOver:
+    """Builds a TakeOver. Its lease lasts for a second, unless `session` or `ttl_ms` is given."""
+    how = how if "session" in how else {"ttl_ms": 1_000, **how}
+    return c.TakeOver(call=call(), request=request(free_key(caller=caller)), token=token, **how)
+
+
+def set_size(name: str, size: int) -> c.SetSize:
+    return c.SetSize(call=call(), request=request(), name=name, size=size)
 
 
 def read_lock(*names: str, req: c.Request | None = None, **how: Any) -> c.Acquire:
@@ -73,6 +95,18 @@ def read_lock(*names: str, req: c.Request | None = None, **how: Any) -> c.Acquir
 
 def shared(name: str) -> c.Want:
     return c.Want(name, SHARED)
+
+
+def tree(prefix: str) -> c.Want:
+    return c.Want(prefix, c.Mode.EXCLUSIVE_TREE)
+
+
+def shared_tree(prefix: str) -> c.Want:
+    return c.Want(prefix, c.Mode.SHARED_TREE)
+
+
+def slots(name: str, take: int = 1, *, of: int = 0) -> c.Slots:
+    return c.Slots(name, take, of)
 
 
 def exclusive(name: str) -> c.Want:
@@ -100,11 +134,11 @@ def renew(token: int, ttl_ms: int, *, caller: str = "ann") -> c.Renew:
     return c.Renew(call=call(), caller=caller, token=token, ttl_ms=ttl_ms)
 
 
-def cancel(ask: c.Acquire | c.Key) -> c.Cancel:
+def cancel(ask: c.Acquire | c.Convert | c.TakeOver | c.Key) -> c.Cancel:
     return c.Cancel(call=call(), key=ask if isinstance(ask, c.Key) else ask.request.key)
 
 
-def withdraw(ask: c.Acquire, *, ended: c.CallId | None = None) -> c.Withdraw:
+def withdraw(ask: c.Acquire | c.Convert | c.TakeOver, *, ended: c.CallId | None = None) -> c.Withdraw:
     """Builds the Withdraw that a node proposes when the call of this attempt has ended."""
     return c.Withdraw(call=call(), key=ask.request.key, ended=ended or ask.call)
 
@@ -217,13 +251,13 @@ class Machine:
 
     # -- shortcuts for tests
 
-    def hold(self, *names: str | c.Want, mode: c.Mode = EXCLUSIVE, **how: Any) -> int:
+    def hold(self, *names: Wanted, mode: c.Mode = EXCLUSIVE, **how: Any) -> int:
         """Acquires a lock and returns its fencing token."""
         outcome = self.run(lock(*names, mode=mode, **how))
         assert isinstance(outcome, Granted), outcome
         return outcome.token
 
-    def wait(self, *names: str | c.Want, mode: c.Mode = EXCLUSIVE, **how: Any) -> c.Acquire:
+    def wait(self, *names: Wanted, mode: c.Mode = EXCLUSIVE, **how: Any) -> c.Acquire:
         """Queues a request for a lock. It waits forever unless `wait_ms` is given."""
         ask = lock(*names, mode=mode, **{"wait_ms": -1, **how})
         outcome = self.run(ask)
@@ -241,6 +275,14 @@ class Machine:
 
     def waits(self, ask: c.Acquire) -> bool:
         return ask.request.key in self.state.waiters
+
+    def slots_of(self, token_or_request: int | c.Acquire) -> tuple[int, ...]:
+        """Returns the slot numbers of a hold, or of a request that has been granted."""
+        if isinstance(token_or_request, int):
+            return self.state.holds[token_or_request].slots[0].held
+        outcome = self.last_answer(token_or_request)
+        assert isinstance(outcome, Granted), outcome
+        return outcome.slots[0].held
 
     def tokens(self, name: str) -> list[int]:
         return [holder.token for holder in self.holders(name)]

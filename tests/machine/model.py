@@ -4,6 +4,8 @@ The model follows the rules in lockd/machine/apply.py. It uses the real outcome 
 compared value by value. For a deadlock it records the whole wait-for graph (`edges`) rather than one cycle.
 """
 
+from typing import Any
+
 from msgspec.structs import replace
 
 from lockd.machine import commands as c
@@ -11,7 +13,20 @@ from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.tables import Link
 from tests.machine.model_quotas import ModelQuotas
-from tests.machine.model_state import Limits, X, compatible, names_of
+from tests.machine.model_rules import (
+    TREES,
+    Knot,
+    World,
+    X,
+    clash,
+    covers,
+    is_plain,
+    is_within,
+    numbers,
+    overlap,
+    slots_entry,
+)
+from tests.machine.model_state import Limits, names_and_trees, names_of
 
 
 class Model(ModelQuotas):
@@ -56,12 +71,13 @@ class Model(ModelQuotas):
         for waiter in sorted(late, key=lambda waiter: (waiter.until_ms, waiter.arrival))[: self.waiters_left]:
             self.waiters_left -= 1
             self.leave(waiter, o.TimedOut, "timed out")
-        over = sorted(
-            (delay.until_ms, delay.name, delay.mode.name) for delay in self.delays.values() if self.now > delay.until_ms
-        )
-        for _, name, mode in over[: self.limits.waiters]:
-            del self.delays[t.DelayKey(name, c.Mode[mode])]
-            self.tell(o.EventKind.DELAY_ENDED, None, (c.Want(name, c.Mode[mode]),))
+        over = [delay for delay in self.delays.values() if self.now > delay.until_ms]
+        over.sort(key=lambda delay: (delay.until_ms, delay.name, delay.mode.name, delay.slots))
+        for delay in over[: self.limits.waiters]:
+            del self.delays[delay.key]
+            self.tell(o.EventKind.DELAY_ENDED, None, (c.Want(delay.name, delay.mode),))
+            if delay.slots:
+                self.amend_event(slots=(c.Slots(delay.name, len(delay.slots), held=delay.slots),))
         self.end_due_leases()
         old = sorted((record.until_ms, key) for key, record in self.records.items() if 0 < record.until_ms < self.now)
         for _, key in old[: self.limits.records]:
@@ -114,28 +130,25 @@ class Model(ModelQuotas):
 
     # -- granting
 
-    def taken(self) -> list[c.Want]:
-        held = [want for hold in self.holds.values() for want in hold.wants]
-        return held + [c.Want(delay.name, delay.mode) for delay in self.delays.values()]
-
     def serve(self) -> None:
-        """Grants each waiter, in arrival order, unless a hold, a lock delay or an earlier waiter blocks it."""
-        ahead: list[c.Want] = []
-        for waiter in list(self.waiters):
-            is_alive = not waiter.session or not self.leases[waiter.session].ending
-            if is_alive and compatible(waiter.wants, self.taken() + ahead):
-                self.waiters.remove(waiter)
-                hold = self.grant(waiter)
-                self.records[waiter.key] = replace(self.records[waiter.key], outcome="Granted", token=hold.token)
-                waited_ms = self.now - waiter.parked_ms
-                self.answer(waiter.call, o.Granted(hold.token, self.remaining(hold.lease), waited_ms), waiter.key)
-            else:
-                ahead += waiter.wants
+        """Grants, in arrival order, each waiter that nothing blocks. One that lacked slots waits for the next pass."""
+        while True:
+            count, before = len(self.waiters), self.world()
+            for waiter in [waiter for waiter in self.waiters if not before.lacks(waiter)]:
+                is_alive = not waiter.session or not self.leases[waiter.session].ending
+                if is_alive and not self.world().is_blocked(waiter):
+                    self.waiters.remove(waiter)
+                    hold = self.grant(waiter)
+                    self.records[waiter.key] = replace(self.records[waiter.key], outcome="Granted", token=hold.token)
+                    self.answer(waiter.call, self.granted(hold, self.now - waiter.parked_ms), waiter.key)
+            if len(self.waiters) == count:
+                return
 
     def grant(self, waiter: t.Waiter, *, by_name: bool = False) -> t.Hold:
         self.set(last_token=self.scalars.last_token + 1)
         lease = waiter.session or (self.new_lease(waiter.ttl_ms) if waiter.ttl_ms else 0)
         shared = {field: getattr(waiter, field) for field in HOLD_AS_WAITER}
+        shared["slots"] = tuple(slots._replace(held=self.world().offered(waiter, slots)) for slots in waiter.slots)
         hold = t.Hold(token=self.scalars.last_token, lease=lease, acquired_ms=self.now, by_name=by_name, **shared)
         self.holds[hold.token] = hold
         self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=waiter.since_ms)
@@ -163,9 +176,8 @@ class Model(ModelQuotas):
                 self.records[key] = replace(record, until_ms=self.now + self.record_keep_ms)
         if hold.lock_delay_ms and what in (o.EventKind.EXPIRED, o.EventKind.BROKEN):
             for name, mode in hold.wants:
-                before = self.delays.get(t.DelayKey(name, mode))
-                until_ms = max(self.now + hold.lock_delay_ms, before.until_ms if before else 0)
-                self.delays[t.DelayKey(name, mode)] = t.Delay(name, mode, until_ms)
+                delay = t.Delay(name, mode, self.now + hold.lock_delay_ms, numbers(hold, name))
+                self.delays[delay.key] = max(delay, self.delays.get(delay.key, delay), key=lambda each: each.until_ms)
         self.tell(what, hold, hold.wants, reason, by)
 
     def let_go(self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None) -> int:
@@ -175,9 +187,9 @@ class Model(ModelQuotas):
         self.holds[hold.token] = replace(hold, count=hold.count - 1)
         return hold.count - 1
 
-    def leave(self, waiter: t.Waiter, outcome: type, why: str) -> None:
+    def leave(self, waiter: t.Waiter, outcome: type, why: str, **fields: object) -> None:
         self.waiters.remove(waiter)
-        self.note(waiter.key, outcome.__name__, names=names_of(waiter.wants))
+        self.note(waiter.key, outcome.__name__, **{**names_and_trees(waiter.wants), **fields})
         self.tell(o.EventKind.LEFT, waiter, waiter.wants, why)
         self.answer(waiter.call, self.repeated(self.records[waiter.key]), waiter.key)
 
@@ -219,38 +231,51 @@ class Model(ModelQuotas):
             self.note(key, "SessionEnded")
             return o.SessionEnded()
         who = c.Agent(key.caller, ask.session, ask.agent)
-        mine = [hold for hold in self.holds.values() if hold.agent_id == who and names[0] in names_of(hold.wants)]
+        mine = [hold for hold in self.holds.values() if hold.agent_id == who]
+        mine = [hold for hold in mine if any(is_within(ask.wants[0], held) for held in hold.wants)]
         if ask.reentrant and ask.session and mine:
-            return self.reenter(ask, mine[0])
-        waiter = self.as_waiter(ask)
-        if compatible(ask.wants, self.taken() + [want for other in self.waiters for want in other.wants]):
+            return self.reenter(ask, mine)
+        if too_few := self.too_few(ask.slots):
+            return self.settle(key, "TooFewSlots", **too_few)
+        world = self.after_passing(self.as_waiter(ask), may_wait=bool(ask.wait_ms))
+        *others, waiter = world.waiters
+        if not world.is_blocked(waiter):
             if over := self.over(ask.request, c.QuotaResource.HOLDS, *names):
                 return over
+            self.waiters = others
             hold = self.grant(waiter, by_name=ask.by_name)
-            self.note(key, "Granted", token=hold.token)
-            return o.Granted(hold.token, self.remaining(hold.lease))
+            return self.settle(key, "Granted", token=hold.token)
         if not ask.wait_ms:
-            self.note(key, "HeldByOther", names=names)
-            return o.HeldByOther(self.conflict(names))
+            return self.settle(key, "HeldByOther", **names_and_trees(ask.wants))
         if over := self.over(ask.request, c.QuotaResource.WAITERS, *names):
             return over
-        if ask.agent and self.closes_a_cycle(waiter):
-            self.note(key, "Deadlock")
-            return o.Deadlock(())
+        if ask.agent and self.is_deadlock(world, key):
+            return self.settle(key, "Deadlock")
         self.set(last_arrival=waiter.arrival)
-        self.waiters.append(waiter)
+        self.waiters = world.waiters
         self.tell(o.EventKind.WAITING, waiter, waiter.wants, waiter.reason)
         self.note(key, "Queued")
         return o.Queued(self.position(waiter))
 
-    def reenter(self, ask: c.Acquire, hold: t.Hold) -> o.Outcome:
-        (want,) = ask.wants
-        if want.mode is X and c.Want(want.name, X) not in hold.wants:
-            self.note(ask.request.key, "UpgradeRefused", token=hold.token)
-            return o.UpgradeRefused(hold.token)
-        self.holds[hold.token] = replace(hold, count=hold.count + 1)
-        self.note(ask.request.key, "Granted", token=hold.token)
-        return o.Granted(hold.token, self.remaining(hold.lease), count=hold.count + 1)
+    def settle(self, key: c.Key, outcome: str, **fields: object) -> o.Outcome:
+        """Records the final outcome of a request, and returns it."""
+        self.note(key, outcome, **fields)
+        return self.repeated(self.records[key])
+
+    def too_few(self, wanted: tuple[c.Slots, ...], old: t.Hold | None = None) -> dict[str, Any]:
+        """Returns the fields for a TooFewSlots record, or nothing if the request could ever get its slots."""
+        for slots in wanted:
+            bound = self.world().bound(slots)
+            if slots.take > len({*range(bound), *(numbers(old, slots.name) if old else ())}):
+                return {"names": (slots.name,), "count": slots.take, "token": bound}
+        return {}
+
+    def reenter(self, ask: c.Acquire, mine: list[t.Hold]) -> o.Outcome:
+        for hold in mine:
+            if covers(hold, ask.wants[0], ask):
+                self.holds[hold.token] = replace(hold, count=hold.count + 1)
+                return self.settle(ask.request.key, "Granted", token=hold.token)
+        return self.settle(ask.request.key, "UpgradeRefused", token=mine[0].token)
 
     def as_waiter(self, ask: c.Acquire) -> t.Waiter:
         return t.Waiter(
@@ -264,10 +289,38 @@ class Model(ModelQuotas):
         )
 
     def position(self, waiter: t.Waiter) -> int:
-        ahead = [want.name for other in self.waiters if other.arrival < waiter.arrival for want in other.wants]
-        return sum(ahead.count(name) for name in names_of(waiter.wants))
+        ahead = [want for other in self.world().ahead(waiter) for want in other.wants]
+        return sum(is_within(want, other) for want in waiter.wants for other in ahead)
 
     # -- deadlocks
+
+    def is_deadlock(self, world: World, key: c.Key) -> bool:
+        """Returns whether a new request is in a deadlock. Among plain requests, every cycle is one."""
+        request = world.waiter(key)
+        if all(is_plain(waiter) and not waiter.passes for waiter in world.waiters):
+            return self.closes_a_cycle(request)
+        return world.waits_for_hold(request, self.knot_of_agents(world, key), request)
+
+    def knot_of_agents(self, world: World, key: c.Key) -> Knot:
+        """Returns the stuck waiters that have agents, and notes their edges for the request with this key."""
+        knot = world.knot(agents_only=True)
+        self.edges[key] = {
+            (Link(waiter.owner, waiter.session, waiter.agent, name), (blocker.session, blocker.agent))
+            for waiter in world.waiters
+            for name, blocker in knot.get(waiter.key, ())
+        }
+        return knot
+
+    def after_passing(self, request: t.Waiter, *, may_wait: bool, own: t.Hold | None = None) -> World:
+        """Returns the rows as they would be if a request joined the queues and holders passed where that helps."""
+        world = self.world(request, own)
+        held = [want for hold in world.holds_of(request) for want in hold.wants]
+        if world.is_blocked(request):
+            world.pass_blocked_tree(request)
+            is_awaited = any(overlap(one, want) for one in held for waiter in world.waiters for want in waiter.wants)
+            if is_awaited and world.is_blocked(world.waiters[-1]):
+                world.untangle(request.key, others=may_wait)
+        return world
 
     def closes_a_cycle(self, asking: t.Waiter) -> bool:
         """Returns whether the request's blockers wait, directly or indirectly, for a hold of the requesting agent."""
@@ -291,9 +344,9 @@ class Model(ModelQuotas):
         """
         found: list[tuple[str, t.Hold | t.Waiter]] = []
         for want in waiter.wants:
-            found += [(want.name, hold) for hold in self.holds.values() if not compatible((want,), list(hold.wants))]
+            found += [(want.name, hold) for hold in self.holds.values() if clash(want, hold.wants)]
             for other in [other for other in reversed(self.waiters) if other.arrival < waiter.arrival]:
-                if not compatible((want,), list(other.wants)):
+                if clash(want, other.wants):
                     found.append((want.name, other))
                 if c.Want(want.name, X) in other.wants and other.agent:
                     break
@@ -314,12 +367,14 @@ class Model(ModelQuotas):
             named = ask.name in names_of(hold.wants)
             own = ask.force or hold.key.caller == ask.request.key.caller
             if ask.by_name:
-                return named and own and hold.by_name and not hold.lease
+                is_tree = any(name == ask.name and mode in TREES for name, mode in hold.wants)
+                return named and own and hold.by_name and not hold.lease and not is_tree
             if ask.session:
                 return named and hold.agent_id == c.Agent(ask.request.key.caller, ask.session, ask.agent)
             return hold.token == ask.token and own and (named or not ask.name)
 
         meant = [hold for hold in self.holds.values() if is_meant(hold)]
+        meant.sort(key=lambda hold: any(name == ask.name and mode in TREES for name, mode in hold.wants))
         if meant:
             how = (o.EventKind.BROKEN, ask.reason, ask) if ask.force else (o.EventKind.RELEASED, "", None)
             count = self.let_go(meant[0], *how)
@@ -336,6 +391,8 @@ class Model(ModelQuotas):
             return self.answer(ask.call, o.Refusal.ANSWERED)
         record = self.records.get(ask.key)
         hold = self.holds.get(record.token) if record and record.outcome == "Granted" else None
+        if hold and hold.replaces and hold.key == ask.key:
+            return self.answer(ask.call, self.granted(hold))
         if record is None or hold:
             self.note(ask.key, "Cancelled")
         if hold:
@@ -366,6 +423,104 @@ class Model(ModelQuotas):
         if self.now + ask.ttl_ms >= lease.deadline_ms:
             self.leases[lease.id] = replace(lease, deadline_ms=self.now + ask.ttl_ms, ttl_ms=ask.ttl_ms)
         return self.answer(ask.call, o.Renewed(self.remaining(lease.id)))
+
+    def Ask(self, ask: c.Ask) -> None:
+        hold = self.holds.get(ask.token)
+        if hold is None:
+            return self.answer(ask.call, o.NotHeld())
+        asked = hold.asked or t.Asked(ask.reason, ask.owner, ask.caller, self.now)
+        if not hold.asked:
+            self.holds[hold.token] = replace(hold, asked=asked)
+            self.tell(o.EventKind.ASKED, hold, hold.wants, ask.reason, since_ms=hold.acquired_ms)
+            self.amend_event(by=ask.owner, by_identity=ask.caller)
+        return self.answer(ask.call, o.HoldAsked(asked))
+
+    def Convert(self, ask: c.Convert) -> None:
+        self.answer(ask.call, self.once(ask.request) or self.convert(ask))
+
+    def convert(self, ask: c.Convert) -> o.Outcome:
+        key = ask.request.key
+        old = self.replaceable(ask)
+        if isinstance(old, str):
+            return self.settle(key, old)
+        if too_few := self.too_few(ask.slots, old):
+            return self.settle(key, "TooFewSlots", **too_few)
+        wants = tuple(want for want in ask.wants if not covers(old, want, ask))
+        more = [slots._replace(take=slots.take - len(numbers(old, slots.name))) for slots in ask.slots]
+        added = c.Acquire(
+            call=ask.call, request=ask.request, wants=wants, slots=tuple(each for each in more if each.take > 0)
+        )
+        request = replace(self.as_waiter(added), session=old.session, agent=old.agent)
+        world = self.after_passing(request, may_wait=False, own=old)
+        request = world.waiters[-1]
+        if world.is_blocked(request):
+            return self.settle(key, "HeldByOther", token=old.token, **names_and_trees(wants))
+        if over := self.over(ask.request, c.QuotaResource.HOLDS, *names_of(ask.wants), old=old):
+            return over
+        chosen = {slots.name: world.offered(request, slots) for slots in request.slots}
+        slots = tuple(
+            each._replace(held=tuple(sorted(numbers(old, each.name)[: each.take] + chosen.get(each.name, ()))))
+            for each in ask.slots
+        )
+        return self.succeed(old, replace(old, key=key, wants=ask.wants, slots=slots), "converted")
+
+    def TakeOver(self, ask: c.TakeOver) -> None:
+        self.answer(ask.call, self.once(ask.request) or self.take_over(ask))
+
+    def take_over(self, ask: c.TakeOver) -> o.Outcome:
+        key = ask.request.key
+        if ask.session and not self.session(ask.session, key.caller):
+            return self.settle(key, "SessionEnded")
+        old = self.replaceable(ask)
+        if isinstance(old, str):
+            return self.settle(key, old)
+        if over := self.over(ask.request, c.QuotaResource.HOLDS, *names_of(old.wants), old=old):
+            return over
+        fields = {field: getattr(ask, field) for field in HOLD_AS_TAKE_OVER}
+        new = replace(old, key=key, lease=ask.session or self.new_lease(ask.ttl_ms), **fields)
+        return self.succeed(old, new, "taken over")
+
+    def replaceable(self, ask: c.Convert | c.TakeOver) -> t.Hold | str:
+        """Returns the hold that the command may replace, or the name of the outcome that refuses it."""
+        old, caller = self.holds.get(ask.token), ask.request.key.caller
+        if old is None or (old.session and self.leases[old.session].ending):
+            return "NotHeld"
+        if caller != old.key.caller and not (isinstance(ask, c.TakeOver) and caller == old.heir != ""):
+            return "NotHeld"
+        return old if old.count == 1 else "HoldBusy"
+
+    def succeed(self, old: t.Hold, new: t.Hold, reason: str) -> o.Outcome:
+        self.set(last_token=self.scalars.last_token + 1)
+        token, lease = self.scalars.last_token, self.leases.get(new.lease)
+        self.free(old, o.EventKind.RELEASED, reason)
+        self.amend_event(replaced_by=token)
+        if lease:
+            self.leases[lease.id] = lease
+        hold = replace(new, token=token, replaces=old.token, acquired_ms=self.now, call=None, by_name=False)
+        self.holds[token] = hold
+        self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=self.now)
+        self.amend_event(replaces=old.token)
+        self.note(hold.key, "Granted", token=token)
+        return self.granted(hold)
+
+    def SetSize(self, ask: c.SetSize) -> None:
+        self.answer(ask.call, self.once(ask.request) or self.set_size(ask))
+
+    def set_size(self, ask: c.SetSize) -> o.Outcome:
+        before = self.sizes.pop(ask.name, None)
+        if ask.size:
+            self.sizes[ask.name] = t.Size(ask.name, ask.size)
+        for waiter in list(self.waiters):
+            if too_few := self.too_few(tuple(slots for slots in waiter.slots if slots.name == ask.name)):
+                self.leave(waiter, o.TooFewSlots, "too few slots", **too_few)
+        for key in [waiter.key for waiter in reversed(self.waiters) if slots_entry(waiter, ask.name)]:
+            world = self.world()
+            world.untangle(key, others=True)
+            self.waiters, waiter = list(world.waiters), world.waiter(key)
+            rows = world.reached(waiter, self.knot_of_agents(world, key))
+            if any(world.is_tied(row, waiter) for row in rows) and any(isinstance(row, t.Hold) for row in rows):
+                self.leave(waiter, o.Deadlock, "deadlock")
+        return self.settle(ask.request.key, "SizeSet", count=before.size if before else 0)
 
     def OpenSession(self, ask: c.OpenSession) -> None:
         outcome = self.once(ask.request) or self.over(ask.request, c.QuotaResource.SESSIONS)
@@ -402,4 +557,16 @@ class Model(ModelQuotas):
 
 
 HOLD_AS_WAITER = ("key", "wants", "session", "agent", "owner", "reason", "metadata", "lock_delay_ms", "call")
-WAITER_AS_ACQUIRE = ("call", "wants", "session", "agent", "owner", "reason", "metadata", "lock_delay_ms", "ttl_ms")
+WAITER_AS_ACQUIRE = (
+    "call",
+    "wants",
+    "session",
+    "agent",
+    "owner",
+    "reason",
+    "metadata",
+    "lock_delay_ms",
+    "ttl_ms",
+    "slots",
+)
+HOLD_AS_TAKE_OVER = ("session", "agent", "owner", "reason", "metadata", "lock_delay_ms", "heir")

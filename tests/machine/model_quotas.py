@@ -3,26 +3,34 @@
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
-from tests.machine.model_state import ModelState
+from tests.machine.model_state import ModelState, names_of
 
 
 class ModelQuotas(ModelState):
-    def over(self, request: c.Request, counts: c.QuotaResource, *names: str) -> o.Outcome | None:
+    def over(
+        self, request: c.Request, counts: c.QuotaResource, *names: str, old: t.Hold | None = None
+    ) -> o.Outcome | None:
         """Records and returns the refusal if a quota would be exceeded, or returns None. Without names, it checks
-        sessions.
+        sessions. The hold `old` is about to be replaced, so that only additions count.
         """
-        own = t.QuotaKey("", request.key.caller)
-        asked = [own] if not names else []
-        for name in names:
-            prefixes = sorted((key for key in self.quotas if key.prefix and name.startswith(key.prefix)), key=by_length)
-            asked += [own, *prefixes]
+        asked = self.counted(request.key.caller, names) if names else [t.QuotaKey("", request.key.caller)]
+        freed = self.counted(old.key.caller, names_of(old.wants)) if old else []
         for key in dict.fromkeys(key for key in asked if key in self.quotas):
             for used in self.all_used(key):
-                if used.counts is counts and used.used + asked.count(key) > used.most:
+                added = asked.count(key) - freed.count(key)
+                if used.counts is counts and added > 0 and used.used + added > used.most:
                     names = (*key, counts.name)
                     self.note(request.key, "OverQuota", token=used.used, count=used.most, names=names)
                     return o.OverQuota(used)
         return None
+
+    def counted(self, caller: str, names: tuple[str, ...]) -> list[t.QuotaKey]:
+        """Returns the key of each quota once for each of the names that count towards it."""
+        found = []
+        for name in names:
+            prefixes = sorted((key for key in self.quotas if key.prefix and name.startswith(key.prefix)), key=by_length)
+            found += [t.QuotaKey("", caller), *prefixes]
+        return found
 
     def SetQuota(self, ask: c.SetQuota) -> None:
         self.answer(ask.call, self.once(ask.request) or self.set_quota(ask))

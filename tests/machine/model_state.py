@@ -1,5 +1,6 @@
 """Holds the state of the naive model and answers its reads, with linear searches and no indexes."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -7,8 +8,7 @@ from msgspec.structs import replace
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
-
-X = c.Mode.EXCLUSIVE
+from tests.machine.model_rules import TREES, World, X, is_within, kind, slots_entry
 
 
 @dataclass(frozen=True)
@@ -25,12 +25,18 @@ class Limits:
     quotas: int
 
 
-def compatible(wants: tuple[c.Want, ...], others: list[c.Want]) -> bool:
-    return not any(want.name == other.name and X in (want.mode, other.mode) for want in wants for other in others)
-
-
 def names_of(wants: tuple[c.Want, ...]) -> tuple[str, ...]:
     return tuple(want.name for want in wants)
+
+
+def names_and_trees(wants: tuple[c.Want, ...]) -> dict[str, tuple[str, ...]]:
+    """Returns the fields of a request record that say what a blocked request wanted."""
+    trees = tuple(want for want in wants if want.mode in TREES)
+    return {"names": names_of(tuple(want for want in wants if want not in trees)), "trees": names_of(trees)}
+
+
+def outermost_first(want: c.Want) -> tuple[bool, int]:
+    return want.mode not in TREES, len(want.name)
 
 
 def sequences(answered: c.Answered) -> set[int]:
@@ -50,6 +56,26 @@ def as_ranges(answered: set[int]) -> c.Answered:
     return c.Answered(below, tuple(ranges))
 
 
+Filter = Callable[[c.Want], bool]
+
+
+def on(name: str) -> Filter:
+    """Returns a filter for the wants on a lock name, including the trees above it."""
+    return lambda want: is_within(c.Want(name, X), want)
+
+
+def above(prefix: str) -> Filter:
+    return lambda want: want.mode in TREES and prefix.startswith(want.name)
+
+
+def named(name: str, *, only_tree: bool = False) -> Filter:
+    return lambda want: want.name == name and (want.mode in TREES or not only_tree)
+
+
+def same_lock(lock: c.Want) -> Filter:
+    return lambda want: want.name == lock.name and (want.mode in TREES) == (lock.mode in TREES)
+
+
 class ModelState:
     record_keep_ms, wait_grace_ms = 300_000, 10_000
 
@@ -67,12 +93,19 @@ class ModelState:
         self.registry: dict[int, t.RegistryEntry] = {}
         self.credentials: dict[int, t.Credential] = {}
         self.quotas: dict[t.QuotaKey, t.Quota] = {}
+        self.sizes: dict[str, t.Size] = {}
         self.answers: list[o.Answer] = []
         self.events: list[o.Event] = []
 
     @property
     def now(self) -> int:
         return self.scalars.clock_ms
+
+    def world(self, request: t.Waiter | None = None, own: t.Hold | None = None) -> World:
+        """Returns a copy of the rows, with a new request at the end of the queue if one is given."""
+        waiters = [*self.waiters, request] if request else list(self.waiters)
+        converting = request.key if request and own else None
+        return World(list(self.holds.values()), waiters, list(self.delays.values()), self.sizes, own, converting)
 
     def set(self, **fields: int) -> None:
         self.scalars = replace(self.scalars, **fields)
@@ -94,12 +127,15 @@ class ModelState:
         if by:
             event = replace(event, by=by.owner, by_identity=by.request.key.caller, by_credential=by.credential)
         if row:
-            event = replace(event, owner=row.owner, session=row.session, since_ms=since_ms)
+            event = replace(event, owner=row.owner, session=row.session, since_ms=since_ms, slots=row.slots)
             if what in (o.EventKind.RELEASED, o.EventKind.EXPIRED, o.EventKind.BROKEN) and isinstance(row, t.Hold):
                 event = replace(event, since_ms=row.acquired_ms)
             elif what is o.EventKind.LEFT and isinstance(row, t.Waiter):
                 event = replace(event, since_ms=row.since_ms)
         self.events.append(replace(event, token=row.token) if isinstance(row, t.Hold) else event)
+
+    def amend_event(self, **fields: object) -> None:
+        self.events[-1] = replace(self.events[-1], **fields)
 
     # -- request ids
 
@@ -158,7 +194,7 @@ class ModelState:
             case "QuotaSet":
                 return o.QuotaSet(record.count > 0, self.all_used(t.QuotaKey(*record.names)))
             case "Granted" if hold and not (hold.lease and self.leases[hold.lease].ending):
-                return o.Granted(hold.token, self.remaining(hold.lease), count=hold.count)
+                return self.granted(hold)
             case "Granted":
                 return o.Lost(record.token)
             case "Opened" if lease and not lease.ending:
@@ -166,9 +202,9 @@ class ModelState:
             case "Opened":
                 return o.SessionEnded()
             case "HeldByOther":
-                return o.HeldByOther(self.conflict(record.names))
+                return o.HeldByOther(self.conflict(record.names, record.trees, own=record.token))
             case "TimedOut":
-                return o.TimedOut(self.conflict(record.names))
+                return o.TimedOut(self.conflict(record.names, record.trees))
             case "NotHeld":
                 return o.NotHeld(self.conflict(record.names).holders)
             case "Released":
@@ -177,8 +213,16 @@ class ModelState:
                 return o.Deadlock(record.cycle)
             case "UpgradeRefused":
                 return o.UpgradeRefused(record.token)
-        plain = {"SessionEnded": o.SessionEnded(), "Withdrawn": o.Withdrawn(), "Cancelled": o.Cancelled()}
-        return plain[record.outcome]  # type: ignore[return-value]
+            case "TooFewSlots":
+                return o.TooFewSlots(record.names[0], record.count, record.token)
+            case "SizeSet":
+                return o.SizeSet(record.count)
+        without_fields: o.Outcome = getattr(o, record.outcome)()
+        return without_fields
+
+    def granted(self, hold: t.Hold, waited_ms: int = 0) -> o.Granted:
+        wants = hold.wants if hold.slots or hold.replaces else ()
+        return o.Granted(hold.token, self.remaining(hold.lease), waited_ms, hold.count, wants, hold.slots)
 
     def used(self, key: t.QuotaKey, bound: c.QuotaLimit) -> o.QuotaUsage:
         """Counts a quota's usage from scratch, over all holds and waiters."""
@@ -198,7 +242,16 @@ class ModelState:
     def remaining(self, lease: int) -> int:
         return max(0, self.leases[lease].deadline_ms - self.now) if lease in self.leases else 0
 
-    def holders(self, name: str) -> list[o.Holder]:
+    def taken(self) -> list[c.Want]:
+        held = [want for hold in self.holds.values() for want in hold.wants]
+        return held + [c.Want(delay.name, delay.mode) for delay in self.delays.values()]
+
+    def in_use(self) -> list[c.Want]:
+        return self.taken() + [want for waiter in self.waiters for want in waiter.wants]
+
+    def holders(self, name: str, matches: Filter) -> list[o.Holder]:
+        """Describes the matching wants of all holds, under this name."""
+        held = [(hold, want) for hold in self.holds.values() for want in hold.wants if matches(want)]
         return [
             o.Holder(
                 name=name,
@@ -207,45 +260,57 @@ class ModelState:
                 lease_remaining_ms=self.remaining(hold.lease),
                 names=len(hold.wants),
                 identity=hold.key.caller,
+                tree=want.name if want.mode in TREES else "",
+                slots=slots_entry(hold, want.name),
                 **{field: getattr(hold, field) for field in HOLDER_AS_HOLD},
             )
-            for hold in self.holds.values()
-            for want in hold.wants
-            if want.name == name
+            for hold, want in sorted(held, key=lambda pair: outermost_first(pair[1]))
         ]
 
-    def waiting(self, name: str) -> list[o.WaiterInfo]:
-        places = [(waiter, want) for waiter in self.waiters for want in waiter.wants if want.name == name]
+    def waiting(self, name: str, matches: Filter) -> list[o.WaiterInfo]:
+        places = [(waiter, want) for waiter in self.waiters for want in sorted(waiter.wants, key=outermost_first)]
         return [
             o.WaiterInfo(
                 name=name,
                 mode=want.mode,
                 position=position,
                 identity=waiter.key.caller,
-                arrival=waiter.arrival,
+                tree=want.name if want.mode in TREES else "",
+                slots=slots_entry(waiter, want.name),
                 **{field: getattr(waiter, field) for field in WAITING_AS_WAITER},
             )
-            for position, (waiter, want) in enumerate(places)
+            for position, (waiter, want) in enumerate([place for place in places if matches(place[1])])
         ]
 
-    def delayed_until(self, names: tuple[str, ...]) -> int:
-        return max((delay.until_ms for delay in self.delays.values() if delay.name in names), default=0)
+    def held_beneath(self, prefix: str) -> list[c.Want]:
+        """Returns the first locks that are held beneath a tree: names before trees, and shared ones last."""
+        found = {want for want in self.taken() if want.name.startswith(prefix) and not above(prefix)(want)}
+        ordered = sorted(found, key=lambda want: (want.mode in TREES, kind(want) is c.Mode.SHARED, want.name))
+        return ordered[: self.limits.holders_shown]
 
-    def conflict(self, names: tuple[str, ...]) -> o.Conflict:
-        holders = [holder for name in names for holder in self.holders(name)]
-        waiters = sum(len(self.waiting(name)) for name in names)
-        return o.Conflict(tuple(holders[: self.limits.holders_shown]), waiters, self.delayed_until(names))
+    def conflict(self, names: tuple[str, ...], trees: tuple[str, ...] = (), *, own: int = 0) -> o.Conflict:
+        parts = [(name, on(name)) for name in names]
+        for prefix in trees:
+            parts += [(prefix, above(prefix)), *[(lock.name, same_lock(lock)) for lock in self.held_beneath(prefix)]]
+        holders = [holder for part in parts for holder in self.holders(*part) if holder.token != own]
+        waiters = sum(len(self.waiting(*part)) for part in parts)
+        delays = [delay for delay in self.delays.values() for _, matches in parts if matches(c.Want(*delay.key[:2]))]
+        delayed_until_ms = max((delay.until_ms for delay in delays), default=0)
+        return o.Conflict(tuple(holders[: self.limits.holders_shown]), waiters, delayed_until_ms)
 
     # -- reads
 
     def lock_state(self, name: str, holders_max: int, waiters_max: int) -> o.LockState:
-        holders, waiting = self.holders(name), self.waiting(name)
+        holders, waiting = self.holders(name, on(name)), self.waiting(name, on(name))
         return o.LockState(
             tuple(holders[:holders_max]),
             tuple(waiting[:waiters_max]),
             len(holders),
             len(waiting),
-            self.delayed_until((name,)),
+            self.conflict((name,)).delayed_until_ms,
+            self.sizes[name].size if name in self.sizes else 0,
+            sum(holder.slots.take for holder in holders if holder.slots),
+            len(self.world().reserved(name, self.waiters)),
         )
 
     def IsLocked(self, ask: c.IsLocked) -> None:
@@ -257,33 +322,47 @@ class ModelState:
     def ListHolds(self, ask: c.ListHolds) -> None:
         if ask.token:
             return self.answer(ask.call, o.HoldPage(tuple(self.rows_of_token(ask))))
-        held = [name for hold in self.holds.values() for name in names_of(hold.wants)]
-        waited = [name for waiter in self.waiters for name in names_of(waiter.wants)]
-        names = {*held, *waited, *(delay.name for delay in self.delays.values())}
-        page = [name for name in sorted(names) if name.startswith(ask.prefix) and name > ask.after]
+        names = {want.name for want in self.in_use()}
+        trees = {want.name for want in filter(above(ask.prefix), self.in_use())}
+        page = [name for name in sorted(names) if (name.startswith(ask.prefix) or name in trees) and name > ask.after]
         found: list[o.Holder] = []
         waiting: list[o.WaiterInfo] = []
         for place, name in enumerate(page):
             if len(found) + len(waiting) >= ask.limit or place == self.limits.names_per_page:
                 return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting), next=page[place - 1]))
-            found += [each for each in self.holders(name) if self.is_asked_for(ask, each)][: ask.limit]
+            listed = named(name, only_tree=not name.startswith(ask.prefix))
+            found += [each for each in self.holders(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
             if ask.with_waiters:
-                waiting += [each for each in self.waiting(name) if self.is_asked_for(ask, each)][: ask.limit]
+                waiting += [each for each in self.waiting(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
         return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting)))
 
     def rows_of_token(self, ask: c.ListHolds) -> list[o.Holder]:
         names = sorted({name for hold in self.holds.values() for name in names_of(hold.wants)})
-        rows = [row for name in names for row in self.holders(name) if row.token == ask.token]
+        rows = [row for name in names for row in self.holders(name, named(name)) if row.token == ask.token]
         in_place = [row for row in rows if row.name.startswith(ask.prefix) and row.name > ask.after]
         return [row for row in in_place if self.is_asked_for(ask, row)]
 
     def is_asked_for(self, ask: c.ListHolds, row: o.Holder | o.WaiterInfo) -> bool:
-        return ask.owner in ("", row.owner) and ask.mode in (None, row.mode)
+        return ask.owner in ("", row.owner) and ask.mode in (
+            None,
+            X if kind(c.Want("", row.mode)) is X else c.Mode.SHARED,
+        )
 
     def CheckToken(self, ask: c.CheckToken) -> None:
-        holders = self.holders(ask.name)
-        is_current = ask.token in [holder.token for holder in holders]
-        self.answer(ask.call, o.TokenState(is_current, tuple(holders[: self.limits.holders_shown])))
+        holders = self.holders(ask.name, on(ask.name))
+        state = o.TokenState(False, tuple(holders[: self.limits.holders_shown]))
+        if ask.token in [holder.token for holder in holders]:
+            hold = self.holds[ask.token]
+            state = replace(state, is_current=True, wanted=self.world().is_wanted(hold), asked=hold.asked)
+        self.answer(ask.call, state)
+
+    def ListSizes(self, ask: c.ListSizes) -> None:
+        names = [name for name in sorted(self.sizes) if name.startswith(ask.prefix) and name > ask.after]
+        page = []
+        for name in names[: ask.limit]:
+            waiters = len([waiter for waiter in self.waiters if slots_entry(waiter, name)])
+            page.append(o.SizeInfo(name, self.sizes[name].size, self.lock_state(name, 0, 0).slots_held, waiters))
+        self.answer(ask.call, o.SizePage(tuple(page), page[-1].name if len(page) < len(names) else ""))
 
     def Barrier(self, ask: c.Barrier) -> None:
         self.answer(ask.call, o.Passed())
@@ -362,5 +441,5 @@ class ModelState:
 
 
 CREDENTIAL_AS_SHOWN = ("id", "name", "role", "prefixes", "created_ms", "created_by")
-HOLDER_AS_HOLD = ("token", "owner", "session", "agent", "acquired_ms", "reason", "metadata", "count")
-WAITING_AS_WAITER = ("owner", "session", "agent", "since_ms", "until_ms", "reason", "metadata")
+HOLDER_AS_HOLD = ("token", "owner", "session", "agent", "acquired_ms", "reason", "metadata", "count", "asked")
+WAITING_AS_WAITER = ("owner", "session", "agent", "since_ms", "until_ms", "reason", "metadata", "arrival", "passes")

@@ -10,7 +10,13 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from tests.machine.comparison import Comparison, small_bounds
 
 LONG_RUNS, STEPS_EACH = settings().max_examples // 2, 100
-STEPS = ["entry"] * 10 + ["crowd"] * 6 + ["at_the_next_bound"] * 2 + ["restart", "stale_entry", "begin_epoch"]
+STEPS = (
+    ["entry"] * 10
+    + ["crowd"] * 6
+    + ["at_the_next_bound"] * 2
+    + ["contend"] * 2
+    + ["restart", "stale_entry", "begin_epoch"]
+)
 """Each step appears here in proportion to how often a long run takes it."""
 
 
@@ -29,6 +35,16 @@ def test_long_runs(seed):
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()
         comparison.check()
+
+
+@pytest.mark.parametrize("seed", range(LONG_RUNS))
+def test_long_chains_of_waits(seed):
+    """Passing and deadlocks need many agents that hold one lock and wait for another."""
+    comparison = Comparison(random.Random(seed).choice)
+    comparison.begin()
+    for _ in range(40):
+        comparison.contend()
+    comparison.check()
 
 
 class MachineAndModel(RuleBasedStateMachine):

@@ -1,0 +1,183 @@
+"""Tests Convert, TakeOver and Ask, and when a hold counts as wanted."""
+
+import pytest
+
+from lockd.machine import commands as c
+from lockd.machine.outcomes import (
+    Cancelled,
+    EventKind,
+    HeldByOther,
+    HoldAsked,
+    HoldBusy,
+    Lost,
+    NotHeld,
+    OverQuota,
+    SessionEnded,
+    TooFewSlots,
+)
+from lockd.machine.tables import Asked
+from tests.machine.driver import (
+    again,
+    call,
+    cancel,
+    convert,
+    granted,
+    lock,
+    renew,
+    request,
+    set_size,
+    shared,
+    slots,
+    take_over,
+    tree,
+    unlock,
+    withdraw,
+)
+
+
+def check(machine, name, token):
+    return machine.run(c.CheckToken(call=call(), name=name, token=token))
+
+
+def test_an_upgrade_goes_before_the_writers_that_wait(machine):
+    old = machine.hold(shared("a"))
+    writer = machine.wait("a")
+    assert machine.run(convert(old, "a")).token > old
+    assert machine.waits(writer)
+
+
+def test_an_upgrade_beside_another_reader_changes_nothing(machine):
+    mine, other = machine.hold(shared("a")), machine.hold(shared("a"))
+    upgrade = convert(mine, "a")
+    outcome = machine.run(upgrade)
+    assert isinstance(outcome, HeldByOther)
+    assert [holder.token for holder in outcome.conflict.holders] == [other]
+    assert machine.run(again(upgrade)) == outcome
+    assert machine.tokens("a") == [mine, other]
+
+
+def test_a_downgrade_admits_readers_and_keeps_its_lease(machine):
+    old = machine.hold("a", ttl_ms=1_000, lock_delay_ms=500)
+    reader = machine.wait(shared("a"))
+    assert machine.run(convert(old, shared("a")), at=400).lease_remaining_ms == 600
+    assert granted(machine.last_answer(reader))
+    assert not machine.state.delays
+
+
+def test_a_tree_narrows_to_one_name_without_waiting(machine):
+    old = machine.hold(tree("db/"))
+    same, other = machine.wait("db/1"), machine.wait("db/2")
+    assert granted(machine.run(convert(old, "db/1")))
+    assert machine.waits(same)
+    assert granted(machine.last_answer(other))
+
+
+def test_slots_keep_their_numbers_even_above_a_lowered_size(machine):
+    first, old = machine.hold(slots("gpu", 2, of=4)), machine.hold(slots("gpu", 2, of=4))
+    machine.run(unlock(first), set_size("gpu", 1))
+    assert machine.run(convert(old, slots("gpu", 4))) == TooFewSlots("gpu", 4, 1)
+    more = machine.run(convert(old, slots("gpu", 3))).token
+    assert machine.slots_of(more) == (0, 2, 3)
+    assert machine.slots_of(machine.run(convert(more, slots("gpu", 2))).token) == (0, 2)
+
+
+@pytest.mark.parametrize("replace_hold", [lambda token: convert(token, shared("a")), take_over])
+class TestBothCommands:
+    def test_the_old_token_is_dead_and_a_retry_acts_once(self, machine, replace_hold):
+        old = machine.hold("a", ttl_ms=1_000)
+        command = replace_hold(old)
+        outcome = machine.run(command)
+        assert machine.run(again(command)) == outcome
+        assert machine.run(renew(old, 5_000)) == machine.run(replace_hold(old)) == NotHeld()
+        assert isinstance(machine.run(unlock(old)), NotHeld)
+        assert machine.tokens("a") == [outcome.token] == [old + 1]
+        machine.run(unlock(outcome.token))
+        assert machine.run(again(command)) == Lost(outcome.token)
+
+    def test_the_lock_is_never_free_in_between(self, machine, replace_hold):
+        old = machine.hold("a")
+        waiter = machine.wait("a")
+        released, new = machine.entry(replace_hold(old)).events
+        assert (released.kind, released.token, released.replaced_by) == (EventKind.RELEASED, old, new.token)
+        assert (new.kind, new.replaces) == (EventKind.GRANTED, old)
+        assert machine.waits(waiter)
+
+    def test_a_grant_is_never_undone(self, machine, replace_hold):
+        first = lock("a")
+        command = replace_hold(machine.run(first).token)
+        outcome = machine.run(command)
+        assert machine.run(withdraw(command), withdraw(first), cancel(first), cancel(command)) == outcome
+        assert machine.tokens("a") == [outcome.token]
+
+    def test_a_cancel_that_comes_first_leaves_the_old_hold(self, machine, replace_hold):
+        old = machine.hold("a")
+        command = replace_hold(old)
+        assert machine.run(cancel(command)) == machine.run(command) == Cancelled()
+        assert machine.tokens("a") == [old]
+
+    def test_a_re_entered_hold_is_busy(self, machine, replace_hold):
+        how = {"session": machine.session(), "agent": "p", "reentrant": True}
+        machine.hold("a", **how)
+        assert machine.run(replace_hold(machine.hold("a", **how))) == HoldBusy()
+
+    def test_an_ask_moves_on_to_the_new_hold(self, machine, replace_hold):
+        old = machine.hold("a")
+        asked = machine.run(c.Ask(call=call(), token=old, caller="bo", reason="deploy")).asked
+        assert check(machine, "a", machine.run(replace_hold(old)).token).asked == asked
+
+
+def test_a_ticket_has_one_receiver_which_may_be_the_heir(machine):
+    ticket = machine.run(take_over(machine.hold(slots("gpu", 2, of=4)), heir="worker")).token
+    assert machine.run(take_over(ticket, caller="stranger")) == NotHeld()
+    assert machine.run(convert(ticket, "gpu", caller="worker")) == NotHeld()
+    assert machine.run(take_over(ticket, caller="worker", session=99)) == SessionEnded()
+    assert machine.run(take_over(ticket, caller="worker")).slots[0].held == (0, 1)
+    assert machine.run(take_over(ticket, caller="worker")) == NotHeld()
+
+
+def test_a_ticket_outlives_its_session_and_ends_with_its_own_lease(machine):
+    machine.run(take_over(machine.hold("a", session=machine.session(100)), ttl_ms=1_000))
+    waiter = machine.wait("a")
+    machine.entry(at=1_000)
+    assert machine.waits(waiter)
+    machine.entry(at=1_001)
+    assert granted(machine.last_answer(waiter))
+
+
+def test_quotas_count_only_what_a_replacement_adds(machine):
+    token = machine.hold("db/1")
+    for whose, most in ({"prefix": "db/"}, 1), ({"identity": "worker"}, 0):
+        machine.run(
+            c.SetQuota(call=call(), request=request(), bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, most),), **whose)
+        )
+    assert isinstance(machine.run(convert(token, "db/1", "db/2")), OverQuota)
+    token = machine.run(convert(token, "db/2")).token
+    token = machine.run(take_over(token, heir="worker")).token
+    assert machine.run(take_over(token, caller="worker")).usage.identity == "worker"
+
+
+def test_the_first_ask_stands_and_survives_a_restart(machine):
+    token = machine.hold("a")
+    first = HoldAsked(Asked("deploy", "ops", "bo", 5))
+    assert machine.run(c.Ask(call=call(), token=token, caller="bo", reason="deploy", owner="ops"), at=5) == first
+    machine.restart()
+    assert machine.run(c.Ask(call=call(), token=token, caller="cy", reason="backup")) == first
+    assert [event.kind for event in machine.events] == [EventKind.GRANTED, EventKind.ASKED]
+    assert machine.run(c.Ask(call=call(), token=token + 1, caller="bo")) == NotHeld()
+
+
+def test_a_hold_is_wanted_only_while_it_blocks_a_waiter(machine):
+    token = machine.hold(shared("db/1"))
+    machine.hold("b")
+    machine.wait(shared("db/1"), "b")
+    assert not check(machine, "db/1", token).wanted
+    freeze = machine.wait(tree("db/"))
+    assert check(machine, "db/1", token).wanted
+    machine.run(cancel(freeze))
+    assert not check(machine, "db/1", token).wanted
+
+
+def test_a_slot_that_no_waiter_could_use_is_not_wanted(machine):
+    low, high = machine.hold(slots("gpu", of=2)), machine.hold(slots("gpu", of=2))
+    machine.wait(slots("gpu", of=1))
+    assert [check(machine, "gpu", token).wanted for token in (low, high)] == [True, False]
