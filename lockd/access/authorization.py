@@ -245,7 +245,8 @@ class AccessPolicy:
         """Removes from an outcome the lock names that the caller may not see.
 
         A fencing token can reveal the names of its hold, a registry listing all resources, and a deadlock cycle the
-        locks that others wait for. Other outcomes contain only names that the caller supplied.
+        locks that others wait for. Whether a hold is wanted tells of waiters for any of its locks. Other outcomes
+        contain only names that the caller supplied, names beneath its own tree, and the prefixes of trees above them.
         """
         if self.is_open:
             return outcome
@@ -258,6 +259,8 @@ class AccessPolicy:
                 return self._registered(credential, command)
             case c.ListRegistered(kind=c.RegistryKind.RESOURCE), o.Registered(kind, entries):
                 return o.Registered(kind, tuple(entry for entry in entries if self.may_see(credential, entry[1])))
+            case c.CheckToken(token=token), o.TokenState(wanted=True) if not self._may_see_hold(credential, token):
+                return replace(outcome, wanted=False)
             case _, o.Quotas(bounds):
                 return o.Quotas(self._visible_quotas(credential, bounds))
             case _, o.Deadlock(cycle):
@@ -314,6 +317,13 @@ class AccessPolicy:
         if len(found) > command.limit:
             return o.Registered(command.kind, found[: command.limit], next=found[command.limit - 1][0])
         return o.Registered(command.kind, found, next=end if end < state.scalars.last_entry_id else 0)
+
+    def _may_see_hold(self, credential: str, token: int) -> bool:
+        """Returns whether the hold is the caller's own, or lies entirely within the caller's prefixes."""
+        grant, hold = self._grant(credential), self._state().holds.get(token)
+        if grant is None or hold is None:
+            return grant is not None and not grant.prefixes
+        return hold.key.caller == grant.name or all(grant.covers(name) for name, _ in hold.wants)
 
     def _visible_holders(self, credential: str, holders: tuple[o.Holder, ...]) -> tuple[o.Holder, ...]:
         return tuple(holder for holder in holders if self.may_see(credential, holder.name))

@@ -13,7 +13,11 @@ from lockd.raft.replica import Replica
 POLL_S = 0.02
 
 ANNOUNCE_S = 1.5
-"""A peer has this long to report its version. Clients allow 2.5 s per attempt, and the refusal must arrive before."""
+"""Peers have this long to report that they support a version.
+
+They report once a second, and one that was just upgraded reports an older version at first. The refusal must still
+arrive within the 2.5 s that clients allow for an attempt.
+"""
 
 FEATURES = {
     versions.MEMBERS: "membership changes",
@@ -43,7 +47,7 @@ async def enable_version(replica: Replica, version: int, timeout_s: float | None
             waited_s, peers = loop.time() - began, replica.members.followers
             outdated = gate.peers_below(version, peers) + [replica.me] * (gate.supported < version)
             silent = [peer for peer in sorted(peers) if not gate.supported_by(peer)]
-            if outdated or (silent and waited_s > ANNOUNCE_S):
+            if replica.me in outdated or ((outdated or silent) and waited_s > ANNOUNCE_S):
                 # This node may lag. If the version is in force after all, an earlier attempt may have taken effect.
                 await catch_up(replica, timeout_s and max(POLL_S, timeout_s - waited_s))
                 if replica.state.scalars.version < version:

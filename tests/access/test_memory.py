@@ -6,7 +6,19 @@ from structlog.testing import capture_logs
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.memory import MemoryLimit
 from lockd.machine import commands as c
-from tests.machine.driver import Machine, break_lock, call, cancel, free_key, lock, open_session, unlock, unlock_by_name
+from lockd.machine.tables import Size
+from tests.machine.driver import (
+    Machine,
+    break_lock,
+    call,
+    cancel,
+    free_key,
+    lock,
+    open_session,
+    request,
+    unlock,
+    unlock_by_name,
+)
 
 
 @pytest.fixture
@@ -51,6 +63,25 @@ def test_what_frees_nothing_has_a_reserve(machine: Machine) -> None:
     for command in others:
         assert not is_refused(at_the_bound, command, machine)
         assert is_refused(far_beyond, command, machine)
+
+
+def test_a_holder_can_hand_over_or_downgrade_within_the_reserve(machine: Machine) -> None:
+    def convert(*names: str) -> c.Convert:
+        wants = tuple(c.Want(name, c.Mode.SHARED) for name in names)
+        return c.Convert(call=call(), request=request(free_key()), token=1, wants=wants)
+
+    at_the_bound, far_beyond = MemoryLimit(machine.state.bytes), MemoryLimit(machine.state.bytes // 2)
+    for command in (convert("a"), c.TakeOver(call=call(), request=request(free_key()), token=1, ttl_ms=5_000)):
+        assert not is_refused(at_the_bound, command, machine)
+        assert is_refused(far_beyond, command, machine)
+    assert is_refused(at_the_bound, convert("a", "more"), machine)
+
+
+def test_a_size_can_be_removed_but_not_added(machine: Machine) -> None:
+    machine.state.put_size(Size("gpu", 4))
+    memory = MemoryLimit(1)
+    assert not is_refused(memory, c.SetSize(call=call(), request=request(free_key()), name="gpu", size=0), machine)
+    assert is_refused(memory, c.SetSize(call=call(), request=request(free_key()), name="new", size=1), machine)
 
 
 def test_the_log_says_so_before_and_then(machine: Machine) -> None:

@@ -170,9 +170,9 @@ def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pyte
     looked_at: list[int] = []
     part = module.Watches._encode
 
-    def counted(self: module.Watches, event: Any, sees: Any) -> bytes:
+    def counted(self: module.Watches, event: Any, sees: Any, prefix: str) -> bytes:
         looked_at[-1] += 1
-        return part(self, event, sees)
+        return part(self, event, sees, prefix)
 
     monkeypatch.setattr(module.Watches, "_encode", counted)
 
@@ -204,8 +204,10 @@ def test_events_are_shown_to_each_as_they_may_see_them():
         await node.lock(wants=wants)
         node.replica.event_buffer.flush()
         (event,) = node.feed._retained
-        everything, some = (node.watches._encode(event, sees) for sees in (lambda _: True, lambda name: name == "a"))
-        again = node.watches._encode(event, lambda _: True)
+        everything, some = (
+            node.watches._encode(event, sees, "") for sees in (lambda _: True, lambda name: name == "a")
+        )
+        again = node.watches._encode(event, lambda _: True, "")
         names = [
             [want.name for want in pb.WatchResponse.FromString(part).events[0].wants]
             for part in (everything, some, again)

@@ -52,7 +52,8 @@ async def answer_if_in_force(admission: Admission, method: Method, message: Any,
         admission.check(method.command(message, admission.replica.calls.new_call(), context), caller)
         await catch_up(admission.replica, admission.timeout().work_s)
         if not is_in_force(admission.replica.state, method.command_type):
-            return method.response(clock_ms=admission.clock_ms)
+            empty: Fields = {"clock_ms": admission.clock_ms}
+            return method.response(**empty)
     return await answer(admission, method, message, caller)
 
 
