@@ -28,6 +28,7 @@ from lockd.raft.replica import Replica
 from lockd.raft.snapshot import LoadedSnapshot
 from tests.simulation.disk import CarelessDisk
 from tests.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compared
+from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.mutants_of_rules import RULES
 
 Mutant = Callable[[], AbstractContextManager[None]]
@@ -305,6 +306,7 @@ MUTANTS: Mutants = {
     "clock-starts-at-propose": (the_clock_starts_at_propose, 3),
     **RULES,
     **MISTAKES,
+    **MODES,
 }
 
 HARMLESS: Mutants = {"delayed-begin-epoch": (_begin_epoch_is_delayed, 3)}

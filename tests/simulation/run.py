@@ -25,18 +25,23 @@ from lockd.raft import codec
 from lockd.raft.journal import NO_OP
 from tests.simulation.client import Operator, SimClient
 from tests.simulation.mistakes import Mistakes
+from tests.simulation.modes_client import ModesClient, SizeOperator
 from tests.simulation.mutants import HARMLESS, MUTANTS, Mutants
 from tests.simulation.mutants_of_mistakes import MISTAKES
+from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.network import Network
 from tests.simulation.node import SimNode
 from tests.simulation.quota_operator import QuotaOperator
 from tests.simulation.referee import Referee, Violation
+from tests.simulation.reference import Reference
 from tests.simulation.world import Process, World
 
 SETTLE_S = 16.0
 PATIENCE_S = 60.0
 WITH_QUOTAS = 5
 """One of this many seeds uses quotas."""
+WITHOUT_MODES = 3
+"""One of this many seeds uses only plain locks. The others also use slots, trees, conversions and hand-over."""
 
 WITHOUT_PRE_VOTE = IDENTITY - 1
 """The search for a fault of Raft uses this machine version, which clusters run until their last node is upgraded.
@@ -111,6 +116,8 @@ class Simulation:
         self.referee.founders = members
         self.clients: list[SimClient] = []
         self.dead: set[str] = set()
+        self.uses_modes = False
+        self._tickets: list[int] = []
         self.calm = False
         self.quiet_until = 0.0
         """No other fault begins before this time, because a multi-step fault is in progress."""
@@ -126,6 +133,9 @@ class Simulation:
         operators: list[SimClient] = [Operator(self.world, self.network, self.referee, self.dead)]
         if self.seed % WITH_QUOTAS == 0:
             operators.append(QuotaOperator(self.world, self.network, self.referee))
+        if self.uses_modes:
+            self.referee.reference = Reference()
+            operators.append(SizeOperator(self.world, self.network, self.referee))
         self.world.later(2.0, self._begin_faults)
         self.world.run(self.faults_s)
         self._end_faults()
@@ -138,8 +148,8 @@ class Simulation:
         return self.referee.counts
 
     def _new_client(self) -> None:
-        client = SimClient(self.world, self.network, self.referee, f"client{len(self.clients) + 1}")
-        self.clients.append(client)
+        parts = self.world, self.network, self.referee, f"client{len(self.clients) + 1}"
+        self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else SimClient(*parts))
 
     def _degrade_network(self) -> None:
         self.network.loss, self.network.repeats = self.fault_mix.loss, self.fault_mix.repeats
@@ -456,14 +466,19 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
     """
     off = {**MUTANTS, **HARMLESS}[mutant][0]() if mutant else contextlib.nullcontext()
     with off:
+        if mutant in MODES:
+            return run_simulation(Simulation, seed, nodes, uses_modes=True)
         if mutant and mutant not in MISTAKES:
             return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
-        return run_simulation(SimulationWithMistakes, seed, nodes)
+        return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=not mutant and seed % WITHOUT_MODES > 0)
 
 
-def run_simulation(kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0) -> Result:
+def run_simulation(
+    kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0, *, uses_modes: bool = False
+) -> Result:
     """Runs one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
+    simulation.uses_modes = uses_modes
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
     try:

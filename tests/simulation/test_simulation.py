@@ -21,6 +21,16 @@ def test_no_seed_breaks_a_promise() -> None:
     assert min(totals[what] for what in happened) > 20
     mistakes = ("foreign directory", "rolled back", "stale file", "one-way link", "diverged", "upgraded")
     assert min(totals[what] for what in mistakes) > 0
+    modes = (
+        "conversions",
+        "late cancels",
+        "tickets taken",
+        "tickets refused",
+        "passing waiters",
+        "sizes changed",
+        "asked",
+    )
+    assert min(totals[what] for what in modes) > 0
 
 
 @pytest.mark.slow
