@@ -89,8 +89,9 @@ def measure(folder: Path, night: Night, rounds: int) -> dict[str, Result]:
             httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=120, trust_env=False) as http,
             ThreadPoolExecutor(1) as pool,
         ):
-            report = client.report()
-            assert not report.is_complete or report.holders[0].owner == CULPRIT
+            report = client.report(limit=100)
+            worst = max(report.holders, key=lambda holder: holder.worst_caused_wait)
+            assert worst.owner == CULPRIT or not report.is_complete
             spans = report.totals.holds + report.totals.waits
             usual = statistics.median(_lock_once(client) for _ in range(20 * rounds))
             results = {}

@@ -6,15 +6,16 @@ behind another, and its time goes where the time of the oldest such waiter goes.
 
 The computation replays the period. To keep it linear in long queues and with many shared holders, holds with the same
 claim form a pool, and waiters with the same claims form a queue. A pool has a meter that shows how much waiting a hold
-would have caused had it always been in the pool, so a hold's share is the difference between two readings.
+would have caused had it always been in the pool, so a hold's share is the difference between two readings. Queues
+that blame the same pools form a flow, so that they need no attention when the number of holds in those pools changes.
 
 Most locks are only ever requested alone and exclusively. Such a lock has one holder at a time, who is in the way of all
 its waiters, so it needs no replay.
 """
 
 from bisect import bisect_left, bisect_right
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections import OrderedDict, defaultdict
+from collections.abc import Container, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import accumulate
 
@@ -31,7 +32,7 @@ SCALE = 2**48
 SLICES = 2048
 """The period is cut into this many slices. A hold is replayed only if it shares one with a wait that it could block."""
 
-CLAIM_BYTES = 1200
+CLAIM_BYTES = 1500
 """The estimated memory for one claim of a queue, together with its pools."""
 
 PLAIN_LOCK_BYTES = 700
@@ -50,12 +51,11 @@ def milliseconds(scaled: int) -> int:
 class _Pool(Struct, gc=False, eq=False):
     """Tracks the current holds and waiters that have the same effect on other requests."""
 
-    blocked: "dict[_Queue, None]"
-    """The queues that currently have waiters and contend with this pool."""
-    queues: "dict[_Queue, None]"
-    """The queues that currently have waiters and would join this pool."""
-    followers: "dict[_Queue, None]"
-    """The queues without a holder in their way whose attribution depends on this pool."""
+    watchers: "dict[_Queue, None]"
+    """The queues that must be attributed again when this pool gains its first hold or loses its last."""
+    waiters: "OrderedDict[Span, _Queue]"
+    """The waits that would join this pool, oldest first."""
+    flows: "dict[_Flow, None]"
     wanted: int = 0
     """A bit for each slice of the period in which this pool may have blocked a waiter."""
     holds: int = 0
@@ -63,6 +63,27 @@ class _Pool(Struct, gc=False, eq=False):
     """The speed at which the meter runs, which is the number of waiters attributed to each hold."""
     offset: int = 0
     """The meter shows `offset + rate * time`."""
+
+
+class _Flow(Struct, gc=False, eq=False):
+    """Divides the time of some waiters equally among the holds in some pools."""
+
+    pools: tuple[_Pool, ...]
+    weight: int = 0
+    """The number of those waiters, times SCALE."""
+    rate: int = 0
+    """The amount that this flow currently adds to the rate of each pool."""
+
+    def update(self, now_ms: int) -> None:
+        """Sets the pools' meters to run, from now on, according to the present numbers of waiters and holds."""
+        holds = 0
+        for pool in self.pools:
+            holds += pool.holds
+        change = (self.weight // holds if holds else 0) - self.rate
+        self.rate += change
+        for pool in self.pools:
+            pool.rate += change
+            pool.offset -= change * now_ms
 
 
 class _Queue(Struct, gc=False, eq=False):
@@ -73,22 +94,35 @@ class _Queue(Struct, gc=False, eq=False):
     """The pools whose holds certainly block these waiters, each with the claim that it blocks."""
     semaphores: list[tuple[Claim, _Pool]]
     """The pools of slots that these waiters want. The history does not say whether all slots were taken."""
-    waiters: dict[Span, None]
+    waiters: OrderedDict[Span, None]
+    followers: "dict[_Queue, None]"
+    """The queues that must be attributed again when a waiter leaves this one."""
     joins: Sequence[_Pool] = ()
-    follows: Sequence[_Pool] = ()
-    blamed: Sequence[tuple[Claim, _Pool]] = ()
-    rate: int = 0
-    """The amount that this queue currently adds to the rate of each pool in `blamed`."""
-    shares: Sequence[tuple[Claim, int]] = ()
-    shares_since_ms: int = 0
-    """For a set of locks, `shares` has the waiting time per millisecond that counts for each claim since this time."""
-
-    @property
-    def since_ms(self) -> int:
-        return next(iter(self.waiters)).began_ms
+    contends: Sequence[_Pool] = ()
+    """The pools in `conflicts` and `semaphores`."""
+    chain: "Sequence[_Queue]" = ()
+    """While it has waiters, this is the queue itself, followed by the queues ahead that decide its attribution."""
+    flow: _Flow | None = None
+    weight: int = 0
+    """The amount that this queue adds to the weight of its flow."""
+    held_up_by: Sequence[Claim] = ()
+    booked_ms: int = 0
+    """For a set of locks, the waiting time since `booked_ms` will be divided among the claims in `held_up_by`."""
 
     def in_the_way(self) -> list[tuple[Claim, _Pool]]:
         return [pair for pair in self.conflicts if pair[1].holds] or [pair for pair in self.semaphores if pair[1].holds]
+
+    def oldest_ahead(self, passed: "Container[_Queue]") -> "_Queue | None":
+        """Returns the queue of the oldest contending waiter that arrived no later than the first in this queue."""
+        since_ms, oldest = next(iter(self.waiters)).began_ms, None
+        for pool in self.contends:
+            for wait, queue in pool.waiters.items():
+                if wait.began_ms > since_ms:
+                    break
+                if queue not in passed:
+                    since_ms, oldest = wait.began_ms, queue
+                    break
+        return oldest
 
 
 class _Moments(Struct, gc=False):
@@ -121,6 +155,7 @@ class Blame:
         self._trees: set[str] = set()
         self._pools: dict[_PoolKey, _Pool] = {}
         self._queues: dict[Claims, _Queue] = {}
+        self._flows: dict[tuple[_Pool, ...], _Flow] = {}
         self._replayed: list[Span] = []
         self._places: list[_Queue | Sequence[_Pool]] = []
         """The queue of each replayed wait, or the pools of each replayed hold."""
@@ -150,9 +185,12 @@ class Blame:
     def _break_cycles(self) -> None:
         """Unlinks the queues of an unfinished replay from their pools, which the garbage collector does not track."""
         for pool in self._pools.values():
-            pool.blocked.clear()
-            pool.queues.clear()
-            pool.followers.clear()
+            pool.watchers.clear()
+            pool.waiters.clear()
+            pool.flows.clear()
+        for queue in self._queues.values():
+            queue.followers.clear()
+            queue.chain = ()
 
     # -- plain locks
 
@@ -216,7 +254,7 @@ class Blame:
                 if period.time_of(wait):
                     queue = self._queues.get(wait.claims) or self._new_queue(wait.claims)
                     slices = self._slices(wait)
-                    for _, pool in queue.conflicts + queue.semaphores:
+                    for pool in queue.contends:
                         pool.wanted |= slices
                     self._schedule(wait, queue)
             yield
@@ -257,13 +295,14 @@ class Blame:
 
     def _new_queue(self, claims: Claims) -> _Queue:
         self._selection.source.memory.add(CLAIM_BYTES * len(claims))
-        queue = self._queues[claims] = _Queue(claims, [], [], {})
+        queue = self._queues[claims] = _Queue(claims, [], [], OrderedDict(), {})
         for claim in claims:
             for key in self._contending(claim):
                 if key not in self._pools:
-                    self._pools[key] = _Pool({}, {}, {})
+                    self._pools[key] = _Pool({}, OrderedDict(), {})
                 is_semaphore = claim.mode == key[1] == pb.SLOTS
                 (queue.semaphores if is_semaphore else queue.conflicts).append((claim, self._pools[key]))
+        queue.contends = [pool for _, pool in queue.conflicts + queue.semaphores]
         return queue
 
     def _contending(self, claim: Claim) -> Iterator[_PoolKey]:
@@ -314,11 +353,14 @@ class Blame:
             # Attribution waits for the last event of a millisecond, so that a hand-over from one holder to the next
             # leaves the queue's attribution as it is.
             if not events or events[0] >> bits + 1 > now_ms:
-                for pool, holds in holds_before.items():
-                    if pool.holds != holds:
-                        stale |= pool.blocked
-                        stale |= pool.followers
+                changed = [(pool, holds) for pool, holds in holds_before.items() if pool.holds != holds]
                 holds_before.clear()
+                for pool, holds in changed:
+                    if not (holds and pool.holds):
+                        stale |= pool.watchers
+                    for flow in pool.flows:
+                        flow.update(now_ms)
+                    work += len(pool.flows)
                 while stale:
                     work += self._attribute(stale.popitem()[0], now_ms)
                     if work >= BATCH:
@@ -331,82 +373,60 @@ class Blame:
 
     def _move_waiter(self, wait: Span, queue: _Queue, stale: dict[_Queue, None], *, arrives: bool) -> None:
         """Adds a waiter to its queue or removes it, and notes which queues must be attributed again."""
-        if arrives:
-            if not queue.waiters:
-                for _, pool in queue.conflicts + queue.semaphores:
-                    pool.blocked[queue] = None
-                for pool in queue.joins:
-                    pool.queues[queue] = None
-            queue.waiters[wait] = None
-        else:
-            del queue.waiters[wait]
-            if not queue.waiters:
-                for _, pool in queue.conflicts + queue.semaphores:
-                    pool.blocked.pop(queue, None)
-                for pool in queue.joins:
-                    pool.queues.pop(queue, None)
         stale[queue] = None
-        for pool in queue.joins:
-            if pool.followers:
-                stale |= pool.followers
+        if arrives:
+            queue.waiters[wait] = None
+            for pool in queue.joins:
+                pool.waiters[wait] = queue
+        else:
+            stale |= queue.followers
+            del queue.waiters[wait]
+            for pool in queue.joins:
+                pool.waiters.pop(wait, None)
 
     def _attribute(self, queue: _Queue, now_ms: int) -> int:
         """Decides where the time of a queue's waiters goes from now on, and returns a measure of the work done."""
-        for _, pool in queue.blamed:
-            pool.rate -= queue.rate
-            pool.offset += queue.rate * now_ms
-        for pool in queue.follows:
-            pool.followers.pop(queue, None)
-        queue.blamed = queue.follows = ()
-        weight = SCALE * (len(queue.waiters) if self._only is None else self._only in queue.waiters)
-        ahead, work = None, len(queue.claims)
-        if weight:
-            queue.blamed = queue.in_the_way()
-            if not queue.blamed:
-                ahead, work = self._follow(queue)
-            conflicts = 0
-            for _, pool in queue.blamed:
-                conflicts += pool.holds
-            queue.rate = weight // conflicts if conflicts else 0
-            for _, pool in queue.blamed:
-                pool.rate += queue.rate
-                pool.offset -= queue.rate * now_ms
+        for claim in queue.held_up_by:
+            self.waits_of_sets[claim] += queue.weight * (now_ms - queue.booked_ms) // len(queue.held_up_by)
+        if queue.flow:
+            self._add_weight(queue.flow, -queue.weight, now_ms)
+        for member in queue.chain:
+            member.followers.pop(queue, None)
+            for pool in member.contends:
+                pool.watchers.pop(queue, None)
+        queue.flow, queue.chain, queue.held_up_by, queue.booked_ms = None, (), (), now_ms
+        queue.weight = SCALE * (len(queue.waiters) if self._only is None else self._only in queue.waiters)
+        if not queue.weight:
+            return 1
+
+        last, chain, blockers = queue, {queue: None}, queue.in_the_way()
+        while not blockers and (ahead := last.oldest_ahead(chain)):
+            last, chain[ahead], blockers = ahead, None, ahead.in_the_way()
+        queue.chain = list(chain)
+        for member in chain:
+            member.followers[queue] = None
+            for pool in member.contends:
+                pool.watchers[queue] = None
+        if blockers:
+            pools = tuple([pool for _, pool in blockers])
+            queue.flow = self._flows.get(pools) or _Flow(pools)
+            self._add_weight(queue.flow, queue.weight, now_ms)
         if len(queue.claims) > 1:
-            self._divide(queue, weight, ahead, now_ms)
-        return work
+            if len(chain) > 1:
+                joined = set(queue.chain[1].joins)
+                blockers = [pair for pair in queue.conflicts + queue.semaphores if pair[1] in joined]
+            queue.held_up_by = list({claim for claim, _ in blockers}) or queue.claims
+        return len(chain) + len(queue.claims)
 
-    def _follow(self, queue: _Queue) -> tuple[_Queue | None, int]:
-        """Follows the oldest waiters ahead of a queue until one has holds in its way, and blames those holds.
-
-        Returns the queue that is directly ahead, if there is one, and a measure of the work done.
-        """
-        chain, current, work = {queue: None}, queue, 0
-        follows: list[_Pool] = []
-        while not queue.blamed:
-            pools = [pool for _, pool in current.conflicts + current.semaphores]
-            follows += pools
-            others = [other for pool in pools for other in pool.queues if other not in chain]
-            work += 1 + len(pools) + len(others)
-            oldest = min(others, key=lambda other: other.since_ms, default=None)
-            if oldest is None or oldest.since_ms > current.since_ms:
-                break
-            current, chain[oldest] = oldest, None
-            queue.blamed = current.in_the_way()
-        queue.follows = follows + [pool for _, pool in current.conflicts + current.semaphores]
-        for pool in queue.follows:
-            pool.followers[queue] = None
-        return (list(chain)[1] if len(chain) > 1 else None), work
-
-    def _divide(self, queue: _Queue, weight: int, ahead: _Queue | None, now_ms: int) -> None:
-        """Books the time that a set's waiters have waited so far, and decides which locks it counts for from now on."""
-        for claim, share in queue.shares:
-            self.waits_of_sets[claim] += share * (now_ms - queue.shares_since_ms)
-        queue.shares_since_ms = now_ms
-        if queue.blamed and ahead is None:
-            queue.shares = [(claim, queue.rate * pool.holds) for claim, pool in queue.blamed]
-            return
-        claims = set(queue.claims)
-        if ahead is not None:
-            joined = set(ahead.joins)
-            claims = {claim for claim, pool in queue.conflicts + queue.semaphores if pool in joined}
-        queue.shares = [(claim, weight // len(claims)) for claim in claims] if weight else ()
+    def _add_weight(self, flow: _Flow, weight: int, now_ms: int) -> None:
+        """Changes the weight of a flow. A flow is registered only while it has any."""
+        if not flow.weight:
+            self._flows[flow.pools] = flow
+            for pool in flow.pools:
+                pool.flows[flow] = None
+        flow.weight += weight
+        flow.update(now_ms)
+        if not flow.weight:
+            del self._flows[flow.pools]
+            for pool in flow.pools:
+                pool.flows.pop(flow, None)

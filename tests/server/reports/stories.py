@@ -212,7 +212,7 @@ class Expected:
             if len(chain) > 1:
                 wants = [want for want in wait.wants if any(_contend(want, other) for other in chain[1].wants)]
             else:
-                wants = [want for want, _ in blockers] or list(wait.wants)
+                wants = list({want for want, _ in blockers}) or list(wait.wants)
             for want in wants:
                 self.waited[want.name, _is_tree(want)] += Fraction(1, len(wants))  # type: ignore[assignment]  # the same
 

@@ -11,6 +11,7 @@ import pytest
 from lockd.machine.commands import Mode, Want
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.activity import activity
+from lockd.server.reports.blame import Blame
 from lockd.server.reports.blockers import blockers
 from lockd.server.reports.contention import report
 from lockd.server.reports.patterns import Contention, top_patterns
@@ -258,6 +259,24 @@ def test_a_lock_delay_is_unattributed() -> None:
     story.entry(at=60)
     assert bob.granted == 60
     assert (blame_of(story), report_of(story).totals.unattributed_ms) == ({"ann": 10}, 40)
+
+
+def test_the_work_does_not_multiply_with_the_length_of_a_queue_of_different_sets() -> None:
+    def pauses(size: int) -> int:
+        story = Story()
+        readers = [story.ask(1, "reader", shared("a")) for _ in range(size)]
+        for index in range(size):
+            story.ask(2 + index, "writer", "a", f"own/{index}")
+        for reader in readers:
+            story.finish(story.clock_ms + 1, reader)
+
+        def count(selection: Selection) -> Steps[int]:
+            yield
+            return sum(1 for _ in Blame(selection).run())
+
+        return computed(story, "", 0, story.clock_ms + 1, count)
+
+    assert pauses(80) <= 2 * pauses(40)
 
 
 def test_old_rows_of_a_busy_lock_are_skipped_without_losing_the_next_lock() -> None:
