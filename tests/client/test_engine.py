@@ -13,7 +13,8 @@ from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.links import CancelCall, Close, Open, Replace, UnaryCall
 from lockd_client._core.lock_state import LockSpec, lock
-from lockd_client._core.operation import PING_S, Answer, Link, Operation
+from lockd_client._core.operation import PING_S, Answer, Link, Operation, ignore_result
+from lockd_client._core.placement import BUSY_CALLS
 from lockd_client._core.retry import ATTEMPT_S, Failure
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, OnAbandon
@@ -41,6 +42,11 @@ class Bench:
         self, *, wait: float = 0.0, on_abandon: OnAbandon = OnAbandon.CANCEL, request: RequestId | None = None
     ) -> Operation:
         return self.submit(lock(WANTS, wait=wait, on_abandon=on_abandon, request=request))
+
+    def be_busy(self) -> None:
+        """Makes the client count as busy, with calls that are abandoned before they are sent."""
+        for _ in range(BUSY_CALLS):
+            self.engine.abandon(self.engine.submit(calls.is_locked("a"), ignore_result, self.time), self.time)
 
     @property
     def link(self) -> Link:
@@ -160,6 +166,7 @@ def test_marks_say_what_was_answered(bench: Bench) -> None:
 
 
 def test_the_leader_is_preferred_and_the_old_link_drains(bench: Bench) -> None:
+    bench.be_busy()
     waiting = bench.lock(wait=math.inf)
     old = bench.open(leader_id=2, leader_address="l:9")
     (lock,) = bench.out(old)
@@ -177,6 +184,7 @@ def test_the_leader_is_preferred_and_the_old_link_drains(bench: Bench) -> None:
 
 
 def test_a_node_that_leads_is_not_left_for_another_name_of_it(bench: Bench) -> None:
+    bench.be_busy()
     bench.lock()
     bench.open(node_id=1, leader_id=1, leader_address="other-name:1")
     bench.say(bench.link, leader="other-name:1")
@@ -184,6 +192,7 @@ def test_a_node_that_leads_is_not_left_for_another_name_of_it(bench: Bench) -> N
 
 
 def test_a_leader_that_does_not_answer_costs_nothing(bench: Bench) -> None:
+    bench.be_busy()
     bench.lock()
     old = bench.open(leader_id=2, leader_address="l:9")
     better = bench.engine.links.standby
@@ -191,6 +200,7 @@ def test_a_leader_that_does_not_answer_costs_nothing(bench: Bench) -> None:
     bench.break_off(better)
     assert bench.link is old
     bench.time += 5
+    bench.be_busy()
     bench.say(old, leader="l:9")
     assert bench.engine.links.standby is None
 
@@ -268,7 +278,8 @@ def test_a_node_is_not_left_before_its_question_could_be_written(bench: Bench) -
     (sent,) = bench.out()
     bench.say(link, lockd_pb2.Result(id=sent.id, lock=QUEUED))
     bench.pass_time(PING_S)
-    assert bench.engine.alarm == bench.time + ATTEMPT_S
+    assert bench.link.due() == bench.time + ATTEMPT_S
+    assert bench.engine.alarm > bench.time
     bench.pass_time(0)
     assert bench.link is link
     bench.open(link)

@@ -55,7 +55,8 @@ def test_a_link_with_the_newer_token_takes_over_beside_the_old_one(bench: Renewi
     assert opened(bench) == ["localhost:1"]
     new = bench.engine.links.standby
     assert new is not None
-    assert (bench.link, bench.out(old)) == (old, [])
+    assert bench.link is old
+    assert [each.WhichOneof("what") for each in bench.out(old)] == ["status"], "the slow call is not sent again"
     bench.open(new)
     assert (bench.link, old.state) == (new, LinkState.DRAINING)
     bench.say(old, lockd_pb2.Result(id=sent.id, is_locked=lockd_pb2.IsLockedResponse()))

@@ -49,22 +49,22 @@ def test_a_call_after_a_rest_does_not_wait() -> None:
 
 def test_moves_to_the_leader_are_apart() -> None:
     campaign = route()
-    assert campaign.leader("c:1", 0.0) == "c:1"
-    assert campaign.leader("b:1", MOVE_PAUSE_S / 2) is None
-    assert campaign.leader("b:1", MOVE_PAUSE_S) == "b:1"
+    assert campaign.switch_to("c:1", 0.0) == "c:1"
+    assert campaign.switch_to("b:1", MOVE_PAUSE_S / 2) is None
+    assert campaign.switch_to("b:1", MOVE_PAUSE_S) == "b:1"
 
 
 def test_an_address_of_the_leader_that_does_not_answer_is_left_alone_for_a_while() -> None:
     campaign = route()
-    assert campaign.leader("10.0.0.9:2080", 0.0) == "10.0.0.9:2080"
+    assert campaign.switch_to("10.0.0.9:2080", 0.0) == "10.0.0.9:2080"
     campaign.avoid("10.0.0.9:2080", 1.0)
-    assert campaign.leader("10.0.0.9:2080", 5.0) is None
-    assert campaign.leader("10.0.0.9:2080", 1.0 + AVOID_S) == "10.0.0.9:2080"
+    assert campaign.switch_to("10.0.0.9:2080", 5.0) is None
+    assert campaign.switch_to("10.0.0.9:2080", 1.0 + AVOID_S) == "10.0.0.9:2080"
     assert campaign.endpoint == "a:1"
 
 
 def test_what_is_no_address_is_no_leader() -> None:
-    assert route().leader("dns:///x y", 0.0) is None
+    assert route().switch_to("dns:///x y", 0.0) is None
 
 
 def test_no_attempt_at_all() -> None:

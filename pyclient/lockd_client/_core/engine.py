@@ -19,20 +19,12 @@ from lockd_client._core.cluster_survey import ClusterSurvey
 from lockd_client._core.clusters import Clusters
 from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.links import Action, CancelCall, Links, UnaryCall
-from lockd_client._core.operation import (
-    CONNECT_S,
-    PING_S,
-    RENEWAL_ATTEMPT_MIN_S,
-    Answer,
-    Link,
-    LinkState,
-    Operation,
-    ignore_result,
-)
+from lockd_client._core.operation import PING_S, Answer, Link, LinkState, Operation, ignore_result
 from lockd_client._core.recovery import Done
 from lockd_client._core.renewals import LeaseRenewer
 from lockd_client._core.request_ids import CLIENT_BYTES, RequestIds
-from lockd_client._core.retry import ATTEMPT_S, NO_LEADER, Failure, Repeat
+from lockd_client._core.retry import NO_LEADER, Failure, Repeat
+from lockd_client._core.silence import PING_AFTER_S
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown
@@ -98,6 +90,8 @@ class Engine(ClusterSurvey):
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()
         self._operations[operation] = None
+        if not (call.is_scheduled or call.endpoint):
+            self.links.placement.calls.append(time)
         if operation.deadline < self._alarm:
             self._alarm = operation.deadline
         if self.is_closed:
@@ -108,6 +102,7 @@ class Engine(ClusterSurvey):
             self._ask(operation, None, time)
         elif self.is_paused or self._queue or not self._send(operation, time):
             self._queue.append(operation)
+            self.links.hurry(operation, time)
             self._dispatch(time)
         return operation
 
@@ -182,7 +177,7 @@ class Engine(ClusterSurvey):
                 break
         if not operations:
             return None
-        self._alarm = min(self._alarm, time + min(ATTEMPT_S, CONNECT_S, RENEWAL_ATTEMPT_MIN_S))
+        self._alarm = min(self._alarm, time + PING_AFTER_S)  # the earliest timer that an attempt can start
         return request
 
     def received(self, link: Link, response: lockd_pb2.StreamResponse, time: float) -> None:
@@ -219,6 +214,8 @@ class Engine(ClusterSurvey):
             link = self.links.by_ping_key(key)
             if link is not None:
                 self._on_status(link, result, time)
+            elif silent := self.links.on_probe(key, result, time):
+                self._fail_link(silent, silent.timeout_failure(silent.ping_sent, time), time)
         elif isinstance(result, Failure):
             self._failed(operation, result, time)
         else:
@@ -284,9 +281,9 @@ class Engine(ClusterSurvey):
             self._queue.popleft()  # it finished while it was queued
         if self.is_paused or self.is_closed or not self._queue:
             return
-        self.links.ensure_link(time)
+        self.links.ensure_link(self._queue, time)
         if self.links.ready is None:
-            opens = self.links.picker.not_before if self.links.current is None else time + CONNECT_S
+            opens = self.links.picker.not_before if self.links.current is None else self.links.current.due()
             self._alarm = min(self._alarm, opens)
             return
         for _ in range(len(self._queue)):
@@ -318,6 +315,7 @@ class Engine(ClusterSurvey):
         if not link.outbox:
             self.links.actions.append(link)
         if call.method in methods.RENEWALS:
+            operation.limit_renewal_attempt(time)
             link.outbox.appendleft(operation)
         else:
             link.outbox.append(operation)
@@ -375,6 +373,8 @@ class Engine(ClusterSurvey):
                 self.links.picker.succeeded(link.endpoint)
                 if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
                     self.links.ask_status(link, time)
+            if operation.call.is_scheduled:
+                self.links.review(link, time)
         self._finish(operation, Answer(message, operation.sent), time)
 
     def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:

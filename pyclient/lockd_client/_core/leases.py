@@ -81,8 +81,11 @@ class Lease:
         """Returns the call that renews this lease. It times out at the deadline, when a response would be useless."""
         timeout = max(0.0, self.deadline - time)
         if self.session_id:
-            return calls.keep_alive(self.session_id, timeout).issued_at(self.opened)
-        return calls.renew(self.token, self.ttl, timeout).issued_at(self.opened)
+            call = calls.keep_alive(self.session_id, timeout)
+        else:
+            call = calls.renew(self.token, self.ttl, timeout)
+        call.is_scheduled = True
+        return call.issued_at(self.opened)
 
     def renewed(self, answer: RenewAnswer, time: float) -> bool:
         """Applies the response to a renewal.

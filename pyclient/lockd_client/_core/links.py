@@ -4,11 +4,12 @@ One link at a time carries new calls. It is a stream to one node, or a series of
 method. A link starts with a Status call, which changes nothing, so an unreachable host leaves no call in doubt. The
 response also has the cluster time, which request ids need, and names the leader.
 
-A link to the leader is opened alongside the current one, which then drains: calls in flight finish there, and waiting
-calls keep their positions in the queue. After the credentials change, a new link to the same node takes over in the
-same way.
+A busy client moves to the leader, and an idle one to a random member (`placement.py`). The new link is opened alongside
+the current one, which then drains: calls in flight finish there, and waiting calls keep their positions in the queue.
+After the credentials change, a new link to the same node takes over in the same way.
 """
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import count
@@ -16,8 +17,10 @@ from typing import Any
 
 from lockd_client._config.credentials import RELOAD_S, Credentials
 from lockd_client._config.endpoints import has_name
+from lockd_client._core import silence
 from lockd_client._core.endpoint_picker import EndpointPicker
-from lockd_client._core.operation import CONNECT_S, Link, LinkState, Operation
+from lockd_client._core.operation import CONNECT_S, Link, LinkState, Operation, least_slack
+from lockd_client._core.placement import Placement
 from lockd_client._core.quorum_hint import QuorumHint
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client._rpc import methods
@@ -91,6 +94,7 @@ class Links:
 
     def __init__(self, route: EndpointPicker, credentials: Credentials) -> None:
         self.picker = route
+        self.placement = Placement(route.rng)
         self.credentials = credentials
         self.actions: list[Action] = []
         self.current: Link | None = None
@@ -110,14 +114,22 @@ class Links:
         link = self.current
         return link if link is not None and link.state is LinkState.OPEN else None
 
-    def ensure_link(self, time: float) -> None:
-        """Opens a link if there is none and the backoff has ended."""
+    def ensure_link(self, waiting: Iterable[Operation], time: float) -> None:
+        """Opens a link for the waiting calls, if there is none and the backoff has ended."""
         if self.current is None and time >= self.picker.not_before:
             endpoint, self._reconnect_to = self._reconnect_to or self.picker.endpoint, ""
             if self.standby is not None and self.standby.endpoint == endpoint:
                 self.current, self.standby = self.standby, None
             else:
                 self.current = self._open(endpoint, time)
+            self.current.slack = least_slack(waiting, time)
+
+    def hurry(self, operation: Operation, time: float) -> None:
+        """Makes sure that a new call does not wait for a link as patiently as the earlier calls could."""
+        slack = operation.slack(time)
+        self.picker.hurry(time, slack)
+        if self.current is not None:
+            self.current.slack = min(self.current.slack, slack)
 
     def refresh(self, time: float, *, may_open: bool) -> None:
         """Reloads the credential files, and opens a replacement link if they have changed. Call this periodically."""
@@ -137,7 +149,7 @@ class Links:
 
     def ask_status(self, link: Link, time: float) -> None:
         """Pings a link with a Status call, unless a ping is already pending."""
-        if link.ping_key or link.wants_ping or link.state is LinkState.BROKEN:
+        if link.is_pinged or link.state is LinkState.BROKEN:
             return
         link.ping_sent = time
         if link.is_stream:
@@ -154,30 +166,78 @@ class Links:
 
         `status` is None if the node does not implement the call.
         """
-        link.ping_key = 0
+        link.ping_key = link.probes_sent = 0
+        link.probes.clear()
         if link.state is LinkState.OPENING:
             link.state = LinkState.OPEN
             if link is self.standby:
                 self._move(link)
         if status is None:
             return True
+        link.status = status
         self.quorum_hint.update(link.endpoint, status, time)
         link.leaderless = 0 if status.leader_id else link.leaderless + 1
         if status.leader_address:
             link.leader_address = status.leader_address if status.leader_id == status.node_id else ""
             self.prefer(link, status.leader_address, time)
-        return link.leaderless < LEADERLESS_MAX or len(self.picker.endpoints) == 1
+        if link.is_under_review:
+            link.is_under_review = False
+            self.picker.sort(self.placement.rank)
+            if address := self.placement.better_member(status):
+                self._switch(link, address, time)
+        return link.leaderless < LEADERLESS_MAX or self.picker.is_only(link.endpoint)
 
     def prefer(self, link: Link, leader_address: str, time: float) -> None:
-        """Opens a link to the leader, if the current link's node has reported that another node leads."""
+        """Moves a busy client to the leader, if the current link's node has reported that another node leads."""
+        if leader_address not in (link.endpoint, link.leader_address) and self.placement.is_busy(time):
+            link.leader_address = ""
+            self.placement.follows_leader()
+            self._switch(link, leader_address, time)
+
+    def review(self, link: Link, time: float) -> None:
+        """Asks for the members now and then, so that an idle client can move to one. Call this after each renewal.
+
+        A client with a single endpoint does not move, because that endpoint is usually a load balancer.
+        """
+        if link is self.current and len(self.picker.endpoints) > 1 and self.placement.start_review(time):
+            link.is_under_review = True
+            self.ask_status(link, time)
+
+    def _switch(self, link: Link, address: str, time: float) -> None:
+        """Opens a link that will take over from the current one, unless another switch is under way."""
         if link is not self.current or link.state is not LinkState.OPEN or self.standby is not None:
             return
-        if leader_address in (link.endpoint, link.leader_address):
-            return
-        link.leader_address = ""
-        endpoint = self.picker.leader(leader_address, time)
+        endpoint = self.picker.switch_to(address, time)
         if endpoint is not None and endpoint != link.endpoint and self.credentials.may_send_to(endpoint):
             self.standby = self._open(endpoint, time)
+
+    def silence_due(self) -> float:
+        """Returns the time at which `check_silence()` has work to do."""
+        link = self.ready
+        return math.inf if link is None or self.picker.is_only(link.endpoint) else silence.next_check(link)
+
+    def check_silence(self, time: float) -> None:
+        """Pings the current node if a caller has waited for it, or probes another node if the ping is unanswered."""
+        link = self.ready
+        if link is None or time < self.silence_due():
+            return
+        if not link.is_pinged:
+            self.ask_status(link, time)
+            return
+        key, endpoint = next(self.keys), silence.next_probe(link, self.picker.endpoints, time)
+        link.probes[key] = endpoint
+        self.actions.append(UnaryCall(key, endpoint, methods.STATUS, lockd_pb2.StatusRequest(), CONNECT_S))
+
+    def on_probe(self, key: int, result: lockd_pb2.StatusResponse | Failure, time: float) -> Link | None:
+        """Handles the result of a probe. Returns the current link if it should be dropped for the probed node."""
+        link = self.current
+        if link is None or key not in link.probes or isinstance(result, Failure) or not result.leader_id:
+            return None
+        endpoint = link.probes.pop(key)
+        if not silence.should_leave(link, result, time):
+            return None
+        self._reconnect_to = endpoint
+        return link
 
     def on_failure(self, link: Link, failure: Failure, time: float) -> list[Operation]:
         """Drops a failed link, and returns the calls that were on it.
@@ -240,7 +300,7 @@ class Links:
     def fail_over(self, link: Link, time: float) -> list[Operation]:
         """Leaves a node that failed a call, and returns the calls to resend. With only one endpoint, the link stays."""
         self.picker.failed(link.endpoint, time)
-        if len(self.picker.endpoints) == 1 and link.endpoint in self.picker.endpoints:
+        if self.picker.is_only(link.endpoint):
             return []
         return self.drop(link)
 

@@ -2,7 +2,7 @@
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -10,7 +10,7 @@ from typing import Any
 from lockd_client._core.request_ids import NOT_AFTER_MS, RequestIds, write_id
 from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, CODES, AttemptLog, Failure, Repeat
 from lockd_client._rpc.calls import Call, OnAbandon
-from lockd_client._rpc.methods import LOCK, RENEWALS
+from lockd_client._rpc.methods import LOCK
 from lockd_client.errors import LockdError
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
@@ -23,6 +23,10 @@ NODE_SHARE = 0.8
 """The fraction of an attempt's time that the node is given, so that its timeout arrives before the client's."""
 RENEWAL_ATTEMPT_MIN_S = 1.0
 """The shortest time limit for one attempt to renew a lease."""
+SLACK_SHARE, SLACK_MAX_S, SLACK_RESERVE_S = 0.25, 10, 1.0
+"""An automatic renewal may spend this fraction of its remaining time on one attempt or pause, up to the limit. The
+reserve does not count as remaining time.
+"""
 REQUESTS_PER_CALL_MAX = 3
 """The maximum number of request ids that one call uses if nodes reject them as too old."""
 RECONNECTS_MAX = 3
@@ -55,8 +59,6 @@ class Operation:
             if self.last < self.deadline:
                 self.deadline = self.last
         self.attempt_s = ATTEMPT_S  # the time limit of one attempt on a stream
-        if call.method in RENEWALS:  # leave time for a second attempt
-            self.attempt_s = min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, timeout / 2))
         self.request: RequestId | None = call.request
         self.attempts = call.request.attempts if call.request else 0  # with the current request id
         self.id_created = time  # when the request id was created
@@ -84,6 +86,19 @@ class Operation:
                 request.id, request.not_after_ms, request.client, request.sequence, self.attempts
             )
         return self._attempt_log
+
+    def slack(self, time: float) -> float:
+        """Returns how many seconds the call can afford to pause, or to wait for a slow node. It is 0 if a caller waits.
+
+        The result is a whole number, so that renewals which are sent together have the same timeout and stay one batch.
+        """
+        if not self.call.is_scheduled:
+            return 0.0
+        return math.floor(min(SLACK_MAX_S, SLACK_SHARE * max(0.0, self.deadline - SLACK_RESERVE_S - time)))
+
+    def limit_renewal_attempt(self, time: float) -> None:
+        """Sets the time limit of a renewal's next attempt, so that there is time for another one."""
+        self.attempt_s = max(self.slack(time), min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, self.timeout / 2)))
 
     def write_attempt(
         self, message: Any, key: int, time: float, credentials_version: int, requests: RequestIds | None
@@ -208,16 +223,26 @@ class Link:
         self.outbox: deque[Operation] = deque()
         self.in_flight: dict[int, Operation] = {}
         self.opened = time
+        self.slack = 0.0  # the link may take this long to open, if that is more than CONNECT_S
         self.last_response = time
+        self.status = lockd_pb2.StatusResponse()  # the node's latest response to a ping
         self.ping_key = 0  # the key of the pending Status call, or 0
         self.ping_sent = 0.0
         self.wants_ping = False
+        self.probes_sent = 0  # to other nodes since the pending ping was sent (silence.py)
+        self.probes: dict[int, str] = {}  # the endpoints of those that have not named a leader, by key
+        self.is_under_review = False  # the pending ping asks for the members (placement.py)
         self.leaderless = 0
         self.leader_address = ""  # set if this node reported itself as the leader
 
     @property
     def is_idle(self) -> bool:
         return not self.in_flight and not self.outbox
+
+    @property
+    def is_pinged(self) -> bool:
+        """Whether a ping is waiting to be written or answered."""
+        return bool(self.ping_key) or self.wants_ping
 
     def failure(self, error: lockd_pb2.Error) -> Failure:
         """Converts the error that a node returned for one operation on the stream."""
@@ -232,12 +257,17 @@ class Link:
     def due(self) -> float:
         """Returns the time at which the link must be pinged or has timed out."""
         if self.state is LinkState.OPENING:
-            return self.opened + CONNECT_S
-        if self.ping_key or self.wants_ping:
+            return self.opened + max(CONNECT_S, self.slack)
+        if self.is_pinged:
             return self.ping_sent + ATTEMPT_S
         if self.is_stream and any(operation.is_parked for operation in self.in_flight.values()):
             return self.last_response + PING_S
         return float("inf")
+
+
+def least_slack(operations: Iterable[Operation], time: float) -> float:
+    """Returns the time that all of these calls can spare."""
+    return min((operation.slack(time) for operation in operations), default=0.0)
 
 
 def ignore_result(_operation: Operation) -> None:

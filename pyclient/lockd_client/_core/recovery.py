@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from lockd_client._core.links import Links
-from lockd_client._core.operation import Answer, Link, Operation
+from lockd_client._core.operation import Answer, Link, Operation, least_slack
 from lockd_client._core.renewals import LeaseRenewer
 from lockd_client._core.request_ids import RequestIds, cancel
 from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
@@ -51,18 +51,20 @@ class Recovery(ABC):
         self._requests.expire(time)
         self.links.refresh(time, may_open=not self.is_paused)
         for link in [link for link in self.links.all if link.due() <= time]:
-            if link.ping_key or link.wants_ping:
+            if link.is_pinged:
                 self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
             else:
                 self.links.ask_status(link, time)
         for operation in [operation for operation in self._operations if operation.due() <= time]:
             self._on_timeout(operation, time)
+        if not self.is_paused:
+            self.links.check_silence(time)
         self._dispatch(time)
         self.leases.process_due(time)
         self._alarm = self._next_due(time)
 
     def _next_due(self, time: float) -> float:
-        found = min(*self.links.due(), math.inf, math.inf)
+        found = min(*self.links.due(), math.inf if self.is_paused else self.links.silence_due(), math.inf)
         for operation in self._operations:
             found = min(found, operation.due())
         if self._queue and not self.is_paused:
@@ -118,6 +120,7 @@ class Recovery(ABC):
                 if failure.reason == NO_LEADER:
                     self.links.ask_status(link, time)  # find out how many nodes it reaches
             self._retry(operation, time, self.links.picker.not_before)
+            self._pause_reconnect(time)
         self._dispatch(time)
 
     def _reconnect(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
@@ -137,7 +140,13 @@ class Recovery(ABC):
         self._requeue(self.links.on_failure(link, failure, time), failure, time)
         if was_current and failure.code != "UNIMPLEMENTED":
             self._report_to_queue(failure, time)
+            self._pause_reconnect(time)
         self._dispatch(time)
+
+    def _pause_reconnect(self, time: float) -> None:
+        """Delays the next link by a random time if all calls can spare it, which is so for automatic renewals."""
+        if self.links.current is None:
+            self.links.picker.pause(time, least_slack(self._operations, time))
 
     def _requeue(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
         """Retries or fails the calls from a dropped link. Those that were never written cannot have taken effect."""

@@ -61,6 +61,7 @@ class Call(Generic[T]):
         on_abandon: What to do if the caller stops waiting.
         endpoint: If set, the call is sent only to this node, without failover.
         issued: When the client requested the token or session that the call refers to. See `issued_at()`.
+        is_scheduled: Whether this is an automatic renewal, which nobody waits for and which may use its whole timeout.
     """
 
     method: Method[Any, Any]
@@ -74,6 +75,7 @@ class Call(Generic[T]):
     on_abandon: OnAbandon = OnAbandon.DROP
     endpoint: str = ""
     issued: float = math.inf
+    is_scheduled: bool = False
 
     def issued_at(self, time: float) -> "Call[T]":
         """Records when the token or session in this call was requested, and returns the call.

@@ -26,6 +26,7 @@ OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 2000),  # despite its name, the timeout of one connection attempt
     ("grpc.max_reconnect_backoff_ms", 500),
+    ("grpc.client_idle_timeout_ms", 10_000),  # an unused channel disconnects, and stops reconnecting to a dead node
     ("grpc.max_receive_message_length", ANSWER_BYTES_MAX),
     ("grpc.keepalive_time_ms", 5000),  # ping a busy connection after this much silence
     ("grpc.http2.ping_timeout_ms", 5000),  # and close it if the ping is not answered in this time

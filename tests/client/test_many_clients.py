@@ -1,0 +1,365 @@
+"""Checks how a client chooses its node, paces its retries and leaves a silent node, without sockets."""
+
+import math
+import random
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.settings import Settings
+from lockd_client._core.engine import Engine
+from lockd_client._core.leases import Lease
+from lockd_client._core.links import Open, Replace, UnaryCall
+from lockd_client._core.operation import CONNECT_S, Link, Operation, ignore_result
+from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
+from lockd_client._core.retry import ATTEMPT_S, Failure
+from lockd_client._core.silence import PROBE_AFTER_S
+from lockd_client._rpc import calls
+from lockd_client.proto import lockd_pb2 as pb
+from lockd_client.values import State
+from tests.client.test_engine import QUEUED, WANTS, lock
+
+VOTERS = ("a:1", "b:1", "c:1")
+LEARNER = "d:1"
+NODES = (*VOTERS, LEARNER)
+DOWN, SILENT = -1.0, math.inf
+"""The response times of a node that refuses connections, and of one that never responds."""
+
+
+class Client:
+    """Runs an engine against scripted nodes in simulated time. Node "a:1" leads at first.
+
+    `response_s` has each node's response time, and `log_s` is the extra time that calls other than Status take.
+    """
+
+    def __init__(self, seed: int = 0, endpoints: tuple[str, ...] = VOTERS) -> None:
+        credentials = Credentials(Settings(endpoints=endpoints))
+        self.engine = Engine(endpoints, credentials, timeout=10, rng=random.Random(seed).random)
+        self.time, self.leader, self.term, self.log_s = 100.0, "a:1", 1, 0.0
+        self.response_s = dict.fromkeys(NODES, 0.001)
+        self.opened: list[tuple[float, str]] = []
+        self.probed: list[str] = []
+        self.replaced: list[str] = []
+        self.states: list[State] = []
+        self.pings = 0
+        self._events: list[tuple[float, Callable[[], None]]] = []
+
+    @property
+    def node(self) -> str:
+        assert self.engine.links.current is not None
+        return self.engine.links.current.endpoint
+
+    def hold(self, ttl: float = 30) -> Lease:
+        """Connects, and starts to renew a lease."""
+        self.call()
+        lease = Lease(ttl, deadline=self.time + ttl, sent=self.time, token=7)
+        lease.listen(self.states.append)
+        self.engine.leases.keep(lease)
+        return lease
+
+    def start(self) -> Operation:
+        return self.engine.submit(calls.is_locked("a"), ignore_result, self.time)
+
+    def finish(self, operation: Operation) -> float:
+        """Runs until a call has been answered, and returns how long it took."""
+        while operation.result is None:
+            self.run(0.01)
+        assert not isinstance(operation.result, Exception), operation.result
+        return operation.ended - operation.began
+
+    def call(self) -> float:
+        return self.finish(self.start())
+
+    def elect(self, leader: str, after: float = 0.0) -> None:
+        def elected() -> None:
+            self.leader, self.term = leader, self.term + 1
+
+        self._events.append((self.time + after, elected))
+
+    def run(self, seconds: float) -> None:
+        end = self.time + seconds
+        while True:
+            self._perform_actions()
+            moment = min([self.engine.alarm, *(moment for moment, _ in self._events)])
+            self.time = max(self.time, min(moment, end))
+            if moment > end:
+                return
+            due = [event for at, event in self._events if at <= self.time]
+            self._events = [each for each in self._events if each[0] > self.time]
+            for event in due:
+                event()
+            if self.engine.alarm <= self.time:
+                self.engine.due(self.time)
+
+    def _perform_actions(self) -> None:
+        engine = self.engine
+        for action in engine.take_actions():
+            if isinstance(action, Open):
+                self.opened.append((self.time, action.link.endpoint))
+            elif isinstance(action, Replace):
+                self.replaced.append(action.endpoint)
+            elif isinstance(action, UnaryCall):
+                self.probed.append(action.endpoint)
+                self._later(action.endpoint, 0.0, lambda ask=action: self._return(ask))
+        for link in list(engine.links.all):
+            if self.response_s[link.endpoint] == DOWN:
+                refused = Failure(endpoint=link.endpoint, code="UNAVAILABLE", sent=False)
+                self._later(
+                    link.endpoint, 0.0, lambda link=link, refused=refused: engine.broken(link, refused, self.time)
+                )
+            elif request := engine.take_outbox(link, self.time):
+                for sent in request.operations:
+                    self.pings += sent.HasField("status")
+                    extra_s = 0.0 if sent.HasField("status") else self.log_s
+                    self._later(link.endpoint, extra_s, lambda link=link, sent=sent: self._respond(link, sent))
+
+    def _later(self, node: str, extra_s: float, event: Callable[..., None]) -> None:
+        self._events.append((self.time + max(0.001, self.response_s[node]) + extra_s, event))
+
+    def _return(self, ask: UnaryCall) -> None:
+        refused = Failure(endpoint=ask.endpoint, code="UNAVAILABLE", sent=False)
+        is_down = self.response_s[ask.endpoint] == DOWN
+        self.engine.returned(ask.key, refused if is_down else self._status(ask.endpoint), self.time)
+
+    def _respond(self, link: Link, sent: pb.Operation) -> None:
+        answers: dict[Any, Any] = {
+            "status": self._status(link.endpoint),
+            "is_locked": pb.IsLockedResponse(),
+            "lock": QUEUED,
+            "renew": pb.RenewResponse(outcome=pb.RENEWED, lease_remaining_ms=sent.renew.ttl_ms),
+        }
+        what = str(sent.WhichOneof("what"))
+        result = pb.Result(**{"id": sent.id, what: answers[what]})
+        self.engine.received(link, pb.StreamResponse(results=[result], leader_address=self.leader), self.time)
+
+    def _status(self, node: str) -> pb.StatusResponse:
+        members = [
+            pb.Member(
+                node_id=number,
+                address=address,
+                part=pb.LEARNS if address == LEARNER else pb.VOTES,
+                connected=self.response_s[address] != DOWN,
+            )
+            for number, address in enumerate(NODES, start=1)
+        ]
+        return pb.StatusResponse(
+            node_id=NODES.index(node) + 1,
+            leader_id=NODES.index(self.leader) + 1,
+            leader_address=self.leader,
+            term=self.term,
+            members=[*members, pb.Member(node_id=9, address="waiting:1", part=pb.WAITS, connected=True)],
+        )
+
+
+def idle_clients(count: int) -> list[Client]:
+    """Returns clients that hold a lease, and have had time to move after its first renewal."""
+    clients = [Client(seed) for seed in range(count)]
+    for client in clients:
+        client.hold()
+        client.run(11)
+    return clients
+
+
+# ---- the choice of a node
+
+
+def test_idle_clients_spread_over_voters_and_learners() -> None:
+    clients = idle_clients(120)
+    nodes = Counter(client.node for client in clients)
+    assert set(nodes) == set(NODES)
+    assert all(20 <= count <= 40 for count in nodes.values()), nodes
+    assert all(len(client.engine.links.all) == 1 for client in clients)
+
+
+def test_an_idle_client_moves_at_most_once() -> None:
+    for client in idle_clients(6):
+        client.run(3 * REVIEW_S)
+        assert len(client.opened) <= 2
+
+
+def test_the_clients_of_a_failed_node_spread_over_the_others_and_return_later() -> None:
+    clients = [client for client in idle_clients(60) if client.node == "b:1"]
+    for client in clients:
+        client.response_s["b:1"] = DOWN
+        client.run(15)
+    assert {client.node for client in clients} == {"a:1", "c:1"}
+    for client in clients:
+        client.response_s["b:1"] = 0.001
+        client.run(1.5 * REVIEW_S)
+    assert {client.node for client in clients} == {"b:1"}
+
+
+def test_a_client_that_cannot_reach_the_chosen_member_stays_and_keeps_its_lease() -> None:
+    seed = next(seed for seed, client in enumerate(idle_clients(12)) if client.node == LEARNER)
+    client = Client(seed)
+    client.response_s[LEARNER] = SILENT
+    client.hold()
+    client.run(100)
+    assert ([node for _, node in client.opened], client.node, client.states) == (["a:1", LEARNER], "a:1", [])
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_client_with_one_endpoint_stays_there(seed: int) -> None:
+    client = Client(seed, endpoints=("b:1",))
+    client.hold()
+    client.run(100)
+    assert (len(client.opened), client.pings) == (1, 1)
+
+
+def test_only_a_busy_client_moves_to_the_leader_and_it_leaves_again_when_it_is_idle() -> None:
+    client = next(client for client in idle_clients(12) if client.node == "c:1")
+    for _ in range(2 * BUSY_CALLS):
+        client.call()
+        client.run(1)
+    assert client.node == "c:1"
+    for _ in range(BUSY_CALLS + 1):
+        client.call()
+    assert client.node == "a:1"
+    client.run(IDLE_AFTER_S - 1)
+    assert client.node == "a:1"
+    client.run(12)
+    assert client.node == "c:1"
+
+
+# ---- retries
+
+
+def in_an_outage(seed: int) -> tuple[Client, Lease]:
+    """Returns a client whose nodes all went down just before its first renewal."""
+    client = Client(seed)
+    lease = client.hold()
+    client.run(9.9)
+    client.response_s = dict.fromkeys(NODES, DOWN)
+    client.opened.clear()
+    return client, lease
+
+
+def test_retries_are_spread_over_the_time_that_the_lease_has_left() -> None:
+    second_attempts, attempts = [], []
+    for seed in range(40):
+        client, _ = in_an_outage(seed)
+        client.run(10)
+        second_attempts.append(int(client.opened[1][0] - client.opened[0][0]))
+        attempts.append(len(client.opened))
+    assert set(second_attempts) >= {0, 1, 2, 3}
+    assert sum(attempts) / len(attempts) <= 24, "a caller who waits makes about 90 attempts in this time"
+
+
+@pytest.mark.parametrize("left_s", [15, 8, 4, 1])
+def test_a_lease_survives_an_outage_that_ends_before_it_does(left_s: float) -> None:
+    for seed in range(10):
+        client, lease = in_an_outage(seed)
+        client.run(lease.deadline - left_s - client.time)
+        client.response_s["c:1"] = 0.001
+        client.run(20)
+        assert not lease.is_lost
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_caller_does_not_wait_for_the_pause_of_a_renewal(seed: int) -> None:
+    client, _ = in_an_outage(seed)
+    client.run(0.11)
+    client.response_s = dict.fromkeys(NODES, 0.001)
+    assert client.call() < 0.1
+
+
+def test_a_caller_does_not_wait_longer_for_a_connection_that_a_renewal_started() -> None:
+    client, _ = in_an_outage(0)
+    client.run(0.05)
+    client.response_s = dict.fromkeys(NODES, 0.001) | {"b:1": SILENT}
+    client.run(0.1)
+    assert client.node == "b:1"
+    assert client.call() <= CONNECT_S
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_a_renewal_does_not_take_a_slow_node_for_a_dead_one(is_connected: bool) -> None:
+    client = Client(endpoints=VOTERS)
+    lease = client.hold()
+    if not is_connected:
+        client.engine.disconnect(client.time)
+    first_deadline, client.response_s = lease.deadline, dict.fromkeys(NODES, ATTEMPT_S + 0.5)
+    client.run(16.1)
+    assert lease.deadline > first_deadline
+    assert ({node for _, node in client.opened}, client.probed) == ({"a:1"}, [])
+
+
+@pytest.mark.parametrize("ttl", [3, 10, 12, 15, 30, 600])
+def test_a_lease_is_renewed_elsewhere_if_its_node_falls_silent(ttl: float) -> None:
+    for seed in range(10):
+        client = Client(seed)
+        lease = client.hold(ttl)
+        client.response_s["a:1"] = SILENT
+        client.elect("b:1")
+        client.run(2 * ttl)
+        assert not lease.is_lost
+        assert ttl < 10 or not client.states, "it was not even suspended"
+
+
+# ---- a silent node
+
+
+@pytest.mark.parametrize(("election_s", "within_s"), [(0.45, 0.6), (0.7, 0.8), (0.95, 1.1), (1.7, 1.9)])
+def test_a_caller_leaves_a_silent_leader_once_another_node_knows_the_next(election_s: float, within_s: float) -> None:
+    client = Client()
+    client.call()
+    client.response_s["a:1"] = SILENT
+    client.elect("c:1", after=election_s)
+    assert election_s < client.call() < within_s
+    assert (set(client.probed), client.replaced) == ({"b:1"}, ["a:1"])
+
+
+def test_probes_pass_over_a_node_that_is_down_too() -> None:
+    client = Client()
+    client.call()
+    client.response_s |= {"a:1": SILENT, "b:1": DOWN}
+    client.elect("c:1", after=0.6)
+    assert client.call() < 0.8
+    assert client.node == "c:1"
+
+
+def test_a_caller_leaves_a_silent_follower() -> None:
+    client = Client()
+    client.leader = "c:1"
+    client.call()
+    client.response_s["a:1"] = SILENT
+    assert client.call() < 1.1
+
+
+def test_a_waiter_leaves_a_silent_leader() -> None:
+    client = Client()
+    waiter = client.engine.submit(lock(WANTS, wait=math.inf), ignore_result, client.time)
+    client.run(0.1)
+    client.response_s["a:1"] = SILENT
+    client.elect("c:1", after=0.7)
+    client.run(1.3)
+    assert (client.node, waiter.is_parked, waiter.attempts) == ("b:1", True, 2)
+
+
+def test_a_slow_leader_that_still_leads_is_not_left() -> None:
+    client = Client()
+    client.call()
+    client.response_s["a:1"] = 2.2
+    client.call()
+    assert (len(client.opened), len(client.probed)) == (1, len(PROBE_AFTER_S))
+
+
+@pytest.mark.parametrize("leader", ["a:1", "c:1"])
+def test_a_node_that_answers_pings_is_not_left_while_the_log_is_slow(leader: str) -> None:
+    client = Client()
+    client.leader = leader
+    client.call()
+    client.log_s = 2.0
+    client.call()
+    assert (len(client.opened), client.pings, client.probed) == (1, 2, [])
+
+
+def test_calls_that_are_answered_promptly_cause_no_pings() -> None:
+    client = Client()
+    client.log_s = 0.28
+    for _ in range(20):
+        client.call()
+    assert client.pings == 1
