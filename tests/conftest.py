@@ -26,7 +26,7 @@ for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
 
 FIRST = (
     "bench/test_bench_runs",
-    "gateway/console/test_pages",
+    "gateway/console/",
     "soak/",
     "tutorial/",
     "workflows/event/test_workflow",

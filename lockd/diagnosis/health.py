@@ -39,7 +39,7 @@ class StatusResult:
 
 
 def _count(answers: tuple[StatusResult, ...]) -> tuple[int, int]:
-    """Returns how many nodes are up, according to themselves or their peers, and how many there are in total.
+    """Returns how many voters are up, according to themselves or their peers, and how many there are in total.
 
     The result is (0, 0) if no node answered.
     """
@@ -48,7 +48,8 @@ def _count(answers: tuple[StatusResult, ...]) -> tuple[int, int]:
     linked = {peer.node_id for status in statuses for peer in status.peers if peer.connected}
     total = up | {peer.node_id for status in statuses for peer in status.peers}
     ignored = {problem.node_id for status in statuses for problem in status.problems if problem.kind in _IGNORED}
-    return len((up | linked) - ignored), len(total)
+    learners = {member.node_id for status in statuses for member in status.members if member.part == "learns"}
+    return len((up | linked) - ignored - learners), len(total - learners)
 
 
 def waiting_nodes(statuses: Iterable["Status"]) -> set[int]:

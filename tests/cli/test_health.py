@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.commands.status import _row
-from lockd.diagnosis.health import StatusResult, expiring, pending_upgrade
+from lockd.diagnosis.health import StatusResult, expiring, health, pending_upgrade
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2
@@ -84,3 +84,10 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
 def test_who_holds_newer_rules_back_is_told(answers: tuple[StatusResult, ...], who: str) -> None:
     line = f"machine version 2 takes effect once {who} a newer lockd; until then, you can still downgrade"
     assert pending_upgrade(answers) == ([line] if who else [])
+
+
+def test_a_learner_does_not_count_towards_the_quorum() -> None:
+    members = [{"node_id": id, "part": "LEARNS" if id == 2 else "VOTES"} for id in (1, 2, 3, 4)]
+    peers = [{"node_id": id, "connected": id != 4} for id in (1, 3, 4)]
+    answers = (asked(365, leader_id=1, members=members, peers=peers),)
+    assert health(answers) == "2 of 3 nodes are up; node 1 is the leader; one more failure would lose the quorum"

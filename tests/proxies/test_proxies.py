@@ -108,11 +108,11 @@ def test_the_console_works_under_a_prefix(proxy: Proxy, backend: Backend, chromi
         page.get_by_label("Lock", exact=True).fill(name)
         page.get_by_role("button", name="Acquire", exact=True).click()
         page.get_by_label("Name begins with").fill(name)
-        page.get_by_role("link", name=name).click()
+        page.get_by_role("link", name=name, exact=True).click()
         expect(page.get_by_text("has held this lock")).to_be_visible()
         page.get_by_role("link", name="Node 1").click()
         expect(page.get_by_text("Node 1 is the leader.")).to_be_visible()
-        page.get_by_role("link", name="Locks", exact=True).click()
+        page.get_by_role("link", name="Overview", exact=True).click()
         expect(page).to_have_url(f"{proxy.url}/console/ui/")
     assert failed == []
 

@@ -127,3 +127,35 @@ def test_a_restricted_caller_finds_only_its_own_prefixes() -> None:
                 assert "secret" not in str(found)
 
     asyncio.run(go())
+
+
+def test_a_semaphore_has_its_size_and_a_frozen_lock_its_freeze() -> None:
+    async def scenario(node: Node) -> None:
+        await node.call("SetSize", name="gpu", size=8)
+        await node.lock("gpu", mode=pb.SLOTS, take=3)
+        (gpu,) = (await node.call("Search", prefix="gpu", mode=pb.ONLY_SHARED)).rows
+        assert (gpu.size, gpu.slots_held, list(gpu.holder.held_slots)) == (8, 3, [0, 1, 2])
+        await node.lock("cold/", mode=pb.EXCLUSIVE_TREE, owner="ops")
+        task = await waiting(node, "cold/a", 1)
+        tree, frozen = (await node.call("Search", prefix="cold/a")).rows
+        assert (tree.name, tree.holder.tree, tree.awaited_since_ms) == ("cold/", "cold/", 0)
+        assert (frozen.name, frozen.holder.tree, frozen.holder.owner) == ("cold/a", "cold/", "ops")
+        assert frozen.awaited_since_ms == (await node.get("cold/a")).waiters[0].since_ms
+        task.cancel()
+
+    with_locks(scenario)
+
+
+def test_a_restricted_caller_sees_a_tree_above_its_prefix_but_no_lock_of_that_name() -> None:
+    async def go() -> None:
+        async with running(auth=AUTH) as node:
+            for name, mode, owner in (
+                ("c", pb.SHARED, "secret"),
+                ("c", pb.SHARED_TREE, "ops"),
+                ("d", pb.SHARED_TREE, "secret"),
+            ):
+                await node.locks.Lock(pb.LockRequest(name=name, mode=mode, owner=owner), metadata=bearer(ADMIN))
+            (row,) = (await node.locks.Search(pb.SearchRequest(), metadata=bearer(CI))).rows
+            assert (row.name, row.holders_count, row.holder.owner) == ("c", 1, "ops")
+
+    asyncio.run(go())

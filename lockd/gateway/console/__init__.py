@@ -61,11 +61,15 @@ class Console(NamedTuple):
 
 LOCKD = Console(
     "lockd",
-    ("lockd list", "lockd explain NAME"),
+    ("lockd list", "lockd explain NAME", "lockd report", "lockd doctor"),
     (
-        Page("", "Locks", "locks"),
+        Page("", "Overview", "overview"),
+        Page("locks", "Locks", "locks"),
         Page("lock", "Lock", "lock", is_in_menu=False),
+        Page("report", "Report", "report"),
+        Page("timeline", "Timeline", "timeline"),
         Page("sessions", "Sessions", "sessions"),
+        Page("quotas", "Quotas", "quotas"),
         Page("tokens", "Tokens", "tokens"),
         Page("cluster", "Cluster", "cluster"),
     ),

@@ -17,10 +17,11 @@ from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.machine import commands as c
-from lockd.machine import queries
+from lockd.machine.commands import Want
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Waiter
+from lockd.machine.transaction import holder, holders
+from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
@@ -31,7 +32,6 @@ T = TypeVar("T")
 SortKey = tuple[int | str, str]
 
 _NEXT_PART = re.compile(r"[^/:]*[/:]+")
-_NO_CALL = c.CallId(0, 0, 0)
 _NEVER_MS = 2**63
 
 
@@ -44,8 +44,9 @@ class _Row(Struct, gc=False):
     waiters: int = 0
     matches: bool = False
     hold: Hold | None = None
-    held_name: str = ""
-    """The lock of this row that `hold` holds."""
+    want: Want | None = None
+    """The want by which `hold` belongs to this row."""
+    awaited_since_ms: int = _NEVER_MS
 
 
 _ORDERS: Mapping[int, Callable[[_Row], SortKey]] = {
@@ -76,7 +77,8 @@ class SearchService:
                 raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {value}; it must be 0 to {len(known) - 1}")
         key = _ORDERS[message.order]
         after = _cursor(message.after, key)
-        locks = await _matching_locks(state, message, admission.policy.name_filter(caller.credential))
+        grant, may_see = admission.policy.grant(caller.credential), admission.policy.name_filter(caller.credential)
+        locks = await _matching_locks(state, message, _visible_parts(message.prefix, grant.prefixes if grant else ()))
         rows = await _grouped(locks, len(message.prefix)) if message.group else locks
         page: list[_Row] = []
         async for chunk in _chunks(rows):
@@ -84,7 +86,7 @@ class SearchService:
                 chunk = [row for row in chunk if (key(row) < after if message.reverse else key(row) > after)]
             page = (nlargest if message.reverse else nsmallest)(limit + 1, page + chunk, key=key)
         return pb.SearchResponse(
-            rows=[_message(state, row) for row in page[:limit]],
+            rows=[_message(state, row, may_see) for row in page[:limit]],
             next=json.dumps(key(page[limit - 1])) if len(page) > limit else "",
             total_rows=len(rows),
             total_locks=len(locks),
@@ -114,30 +116,43 @@ async def _chunks(rows: Iterable[T]) -> AsyncIterator[list[T]]:
         yield copy[start : start + ROWS_PER_CHUNK]
 
 
-async def _matching_locks(state: State, message: pb.SearchRequest, may_see: Callable[[str], bool]) -> list[_Row]:
-    """Returns a row for each visible lock with a holder or a waiter that passes the filters."""
-    prefix, owner, session, modes = message.prefix, message.owner, message.session_id, _MODES[message.mode]
+def _visible_parts(prefix: str, allowed: tuple[str, ...]) -> tuple[str, ...]:
+    """Narrows a prefix to the parts of it that a caller with these prefixes may see."""
+    if not allowed or prefix.startswith(allowed):
+        return (prefix,)
+    return tuple(each for each in allowed if each.startswith(prefix))
+
+
+async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tuple[str, ...]) -> list[_Row]:
+    """Returns a row for each lock within or tree above these prefixes, if a holder or waiter passes the filters."""
+    owner, session, modes = message.owner, message.session_id, _MODES[message.mode]
     rows: dict[str, _Row] = {}
     requests: list[Hold | Waiter] = [*state.holds.values(), *state.waiters.values()]
     async for chunk in _chunks(requests):
         for request in chunk:
             is_wanted = session in (0, request.session) and owner_matches(request.owner, owner)
             for want in request.wants:
-                if not want.name.startswith(prefix) or not may_see(want.name):
+                name, mode = want
+                if not (name.startswith(prefixes) or (mode in TREE_MODES and _is_above(name, prefixes))):
                     continue
-                row = rows.get(want.name) or rows.setdefault(want.name, _Row(want.name, held_name=want.name))
-                matches = is_wanted and translate.mode_number(want.mode) in modes
+                row = rows.get(name) or rows.setdefault(name, _Row(name))
+                matches = is_wanted and translate.mode_number(mode) in modes
                 if isinstance(request, Hold):
                     row.holders += 1
                     if row.hold is None or (matches, row.hold.token) > (row.matches, request.token):
-                        row.hold = request
+                        row.hold, row.want = request, want
                 else:
                     row.waiters += 1
+                    row.awaited_since_ms = min(row.awaited_since_ms, request.since_ms)
                 row.matches |= matches
     found: list[_Row] = []
     async for part in _chunks(rows.values()):
         found += (row for row in part if row.matches and (row.waiters or not message.only_awaited))
     return found
+
+
+def _is_above(tree: str, prefixes: tuple[str, ...]) -> bool:
+    return any(prefix.startswith(tree) for prefix in prefixes)
 
 
 async def _grouped(locks: list[_Row], start: int) -> list[_Row]:
@@ -153,18 +168,24 @@ async def _grouped(locks: list[_Row], start: int) -> list[_Row]:
                 group.locks += 1
                 group.holders += row.holders
                 group.waiters += row.waiters
+                group.awaited_since_ms = min(group.awaited_since_ms, row.awaited_since_ms)
                 if row.hold and (group.hold is None or row.hold.token < group.hold.token):
-                    group.hold, group.held_name = row.hold, row.held_name
+                    group.hold, group.want = row.hold, row.want
     return list(groups.values())
 
 
-def _message(state: State, row: _Row) -> pb.SearchRow:
-    """Converts a row. It has no holder if the hold has ended during the search."""
+def _message(state: State, row: _Row, may_see: Callable[[str], bool]) -> pb.SearchRow:
+    """Converts a row. A hold that has ended during the search is left out."""
     found = pb.SearchRow(name=row.name, locks=row.locks, holders_count=row.holders, waiters_count=row.waiters)
-    if row.hold:
-        held = queries.list_holds(
-            state, c.ListHolds(call=_NO_CALL, prefix=row.held_name, limit=1, token=row.hold.token)
-        )
-        for holder in translate.holders(each for each in held.holders if each.name == row.held_name)[:1]:
-            found.holder.CopyFrom(pb.Holder(**holder | {"metadata": {}}))
+    if row.waiters:
+        found.awaited_since_ms = row.awaited_since_ms
+    shown = []
+    if row.hold and row.want and row.hold.token in state.holds:
+        shown = [holder(state, state.holds[row.hold.token], row.want, row.want.name)]
+    if row.locks == 1 and may_see(row.name):  # The prefix of a tree above the caller's prefixes is not theirs to read.
+        size = state.sizes.get(row.name)
+        found.size, found.slots_held = size.size if size else 0, state.lock(row.name).semaphore.held
+        shown = shown or holders(state, row.name, 1)
+    for fields in translate.holders(shown):
+        found.holder.CopyFrom(pb.Holder(**fields | {"metadata": {}}))
     return found

@@ -1747,7 +1747,7 @@ class SearchResponse(_message.Message):
     def __init__(self, rows: _Optional[_Iterable[_Union[SearchRow, _Mapping]]] = ..., next: _Optional[str] = ..., total_rows: _Optional[int] = ..., total_locks: _Optional[int] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class SearchRow(_message.Message):
-    __slots__ = ("name", "locks", "holders_count", "waiters_count", "holder", "size", "slots_held")
+    __slots__ = ("name", "locks", "holders_count", "waiters_count", "holder", "size", "slots_held", "awaited_since_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -1755,6 +1755,7 @@ class SearchRow(_message.Message):
     HOLDER_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     SLOTS_HELD_FIELD_NUMBER: _ClassVar[int]
+    AWAITED_SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     locks: int
     holders_count: int
@@ -1762,7 +1763,8 @@ class SearchRow(_message.Message):
     holder: Holder
     size: int
     slots_held: int
-    def __init__(self, name: _Optional[str] = ..., locks: _Optional[int] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ...) -> None: ...
+    awaited_since_ms: int
+    def __init__(self, name: _Optional[str] = ..., locks: _Optional[int] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., awaited_since_ms: _Optional[int] = ...) -> None: ...
 
 class ListSessionsRequest(_message.Message):
     __slots__ = ("after", "limit", "owner", "owner_part")

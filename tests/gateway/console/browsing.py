@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+import httpx
+from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from tests.support.cluster import Cluster, free_port
 from tests.support.eventually import stretched
@@ -19,6 +21,18 @@ CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium") or "chromium"
 
 QUIET = ("--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync")
 """These Chromium flags keep the browser from contacting anything but the node."""
+
+ODD_NAMES = (
+    '<img src=x onerror="document.title=1">',
+    "=1+1",
+    "שלום/עולם 123",
+    "a b  c/?&#%2F+",
+    "..",
+    "x" * 512,
+)
+"""These names must appear as text, and must not widen a page."""
+
+PHONE = {"width": 390, "height": 844}
 
 
 class Nodes(Cluster):
@@ -34,6 +48,11 @@ class Nodes(Cluster):
     def url(self, id: int = 1) -> str:
         scheme = "https" if "tls" in self.settings else "http"
         return f"{scheme}://127.0.0.1:{self.http_ports[id]}"
+
+    def post(self, path: str, **fields: Any) -> Any:
+        """Calls the HTTP API of node 1, which must not use TLS, and returns the response."""
+        url = f"{self.url()}/v1/{path}"
+        return httpx.post(url, json=fields, timeout=60, trust_env=False, verify=False).raise_for_status().json()
 
 
 @contextlib.contextmanager
@@ -71,3 +90,31 @@ def looking(chromium: Browser, url: str, **options: Any) -> Iterator[Page]:
     finally:
         context.close()
     assert not faults
+
+
+def row(page: Page, name: str) -> Locator:
+    """Finds the table row that has a link with exactly this text."""
+    return page.get_by_role("row").filter(has=page.get_by_role("link", name=name, exact=True))
+
+
+def fits(page: Page) -> bool:
+    """Returns whether the page needs no horizontal scrolling."""
+    return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
+
+
+def check(page: Page) -> None:
+    """Asserts that axe-core finds nothing in either colour scheme, and that the page needs no horizontal scrolling."""
+    axe = Axe()
+    page.emulate_media(color_scheme="light")
+    found = axe.run(page)
+    assert not found.violations_count, found.generate_report()
+    page.emulate_media(color_scheme="dark")
+    only_colours = "{runOnly: ['cat.color'], rules: {'color-contrast-enhanced': {enabled: false}}}"
+    assert page.evaluate(f"axe.run({only_colours}).then(found => found.violations)") == []
+    assert fits(page)
+
+
+def enter(page: Page, secret: str) -> None:
+    """Signs in with an access token."""
+    page.get_by_label("Access token", exact=True).fill(secret)
+    page.get_by_role("button", name="Sign in", exact=True).click()

@@ -1,54 +1,17 @@
 """Tests the web console in a browser against real nodes."""
 
-from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
-from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
 from playwright.sync_api import Browser, Page, Route, expect
 
 from lockd_client import LockdClient
-from tests.gateway.console.browsing import Nodes, browser, looking, nodes
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, enter, fits, looking, nodes
 from tests.support.eventually import eventually, stretched
+from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED
 
 FIRST_PAGE_BYTES_MAX = 200_000
-
-ODD_NAMES = (
-    '<img src=x onerror="document.title=1">',
-    "=1+1",
-    "שלום/עולם 123",
-    "a b  c/?&#%2F+",
-    "..",
-    "x" * 512,
-)
-
-
-@pytest.fixture(scope="module")
-def chromium() -> Iterator[Browser]:
-    with browser() as found:
-        yield found
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    with nodes(tmp_path_factory.mktemp("node"), 1) as found:
-        yield found
-
-
-@pytest.fixture
-def client(node: Nodes) -> Iterator[LockdClient]:
-    with node.client() as found:
-        yield found
-
-
-@pytest.fixture
-def page(chromium: Browser, node: Nodes) -> Iterator[Page]:
-    with looking(chromium, node.url()) as found:
-        yield found
-
-
-def row(page: Page, name: str) -> object:
-    return page.get_by_role("row").filter(has=page.get_by_role("link", name=name, exact=True))
 
 
 def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> None:
@@ -59,7 +22,7 @@ def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> 
     page.get_by_label("Reason").fill("maintenance")
     page.get_by_role("button", name="Acquire", exact=True).click()
     page.get_by_label("Name begins with").fill("deploy/")
-    page.get_by_role("link", name="deploy/shop").click()
+    page.get_by_role("link", name="deploy/shop", exact=True).click()
     expect(page.get_by_text("ann has held this lock")).to_be_visible()
     assert [(each.owner, each.reason) for each in client.get("deploy/shop").holders] == [("ann", "maintenance")]
     page.get_by_role("button", name="Release…").click()
@@ -93,30 +56,40 @@ def test_the_list_follows_what_happens(page: Page, client: LockdClient) -> None:
 def test_names_stay_text(page: Page, client: LockdClient) -> None:
     for name in ODD_NAMES:
         client.lock(name, ttl=stretched(60), owner=name[:64], reason=name, metadata={name: name}).acquire()
-    page.goto("/")
+    page.goto("/ui/locks")
     for name in ODD_NAMES:
         page.get_by_role("link", name=name, exact=True).click()
         expect(page.get_by_role("heading", level=1)).to_have_text(name, use_inner_text=False)
         expect(page.get_by_text("has held this lock")).to_be_visible()
-        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), name[:20]
+        assert fits(page), name[:20]
         page.go_back()
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_everybody_can_use_the_pages(chromium: Browser, node: Nodes, client: LockdClient, scheme: str) -> None:
+def test_everybody_can_use_the_pages(chromium: Browser, node: Nodes, client: LockdClient) -> None:
     client.Lock("seen")
-    with looking(chromium, node.url(), color_scheme=scheme, viewport={"width": 390, "height": 844}) as page:
-        for path, shown in {
-            "/ui/": "seen",
-            "/ui/lock?name=seen": "No requests are waiting.",
-            "/ui/sessions": "A session is",
-            "/ui/tokens": "Authentication is off",
-            "/ui/cluster": "Node 1 is the leader.",
-        }.items():
+    node.post("quotas", prefix="seen", holds=1)
+    node.post("sizes", name="seen", size=2)
+    pages = {
+        "/ui/": "for 40 min on",
+        "/ui/locks?group=on": "seen",
+        "/ui/lock?name=seen": "No requests are waiting.",
+        "/ui/report?prefix=db/orders/": "rebuild the order index",
+        f"/ui/timeline?by=owner&name={CULPRIT_LOCK}": DELAYED,
+        "/ui/sessions": "A session is",
+        "/ui/quotas": "0 of 2",
+        "/ui/tokens": "Authentication is off",
+        "/ui/cluster": "Node 1 is the leader.",
+    }
+    with looking(chromium, node.url(), viewport=PHONE) as page:
+        for path, shown in pages.items():
             page.goto(path)
-            expect(page.get_by_text(shown).first).to_be_visible()
-            found = Axe().run(page)
-            assert not found.violations_count, found.generate_report()
+            expect(page.get_by_role("main").get_by_text(shown).first).to_be_visible()
+            expect(page.get_by_role("complementary", name="Health")).to_contain_text("Quotas 1 used up")
+            if "timeline" in path:
+                page.get_by_role("button", name=f"{DELAYED} waited").click()
+                expect(page.get_by_role("region", name="Details")).to_contain_text(CULPRIT)
+            check(page)
+    httpx.delete(f"{node.url()}/v1/quotas?prefix=seen", trust_env=False, verify=False).raise_for_status()
 
 
 def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
@@ -125,11 +98,6 @@ def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
         page.on("requestfinished", lambda request: sizes.append(request.sizes()["responseBodySize"]))
         page.goto("/ui/", wait_until="networkidle")
     assert 0 < sum(sizes) < FIRST_PAGE_BYTES_MAX
-
-
-def enter(page: Page, secret: str) -> None:
-    page.get_by_label("Access token", exact=True).fill(secret)
-    page.get_by_role("button", name="Sign in", exact=True).click()
 
 
 def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None:
@@ -147,6 +115,13 @@ def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None
             enter(page, cluster.secured.secret("ci"))
             expect(page.get_by_role("link", name="ci/build")).to_be_visible()
             expect(page.get_by_role("link", name="db/main")).to_have_count(0)
+            page.get_by_role("link", name="Timeline").click()
+            expect(page.get_by_role("link", name="ci/build")).to_be_visible()
+            expect(page.get_by_text("db/main")).to_have_count(0)
+            page.get_by_role("link", name="Report", exact=True).click()
+            expect(page.locator("#totals")).to_contain_text("Holds1")
+            page.get_by_role("link", name="Quotas", exact=True).click()
+            expect(page.get_by_text("No sizes are set.")).to_be_visible()
             page.get_by_role("button", name="Sign out").click()
             enter(page, cluster.secured.secret("admin"))
             page.get_by_role("link", name="Tokens").click()
@@ -164,14 +139,16 @@ def test_the_cluster_page_shows_the_id_and_a_foreign_node(chromium: Browser, nod
     def with_foreign_peer(route: Route) -> None:
         peer = {"nodeId": 2, "address": "db2:2080", "connected": True}
         problem = {"kind": "foreign_node", "nodeId": 2, "message": "Node 2 is from <b>another</b> cluster."}
-        route.fulfill(json=route.fetch().json() | {"peers": [peer], "problems": [problem]})
+        finding = {"about": "foreign_node", "what": problem["message"], "advice": "Stop it."}
+        status = route.fetch().json()["nodes"][0] | {"peers": [peer], "problems": [problem]}
+        route.fulfill(json={"nodes": [status], "findings": [finding]})
 
     cluster_id = eventually(lambda: node.statuses()[1].cluster_id, 30)
     with looking(chromium, node.url()) as page:
         page.goto("/ui/cluster")
         expect(page.get_by_text(cluster_id)).to_be_visible()
-        expect(page.get_by_role("heading", name="Problems")).to_be_hidden()
-        page.route("**/status", with_foreign_peer)
+        expect(page.get_by_text("foreign node")).to_be_hidden()
+        page.route("**/diagnosis", with_foreign_peer)
         page.reload()
         expect(page.get_by_text("Node 2 is from <b>another</b> cluster.")).to_be_visible()
         expect(page.get_by_role("row", name="Node 2")).to_contain_text("ignored")
@@ -186,9 +163,9 @@ def test_a_learner_is_listed_but_does_not_count_towards_the_quorum(page: Page, l
         members = [each | {"part": "LEARNS" if each["nodeId"] == learner else "VOTES"} for each in nodes]
         peers = [each for each in nodes if each["nodeId"] not in (1, learner)]
         changes = {"role": "follower", "leaderId": 2, "peers": peers, "members": members}
-        route.fulfill(json=route.fetch().json() | changes)
+        route.fulfill(json={"nodes": [route.fetch().json()["nodes"][0] | changes], "findings": []})
 
-    page.route("**/status", with_learner)
+    page.route("**/diagnosis", with_learner)
     page.goto("/ui/cluster")
     expect(page.get_by_role("row", name=f"Node {learner}")).to_contain_text("learner")
     expect(page.get_by_text("3 of 3 voters up, tolerates 1 failure.")).to_be_visible()
@@ -200,8 +177,12 @@ def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
         client.Lock("kept")
         page.goto("/ui/cluster")
         expect(page.get_by_text("3 of 3 nodes up")).to_be_visible()
+        expect(page.get_by_role("row", name="Node 3")).to_contain_text("free")  # Node 3 has sent its own status.
         cluster.kill(3)
         expect(page.get_by_text("2 of 3 nodes up")).to_be_visible()
+        page.get_by_role("link", name="Overview").click()
+        expect(page.get_by_role("link", name="Problem: Nodes 2 of 3 up")).to_be_visible()
+        expect(page.get_by_text("node 1 has no contact with node 3")).to_be_visible()
         cluster.kill(2)
         expect(page.get_by_text("The cluster has no leader.")).to_be_visible()
         page.goto("/")

@@ -1,9 +1,10 @@
-// The dialogs that acquire, release and break a lock.
+// The dialogs that acquire, release, break and ask for a lock, and that set the size of a semaphore.
 
-import { ask } from "./api.js";
+import { ask, requestId } from "./api.js";
 import { h, said } from "./dom.js";
 import { dialog, field, node, tell } from "./frame.js";
-import { clock, plural } from "./times.js";
+import { nameOf } from "./modes.js";
+import { plural } from "./times.js";
 
 const NAME = "lockd.name";
 
@@ -67,12 +68,9 @@ export function take(name, done) {
   });
 }
 
-const REQUEST_LIFETIME_MS = 240_000;
-
 /** Acquires a lock. If no response arrives, it cancels the request, so that no lock is held unnoticed. */
 async function acquireOrCancel(wanted, closed) {
-  const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
-  const request = { id, notAfterMs: Math.round(clock()) + REQUEST_LIFETIME_MS };
+  const request = requestId();
   try {
     const timeoutMs = Number(wanted.waitMs) + 15_000;
     return await ask("POST", "lock", { body: { ...wanted, request }, timeoutMs, signal: closed });
@@ -90,8 +88,8 @@ export function release(holder, done) {
     said(holder.owner || "Someone"),
     " holds this lock. Release it only if the protected work has finished. The next waiter gets it immediately.",
   );
-  dialog(["Release ", said(holder.name), "?"], text, "Release", async () => {
-    const answer = await ask("POST", "unlock", { body: { token: holder.token, name: holder.name } });
+  dialog(["Release ", nameOf(holder), "?"], text, "Release", async () => {
+    const answer = await ask("POST", "unlock", { body: { token: holder.token } });
     report(answer, holder, "was released");
     done();
   });
@@ -112,12 +110,12 @@ export function breakHold(holder, done) {
     nameField(),
   ];
   dialog(
-    ["Break ", said(holder.name), "?"],
+    ["Break ", nameOf(holder), "?"],
     fields,
     "Break the lock",
     async (given) => {
       localStorage.setItem(NAME, given.owner);
-      const body = { token: holder.token, name: holder.name, force: true, ...given };
+      const body = { token: holder.token, force: true, ...given };
       report(await ask("POST", "unlock", { body }), holder, "was broken");
       done();
     },
@@ -125,7 +123,44 @@ export function breakHold(holder, done) {
   );
 }
 
+/** Opens the dialog that asks a holder to release its lock. */
+export function askFor(holder, done) {
+  const fields = [
+    h("p", {}, said(holder.owner || "The holder"), " is told that you need the lock, and is free to ignore that."),
+    field("Reason", h("input", { name: "reason", required: true, maxlength: 512, placeholder: "deploy at 14:00" })),
+    nameField(),
+  ];
+  dialog(["Ask for ", nameOf(holder)], fields, "Ask", async (given) => {
+    localStorage.setItem(NAME, given.owner);
+    const { outcome, asked } = await ask("POST", "ask", { body: { token: holder.token, ...given } });
+    if (outcome !== "ASKED") report({}, holder);
+    else if (asked.by === given.owner && asked.reason === given.reason) tell("The holder has been asked.");
+    else tell(["The holder was already asked by ", said(asked.by || "someone"), ". That request stands."], "failed");
+    done();
+  });
+}
+
+const SIZE_MAX = 4096;
+
+/** Opens the dialog that sets or removes the size of a semaphore. */
+export function setSize(name, size, done) {
+  const fields = [
+    field("Semaphore", h("input", { name: "name", required: true, maxlength: 512, value: name, spellcheck: "false" })),
+    field(
+      "Slots",
+      h("input", { name: "size", type: "number", required: true, min: 0, max: SIZE_MAX, value: size || "" }),
+      "Holders keep their slots if you lower the size. 0 removes the size.",
+    ),
+  ];
+  dialog("Set the size of a semaphore", fields, "Set the size", async (given) => {
+    const size = Number(given.size);
+    await ask("POST", "sizes", { body: { name: given.name, size, request: requestId() } });
+    tell([said(given.name), size ? ` now has ${plural(size, "slot", "slots")}.` : " no longer has a size."]);
+    done();
+  });
+}
+
 function report(answer, holder, what) {
-  if (answer.released) tell([said(holder.name), ` ${what}.`]);
-  else tell([said(holder.name), " was already released. Nothing was changed."], "failed");
+  if (answer.released) tell([nameOf(holder), ` ${what}.`]);
+  else tell([nameOf(holder), " was already released. Nothing was changed."], "failed");
 }

@@ -1,7 +1,7 @@
 // A client for the JSON API. The access token, if one is required, is kept until the tab is closed.
 
 import { SILENT } from "./home.js";
-import { syncClock } from "./times.js";
+import { clock, syncClock } from "./times.js";
 
 // A proxy may serve several consoles from one origin, each under its own prefix. They must not share a token.
 const TOKEN = `lockd.token ${new URL("..", location.href).pathname}`;
@@ -47,39 +47,44 @@ export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS
   return found;
 }
 
+const REQUEST_LIFETIME_MS = 240_000;
+
+/** Returns a new request ID, with which a change takes effect only once. */
+export function requestId() {
+  const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
+  return { id, notAfterMs: Math.round(clock()) + REQUEST_LIFETIME_MS };
+}
+
 const CLOCK_EVERY_MS = 30_000;
 let clockAsked = -Infinity;
 
 /** Reads from this node's local state, which adds nothing to the Raft log. The cluster clock in such a response may
- *  be stale, so the same query occasionally goes to the leader, only to update the clock.
+ *  be stale, so a small query occasionally goes to the leader, only to update the clock.
  */
-async function read(path, query) {
+function read(path, query, prefix) {
   if (performance.now() - clockAsked > CLOCK_EVERY_MS) {
     clockAsked = performance.now();
-    ask("GET", path, { query: { ...query, limit: 1 } }).catch(() => {});
+    ask("GET", "locks", { query: { prefix, limit: 1 } }).catch(() => {});
   }
-  return ask("GET", path, { query: { ...query, consistency: "STALE" } });
+  return ask("GET", path, { query });
 }
 
-/** Returns the node's metrics in Prometheus' text format, or an empty string if they are unavailable. */
-export async function metrics() {
-  try {
-    const answer = await fetch("../metrics", { headers: bearer(), signal: AbortSignal.timeout(TIMEOUT_MS) });
-    return answer.ok ? await answer.text() : "";
-  } catch {
-    return "";
-  }
-}
+/** Searches the current locks. `allowed` is a prefix that the user may read, with which the clock is updated. */
+export const search = (query, allowed) => read("search", query, allowed);
 
-export const list = (query) => read("locks", query);
+const HISTORY_TIMEOUT_MS = 60_000;
+
+/** Makes one of the calls that scan the history, which can take a busy node several seconds. */
+export const scan = (path, query, signal) => ask("GET", path, { query, signal, timeoutMs: HISTORY_TIMEOUT_MS });
 
 /** Lists the locks that have waiters, longest wait first. */
 export const awaited = (query) => ask("GET", "awaited", { query });
 
 export async function get(name, limit = 100) {
-  if (name !== "." && name !== "..") return read(`locks/${encodeURIComponent(name)}`, { limit });
+  const query = { limit, consistency: "STALE" };
+  if (name !== "." && name !== "..") return read(`locks/${encodeURIComponent(name)}`, query, name);
   // Browsers resolve "." and ".." in a URL path even when they are escaped, so look these names up with List.
-  const found = await list({ prefix: name, limit, withWaiters: true });
+  const found = await read("locks", { ...query, prefix: name, withWaiters: true }, name);
   const [holders, waiters] = [found.holders, found.waiters].map((rows) => rows.filter((row) => row.name === name));
   return {
     ...found,
@@ -90,5 +95,3 @@ export async function get(name, limit = 100) {
     delayedUntilMs: "0",
   };
 }
-
-export const lockPage = (name) => `lock?${new URLSearchParams({ name })}`;

@@ -87,3 +87,19 @@ export function said(text, props) {
 }
 
 export const byId = (id) => document.getElementById(id);
+
+/** Returns a table cell. On a narrow screen, where rows become cards, `label` is shown before its content. */
+export const cell = (label, ...children) => h("td", { "data-label": label }, children);
+
+/** Returns the terms and descriptions of a description list. Pairs without a value are left out. */
+export const facts = (pairs) =>
+  pairs.filter(([, value]) => value).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]);
+
+/** Returns a bar that is filled to a fraction between 0 and 1. It illustrates a number that is shown next to it. */
+export function gauge(fraction, kind = "") {
+  const width = `${100 * Math.max(0, Math.min(1, fraction || 0))}%`;
+  return svg("svg", { class: `gauge ${kind}`, "aria-hidden": "true" }, svg("rect", { width, height: "100%", rx: 3 }));
+}
+
+/** Joins text and elements with a separator. */
+export const joined = (parts, separator = ", ") => parts.map((part, index) => [index ? separator : "", part]);

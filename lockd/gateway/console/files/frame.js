@@ -2,7 +2,7 @@
 
 import { Problem, ask, keepToken, token } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
-import { ASKS, elsewhere, status, uneasy, whose } from "./home.js";
+import { ASKS, elsewhere, health, status, uneasy, whose } from "./home.js";
 import { duration } from "./times.js";
 
 /** The latest Status response, or null until the first has arrived. */
@@ -17,6 +17,9 @@ export function may(role) {
 
 /** Returns whether the user's access token is restricted to prefixes. If so, the node reports no totals. */
 export const isBound = () => node.prefixes.length > 0;
+
+/** Returns whether the user may administer the cluster itself. */
+export const isOperator = () => may("ADMIN") && !isBound();
 
 /** Shows a notice, which screen readers announce too. */
 export function tell(text, kind = "done") {
@@ -33,55 +36,68 @@ export function tell(text, kind = "done") {
 }
 
 const TICK_MS = 1000;
+const STATUS_EVERY_MS = 2000;
 
-/** Polls `load` while the page is visible. Its result is passed to `show` every second, to keep durations current.
- *  Returns a function that reloads immediately.
+const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt}.
+let statusOnItsWay = null;
+
+/** Loads the status. Callers that ask at the same time share one request. */
+function loadStatus() {
+  statusOnItsWay ??= status().finally(() => (statusOnItsWay = null));
+  return statusOnItsWay.then((seen) => (node = seen));
+}
+
+/** Polls `load` while the page is visible, and passes each result to `show`. Returns a function that reloads at once.
+ *
+ *  `load` gets a signal that aborts when a newer call replaces it. If `ticks` is true, `show` is also called every
+ *  second, to keep durations current.
  */
-export function live(load, show, everyMs = 2000) {
+export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
+  const state = { problem: null, loadedAt: 0 };
   let found,
-    loadedAt = 0,
-    asked = 0,
-    problem = null,
+    latest = null,
     timer = 0;
 
   async function poll() {
     clearTimeout(timer);
-    const mine = ++asked;
+    latest?.abort();
+    const { signal } = (latest = new AbortController());
     const began = performance.now();
     try {
-      node ??= await status();
-      const [news, seen] = await Promise.all([load(), status()]);
-      if (mine !== asked) return;
-      node = seen;
-      [found, loadedAt, problem] = [news, performance.now(), null];
+      if (!node) await loadStatus();
+      const news = await load(signal);
+      if (signal.aborted) return;
+      [found, state.loadedAt, state.problem] = [news, performance.now(), null];
     } catch (error) {
-      if (mine !== asked) return;
+      if (signal.aborted) return;
       if (!(error instanceof Problem)) throw error;
-      problem = error;
+      state.problem = error;
     } finally {
-      if (mine === asked && !document.hidden) {
+      if (!signal.aborted && !document.hidden) {
+        const pause = state.problem && state.problem.status !== 400 ? Math.min(everyMs, STATUS_EVERY_MS) : everyMs;
         // A slow node is polled less often.
-        timer = setTimeout(poll, Math.max(everyMs, 10 * (performance.now() - began)));
+        timer = setTimeout(poll, Math.max(pause, 10 * (performance.now() - began)));
       }
     }
-    draw();
+    drawState();
+    if (!state.problem) show(found);
   }
 
-  function draw() {
-    drawState(problem, loadedAt);
-    if (found !== undefined) show(found);
-    document.body.classList.toggle("old", problem !== null && found !== undefined);
-  }
-
+  polls.push(state);
   document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : poll()));
   addEventListener("lockd:signed", poll);
-  setInterval(() => document.hidden || draw(), TICK_MS);
+  if (ticks) setInterval(() => document.hidden || !state.loadedAt || show(found), TICK_MS);
   poll();
   return poll;
 }
 
-function drawState(problem, loadedAt) {
+function drawState() {
   drawWho();
+  const { problem = null, loadedAt = 0 } = polls.find((each) => each.problem) ?? {};
+  document.body.classList.toggle("old", loadedAt > 0);
+  const checks = node && !polls[0].problem && health(node);
+  byId("health").hidden = !checks;
+  put(byId("health"), checks || []);
   const trouble = byId("trouble");
   const what = problem ? failed(problem, loadedAt) : node && uneasy(node);
   trouble.hidden = !what;
@@ -108,7 +124,7 @@ function drawWho() {
   const who = [];
   if (node) who.push(whose(node));
   if (node?.identity) who.push(said(node.identity));
-  if (token()) who.push(h("button", { type: "button", class: "quiet", onclick: signOut }, "Sign out"));
+  if (token()) who.push(button("Sign out", signOut, "quiet"));
   put(
     byId("who"),
     who.map((each) => h("li", {}, each)),
@@ -120,7 +136,7 @@ function signOut() {
   location.reload();
 }
 
-const signInButton = (text) => h("button", { type: "button", class: "main", onclick: () => askForToken() }, text);
+const signInButton = (text) => button(text, () => askForToken(), "main");
 
 /** Opens a dialog with a form. On submit, `act` gets the form's fields and a signal that aborts when the dialog is
  *  closed. The dialog then closes, unless `act` throws a Problem, which is displayed instead.
@@ -150,7 +166,7 @@ export function dialog(title, fields, verb, act, kind = "main") {
     h("h2", { id: "dialog-title" }, title),
     fields,
     wrong,
-    h("p", { class: "buttons" }, submit, h("button", { type: "button", onclick: close }, "Cancel")),
+    h("p", { class: "buttons" }, submit, button("Cancel", close)),
   );
   const box = h("dialog", { "aria-labelledby": "dialog-title" }, form);
   box.addEventListener("close", () => {
@@ -161,6 +177,9 @@ export function dialog(title, fields, verb, act, kind = "main") {
   box.showModal();
   return box;
 }
+
+/** Returns a button that is not a form's submit button. */
+export const button = (text, onclick, kind = "") => h("button", { type: "button", class: kind, onclick }, text);
 
 let fields = 0;
 
@@ -202,3 +221,5 @@ function askForToken(problem) {
     dispatchEvent(new Event("lockd:signed"));
   });
 }
+
+live(loadStatus, drawState, STATUS_EVERY_MS);

@@ -1,46 +1,86 @@
 // The history of a lock: who held it, for how long, and how each hold ended.
 
 import { Problem, ask } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
-import { duration, wallMoment } from "./times.js";
+import { byId, cell, h, put, said } from "./dom.js";
+import { pager } from "./forms.js";
+import { live } from "./frame.js";
+import { modeOf, slotRanges } from "./modes.js";
+import { outcome, timelineOf } from "./spans.js";
+import { briefMoment, preciseDuration } from "./times.js";
 
 const ROWS = 20;
-const ENDS = {
-  EVENT_RELEASED: "released",
-  EVENT_EXPIRED: "expired",
-  EVENT_BROKEN: "broken",
-  EVENT_LEFT: "left the queue",
-};
+const EVERY_MS = 5000;
 
-/** Returns a lock's finished holds and waits, newest first, or null if the user may not see them. */
-export async function loadHistory(name) {
+/** Returns a page of a lock's holds and unsuccessful waits, newest first, or null if the user cannot see them. */
+export async function loadHistory(name, after, limit) {
   try {
-    const found = await ask("GET", "history", { query: { name, limit: ROWS } });
-    return found.entries.filter((entry) => entry.end !== "EVENT_UNSPECIFIED");
+    return await ask("GET", "history", { query: { name, after, limit } });
   } catch (problem) {
-    if (problem instanceof Problem && [403, 404].includes(problem.status)) return null;
+    if (problem instanceof Problem && [400, 403, 404].includes(problem.status)) return null;
     throw problem;
   }
 }
 
-export function showHistory(entries) {
-  byId("history-part").hidden = !entries?.length;
-  put(byId("history"), (entries ?? []).map(line));
+/** Keeps the page's history table up to date, and returns a function that reloads it. */
+export function showHistory(name) {
+  const pages = pager(() => reload());
+
+  function show(found) {
+    const entries = found?.entries ?? [];
+    const byToken = new Map(entries.map((entry) => [entry.token, entry]));
+    // Current holds are shown above the history, unless they replaced an earlier hold.
+    const shown = entries.filter((entry) => entry.end !== "EVENT_UNSPECIFIED" || entry.replaces !== "0");
+    byId("history-part").hidden = !found;
+    byId("history-table").hidden = !shown.length;
+    byId("history-none").hidden = shown.length > 0 || Boolean(found?.next);
+    put(byId("history"), shown.map((entry) => line(entry, byToken)));
+    byId("history-gaps").textContent = found ? gaps(found) : "";
+    pages.show(found?.next ?? "");
+  }
+
+  const reload = live(() => loadHistory(name, pages.cursor(), ROWS), show, EVERY_MS, { ticks: false });
+  return reload;
 }
 
-function line(entry) {
-  const began = Number(entry.beganUnixMs);
-  const held = Number(entry.endedMs) - Number(entry.beganMs);
-  const waited = Number(entry.waitedMs);
-  const by = entry.by && [" by ", said(entry.by)];
-  const why = entry.why && [": ", said(entry.why)];
+function gaps({ completeSinceMs, completeSinceUnixMs }) {
+  if (!Number(completeSinceMs)) return "";
+  const before = Number(completeSinceUnixMs) ? `History before ${briefMoment(completeSinceUnixMs)}` : "Older history";
+  return `${before} was thinned or dropped, so holds and waits may be missing.`;
+}
+
+/** Describes one side of a conversion or a hand-over. `other` is the hold on the other side, if it is on this page. */
+function replacement(entry, token, other, direction) {
+  const why = (direction === "to" ? entry : other)?.why; // Only the earlier hold records which of the two it was.
+  const which = other ? ` (token ${token})` : `token ${token}`;
+  if (why === "converted") return [`converted ${direction} `, other && modeOf(other), which];
+  if (why !== "taken over") return `${direction === "to" ? "replaced by" : "replaced"} token ${token}`;
+  return [direction === "to" ? "handed over to " : "taken over from ", other && said(other.owner || "someone"), which];
+}
+
+function line(entry, byToken) {
+  const { token, replaces, replacedBy, asked } = entry;
+  const [began, waited] = [entry.beganUnixMs, entry.waitedMs].map(Number);
+  const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs);
+  const span = { ...entry, kind: token === "0" ? "SPAN_WAIT" : "SPAN_HOLD", durationMs: lasted };
+  const note = (...text) => h("small", {}, text);
   return h(
     "tr",
-    { key: `${entry.token} ${entry.revision}` },
-    h("th", { scope: "row" }, said(entry.owner || "someone")),
-    h("td", { "data-label": "Start" }, began ? wallMoment(began) : ""),
-    h("td", { "data-label": "Held for" }, entry.token === "0" ? "never granted" : duration(held)),
-    h("td", { "data-label": "Waited" }, waited ? duration(waited) : ""),
-    h("td", { "data-label": "Outcome" }, ENDS[entry.end] ?? "ended", by, why),
+    { key: `${token} ${entry.revision}` },
+    h("th", { scope: "row" }, said(entry.owner || "someone"), entry.reason && note(said(entry.reason))),
+    cell("Start", began > 0 && h("a", { href: timelineOf(span) }, briefMoment(began, true))),
+    cell("Held for", token === "0" ? "never granted" : lasted !== null && preciseDuration(lasted)),
+    cell("Waited", token === "0" ? preciseDuration(lasted) : waited > 0 && preciseDuration(waited)),
+    cell(
+      "Mode",
+      modeOf(entry),
+      entry.heldSlots.length > 0 && ` (${slotRanges(entry.heldSlots)})`,
+      replaces !== "0" && note(replacement(entry, replaces, byToken.get(replaces), "from")),
+    ),
+    cell("Token", token !== "0" && token),
+    cell(
+      "Outcome",
+      replacedBy === "0" ? outcome(span) : replacement(entry, replacedBy, byToken.get(replacedBy), "to"),
+      asked && note("asked by ", said(asked.by || asked.byIdentity || "someone"), asked.reason && [": ", said(asked.reason)]),
+    ),
   );
 }

@@ -8,7 +8,13 @@ export const ASKS = "This cluster";
 
 export const SILENT = "This node is not responding";
 
-export const status = () => ask("GET", "status");
+export { health } from "./health.js";
+
+/** Returns this node's status, with the diagnosis of the whole cluster in the extra field `diagnosis`. */
+export async function status() {
+  const diagnosis = await ask("GET", "diagnosis");
+  return { ...diagnosis.nodes[0], diagnosis };
+}
 
 /** Returns the header's link to this node. */
 export const whose = (node) => h("a", { href: "cluster" }, `Node ${node.nodeId}`);

@@ -1,69 +1,115 @@
 // The page of one lock: its holders, what they are waiting for, its queue, its history and suggested actions.
 
-import { breakHold, release, take } from "./actions.js";
-import { get, lockPage } from "./api.js";
+import { askFor, breakHold, release, setSize, take } from "./actions.js";
+import { get } from "./api.js";
 import { chainOf } from "./chain.js";
-import { byId, h, put, said } from "./dom.js";
-import { live, may } from "./frame.js";
-import { loadHistory, showHistory } from "./history.js";
+import { byId, facts, h, put, said } from "./dom.js";
+import { button, live, may } from "./frame.js";
+import { showHistory } from "./history.js";
+import { lockLink, pageUrl } from "./links.js";
+import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
+import { semaphoreOf, slotMap } from "./slots.js";
 import { clock, count, duration, moment, plural } from "./times.js";
 
 const name = new URLSearchParams(location.search).get("name") ?? "";
 const POLL_MS = 1000;
 const MORE_EVERY_MS = 5000;
+const LIMIT_MAX = 1000;
+const TREES_MAX = 3;
 
+let limit = 100;
 let chain = new Map();
-let past = [];
 let heldBy = null;
 let moreAt = -Infinity;
 
-/** Loads the lock. The chain of waits and the history are loaded less often, and whenever the holders change. */
+/** Loads the lock. The chain of waits is loaded less often. It and the history are reloaded if the holders change. */
 async function load() {
-  const lock = await get(name);
+  const lock = await get(name, limit);
   const holders = lock.holders.map((each) => each.token).join();
+  if (heldBy !== null && holders !== heldBy) reloadHistory();
   if (holders !== heldBy || performance.now() - moreAt > MORE_EVERY_MS) {
-    [chain, past] = await Promise.all([chainOf(name, lock), loadHistory(name)]);
+    chain = await chainOf(name, lock);
     [heldBy, moreAt] = [holders, performance.now()];
   }
   return lock;
 }
 
 function show(lock) {
-  put(byId("answer"), answer(lock));
+  const semaphore = semaphoreOf(lock);
+  put(byId("answer"), answer(lock, semaphore));
   put(byId("todo"), todo(lock));
+  byId("slots-part").hidden = !semaphore;
+  put(byId("slots"), semaphore && [slotMap(lock, semaphore), sizeLine(lock)]);
   const root = lock.holders.length && rootOf(lock).holder.token;
   const cards = lock.holders.map((each) => holderCard(each, { readAtMs: lock.clockMs, isRoot: each.token === root }));
   put(byId("holders"), cards);
+  put(byId("holders-more"), more(lock.holdersCount, lock.holders.length, "holders"));
   byId("holders-part").hidden = !lock.holders.length;
   put(byId("queue"), lock.waiters.map(waiterRow));
+  put(byId("queue-more"), more(lock.waitersCount, lock.waiters.length, "waiters"));
   byId("queue-part").hidden = !lock.waiters.length;
-  showHistory(past);
-  const more = lock.waitersCount - lock.waiters.length;
-  byId("queue-more").textContent = more > 0 ? `and ${count(more)} more` : "";
+}
+
+/** Offers the holders or waiters that were left out. Beyond the largest page, the timeline has them all. */
+function more(total, shown, what) {
+  if (total <= shown) return null;
+  if (limit === LIMIT_MAX) {
+    return h("a", { href: pageUrl("timeline", { name, by: "owner" }) }, `See all ${count(total)} ${what} on the timeline`);
+  }
+  return button(`Show ${count(Math.min(total, LIMIT_MAX) - shown)} more ${what}`, () => {
+    limit = LIMIT_MAX;
+    reload();
+  });
+}
+
+function sizeLine(lock) {
+  const text = lock.size
+    ? `An admin has set the size to ${count(lock.size)}. `
+    : "No admin has set a size, so each caller states the number of slots. ";
+  return h("p", { class: "hint" }, text, may("ADMIN") && button("Set the size…", () => setSize(name, lock.size, reload), "quiet"));
 }
 
 const waitsOf = (holder) => chain.get(holder.token) ?? [];
 const who = (each) => h("strong", {}, said(each.owner || "an unnamed owner"));
-const linked = (other) => h("a", { href: lockPage(other) }, said(other));
 const because = (each) => (each.reason ? [" (", said(each.reason), ")"] : "");
 const heldFor = (holder) => duration(clock() - Number(holder.acquiredMs));
 const leftOf = (holder, readAtMs) => Number(readAtMs) + Number(holder.leaseRemainingMs) - clock();
 
 // -- the summary
 
-function answer(lock) {
-  if (!lock.holders.length) return h("p", {}, nobodyHolds(lock));
-  const [first] = lock.holders;
-  const others =
-    lock.holdersCount > 1
-      ? ` and ${count(lock.holdersCount - 1)} more hold this lock, the first`
-      : " has held this lock";
-  const waiting = lock.waitersCount ? plural(lock.waitersCount, "request is", "requests are") : "No requests are";
-  return [
-    h("p", {}, who(first), `${others} for ${heldFor(first)}. ${waiting} waiting.`),
-    reasons(lock.holders, new Set([name])),
-  ];
+function answer(lock, semaphore) {
+  if (!lock.holders.length) return [h("p", {}, nobodyHolds(lock)), lock.waiters.filter((each) => each.tree).map(treeWait)];
+  const waiting = `${lock.waitersCount ? plural(lock.waitersCount, "request is", "requests are") : "No requests are"} waiting.`;
+  const trees = lock.holders.filter((each) => each.tree);
+  const direct = lock.holders.filter((each) => !each.tree);
+  const sentences = trees.slice(0, TREES_MAX).map(treeHeld);
+  if (semaphore?.held) sentences.push(slotsHeld(semaphore));
+  else if (direct.length) sentences.push(held(direct[0], lock.holdersCount - trees.length));
+  sentences.at(-1).push(` ${waiting}`);
+  return [sentences.map((each) => h("p", {}, each)), reasons(lock.holders, new Set([name]))];
 }
+
+function held(first, holders) {
+  const others = holders > 1 ? ` and ${count(holders - 1)} more hold this lock, the first` : " has held this lock";
+  return [who(first), `${others} for ${heldFor(first)}.`];
+}
+
+function slotsHeld({ held, total, reserved }) {
+  const more = reserved ? `, and ${plural(reserved, "is", "are")} reserved for waiters.` : ".";
+  return [h("strong", {}, `${count(held)} of ${plural(total, "slot", "slots")} ${held === 1 ? "is" : "are"} held`), more];
+}
+
+const beneath = (prefix) => ["every name that begins with ", h("a", { href: pageUrl("locks", { prefix }) }, said(prefix))];
+
+function treeHeld(holder) {
+  const since = [` for ${heldFor(holder)}`, because(holder), "."];
+  if (isFreeze(holder)) return [h("span", { class: "badge frozen" }, "frozen"), " ", who(holder), " has frozen ", beneath(holder.tree), since];
+  const kind = holder.mode === "SHARED" ? "a shared" : "an exclusive";
+  return [who(holder), ` has held ${kind} tree lock on `, beneath(holder.tree), since];
+}
+
+const treeWait = (waiter) =>
+  h("p", {}, who(waiter), " is waiting for a tree lock on ", beneath(waiter.tree), because(waiter), ".");
 
 function nobodyHolds(lock) {
   const delayMs = Number(lock.delayedUntilMs) - clock();
@@ -71,7 +117,7 @@ function nobodyHolds(lock) {
     const text = ` It cannot be acquired for ${duration(delayMs)}, because its last holder may still be running.`;
     return [h("strong", {}, "A lock delay is in effect."), text];
   }
-  return h("strong", {}, lock.waiters.length ? "The next waiter is about to get this lock." : "This lock is free.");
+  return h("strong", {}, lock.waiters.length ? "No one holds this lock, but its waiters also need others." : "This lock is free.");
 }
 
 /** Returns nested lists of the locks that these holders are waiting for, and of who holds those. */
@@ -81,7 +127,7 @@ function reasons(holders, above) {
       const [first] = lock.holders;
       const by = first ? [", which ", who(first), ` has held for ${heldFor(first)}`, because(first)] : "";
       const deeper = above.has(other) ? "" : reasons(lock.holders, new Set([...above, other]));
-      return h("li", {}, who(holder), " is waiting for ", linked(other), by, ".", deeper);
+      return h("li", {}, who(holder), " is waiting for ", lockLink(other), by, ".", deeper);
     }),
   );
   return items.length ? h("ul", { class: "chain" }, items) : "";
@@ -113,14 +159,17 @@ function todo(lock) {
       : "";
   }
   const { holder, readAtMs } = rootOf(lock);
-  const it = () => (holder.name === name ? "it" : linked(holder.name));
+  const it = () => (holder.tree ? nameOf(holder) : holder.name === name ? "it" : lockLink(holder.name));
   const left = duration(leftOf(holder, readAtMs));
   return [
     h("h2", {}, lock.waitersCount ? "What to do" : "If you need it"),
     h(
       "ol",
       {},
-      h("li", {}, "Ask ", who(holder), " to release ", it(), because(holder), "."),
+      holder.asked
+        ? h("li", {}, who(holder), " was asked to release ", it(), " ", askedText(holder.asked), ".")
+        : h("li", {}, "Ask ", who(holder), " to release ", it(), because(holder), "."),
+      isFreeze(holder) && h("li", {}, "A freeze ends with ", h("code", {}, "lockd thaw"), ", or with Release below."),
       Number(holder.ttlMs)
         ? h("li", {}, "Or wait: ", it(), ` expires in ${left} unless its holder renews it.`)
         : h("li", {}, "This lock never expires, so waiting will not help if its holder has crashed."),
@@ -130,42 +179,50 @@ function todo(lock) {
   ];
 }
 
-/** Returns the Release and Break buttons of a holder. They name the lock if it is not this page's lock. */
+/** Returns the Ask, Release and Break buttons of a holder. They name the lock if it is not this page's lock. */
 function buttons(holder) {
-  const what = () => (holder.name === name ? "" : [" ", said(holder.name)]);
+  const what = () => (holder.name === name && !holder.tree ? "" : [" ", nameOf(holder)]);
   return h(
     "p",
     { class: "buttons" },
+    may("LOCK") && !holder.asked && button("Ask to release…", () => askFor(holder, reload)),
     may("LOCK") && button(["Release", what(), "…"], () => release(holder, reload)),
     may("ADMIN") && button(["Break", what(), "…"], () => breakHold(holder, reload), "danger"),
   );
 }
 
-const button = (text, onclick, kind = "") => h("button", { type: "button", class: kind, onclick }, text);
-
 // -- holders and waiters
 
-const row = (label, value) => (value ? [h("dt", {}, label), h("dd", {}, value)] : "");
+const askedText = (asked) => [
+  `${duration(clock() - Number(asked.sinceMs))} ago by `,
+  said(asked.by || asked.byIdentity || "someone"),
+  because(asked),
+];
 
 function holderCard(holder, { readAtMs, isRoot }) {
   const metadata = Object.entries(holder.metadata).map(([key, value]) => [said(key), ": ", said(value), h("br")]);
   return h(
     "li",
     { key: holder.token, class: "card" },
-    h("h3", {}, said(holder.owner || "an unnamed owner")),
+    h("h3", {}, said(holder.owner || "an unnamed owner"), holder.asked && [" ", h("span", { class: "badge waits" }, "asked to release")]),
     Number(holder.ttlMs) ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs)) : h("p", {}, "Never expires"),
     h(
       "dl",
       {},
-      row("Reason", holder.reason && said(holder.reason)),
-      row("Since", `${moment(holder.acquiredMs)}, for ${heldFor(holder)}`),
-      row("Mode", holder.mode === "SHARED" ? "shared" : "exclusive"),
-      row("Fencing token", holder.token),
-      row("Identity", holder.identity && said(holder.identity)),
-      row("Session", holder.sessionId !== "0" && holder.sessionId),
-      row("Locks", holder.names > 1 && `${holder.names}, acquired together`),
-      row("Acquired", holder.count > 1 && `${holder.count} times`),
-      row("Metadata", metadata.length > 0 && metadata),
+      facts([
+        ["Reason", holder.reason && said(holder.reason)],
+        ["Since", `${moment(holder.acquiredMs)}, for ${heldFor(holder)}`],
+        ["Mode", modeOf(holder)],
+        ["Prefix", holder.tree && lockLink(holder.tree)],
+        ["Slot numbers", slotRanges(holder.heldSlots)],
+        ["Asked", holder.asked && askedText(holder.asked)],
+        ["Fencing token", holder.token],
+        ["Identity", holder.identity && said(holder.identity)],
+        ["Session", holder.sessionId !== "0" && h("a", { href: pageUrl("locks", { session: holder.sessionId }) }, holder.sessionId)],
+        ["Locks", holder.names > 1 && `${holder.names}, acquired together`],
+        ["Acquired", holder.count > 1 && `${holder.count} times`],
+        ["Metadata", metadata.length > 0 && metadata],
+      ]),
     ),
     isRoot ? "" : buttons(holder),
   );
@@ -178,11 +235,18 @@ function ending(left, ttl) {
 }
 
 function waiterRow(waiter) {
-  const shared = waiter.mode === "SHARED" ? ", in shared mode" : "";
-  const since = ` has been waiting for ${duration(clock() - Number(waiter.sinceMs))}${shared}`;
-  return h("li", { key: `${waiter.sinceMs} ${waiter.owner} ${waiter.agent}` }, who(waiter), since, because(waiter));
+  const wants = waiter.take
+    ? ` for ${plural(waiter.take, "slot", "slots")}`
+    : waiter.tree && [" for a tree lock on ", lockLink(waiter.tree)];
+  const shared = waiter.mode === "SHARED" && !waiter.take ? ", in shared mode" : "";
+  const passes = Number(waiter.passes) ? ". It goes ahead of earlier waiters to avoid a deadlock" : "";
+  const since = ` has been waiting ${duration(clock() - Number(waiter.sinceMs))}`;
+  const key = `${waiter.arrival} ${waiter.sinceMs} ${waiter.owner} ${waiter.agent}`;
+  return h("li", { key }, who(waiter), since, wants, shared, because(waiter), passes);
 }
 
 document.title = `${name} · lockd`;
 put(byId("name"), said(name));
+byId("timeline").href = pageUrl("timeline", { name });
 const reload = live(load, show, POLL_MS);
+const reloadHistory = showHistory(name);

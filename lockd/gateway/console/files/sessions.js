@@ -1,14 +1,18 @@
 // The sessions page, which lists open sessions and can close them.
 
 import { ask } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
-import { dialog, live, may, tell } from "./frame.js";
-import { clock, count, duration, plural } from "./times.js";
+import { byId, cell, h, put, said } from "./dom.js";
+import { pager, searchForm } from "./forms.js";
+import { button, dialog, live, may, tell } from "./frame.js";
+import { pageUrl } from "./links.js";
+import { clock, duration, plural } from "./times.js";
 
 const ROWS = 100;
-const pages = ["0"];
 
-const load = () => ask("GET", "sessions", { query: { after: pages.at(-1), limit: ROWS } });
+const pages = pager(() => reload(), "0");
+const wanted = searchForm(byId("search"), pages.restart);
+
+const load = () => ask("GET", "sessions", { query: { ownerPart: wanted().owner, after: pages.cursor(), limit: ROWS } });
 
 function show({ sessions, next, clockMs }) {
   put(
@@ -17,29 +21,25 @@ function show({ sessions, next, clockMs }) {
   );
   byId("table").hidden = !sessions.length;
   byId("none").hidden = sessions.length > 0;
-  byId("pages").hidden = pages.length === 1 && next === "0";
-  byId("page").textContent = `Page ${count(pages.length)}`;
-  byId("first").disabled = byId("previous").disabled = pages.length === 1;
-  byId("next").disabled = next === "0";
-  byId("next").onclick = () => navigate(() => pages.push(next));
+  byId("none").textContent = wanted().owner ? "No sessions match this search." : "No sessions are open.";
+  pages.show(next);
 }
 
 function line(session, readAtMs) {
   const left = Number(readAtMs) + Number(session.leaseRemainingMs) - clock();
-  const end = button(session);
+  const locks = (many, one, more, awaited) =>
+    many ? h("a", { href: pageUrl("locks", { session: session.sessionId, awaited }) }, plural(many, one, more)) : "none";
   return h(
     "tr",
     { key: session.sessionId },
     h("th", { scope: "row" }, said(session.owner || session.identity || "someone")),
-    h("td", { "data-label": "Session" }, session.sessionId),
-    h("td", { "data-label": "Locks held" }, count(session.holds)),
-    h("td", { "data-label": "Waiting" }, count(session.waiters)),
-    h("td", { "data-label": "Expires in" }, duration(left)),
-    h("td", {}, may("LOCK") && end),
+    cell("Session", session.sessionId),
+    cell("Holds", locks(session.holds, "lock", "locks")),
+    cell("Waiting", locks(session.waiters, "request", "requests", "on")),
+    cell("Expires in", duration(left)),
+    h("td", {}, may("LOCK") && h("div", { class: "actions" }, button("Close…", () => close(session), "danger"))),
   );
 }
-
-const button = (session) => h("button", { type: "button", class: "danger", onclick: () => close(session) }, "Close…");
 
 function close(session) {
   const [locks, requests] = [plural(session.holds, "lock", "locks"), plural(session.waiters, "request", "requests")];
@@ -59,11 +59,3 @@ function close(session) {
 }
 
 const reload = live(load, show);
-
-function navigate(change) {
-  change();
-  reload();
-}
-
-byId("previous").onclick = () => navigate(() => pages.pop());
-byId("first").onclick = () => navigate(() => pages.splice(1));

@@ -33,15 +33,47 @@ export function duration(ms) {
   return parts.join("\u00a0");
 }
 
-const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 
 /** Formats a time on the cluster clock as a local date and time. */
 export const moment = (clockMs) => MOMENT.format(new Date(Date.now() - (clock() - Number(clockMs))));
 
 export const wallMoment = (unixMs) => MOMENT.format(new Date(Number(unixMs)));
 
+/** Formats a duration like duration(), but keeps the fractions of a short one. */
+export function preciseDuration(ms) {
+  if (ms < 1000) return `${Math.round(ms)}\u00a0ms`;
+  return ms < 9950 ? `${(ms / 1000).toFixed(1)}\u00a0s` : duration(ms);
+}
+
+const DAY = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric" });
+const MINUTE = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
+const SECOND = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
+
+export const day = (unixMs) => DAY.format(Number(unixMs));
+
+/** Formats the time of day on a 24-hour clock. */
+export const timeOfDay = (unixMs, withSeconds = false) => (withSeconds ? SECOND : MINUTE).format(Number(unixMs));
+
+/** Formats a Unix time briefly, such as "Dec 26, 03:00". */
+export const briefMoment = (unixMs, withSeconds) => `${day(unixMs)}, ${timeOfDay(unixMs, withSeconds)}`;
+
+/** Formats a period, and names the day only once if it begins and ends on the same one. */
+export function fromUntil(from, until, withSeconds = until - from < 600_000) {
+  const end = day(from) === day(until) ? timeOfDay(until, withSeconds) : briefMoment(until, withSeconds);
+  return `${briefMoment(from, withSeconds)} to ${end}`;
+}
+
 /** Formats a number with thousands separators. */
 export const count = (number) => Number(number).toLocaleString();
 
 /** Formats a number with the singular or plural noun, such as "1 entry" or "2 entries". */
 export const plural = (number, one, many) => `${count(number)} ${Number(number) === 1 ? one : many}`;
+
+/** Formats a number of bytes with a binary unit, such as "1.5 GiB". */
+export function bytes(size) {
+  const units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
+  let value = Number(size);
+  for (; value >= 1024 && units.length > 1; value /= 1024) units.shift();
+  return `${value.toFixed(value >= 10 || units[0] === "bytes" ? 0 : 1)}\u00a0${units[0]}`;
+}

@@ -1,9 +1,9 @@
 // The tokens page, which creates, lists and revokes access tokens.
 
-import { Problem, ask } from "./api.js";
+import { Problem, ask, requestId } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
 import { dialog, field, live, node, tell } from "./frame.js";
-import { clock, moment } from "./times.js";
+import { moment } from "./times.js";
 
 const ROLES = { READ: "inspect locks", LOCK: "also acquire and release locks", ADMIN: "full access" };
 const PAGES_MAX = 100;
@@ -97,10 +97,8 @@ function make() {
     const secret = newSecret();
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(secret)));
     const secretSha256 = btoa(String.fromCharCode(...hash));
-    const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
-    const request = { id, notAfterMs: Math.round(clock()) + 240_000 };
     const names = prefixes.split(/\s+/).filter(Boolean);
-    await ask("POST", "tokens", { body: { name, role, prefixes: names, secretSha256, request } });
+    await ask("POST", "tokens", { body: { name, role, prefixes: names, secretSha256, request: requestId() } });
     showSecret(name, secret);
     reload();
   });

@@ -19,4 +19,7 @@ export function uneasy({ trouble }) {
   return [h("strong", { role: "alert" }, "Jobs are blocked."), " They will resume when this is resolved: ", said(trouble)];
 }
 
+/** A service has no health bar. Its problems are reported by uneasy(). */
+export const health = () => null;
+
 export const elsewhere = () => "";

@@ -1,0 +1,105 @@
+// The charts of the overview. They are drawn by uPlot, which the page loads as a global.
+
+import { h } from "./dom.js";
+import { briefMoment, count, day, fromUntil, timeOfDay } from "./times.js";
+
+const HEIGHT = 150;
+const COMPACT = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 3 });
+const AVERAGE = new Intl.NumberFormat(undefined, { maximumFractionDigits: 1, maximumSignificantDigits: 1, roundingPriority: "morePrecision" });
+
+const total = (values) => `${count(values.reduce((sum, value) => sum + value, 0))} in total`;
+const peak = (values) => `peak ${AVERAGE.format(Math.max(0, ...values))}`;
+
+const CHARTS = [
+  { title: "Grants", field: "grants", colour: "--hold", summary: total, unit: "" },
+  { title: "Waiting requests", field: "waiting", colour: "--wait", summary: peak, unit: " on average" },
+  { title: "Held locks", field: "held", colour: "--held", summary: peak, unit: " on average" },
+];
+
+/** Returns a function that reads a colour from the style sheet, so that a chart follows the colour scheme. */
+const colour = (name, opacity = "") => () => getComputedStyle(document.body).getPropertyValue(name).trim() + opacity;
+
+/** Adds the charts to `parent`, and returns a function that draws an ActivityResponse in them.
+ *  `picked` is called with {from, until} when the user clicks on a chart or drags across it.
+ */
+export function activityCharts(parent, picked) {
+  const charts = CHARTS.map((kind) => chart(parent, kind, picked));
+  return (activity) => charts.forEach((draw) => draw(activity));
+}
+
+function chart(parent, kind, picked) {
+  const figure = h("strong", {});
+  const canvas = h("div", { class: "plot", role: "img", "aria-label": kind.title });
+  parent.append(h("figure", { class: "card" }, h("figcaption", {}, kind.title, figure), canvas));
+  let buckets = [];
+
+  function describe({ cursor, data }) {
+    const bucket = buckets[cursor.idx];
+    figure.textContent = bucket
+      ? `${timeOfDay(bucket.fromUnixMs)}: ${AVERAGE.format(bucket[kind.field])}${kind.unit}`
+      : buckets.length > 0 ? kind.summary(data[1].slice(0, -1)) : "";
+  }
+
+  const hooks = { setCursor: [describe], drawClear: [(plot) => shadeGaps(plot, buckets)] };
+  const plot = new uPlot({ ...options(kind), width: canvas.clientWidth, hooks }, [[], []], canvas);
+  pickRanges(plot, picked);
+  new ResizeObserver(() => plot.setSize({ width: canvas.clientWidth, height: HEIGHT })).observe(canvas);
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => plot.redraw());
+
+  return (activity) => {
+    buckets = activity.buckets;
+    const [from, until] = [activity.coverage.fromUnixMs, activity.coverage.untilUnixMs].map(Number);
+    const values = buckets.map((each) => Number(each[kind.field]));
+    // The last value is repeated at the end of the period, so that its step has a width.
+    plot.setData([[...buckets.map((each) => Number(each.fromUnixMs)), until], [...values, values.at(-1)]]);
+    describe(plot);
+    const highest = buckets[values.indexOf(Math.max(...values))];
+    const when = values.some(Boolean) ? `, highest on ${briefMoment(highest.fromUnixMs)}` : "";
+    canvas.ariaLabel = `${kind.title}, ${fromUntil(from, until)}: ${kind.summary(values)}${when}`;
+  };
+}
+
+function options(kind) {
+  const axis = { stroke: colour("--faint"), font: "12px system-ui, sans-serif", ticks: { show: false } };
+  const label = (time) => (timeOfDay(time) === "00:00" ? day(time) : timeOfDay(time));
+  const paths = uPlot.paths.stepped({ align: 1 });
+  return {
+    height: HEIGHT,
+    ms: 1,
+    padding: [8, 14, 0, 0],
+    legend: { show: false },
+    cursor: { y: false, points: { show: false }, sync: { key: "activity" }, drag: { setScale: false } },
+    scales: { y: { range: (_plot, _least, most) => [0, most > 0 ? most * 1.05 : 1] } },
+    axes: [
+      { ...axis, size: 24, space: 70, grid: { show: false }, values: (_plot, times) => times.map(label) },
+      { ...axis, size: 42, grid: { stroke: colour("--line"), width: 1 }, values: (_plot, all) => all.map(COMPACT.format) },
+    ],
+    series: [{}, { stroke: colour(kind.colour), fill: colour(kind.colour, "33"), width: 1.5, paths, points: { show: false } }],
+  };
+}
+
+/** Shades the intervals whose history is incomplete. */
+function shadeGaps(plot, buckets) {
+  const whole = buckets.findLastIndex((each) => !each.complete) + 1;
+  if (!whole) return;
+  const { left, top, height } = plot.bbox;
+  plot.ctx.save();
+  plot.ctx.fillStyle = colour("--faint", "26")();
+  plot.ctx.fillRect(left, top, plot.valToPos(plot.data[0][whole], "x", true) - left, height);
+  plot.ctx.restore();
+}
+
+const CLICK_PX = 12; // A shorter drag counts as a click, which picks this many pixels on either side.
+
+function pickRanges(plot, picked) {
+  let start = null;
+  const at = (event) => Math.max(0, Math.min(plot.over.clientWidth, event.clientX - plot.over.getBoundingClientRect().left));
+  plot.over.addEventListener("mousedown", (event) => (start = event.button === 0 ? at(event) : null));
+  addEventListener("mouseup", (event) => {
+    if (start === null || !plot.data[0].length) return;
+    const [left, right] = [Math.min(start, at(event)), Math.max(start, at(event))];
+    const margin = right - left < CLICK_PX ? CLICK_PX : 0;
+    start = null;
+    picked({ from: Math.round(plot.posToVal(left - margin, "x")), until: Math.round(plot.posToVal(right + margin, "x")) });
+  });
+}

@@ -1,0 +1,15 @@
+// Builds the links between the console's pages.
+
+import { h, said } from "./dom.js";
+
+/** Returns the relative URL of a page. Fields without a value are left out. */
+export function pageUrl(page, fields = {}) {
+  const query = new URLSearchParams(Object.entries(fields).filter(([, value]) => value));
+  return query.size ? `${page}?${query}` : page;
+}
+
+export const lockLink = (name) => h("a", { href: pageUrl("lock", { name }), class: "name" }, said(name));
+
+/** Returns a link to the timeline of an owner. `period` has the URL fields of the period to show. */
+export const ownerLink = (owner, period = {}) =>
+  owner ? h("a", { href: pageUrl("timeline", { by: "owner", owner, ...period }) }, said(owner)) : "an unnamed owner";

@@ -1,0 +1,107 @@
+// The list of current locks with its search form. The overview shows its first rows, and the Locks page all of them.
+
+import { search } from "./api.js";
+import { byId, cell, h, joined, put, said } from "./dom.js";
+import { isBound, node } from "./frame.js";
+import { loadHistory } from "./history.js";
+import { lockLink, pageUrl } from "./links.js";
+import { isFreeze, modeOf } from "./modes.js";
+import { briefMoment, clock, count, duration, moment, plural } from "./times.js";
+
+const ORDERS = { name: "ORDER_NAME", owner: "ORDER_OWNER", age: "ORDER_AGE", waiters: "ORDER_WAITERS" };
+
+/** Searches the current locks. `wanted` has the fields of the search form, which are also those of the address. */
+export function findLocks({ prefix, owner, mode, session, awaited, group, sort = "" }, limit, after = "") {
+  const query = { prefix, owner, mode, sessionId: session, onlyAwaited: Boolean(awaited), group: Boolean(group) };
+  const order = { order: ORDERS[sort.replace("-", "")], reverse: sort.startsWith("-") };
+  return search({ ...query, ...order, limit, after }, node.prefixes[0]);
+}
+
+/** Loads one page of the list. If the search is for a name that is not in it, this also loads that name's history. */
+export async function loadLocks(wanted, limit, after) {
+  const found = await findLocks(wanted, limit, after);
+  const isMissing = wanted.prefix && !after && !found.rows.some((row) => row.name === wanted.prefix);
+  const history = isMissing ? await loadHistory(wanted.prefix, "", 1) : null;
+  return { ...found, wanted, latest: history?.entries[0] };
+}
+
+export function showLocks({ rows, wanted, latest }) {
+  const isSearched = ["prefix", "owner", "mode", "session", "awaited"].some((name) => wanted[name]);
+  put(byId("rows"), rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row))));
+  byId("table").hidden = !rows.length;
+  byId("none").hidden = rows.length > 0;
+  byId("none").textContent = isSearched ? "No held locks match this search." : "No locks are held.";
+  put(byId("past"), pastLinks(wanted, latest, rows));
+}
+
+/** Returns links to the past of what was searched for, since the list has only the locks that are in use now. */
+function pastLinks({ prefix, owner }, latest, rows) {
+  const lines = [];
+  if (latest) {
+    const when = Number(latest.beganUnixMs) ? ` on ${briefMoment(latest.beganUnixMs)}` : "";
+    const link = h("a", { href: pageUrl("lock", { name: prefix }) }, "See its history");
+    lines.push([lockLink(prefix), " was last requested by ", said(latest.owner || "someone"), `${when}. `, link]);
+  } else if (prefix && !rows.length) {
+    lines.push(["Open the page of the lock ", lockLink(prefix)]);
+  }
+  if (owner || prefix) {
+    const text = owner ? ["Past holds and waits of ", said(owner)] : ["Past holds and waits under ", said(prefix)];
+    lines.push(h("a", { href: pageUrl("timeline", { by: owner && "owner", owner, prefix }) }, text));
+  }
+  return lines.map((line) => h("li", {}, line));
+}
+
+const queue = (row) => row.waitersCount > 0 && h("span", { class: "badge waits" }, `${count(row.waitersCount)} waiting`);
+
+const heldFor = (holder) =>
+  cell("Held for", holder && h("span", { title: moment(holder.acquiredMs) }, duration(clock() - Number(holder.acquiredMs))));
+
+function mode({ holder, size, slotsHeld }) {
+  if (!holder) return null;
+  if (isFreeze(holder)) return h("span", { class: "badge frozen" }, "frozen");
+  const total = size || holder.slots;
+  return slotsHeld && total ? `${count(slotsHeld)} of ${plural(total, "slot", "slots")}` : modeOf(holder);
+}
+
+function lockRow(row) {
+  const { name, holder, holdersCount } = row;
+  const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
+  const asked = holder?.asked && [" ", h("span", { class: "badge waits" }, "asked")];
+  return h(
+    "tr",
+    { key: name },
+    h("th", { scope: "row" }, lockLink(name)),
+    cell("Held by", holder ? [said(holder.owner || "someone"), others, asked] : "no one"),
+    cell("Reason", holder?.reason ? said(holder.reason) : null),
+    heldFor(holder),
+    cell("Mode", mode(row)),
+    cell("Queue", queue(row)),
+  );
+}
+
+function groupRow(row, wanted) {
+  const link = h("a", { href: pageUrl("locks", { ...wanted, prefix: row.name }), class: "name" }, said(row.name), "…");
+  return h(
+    "tr",
+    { key: `group ${row.name}`, class: "group" },
+    h("th", { scope: "row" }, link, " ", h("span", { class: "badge" }, plural(row.locks, "lock", "locks"))),
+    cell("Held by", plural(row.holdersCount, "holder", "holders")),
+    cell("Reason"),
+    heldFor(row.holder),
+    cell("Mode"),
+    cell("Queue", queue(row)),
+  );
+}
+
+/** Returns the cluster's totals, or the prefixes of a user who may not see those. */
+export function summary() {
+  if (isBound()) {
+    const own = joined(node.prefixes.map((prefix) => said(prefix)));
+    return h("span", {}, "Your access token is restricted to names that begin with ", own);
+  }
+  const waiting = Number(node.waiters);
+  return [
+    h("span", {}, plural(node.heldLocks, "lock held", "locks held")),
+    h("span", { class: waiting ? "waits" : "" }, plural(waiting, "request waiting", "requests waiting")),
+  ];
+}

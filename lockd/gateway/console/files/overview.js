@@ -1,0 +1,87 @@
+// The console's front page: the activity of the last hours, who is waiting now, and a search of the current locks.
+
+import { take } from "./actions.js";
+import { Problem, scan } from "./api.js";
+import { activityCharts } from "./charts.js";
+import { byId, h, put, said } from "./dom.js";
+import { searchForm } from "./forms.js";
+import { live, may } from "./frame.js";
+import { lockLink, pageUrl } from "./links.js";
+import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
+import { isFreeze } from "./modes.js";
+import { periodPicker, showCoverage } from "./period.js";
+import { timelineOf } from "./spans.js";
+import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
+
+const ROWS = 10;
+const LINES = 3;
+const PAST_EVERY_MS = 60_000;
+
+// -- the present
+
+const wanted = searchForm(byId("search"), () => reloadPresent());
+
+const loadPresent = () => Promise.all([loadLocks(wanted(), ROWS), findLocks({ awaited: true, sort: "waiters" }, LINES)]);
+
+function showPresent([locks, awaited]) {
+  showLocks(locks);
+  put(byId("summary"), summary());
+  const all = h("a", { href: pageUrl("locks", locks.wanted) }, `See all ${count(locks.totalLocks)} locks`);
+  put(byId("more"), locks.next && all);
+  put(byId("awaited"), awaited.rows.length ? awaited.rows.map(waitLine) : quiet("No request is waiting."));
+  const queues = pageUrl("locks", { awaited: "on", sort: "waiters" });
+  put(byId("awaited-more"), awaited.next && h("a", { href: queues }, `All ${count(awaited.totalLocks)} queues`));
+  byId("take").hidden = !may("LOCK");
+}
+
+const quiet = (text) => h("li", { class: "faint" }, text);
+
+const line = (key, title, detail, figure) => h("li", { key }, h("div", {}, title, h("small", {}, detail)), figure);
+
+function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) {
+  const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
+  const by = holder ? [isFreeze(holder) ? "frozen by " : "held by ", said(holder.owner || "someone"), others] : "not held";
+  const longest = ` · longest wait ${duration(clock() - Number(awaitedSinceMs))}`;
+  return line(name, lockLink(name), [by, longest], h("span", { class: "badge waits" }, `${count(waitersCount)} waiting`));
+}
+
+// -- the past
+
+const period = periodPicker("12h", () => reloadPast());
+const drawCharts = activityCharts(byId("charts"), (range) => location.assign(pageUrl("timeline", range)));
+
+/** Loads the history. If that fails, the rest of the page still works, so the error is shown in its place. */
+async function loadPast(signal) {
+  try {
+    const activity = await scan("activity", period.query(), signal);
+    drawCharts(activity);
+    return { report: await scan("report", { ...period.query(), limit: LINES }, signal) };
+  } catch (problem) {
+    if (problem instanceof Problem && ![0, 401].includes(problem.status)) return { problem };
+    throw problem;
+  }
+}
+
+function showPast({ report, problem }) {
+  byId("report").href = pageUrl("report", period.fields());
+  if (problem) return put(byId("delays"), quiet(`The history is not available. ${problem.message}`));
+  showCoverage(report.coverage);
+  const lines = report.holders.map(delayLine);
+  put(byId("delays"), lines.length ? lines : quiet("No holder made anyone wait in this period."));
+  const failures = [
+    [report.totals.timeouts, "timeout", "timeouts"],
+    [report.totals.expiries, "expiry", "expiries"],
+    [report.totals.breaks, "break", "breaks"],
+  ];
+  byId("failures").textContent = failures.map((each) => plural(...each)).join(" · ");
+}
+
+function delayLine({ owner, causedWaitMs, worst }) {
+  const link = h("a", { href: timelineOf(worst) }, said(owner || "an unnamed owner"));
+  const held = ["held ", said(worst.name), ` for ${preciseDuration(worst.durationMs)} on ${briefMoment(worst.beganUnixMs)}`];
+  return line(owner, link, held, h("strong", { class: "figure" }, preciseDuration(causedWaitMs)));
+}
+
+const reloadPresent = live(loadPresent, showPresent);
+const reloadPast = live(loadPast, showPast, PAST_EVERY_MS, { ticks: false });
+byId("take").onclick = () => take(wanted().prefix, reloadPresent);

@@ -1,0 +1,93 @@
+// The period that a page describes. Its address has either `last`, such as 6h, or `from` and `until` in Unix ms.
+
+import { byId, h, put } from "./dom.js";
+import { fromAddress, setAddress } from "./forms.js";
+import { briefMoment } from "./times.js";
+
+const HOUR_MS = 3_600_000;
+export const LONGEST_MS = 31 * 24 * HOUR_MS;
+
+const RECENT = new Map([
+  ["15m", ["15 minutes", HOUR_MS / 4]],
+  ["1h", ["hour", HOUR_MS]],
+  ["6h", ["6 hours", 6 * HOUR_MS]],
+  ["12h", ["12 hours", 12 * HOUR_MS]],
+  ["24h", ["24 hours", 24 * HOUR_MS]],
+  ["7d", ["7 days", 7 * 24 * HOUR_MS]],
+  ["30d", ["30 days", 30 * 24 * HOUR_MS]],
+]);
+
+/** Formats a Unix time for a datetime-local input. */
+const inputValue = (unixMs) => new Date(unixMs - new Date(unixMs).getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
+
+const LATEST_MS = Date.UTC(9999, 0);
+
+/** Connects the page's period fields, and calls `changed` when the user picks another period. */
+export function periodPicker(standard, changed) {
+  const [choice, fromInput, untilInput] = ["period", "from", "until"].map(byId);
+  const options = [...RECENT].map(([value, [text]]) => h("option", { value }, `Last ${text}`));
+  choice.append(...options, h("option", { value: "" }, "Custom"));
+
+  /** Returns the period as fields of an address, for links to other pages. */
+  function fields() {
+    const [from, until] = ["from", "until"].map((name) => Math.round(Number(fromAddress(name))));
+    if (from > 0 && until > from && until < LATEST_MS) return { from, until };
+    return { last: RECENT.has(fromAddress("last")) ? fromAddress("last") : standard };
+  }
+
+  function draw() {
+    const { last = "", from, until } = fields();
+    choice.value = last;
+    for (const input of [fromInput, untilInput]) input.parentElement.hidden = Boolean(last);
+    if (!last) [fromInput.value, untilInput.value] = [from, until].map(inputValue);
+    untilInput.setCustomValidity("");
+  }
+
+  function set({ last, from, until }) {
+    setAddress({ last, from: Math.round(from), until: Math.round(until) });
+    draw();
+  }
+
+  choice.onchange = () => {
+    const length = RECENT.get(fields().last)?.[1];
+    if (choice.value) set({ last: choice.value });
+    else if (length) set({ from: Date.now() - length, until: Date.now() });
+    changed();
+  };
+  fromInput.onchange = untilInput.onchange = () => {
+    const [from, until] = [fromInput, untilInput].map((input) => new Date(input.value).getTime());
+    const isValid = from > 0 && until > from && until - from <= LONGEST_MS;
+    untilInput.setCustomValidity(isValid ? "" : "The end must be after the start, by at most 31 days.");
+    byId("period-error").textContent = untilInput.validationMessage;
+    if (!isValid) return;
+    setAddress({ last: "", from, until });
+    changed();
+  };
+  draw();
+  return {
+    fields,
+    set,
+    /** Returns the period as parameters of an API call. */
+    query() {
+      const { last, from, until } = fields();
+      return last ? { durationMs: RECENT.get(last)[1] } : { fromUnixMs: from, untilUnixMs: until };
+    },
+  };
+}
+
+/** Returns sentences that say which part of a period's history is missing, or "" if none is. */
+export function gapsIn({ complete, fromUnixMs, completeSinceUnixMs, keptSinceUnixMs }) {
+  if (complete) return "";
+  const [from, whole, kept] = [fromUnixMs, completeSinceUnixMs, keptSinceUnixMs].map(Number);
+  const parts = [];
+  if (kept > from) parts.push(`Nothing is kept from before ${briefMoment(kept)}.`);
+  if (whole > Math.max(from, kept)) parts.push(`Before ${briefMoment(whole)} it was thinned to a sample.`);
+  return [...parts, "Holds and waits are missing, so the figures are lower bounds."].join(" ");
+}
+
+/** Shows or hides the page's note about missing history. */
+export function showCoverage(coverage) {
+  const gaps = gapsIn(coverage);
+  byId("coverage").hidden = !gaps;
+  put(byId("coverage"), gaps && [h("strong", {}, "The history of this period is incomplete."), ` ${gaps}`]);
+}

@@ -1,0 +1,118 @@
+// The Quotas page, which shows how much of each quota is used, and the sizes of semaphores.
+
+import { setSize } from "./actions.js";
+import { ask, requestId } from "./api.js";
+import { byId, cell, gauge, h, put, said } from "./dom.js";
+import { pager } from "./forms.js";
+import { button, dialog, field, isBound, isOperator, live, may, node, tell } from "./frame.js";
+import { lockLink, pageUrl } from "./links.js";
+import { count } from "./times.js";
+
+const LIMITS = { holds: "Held locks", waiters: "Waiters", sessions: "Sessions" };
+const EVERY_MS = 5000;
+const ROWS = 50;
+
+function usage(used, most, isNearlyFull = false) {
+  const [text, kind] = !most ? ["blocked", "bad"] : used >= most ? ["used up", "bad"] : isNearlyFull ? ["nearly used up", "waits"] : [];
+  const badge = text && [" ", h("span", { class: `badge ${kind}` }, text)];
+  return [`${count(used)} of ${count(most)}`, badge, gauge(most ? used / most : 1, kind)];
+}
+
+// -- quotas
+
+const isSame = (one, other) => one.prefix === other.prefix && one.identity === other.identity;
+
+function showQuotas({ quotas }) {
+  put(byId("rows"), quotas.map(quotaRow));
+  byId("table").hidden = !quotas.length;
+  byId("none").hidden = quotas.length > 0;
+  byId("add").hidden = !isOperator();
+}
+
+function quotaRow(quota) {
+  const { prefix, identity } = quota;
+  const nearlyFull = node.quotas.find((each) => isSame(each, quota));
+  const subject = prefix ? h("a", { href: pageUrl("locks", { prefix }), class: "name" }, said(prefix)) : said(identity);
+  const limits = Object.entries(LIMITS).map(([name, label]) =>
+    cell(label, quota[name] ? usage(quota[name].used, quota[name].most, nearlyFull?.[name]) : h("span", { class: "faint" }, "no limit")),
+  );
+  const actions = [button("Change…", () => edit(quota)), button("Remove…", () => remove(quota), "danger")];
+  return h(
+    "tr",
+    { key: JSON.stringify([prefix, identity]) },
+    h("th", { scope: "row" }, subject, h("small", {}, prefix ? "prefix" : "identity")),
+    limits,
+    h("td", {}, isOperator() && h("div", { class: "actions" }, actions)),
+  );
+}
+
+/** Opens the dialog that changes a quota, or that adds one if `quota` is null. */
+function edit(quota) {
+  const kinds = [h("option", { value: "prefix" }, "names that begin with a prefix"), h("option", { value: "identity" }, "one identity")];
+  const subject = [
+    field("Applies to", h("select", { name: "kind" }, kinds)),
+    field("Prefix or identity", h("input", { name: "subject", required: true, maxlength: 512, spellcheck: "false" })),
+  ];
+  const limits = Object.entries(LIMITS)
+    .filter(([name]) => name !== "sessions" || !quota?.prefix)
+    .map(([name, label]) =>
+      field(label, h("input", { name, type: "number", min: 0, value: quota?.[name]?.most }), name === "sessions" && "Only for an identity."),
+    );
+  const hint = h("p", {}, "A limit that you leave empty stays as it is. A limit of 0 blocks all new requests.");
+  const title = quota ? ["Change the quota of ", said(quota.prefix || quota.identity)] : "Add a quota";
+  dialog(title, [!quota && subject, limits, hint], "Save", async ({ kind, subject, ...given }) => {
+    const which = quota ? { prefix: quota.prefix, identity: quota.identity } : { [kind]: subject };
+    const numbers = Object.entries(given).filter(([, value]) => value !== "");
+    await ask("POST", "quotas", { body: { ...which, ...Object.fromEntries(numbers), request: requestId() } });
+    tell("The quota was saved.");
+    reloadQuotas();
+  });
+}
+
+function remove({ prefix, identity }) {
+  const act = async () => {
+    await ask("DELETE", "quotas", { query: { prefix, identity } });
+    tell("The quota was removed.");
+    reloadQuotas();
+  };
+  const text = h("p", {}, "Its limits no longer apply to new requests.");
+  dialog(["Remove the quota of ", said(prefix || identity), "?"], text, "Remove", act, "danger");
+}
+
+// -- semaphores
+
+const pages = pager(() => reloadSizes());
+
+/** Loads a page of sizes. A user who is restricted to prefixes has to list each of them, so the pages are merged. */
+async function loadSizes() {
+  const query = (prefix) => ({ prefix, after: pages.cursor(), limit: ROWS });
+  const found = await Promise.all((isBound() ? node.prefixes : [""]).map((each) => ask("GET", "sizes", { query: query(each) })));
+  const byName = new Map(found.flatMap((page) => page.sizes).map((size) => [size.name, size]));
+  const sizes = [...byName.keys()].sort().slice(0, ROWS).map((name) => byName.get(name));
+  const hasMore = byName.size > ROWS || found.some((page) => page.next);
+  return { sizes, next: hasMore ? sizes.at(-1).name : "" };
+}
+
+function showSizes({ sizes, next }) {
+  put(byId("sizes"), sizes.map(sizeRow));
+  byId("sizes-table").hidden = !sizes.length;
+  byId("sizes-none").hidden = sizes.length > 0;
+  byId("set-size").hidden = !may("ADMIN");
+  pages.show(next);
+}
+
+function sizeRow({ name, size, held, waiters }) {
+  return h(
+    "tr",
+    { key: name },
+    h("th", { scope: "row" }, lockLink(name)),
+    cell("Slots held", `${count(held)} of ${count(size)}`, gauge(held / size)),
+    cell("Queue", waiters > 0 && h("span", { class: "badge waits" }, `${count(waiters)} waiting`)),
+    h("td", {}, may("ADMIN") && h("div", { class: "actions" }, button("Resize…", () => setSize(name, size, reloadSizes)))),
+  );
+}
+
+const reloadQuotas = live(() => ask("GET", "quotas"), showQuotas, EVERY_MS);
+const reloadSizes = live(loadSizes, showSizes, EVERY_MS);
+byId("add").onclick = () => edit(null);
+byId("set-size").onclick = () => setSize("", 0, reloadSizes);

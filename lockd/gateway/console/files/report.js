@@ -1,0 +1,135 @@
+// The contention report: who made others wait in a period, on which locks, and what went wrong.
+
+import { scan } from "./api.js";
+import { byId, cell, gauge, h, put, said } from "./dom.js";
+import { searchForm } from "./forms.js";
+import { button, live } from "./frame.js";
+import { lockLink, ownerLink, pageUrl } from "./links.js";
+import { periodPicker, showCoverage } from "./period.js";
+import { timelineOf } from "./spans.js";
+import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.js";
+
+const [ROWS, ROWS_MAX] = [10, 100];
+const EVERY_MS = 120_000;
+const TYPING_MS = 400;
+
+const form = byId("search");
+const period = periodPicker("24h", search);
+const wanted = searchForm(form, search, TYPING_MS);
+
+function search() {
+  byId("results").ariaBusy = "true";
+  reload();
+}
+
+const limit = () => (wanted().rows ? ROWS_MAX : ROWS);
+const load = (signal) => scan("report", { ...period.query(), prefix: wanted().prefix, limit: limit() }, signal);
+const timeline = (fields) => pageUrl("timeline", { prefix: wanted().prefix, ...period.fields(), ...fields });
+
+function show(report) {
+  const { coverage, totals } = report;
+  byId("results").hidden = false;
+  byId("results").ariaBusy = null;
+  byId("summary").textContent = fromUntil(Number(coverage.fromUnixMs), Number(coverage.untilUnixMs));
+  byId("timeline").href = timeline();
+  showCoverage(coverage);
+  put(byId("totals"), tiles(totals));
+  byId("none").hidden = ["waits", "expiries", "breaks"].some((name) => Number(totals[name]));
+  const most = (rows, field) => Number(rows[0]?.[field]);
+  table("holders", report.holders, totals.blockingOwners, (row) => holderRow(row, most(report.holders, "causedWaitMs")));
+  table("names", report.names, totals.contendedNames, (row) => contentionRow(row, most(report.names, "waitedMs"), nameLink));
+  table("patterns", report.patterns, null, (row) => contentionRow(row, most(report.patterns, "waitedMs"), patternLink));
+  for (const part of ["timeouts", "expiries", "breaks"]) table(part, report[part], totals[part], spanRow);
+  const unknown = Number(totals.unattributedMs);
+  byId("unattributed").textContent = unknown
+    ? `For ${preciseDuration(unknown)} of waiting no holder is known, for example during lock delays.`
+    : "";
+}
+
+function tiles(totals) {
+  const tile = (label, value, kind) => h("div", { class: `card ${kind ?? ""}` }, h("dt", {}, label), h("dd", {}, value));
+  const failures = (label, many) =>
+    Number(many) ? tile(label, h("a", { href: `#${label.toLowerCase()}-part` }, count(many)), "failed") : tile(label, "0");
+  return [
+    tile("Time waited", preciseDuration(totals.waitedMs), Number(totals.waitedMs) ? "waited" : ""),
+    tile("Waits", count(totals.waits)),
+    tile("Holds", count(totals.holds)),
+    failures("Timeouts", totals.timeouts),
+    failures("Expiries", totals.expiries),
+    failures("Breaks", totals.breaks),
+  ];
+}
+
+/** Fills one of the tables. `total` is the number of rows that exist, or null if that is unknown. */
+function table(id, rows, total, line) {
+  byId(`${id}-part`).hidden = !rows.length;
+  put(byId(id), rows.map(line));
+  const isCut = total === null ? rows.length === limit() : Number(total) > rows.length;
+  put(byId(`${id}-more`), isCut && [total !== null && `The first ${count(rows.length)} of ${count(total)}. `, more()]);
+}
+
+function more() {
+  if (limit() === ROWS_MAX) return h("a", { href: timeline() }, "See the rest on the timeline");
+  const showMore = () => {
+    form.elements.rows.value = ROWS_MAX;
+    form.requestSubmit();
+  };
+  return button(`Show up to ${ROWS_MAX}`, showMore, "quiet");
+}
+
+const ranked = (label, ms, most) =>
+  cell(label, h("span", { class: "ranked" }, h("b", {}, preciseDuration(ms)), gauge(ms / most, "waits")));
+
+const began = (span) => h("a", { href: timelineOf(span) }, briefMoment(span.beganUnixMs, true));
+
+function holderRow({ owner, causedWaitMs, holds, worst }, most) {
+  return h(
+    "tr",
+    { key: owner },
+    h("th", { scope: "row" }, ownerLink(owner, period.fields()), holds > 1 && h("small", {}, `in ${count(holds)} holds`)),
+    ranked("Others waited", causedWaitMs, most),
+    cell("Worst hold", lockLink(worst.name), worst.tree && " (tree)", worst.reason && h("small", {}, said(worst.reason))),
+    cell("Held for", preciseDuration(worst.durationMs), worst.endedUnixMs === "0" && " so far"),
+    cell("From", began(worst)),
+  );
+}
+
+function nameLink({ name, tree }) {
+  const href = timeline({ prefix: tree ? name : "", name: tree ? "" : name, by: "owner" });
+  return [h("a", { href, class: "name" }, said(name)), tree && " (tree)"];
+}
+
+function patternLink({ name, names }) {
+  // The timeline has no patterns. It comes close with the text before the first * and the longest text after one.
+  const [prefix, ...rest] = name.split("*");
+  const find = rest.reduce((one, other) => (other.length > one.length ? other : one), "");
+  const link = h("a", { href: timeline({ prefix: prefix || wanted().prefix, find }), class: "name" }, said(name));
+  return [link, h("small", {}, plural(names, "lock", "locks"))];
+}
+
+function contentionRow(row, most, link) {
+  return h(
+    "tr",
+    { key: `${row.tree} ${row.name}` },
+    h("th", { scope: "row" }, link(row)),
+    ranked("Time waited", row.waitedMs, most),
+    cell("Waits", count(row.waits)),
+    cell("Longest wait", preciseDuration(row.longestWaitMs)),
+    cell("Timeouts", row.timeouts > 0 && count(row.timeouts)),
+  );
+}
+
+function spanRow(span) {
+  const why = span.end === "EVENT_BROKEN" ? [said(span.by || "someone"), span.why && [": ", said(span.why)]] : span.reason && said(span.reason);
+  return h(
+    "tr",
+    {},
+    h("th", { scope: "row" }, ownerLink(span.owner, period.fields())),
+    cell("Lock", lockLink(span.name)),
+    cell(span.end === "EVENT_BROKEN" ? "Broken by" : "Reason", why || null),
+    cell(span.kind === "SPAN_WAIT" ? "Waited" : "Held for", preciseDuration(span.durationMs)),
+    cell("From", began(span)),
+  );
+}
+
+const reload = live(load, show, EVERY_MS, { ticks: false });

@@ -1,0 +1,146 @@
+"""Tests the overview, the report and the timeline on a made-up night, in which one job delayed many others."""
+
+import re
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+from playwright.sync_api import Locator, Page, Route, expect
+
+from tests.gateway.console.browsing import ODD_NAMES, Nodes, fits
+from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED, HOUR_MS, Night
+
+
+def details(page: Page) -> Locator:
+    return page.get_by_role("region", name="Details")
+
+
+def period_after(page: Page, address: str) -> tuple[int, int]:
+    """Waits until the timeline has left this address and loaded its new period, and returns the start and length."""
+    expect(page).not_to_have_url(address)
+    expect(page.locator("#chart")).not_to_have_attribute("aria-busy", "true")
+    fields = dict(parse_qsl(urlsplit(page.url).query))
+    return int(fields["from"]), int(fields["until"]) - int(fields["from"])
+
+
+def open_the_incident(page: Page, night: Night) -> int:
+    """Opens one hour of the culprit's lock with a row for each owner, and returns when that hour starts."""
+    start = night.from_unix_ms + night.culprit_began_ms - HOUR_MS // 6
+    page.goto(f"/ui/timeline?by=owner&name={CULPRIT_LOCK}&from={start}&until={start + HOUR_MS}")
+    expect(page.get_by_role("link", name=DELAYED)).to_be_visible()
+    return start
+
+
+def test_the_culprit_is_the_first_row_of_the_report(page: Page, night: Night) -> None:
+    page.goto("/")
+    expect(page.locator("#delays li").first).to_contain_text(CULPRIT)
+    expect(page.get_by_role("img", name="Waiting requests")).to_have_accessible_name(re.compile("highest on"))
+    page.get_by_role("link", name="Full report").click()
+    first = page.get_by_role("table").first.get_by_role("row").nth(1)
+    expect(first.get_by_role("rowheader")).to_have_text(CULPRIT)
+    expect(first).to_contain_text(re.compile(rf"{CULPRIT_LOCK}rebuild the order index40\smin"))
+    expect(page.locator("#names th").first).to_have_text(CULPRIT_LOCK)
+    timeouts = [each for each in night.requests if each.granted_ms is None]
+    expect(page.locator("#timeouts tr")).to_have_count(min(10, len(timeouts)))
+    expect(page.locator("#coverage")).to_be_hidden()
+    first.get_by_role("link").last.click()
+    expect(details(page).get_by_role("heading").first).to_have_text(f"{CULPRIT} held {CULPRIT_LOCK} for 40 min")
+
+
+def test_the_culprit_is_two_clicks_from_the_name_of_a_delayed_job(page: Page) -> None:
+    page.goto("/")
+    page.get_by_label("Held by").fill("invoices")
+    page.get_by_role("link", name="Past holds and waits of invoices").click()
+    page.get_by_role("button", name=f"{DELAYED} waited for {CULPRIT_LOCK}").click()
+    expect(details(page).get_by_role("listitem").first).to_contain_text(CULPRIT)
+    page.reload()  # The address has the filter and the selection.
+    expect(details(page).get_by_role("listitem").first).to_contain_text(CULPRIT)
+    expect(page.locator(".bar[aria-current]")).to_have_accessible_name(re.compile(f"{DELAYED} waited"))
+
+
+def test_the_timeline_works_with_the_keyboard(page: Page, night: Night) -> None:
+    start, focused = open_the_incident(page, night), page.locator(":focus")
+    page.get_by_role("button", name="Later").focus()
+    for key, name in (
+        ("Tab", "Show all locks"),
+        ("Tab", f"{DELAYED} waited"),
+        ("ArrowRight", f"{DELAYED} held"),
+        ("Home", f"{DELAYED} waited"),
+        ("ArrowUp", f"{CULPRIT} held"),
+        ("ArrowDown", f"{DELAYED} waited"),
+    ):
+        page.keyboard.press(key)
+        expect(focused).to_have_accessible_name(re.compile(f"^{name}"))
+    page.keyboard.press("Enter")
+    expect(details(page)).to_contain_text(CULPRIT)
+    expect(page.locator(".bar.blamed").first).to_have_accessible_name(re.compile(f"^{CULPRIT} held"))
+    page.keyboard.press("Tab")
+    expect(focused).to_have_text("Close")
+    page.keyboard.press("Escape")
+    expect(details(page)).to_be_hidden()
+    for key, length in (("+", HOUR_MS // 2), ("-", HOUR_MS), ("Shift+ArrowRight", HOUR_MS)):
+        address = page.url
+        page.keyboard.press(key)
+        moved_to, new_length = period_after(page, address)
+        assert new_length == length
+        expect(focused).to_have_accessible_name(re.compile(f"^{DELAYED} waited"))
+    assert moved_to == pytest.approx(start + HOUR_MS / 4, abs=HOUR_MS / 100)
+
+
+def test_dragging_pans_the_bars_and_zooms_the_axis(page: Page, night: Night) -> None:
+    start = open_the_incident(page, night)
+    axis = page.locator("#axis").bounding_box()
+    assert axis
+
+    def drag(first: float, last: float, below: float) -> tuple[int, int]:
+        address = page.url
+        page.mouse.move(axis["x"] + first * axis["width"], axis["y"] + below)
+        page.mouse.down()
+        page.mouse.move(axis["x"] + last * axis["width"], axis["y"] + below, steps=2)
+        page.mouse.up()
+        return period_after(page, address)
+
+    assert drag(0.25, 0.5, axis["height"] + 15) == pytest.approx((start - HOUR_MS / 4, HOUR_MS), abs=10_000)
+    expect(details(page)).to_be_hidden()
+    assert drag(0.5, 0.75, 10) == pytest.approx((start + HOUR_MS / 4, HOUR_MS / 4), abs=20_000)
+
+
+def test_a_click_on_a_chart_opens_that_time(page: Page, night: Night) -> None:
+    page.goto("/ui/?last=6h")
+    expect(page.get_by_text("in total")).to_be_visible()
+    address = page.url
+    page.locator(".u-over").first.click()
+    start, length = period_after(page, address)
+    assert start < night.until_unix_ms - 3 * HOUR_MS + length / 2 < start + 2 * length < night.until_unix_ms
+
+
+def test_each_page_says_when_the_history_was_thinned(page: Page, night: Night) -> None:
+    def thinned(route: Route) -> None:
+        found = route.fetch().json()
+        since = {"completeSinceMs": "1", "completeSinceUnixMs": str(night.until_unix_ms - HOUR_MS)}
+        route.fulfill(json=found | since | {"coverage": found.get("coverage", {}) | since | {"complete": False}})
+
+    page.route(re.compile(r"/v1/(report|timeline|history)\?"), thinned)
+    for path in ("", "report", f"timeline?name={CULPRIT_LOCK}", f"lock?name={CULPRIT_LOCK}"):
+        page.goto(f"/ui/{path}")
+        expect(page.get_by_text("was thinned")).to_be_visible()
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_names_stay_text_in_the_history(page: Page, node: Nodes) -> None:
+    names = [f"odd/{name[:500]}" for name in ODD_NAMES]
+    for name in names:
+        token = node.post("lock", name=name, owner=name[:200], reason=name)["token"]
+        assert node.post("lock", name=name, owner=name[:199], reason=name, waitMs=1)["outcome"] == "TIMED_OUT"
+        node.post("unlock", token=token, force=True, owner=name[:200], reason=name)
+    page.set_viewport_size({"width": 390, "height": 844})
+    page.goto("/ui/report?prefix=odd/")
+    expect(page.locator("#breaks td:nth-child(2)")).to_have_text(names[::-1])
+    assert fits(page)
+    expect(page.locator("main img")).to_have_count(0)
+    page.goto("/ui/timeline?prefix=odd/")
+    for name in (names[0], names[-1]):
+        page.get_by_role("button", name=f"waited for {name}").press("Enter")
+        expect(details(page).get_by_role("heading").first).to_contain_text(name)
+        expect(details(page).get_by_role("listitem")).to_contain_text(name)
+        assert fits(page)
+        expect(page.locator("main img")).to_have_count(0)

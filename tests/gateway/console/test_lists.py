@@ -1,0 +1,73 @@
+"""Tests searching, sorting and grouping in the console's lists, and the pages of sessions and quotas."""
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from lockd_client import LockdClient
+from tests.gateway.console.browsing import Nodes, row
+from tests.support.night import CULPRIT, CULPRIT_LOCK
+
+pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
+
+
+def test_locks_are_grouped_sorted_and_found_by_part_of_an_owner(page: Page, node: Nodes) -> None:
+    for name, owner in (("in/a/1", "zoe@host1:1"), ("in/a/2", "ada@host1:4711"), ("in/b", "bob@host2:2")):
+        node.post("lock", name=name, owner=owner, reason=f"needs {name}")
+    names = page.locator("#rows th a")
+    page.goto("/ui/locks?prefix=in/")
+    expect(row(page, "in/b")).to_contain_text("needs in/b")
+    page.get_by_role("button", name="Held by").click()
+    expect(names).to_have_text(["in/a/2", "in/b", "in/a/1"])
+    page.get_by_role("button", name="Held by").click()
+    expect(page.get_by_role("columnheader", name="Held by")).to_have_attribute("aria-sort", "descending")
+    page.get_by_label("Group by prefix").check()
+    expect(row(page, "in/a/…")).to_contain_text("2 locks")
+    page.get_by_role("link", name="in/a/…").click()
+    expect(names).to_have_text(["in/a/1", "in/a/2"])
+    page.get_by_label("Held by").fill("ada@host1")
+    expect(names).to_have_text(["in/a/2"])
+
+
+def test_a_list_that_is_cut_short_links_to_the_rest(page: Page, node: Nodes) -> None:
+    node.post("lock", wants=[{"name": f"many/{number:02}"} for number in range(60)])
+    page.goto("/ui/?prefix=many/")
+    page.get_by_role("link", name="See all 60 locks").click()
+    expect(page.get_by_text("Page 1 of 2")).to_be_visible()
+    page.get_by_role("button", name="Next").click()
+    expect(page.locator("#rows th")).to_have_text([f"many/{number}" for number in range(50, 60)])
+
+
+def test_a_free_lock_links_to_its_history(page: Page) -> None:
+    page.goto("/")
+    page.get_by_label("Name begins with").fill(CULPRIT_LOCK)
+    page.get_by_role("link", name="See its history").click()
+    expect(page.get_by_text("This lock is free.")).to_be_visible()
+    expect(page.get_by_role("row", name=CULPRIT)).to_contain_text("40 min")
+
+
+def test_a_session_links_to_its_locks(page: Page, node: Nodes) -> None:
+    sessions = [node.post("sessions", ttlMs=600_000, owner=owner)["sessionId"] for owner in ("ada@one:1", "bob@two:2")]
+    for session in sessions:
+        node.post("lock", name=f"of/{session}", sessionId=session)
+    page.goto("/ui/sessions")
+    page.get_by_label("Owner").fill("@two")
+    expect(page.get_by_role("rowheader")).to_have_text(["bob@two:2"])
+    page.get_by_role("link", name="1 lock").click()
+    expect(page.get_by_role("rowheader")).to_have_text([f"of/{sessions[1]}"])
+
+
+def test_a_quota_is_added_used_up_and_removed(page: Page, client: LockdClient) -> None:
+    page.goto("/ui/quotas")
+    page.get_by_role("button", name="Add a quota").click()
+    page.get_by_label("Prefix or identity").fill("limited/")
+    page.get_by_label("Held locks").fill("1")
+    page.get_by_role("button", name="Save").click()
+    expect(row(page, "limited/")).to_contain_text("0 of 1")
+    client.Lock("limited/a")
+    page.reload()
+    expect(row(page, "limited/")).to_contain_text("1 of 1 used up")
+    expect(page.get_by_role("link", name="Problem: Quotas 1 used up")).to_be_visible()
+    row(page, "limited/").get_by_role("button", name="Remove").click()
+    page.get_by_role("button", name="Remove", exact=True).click()
+    expect(row(page, "limited/")).to_have_count(0)
+    assert client.Lock("limited/b")
