@@ -27,13 +27,16 @@ class NewFile(NamedTuple):
     mode: int = 0o600
 
 
-def read_private(path: Path) -> tuple[bytes, tuple[str, ...]]:
+def read_private(path: Path, *, may_be_public: bool = False) -> tuple[bytes, tuple[str, ...]]:
     """Returns a file's content, with a warning if its group has access to it.
 
-    Raises NotPrivate if every user may read or write it, and OSError if it cannot be read.
+    Raises NotPrivate if every user may read or write it, and OSError if it cannot be read. With `may_be_public`, a file
+    that every user may only read causes a warning instead.
     """
     with path.open("rb") as file:
         mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
+        if may_be_public and mode & _OTHERS == stat.S_IROTH:
+            return file.read(), (f"{path} is readable by all users (mode {mode:04o})",)
         if mode & _OTHERS:
             raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {permission_hint(path)}")
         warnings = (f"{path} is accessible to its group (mode {mode:04o})",) if mode & _GROUP else ()

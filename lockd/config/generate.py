@@ -92,11 +92,11 @@ class ClusterCertificates:
             partial(check_certificates, config, self._source) for config in self._configs.values()
         ]
         peer_secret = self._peer_secret_file()
+        first = next(iter(self._configs.values()))
         if peer_secret is not None:
-            checks.append(partial(read_secret, peer_secret, self._source))
-        auth = next(iter(self._configs.values())).auth
-        if auth is not None:
-            checks.append(partial(read_tokens, auth, self._source))
+            checks.append(partial(read_secret, peer_secret, first, self._source))
+        if first.auth is not None:
+            checks.append(partial(read_tokens, first.auth, self._source))
         for check in checks:
             try:
                 check()

@@ -101,7 +101,8 @@ def inspect_config(flags: Flags, hosts: HostLookups) -> tuple[Config, tuple[str,
     config = resolve(cluster, flags, os.environ, hosts.is_local)
     warnings = config.warnings + _loopback_warnings(config, hosts) + check_certificates(config, cluster.source)
     if cluster.peer_secret_file is not None:
-        warnings += read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)[1]
+        path = resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file")
+        warnings += read_secret(path, config, cluster.source)[1]
     if config.auth is not None:
         warnings += read_tokens(config.auth, cluster.source)[1]
     return config, warnings
@@ -332,5 +333,5 @@ def _peer_secret(cluster: ClusterFile, config: Config, environ: Mapping[str, str
     if cluster.peer_secret is not None:
         return checked_secret(cluster.peer_secret.encode(), "peer_secret", cluster.source), ()
     if cluster.peer_secret_file is not None:
-        return read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)
+        return read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), config, cluster.source)
     return users_secret(_user_dir(environ, "XDG_STATE_HOME", ".local/state", "peer_secret_file")), ()

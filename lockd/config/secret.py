@@ -9,7 +9,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from lockd.config.values import ConfigError
+from lockd.config.values import Config, ConfigError
 from lockd.private_files import NewFile, NotPrivate, read_private, write_new
 from lockd_client._config import files
 
@@ -33,13 +33,13 @@ def checked_secret(text: bytes, field: str, source: str) -> bytes:
     return secret
 
 
-def read_file(path: Path, field: str, source: str) -> tuple[bytes, tuple[str, ...]]:
+def read_file(path: Path, field: str, source: str, *, may_be_public: bool = False) -> tuple[bytes, tuple[str, ...]]:
     """Returns the content of a private file, and any warnings about its permissions.
 
-    Raises ConfigError if it cannot be read, or if all users have access to it.
+    Raises ConfigError if it cannot be read, or if all users have access to it and `may_be_public` is false.
     """
     try:
-        content, warnings = read_private(path)
+        content, warnings = read_private(path, may_be_public=may_be_public)
     except NotPrivate as error:
         raise ConfigError(field, str(error), source) from error
     except OSError as error:
@@ -47,12 +47,15 @@ def read_file(path: Path, field: str, source: str) -> tuple[bytes, tuple[str, ..
     return content, tuple(f"{field}: {warning}" for warning in warnings)
 
 
-def read_secret(path: Path, source: str) -> tuple[bytes, tuple[str, ...]]:
+def read_secret(path: Path, config: Config, source: str) -> tuple[bytes, tuple[str, ...]]:
     """Returns the peer secret in a file, and any warnings.
 
-    Raises ConfigError if it is unreadable, public or too short.
+    Raises ConfigError if it is unreadable, public or too short. An insecure cluster without TLS and authentication
+    accepts a file that all users can read, because they can already administer it through its client port. Docker
+    Compose needs this, since it mounts the file with the owner that it has on the host.
     """
-    text, warnings = read_file(path, FIELD, source)
+    is_open = config.insecure and config.tls is None and config.auth is None
+    text, warnings = read_file(path, FIELD, source, may_be_public=is_open)
     return checked_secret(text, FIELD, source), warnings
 
 

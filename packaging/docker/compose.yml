@@ -1,10 +1,11 @@
-# Three nodes on one machine, for development:
-#   (umask 077; head -c 32 /dev/urandom | base64 > packaging/docker/peer.secret)
-#   docker compose --file packaging/docker/compose.yml up --build --wait
+# Three nodes on one machine, for development. Run these commands in this directory:
+#   head -c 32 /dev/urandom | base64 > peer.secret
+#   chmod 644 peer.secret cluster.yml
+#   docker compose up --build --wait
 #   lockd status
+# Compose mounts both files with the owner and mode that they have on the host, and the nodes run as user 10001.
 # If you stop the leader, as with `docker compose stop lockd2`, it transfers leadership first.
 x-node: &node
-  image: lockd
   build: {context: ../.., dockerfile: packaging/docker/Dockerfile}
   configs: [{source: cluster, target: /etc/lockd/cluster.yml}]
   secrets: [{source: peer, target: peer.secret}]

@@ -11,8 +11,10 @@ class Lockd < Formula
   depends_on "python@3.12"
 
   def install
-    venv = virtualenv_create(libexec, "python3.12", without_pip: false)
-    pip = [libexec/"bin/python", "-m", "pip", "install", "--require-hashes", "--no-build-isolation"]
+    venv = virtualenv_create(libexec, "python3.12", system_site_packages: false)
+    # The virtual environment has no pip, so Homebrew's pip installs into it.
+    pip = ["python3.12", "-m", "pip", "--python=#{libexec}/bin/python", "install", "--require-hashes",
+           "--no-build-isolation"]
     system(*pip, "--requirement", "requirements/build.txt")
     system(*pip, "--use-pep517", "--requirement", "requirements/run.txt")
     venv.pip_install_and_link buildpath, build_isolation: false

@@ -1,10 +1,16 @@
 # Three nodes, each with its own volume. Kubernetes may evict only one at a time.
 #
-# To create the certificates, the admin token and the peer secret, copy the cluster.yml below into a directory and run:
+# Build the image from packaging/docker/Dockerfile, push it to your registry, and put its name in `image` below. Then
+# copy this file to an empty directory, and run these commands there:
+#   sed -n '/^  cluster.yml:/,/^---/s/^    //p' lockd.yml > cluster.yml
 #   lockd certs init --cluster cluster.yml
-#   kubectl create secret generic lockd --from-file=ca.crt --from-file=peer.secret \
-#     --from-file=admin.token $(for n in 1 2 3; do echo --from-file=node-$n.crt --from-file=node-$n.key; done)
+#   kubectl create secret generic lockd --from-file=secrets/ca.crt --from-file=secrets/peer.secret \
+#     --from-file=secrets/admin.token \
+#     --from-file=secrets/node-1.crt --from-file=secrets/node-2.crt --from-file=secrets/node-3.crt \
+#     --from-file=secrets/node-1.key --from-file=secrets/node-2.key --from-file=secrets/node-3.key
 #   kubectl apply --filename lockd.yml
+# The paths in cluster.yml are relative to it, so they work both there and in the pods. Keep secrets/ca.key, which
+# renews the certificates and is not uploaded.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: lockd}
@@ -15,14 +21,14 @@ data:
       - {id: 2, host: lockd-1.lockd, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
       - {id: 3, host: lockd-2.lockd, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
     data_dir: /var/lib/lockd
-    peer_secret_file: /etc/lockd/secrets/peer.secret
+    peer_secret_file: secrets/peer.secret
     tls:
-      ca: /etc/lockd/secrets/ca.crt
-      cert: /etc/lockd/secrets/node-{id}.crt
-      key: /etc/lockd/secrets/node-{id}.key
+      ca: secrets/ca.crt
+      cert: secrets/node-{id}.crt
+      key: secrets/node-{id}.key
     auth:
       tokens:
-        - {name: admin, role: admin, file: /etc/lockd/secrets/admin.token}
+        - {name: admin, role: admin, file: secrets/admin.token}
 ---
 apiVersion: v1
 kind: Service

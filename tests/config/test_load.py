@@ -158,12 +158,12 @@ def test_the_secret_is_not_in_the_repr(tmp_path: Path) -> None:
     assert "sixteen" not in repr(config) + repr(parse(OPEN, "x"))
 
 
-def with_secret(folder: Path, text: str, mode: int) -> Flags:
+def with_secret(folder: Path, text: str, mode: int, settings: str = "") -> Flags:
     secret = folder / "secret"
     secret.write_text(text)
     secret.chmod(mode)
     cluster = folder / "cluster.yml"
-    cluster.write_text(LOCAL + "peer_secret_file: secret\n")
+    cluster.write_text(LOCAL + "peer_secret_file: secret\n" + settings)
     return Flags(cluster=cluster, id=1)
 
 
@@ -187,6 +187,26 @@ def test_a_secret_file_that_will_not_do(tmp_path: Path, text: str, mode: int, me
 def test_a_secret_file_open_to_its_group_is_warned_of(tmp_path: Path) -> None:
     (warning,) = load(with_secret(tmp_path, "0123456789abcdef", 0o640), HOME).warnings
     assert "is accessible to its group (mode 0640)" in warning
+
+
+def test_an_insecure_cluster_warns_of_a_secret_file_that_all_users_can_read(tmp_path: Path) -> None:
+    config = load(with_secret(tmp_path, "0123456789abcdef", 0o644, "insecure: true\n"), HOME)
+    assert config.peer_secret == b"0123456789abcdef"
+    assert any("is readable by all users (mode 0644)" in warning for warning in config.warnings)
+
+
+@pytest.mark.parametrize(
+    ("mode", "settings"),
+    [
+        (0o666, ""),
+        (0o644, f"auth: {{tokens: [{{name: admin, role: admin, sha256: {'a' * 64}}}]}}\n"),
+        (0o644, "tls: {ca: ca.crt, cert: node.crt, key: node.key}\n"),
+    ],
+    ids=["writable", "auth", "tls"],
+)
+def test_insecure_allows_no_other_public_secret_file(tmp_path: Path, mode: int, settings: str) -> None:
+    with pytest.raises(ConfigError, match="peer_secret_file: .* is accessible to all users"):
+        load(with_secret(tmp_path, "0123456789abcdef", mode, "insecure: true\n" + settings), HOME)
 
 
 def test_a_secret_file_that_is_not_there(tmp_path: Path) -> None:
