@@ -1,4 +1,19 @@
-"""The clients in packaging/clients, each as a program that takes a command a line."""
+"""Builds the clients in packaging/clients as their READMEs say, and runs their programs.
+
+Each client has a program named `trial`, which reads one command from each line of its input and prints the answer. An
+error is printed by its name, or as `Refused REASON`. The program also prints `lost` whenever it loses a lock.
+
+    open ENDPOINTS TIMEOUT CA_FILE TOKEN   Replaces the client, and prints `opened`. A dash stands for no value.
+    close                                  Closes the client, and prints `closed`.
+    lock NAME TTL WAIT [SLOTS TAKE]        Prints `held TOKEN`. WAIT is a number of seconds, or `for-ever`.
+    release NAME                           Prints `released`.
+    slots NAME                             Prints the numbers of the slots that are held.
+    spin NAME                              Checks the lock in a busy loop until it is lost.
+    block NAME WAY                         Holds the lock in a block, leaves the block in this way, and prints `left`.
+    many PREFIX COUNT                      Takes and releases this many locks concurrently, and prints `done`.
+    wait NAME                              Starts to wait for the lock in the background.
+    interrupt                              Interrupts that wait, and prints `interrupted`.
+"""
 
 import os
 import queue
@@ -15,18 +30,15 @@ from tests.conventions.sources import ROOT
 from tests.support.eventually import stretched
 
 CLIENTS = ROOT / "packaging" / "clients"
-GO_PACKAGES = Path("/usr/share/gocode")  # Debian's
-JARS = Path("/usr/share/java")
-NAMED_JARS = (
-    *(f"grpc-{part}" for part in ("api", "context", "core", "netty", "protobuf", "protobuf-lite", "stub")),
-    *("guava", "perfmark-api", "perfmark-impl", "protobuf"),
-)
-QUICK = "-XX:TieredStopAtLevel=1"  # what runs for seconds is not worth the second compiler
+GO_PACKAGES = Path("/usr/share/gocode")  # Debian installs Go libraries here.
+MAVEN_REPOSITORY = Path("/usr/share/maven-repo")
+QUICK = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # These options save CPU time in a short-lived JVM.
 ANSWER_WITHIN_S = 60.0
+ENDED = "(the program has ended)"
 
 
 class Missing(Exception):
-    """The message names what a client needs and is not there."""
+    """A program or library that a client needs is not installed. The message names it."""
 
 
 def _need(condition: object, what: str) -> None:
@@ -34,72 +46,107 @@ def _need(condition: object, what: str) -> None:
         raise Missing(what)
 
 
-def _run(*command: str, folder: Path, **environment: str) -> None:
+def _run(*command: str | Path, folder: Path, **environment: str) -> str:
     done = subprocess.run(command, cwd=folder, env={**os.environ, **environment}, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 @dataclass(frozen=True)
 class Client:
-    """The commands of its two programs."""
+    """The commands that run a client's programs, and the ways in which its language can leave a block."""
 
     trial: list[str]
     sample: list[str]
+    example: list[str]
+    ways_out: tuple[str, ...]
 
 
-def node(_into: Path) -> Client:
+def _write_example(language: str, file: Path, endpoint: str) -> None:
+    """Writes the code in a client's README to a file, with `endpoint` in place of each node's address."""
+    (code,) = re.findall(r"^```\w+\n(.*?)^```$", (CLIENTS / language / "README.md").read_text(), re.M | re.S)
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(re.sub(r"db\d:2080", endpoint, code))
+
+
+def node(into: Path, endpoint: str) -> Client:
+    """The example imports the packed archive, so it fails if package.json leaves out a file."""
     folder = CLIENTS / "node"
     _need(shutil.which("node") and shutil.which("npm"), "Node and npm")
     if not (folder / "node_modules" / "@grpc").exists():
         _run("npm", "ci", "--no-audit", "--no-fund", folder=folder)
-    return Client(["node", str(folder / "trial.js")], ["node", str(folder / "sample.js")])
+    archive = _run("npm", "pack", "--offline", "--pack-destination", into, folder=folder).split()[-1]
+    installed = into / "node_modules" / "lockd-client"
+    installed.mkdir(parents=True)
+    _run("tar", "--extract", "--strip-components=1", "--file", into / archive, folder=installed)
+    (installed / "node_modules").symlink_to(folder / "node_modules")
+    _write_example("node", into / "example.mjs", endpoint)
+    files = (folder / "trial.js", folder / "sample.js", into / "example.mjs")
+    trial, sample, example = (["node", str(file)] for file in files)
+    return Client(trial, sample, example, ("return", "throw", "reject", "dispose"))
 
 
-def go(into: Path) -> Client:
-    packages = GO_PACKAGES / "src" / "google.golang.org" / "grpc"
-    _need(shutil.which("go") and shutil.which("protoc-gen-go-grpc") and packages.exists(), "Debian's Go with gRPC")
-    source = into / "src" / "lockd"
-    shutil.copytree(CLIENTS / "go", source)
-    _run("./generate", str(ROOT / "lockd" / "proto"), folder=source)
-    path = f"{into}{os.pathsep}{GO_PACKAGES}"
+def build_go(source: Path, into: Path, *packages: str) -> Path:
+    """Builds packages of the Go client in `source`, which is `into`/src/lockd, and returns their directory."""
+    grpc = GO_PACKAGES / "src" / "google.golang.org" / "grpc"
+    _need(shutil.which("go") and grpc.exists(), "Debian's Go with gRPC")
     built = into / "bin"
     built.mkdir()
-    _run("go", "build", "-o", str(built), "./trial", "./sample", folder=source, GOPATH=path, GO111MODULE="off")
-    return Client([str(built / "trial")], [str(built / "sample")])
+    paths = {"GOPATH": f"{into}{os.pathsep}{GO_PACKAGES}", "GO111MODULE": "off"}
+    _run("go", "build", "-ldflags=-s -w", "-o", built, *packages, folder=source, **paths)
+    return built
 
 
-def ruby(into: Path) -> Client:
-    _need(shutil.which("grpc_tools_ruby_protoc"), "Debian's Ruby with gRPC")
-    source = into / "ruby"
-    shutil.copytree(CLIENTS / "ruby", source)
-    _run("./generate", str(ROOT / "lockd" / "proto"), folder=source)
-    ruby = ["ruby", "-I", str(source / "lib")]
-    return Client([*ruby, str(source / "trial.rb")], [*ruby, str(source / "sample.rb")])
+def go(into: Path, endpoint: str) -> Client:
+    source = shutil.copytree(CLIENTS / "go", into / "src" / "lockd")
+    _write_example("go", source / "example" / "main.go", endpoint)
+    built = build_go(source, into, "./trial", "./sample", "./example")
+    trial, sample, example = ([str(built / name)] for name in ("trial", "sample", "example"))
+    return Client(trial, sample, example, ("return", "error", "panic", "goexit", "cancel"))
 
 
-def java(into: Path) -> Client:
-    jars = [JARS / f"{name}.jar" for name in NAMED_JARS]
-    jars += [jar for jar in JARS.glob("netty-*.jar") if not re.search(r"-[\d.]+(Final)?$|-all", jar.stem)]
-    _need(shutil.which("javac") and shutil.which("grpc_java_plugin"), "Debian's Java with its gRPC plugin")
-    _need(all(jar.exists() for jar in jars), "Debian's libgrpc-java")
-    source = into / "java"
-    shutil.copytree(CLIENTS / "java", source)
-    _run("./generate", str(ROOT / "lockd" / "proto"), folder=source)
-    path = os.pathsep.join([*map(str, jars), str(into / "classes")])
-    files = [str(file) for part in ("generated", "src") for file in (source / part).rglob("*.java")]
-    compiler = ["javac", QUICK.replace("-XX", "-J-XX"), "-nowarn", "-cp", path, "-d", str(into / "classes")]
-    _run(*compiler, *files, str(source / "Trial.java"), str(source / "Sample.java"), folder=source)
-    java = ["java", QUICK, "-cp", path]
-    return Client([*java, "Trial"], [*java, "Sample"])
+def ruby(into: Path, endpoint: str) -> Client:
+    """All three programs use the installed gem."""
+    _need(shutil.which("gem") and shutil.which("grpc_tools_ruby_protoc"), "Debian's Ruby with gRPC")
+    source, gems = shutil.copytree(CLIENTS / "ruby", into / "ruby"), str(into / "gems")
+    _run("gem", "build", "--output", "built.gem", folder=source)
+    _run("gem", "install", "--local", "--no-document", "built.gem", folder=source, GEM_HOME=gems)
+    _write_example("ruby", source / "example.rb", endpoint)
+    ruby = ["env", f"GEM_HOME={gems}", "ruby"]
+    trial, sample, example = ([*ruby, str(source / f"{name}.rb")] for name in ("trial", "sample", "example"))
+    return Client(trial, sample, example, ("next", "return", "break", "throw", "raise", "timeout", "kill"))
 
 
-LANGUAGES: dict[str, Callable[[Path], Client]] = {"node": node, "go": go, "ruby": ruby, "java": java}
-"""By its folder: what makes a client ready in an empty folder."""
+def java(into: Path, endpoint: str) -> Client:
+    """Maven builds the client, and the programs run with the class path that pom.xml gives."""
+    needed = ("io/grpc/grpc-netty", *(f"org/codehaus/mojo/{name}-maven-plugin" for name in ("exec", "build-helper")))
+    _need(all(map(shutil.which, ("javac", "mvn", "protoc"))), "Debian's Java with Maven and protoc")
+    _need(all((MAVEN_REPOSITORY / path).exists() for path in needed), "Debian's libgrpc-java with the Maven plugins")
+    source = shutil.copytree(CLIENTS / "java", into / "java", ignore=shutil.ignore_patterns("target"))
+    _run("./generate", ROOT / "lockd" / "proto", folder=source)
+    maven = ("mvn", "--quiet", "--batch-mode", "--offline", f"-Dmaven.repo.local={MAVEN_REPOSITORY}", "-Pdebian")
+    print_path = ("exec:exec", "-Dexec.args=-XshowSettings:properties -classpath %classpath -version")
+    _run(*maven, "compile", *print_path, "-Dexec.outputFile=settings", folder=source, MAVEN_OPTS=" ".join(QUICK))
+    listed = re.search(r"java\.class\.path = (.*?)\n +java\.", (source / "settings").read_text(), re.S)
+    assert listed
+    path = os.pathsep.join([*listed[1].split(), str(source)])
+    _write_example("java", source / "Example.java", endpoint)
+    programs = ("Trial", "Sample", "Example")
+    compiler = ("javac", *(f"-J{option}" for option in QUICK), "--release", "11", "-proc:none", "-cp", path)
+    _run(*compiler, *(f"{name}.java" for name in programs), folder=source)
+    # Debian's Netty needs this library for TLS, and looks for it under another name.
+    shutil.copy(next(Path("/usr/lib").glob("*/jni/libnetty-tcnative.so")), into / "libnetty_tcnative.so")
+    trial, sample, example = (["java", *QUICK, f"-Djava.library.path={into}", "-cp", path, name] for name in programs)
+    return Client(trial, sample, example, ("return", "throw", "interrupt"))
+
+
+LANGUAGES: dict[str, Callable[[Path, str], Client]] = {"node": node, "go": go, "ruby": ruby, "java": java}
+"""Each function builds a client in an empty directory. Its README's example will connect to the given endpoint."""
 
 
 @dataclass
 class Program:
-    """One process. `timeout`: seconds for each of its calls. To be left: that ends it."""
+    """Runs a `trial` program until the `with` block ends. `timeout` is the timeout of its calls, in seconds."""
 
     command: list[str]
     endpoints: list[str]
@@ -122,6 +169,7 @@ class Program:
         assert self.process.stdout is not None
         for line in self.process.stdout:
             self._lines.put(line.strip())
+        self._lines.put(ENDED)
 
     def tell(self, command: str) -> None:
         assert self.process.stdin is not None
@@ -129,9 +177,15 @@ class Program:
         self.process.stdin.flush()
 
     def says(self) -> str:
-        """Its next line."""
+        """Returns the program's next line."""
         return self._lines.get(timeout=stretched(ANSWER_WITHIN_S))
 
     def ask(self, command: str) -> str:
         self.tell(command)
         return self.says()
+
+    def open(self, *endpoints: str, timeout: float = 60.0, ca_file: Path | str = "-", token: str = "-") -> None:
+        """Replaces the program's client, and discards whatever the previous one has printed."""
+        self.tell(f"open {','.join(endpoints)} {timeout} {ca_file} {token}")
+        while (line := self.says()) != "opened":
+            assert not line.startswith(("Refused", ENDED)), line

@@ -1,9 +1,14 @@
-"""The clients in other languages, against a real node, and against one that loses answers."""
+"""The conformance scenarios, which run against each of the clients in Go, Node, Ruby and Java.
+
+They are all in this file so that one test process builds each client once.
+"""
 
 import os
 import re
 import subprocess
+import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import grpc
 import pytest
@@ -11,8 +16,9 @@ import pytest
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.other_languages.programs import LANGUAGES, Client, Missing, Program
+from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
+from tests.support.eventually import eventually, stretched
 
 pytestmark = pytest.mark.external
 
@@ -22,9 +28,9 @@ LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)
 
 
 @pytest.fixture(scope="module", params=LANGUAGES)
-def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Client:
+def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, secured: Cluster) -> Client:
     try:
-        return LANGUAGES[request.param](tmp_path_factory.mktemp(request.param))
+        return LANGUAGES[request.param](tmp_path_factory.mktemp(request.param), secured.nodes[1].endpoint)
     except Missing as missing:
         pytest.skip(f"{missing} is not installed")
 
@@ -38,6 +44,40 @@ def command(client: Client) -> list[str]:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with running(tmp_path_factory.mktemp("cluster"), size=1) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running(tmp_path_factory.mktemp("secured"), size=1, tls="none") as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def shared_program(client: Client) -> Iterator[Program]:
+    with Program(client.trial, [NOWHERE]) as program:
+        yield program
+
+
+@pytest.fixture
+def program(shared_program: Program, cluster: Cluster) -> Iterator[Program]:
+    """Yields a running program with a new client of the real node."""
+    shared_program.open(*cluster.endpoints())
+    yield shared_program
+    shared_program.open(NOWHERE)
+
+
+@pytest.fixture
+def fake(program: Program) -> Iterator[FakeNode]:
+    """Yields a fake node, and connects the program to it."""
+    with FakeNode() as node:
+        program.open(node.endpoint)
+        yield node
+
+
+@pytest.fixture
+def name(request: pytest.FixtureRequest) -> str:
+    """Returns a lock name that no other test uses."""
+    return str(request.node.name)
 
 
 def token_of(answer: str) -> int:
@@ -105,3 +145,177 @@ def test_an_unknown_outcome_is_called_so_and_undone(command: list[str]) -> None:
         eventually(lambda: "job" not in node.holds, WITHIN_S)
         asked = {call.request.id for call in node.calls(lockd_pb2.LockRequest)}
         assert {call.request.id for call in node.calls(lockd_pb2.CancelRequest)} == asked
+
+
+# ---- blocks, and closing the client
+
+
+def test_every_way_out_of_a_block_releases_the_lock(
+    client: Client, program: Program, cluster: Cluster, name: str
+) -> None:
+    with cluster.client() as python:
+        for way in (*client.ways_out, "release"):
+            assert program.ask(f"block {name}/{way} {way}") == "left", way
+            assert not python.is_locked(f"{name}/{way}"), way
+            assert python.history(f"{name}/{way}").entries, way
+
+
+def test_closing_the_client_signals_the_loss_of_its_locks(program: Program, cluster: Cluster, name: str) -> None:
+    """The lock stays held until its lease ends, because the work under it may not have stopped yet."""
+    token = token_of(program.ask(f"lock {name} 3600 0"))
+    assert {program.ask("close"), program.says()} == {"closed", "lost"}
+    assert program.ask(f"release {name}") == "LockLost"
+    assert program.ask("lock another 30 0") == "Unavailable"
+    with cluster.client() as python:
+        assert python.check_token(name, token).is_current
+
+
+def test_a_block_whose_client_is_closed_ends_with_the_loss(program: Program, name: str) -> None:
+    assert program.ask(f"block {name} close") == "LockLost"
+
+
+def test_an_interrupted_wait_leaves_the_queue(program: Program, cluster: Cluster, name: str) -> None:
+    with cluster.client() as python, python.lock(name):
+        program.tell(f"wait {name}")
+        eventually(lambda: list(python.waiters(name)), WITHIN_S)
+        assert program.ask("interrupt") == "interrupted"
+        eventually(lambda: not list(python.waiters(name)), WITHIN_S)
+
+
+# ---- TLS and access tokens
+
+
+def test_the_code_in_the_readme_runs_with_tls_and_a_token(client: Client, secured: Cluster) -> None:
+    credentials = {"LOCKD_CACERT": str(secured.secured.authority.ca), "LOCKD_TOKEN": secured.secured.secret("admin")}
+    done = subprocess.run(client.example, env=os.environ | credentials, capture_output=True, text=True, timeout=300)
+    expected = r"writing the report with fencing token \d+\ntraining on GPUs \[ ?0,? 1 ?\]\n"
+    assert re.fullmatch(expected, done.stdout), done.stdout + done.stderr
+    assert done.returncode == 0
+
+
+def test_an_access_token_decides_what_may_be_locked(program: Program, secured: Cluster) -> None:
+    ca_file = secured.secured.authority.ca
+    program.open(*secured.endpoints(), ca_file=ca_file, token=secured.secured.secret("ci"))
+    token_of(program.ask("lock ci/job 30 0"))
+    assert program.ask("lock production/job 30 0") == "Refused PERMISSION_DENIED"
+    assert program.ask("release ci/job") == "released"
+    for token in ("-", "lockd_wrong"):
+        program.open(*secured.endpoints(), ca_file=ca_file, token=token)
+        assert program.ask("lock ci/job 30 0") == "Refused UNAUTHENTICATED"
+
+
+def test_a_node_with_a_certificate_of_another_ca_is_not_used(
+    program: Program, secured: Cluster, tmp_path: Path
+) -> None:
+    other = CertificateAuthority(tmp_path, "another")
+    program.open(*secured.endpoints(), timeout=0.5, ca_file=other.ca, token=secured.secured.secret("admin"))
+    assert program.ask("lock job 30 0") == "Unavailable"
+
+
+def test_an_unusable_ca_file_is_rejected_at_once(program: Program, tmp_path: Path) -> None:
+    (tmp_path / "text").write_text("This is not a certificate.")
+    for file in ("text", "missing"):
+        assert program.ask(f"open {NOWHERE} 1 {tmp_path / file} -") == "Refused INVALID_ARGUMENT"
+
+
+# ---- semaphores
+
+
+def test_bad_arguments_are_rejected_before_anything_is_sent(program: Program, fake: FakeNode) -> None:
+    for arguments in ("job 30 0 -1 1", "job 30 0 4097 1", "job 30 0 4 -1", "job -1 0", f"{'x' * 9000} 30 0"):
+        assert program.ask(f"lock {arguments}") == "Refused INVALID_ARGUMENT", arguments[:20]
+    assert not fake.seen
+
+
+# ---- the stream
+
+
+def test_concurrent_calls_share_one_stream_in_messages_that_any_node_accepts(program: Program, fake: FakeNode) -> None:
+    assert program.ask(f"many {'x' * 500} 60") == "done"
+    kinds = [operation.WhichOneof("what") for message in fake.messages for operation in message.operations]
+    assert (kinds.count("lock"), kinds.count("unlock"), len(fake.peers_of_streams)) == (60, 60, 1)
+    assert max(message.ByteSize() for message in fake.messages) <= 16 * 1024
+
+
+def test_a_wait_continues_under_its_id_when_the_stream_breaks(program: Program, fake: FakeNode) -> None:
+    first = token_of(program.ask("lock job 3600 0"))
+    program.tell("lock job 3600 for-ever")
+    eventually(lambda: fake.state.waiters, WITHIN_S)
+    fake.break_streams()
+    eventually(lambda: len(fake.calls(lockd_pb2.LockRequest)) > 2, WITHIN_S)
+    fake.lose(first)
+    assert token_of(program.says()) > first
+    assert len({call.request.id for call in fake.calls(lockd_pb2.LockRequest)[1:]}) == 1
+
+
+def test_a_silent_node_is_left_for_another(program: Program) -> None:
+    with FakeNode() as one, FakeNode(2, state=one.state) as two:
+        one.before = two.before
+        one.before.append(one.hang)  # Whichever node gets the request never answers it.
+        program.open(one.endpoint, two.endpoint)
+        token_of(program.ask("lock job 30 0"))
+        assert one.calls(lockd_pb2.LockRequest)[0].request.id == two.calls(lockd_pb2.LockRequest)[0].request.id
+
+
+def test_a_node_that_reports_an_unknown_outcome_is_asked_again(program: Program, fake: FakeNode) -> None:
+    fake.after.append(Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN"))
+    assert token_of(program.ask("lock job 30 0")) == fake.holds["job"].token
+    assert len({call.request.id for call in fake.calls(lockd_pb2.LockRequest)}) == 1
+
+
+def test_many_calls_back_off_together_while_there_is_no_leader(program: Program) -> None:
+    """Without a shared back-off, each of the calls would try several times."""
+    with FakeNode(leader_id=0) as node:
+        program.open(node.endpoint, timeout=1.0)
+        assert program.ask("many job 100") == "Unavailable"
+        assert 0 < len(node.peers_of_streams) < 100
+        assert not node.calls(lockd_pb2.LockRequest)
+
+
+# ---- leases
+
+
+def test_a_lock_is_renewed_across_broken_streams(program: Program, fake: FakeNode) -> None:
+    token_of(program.ask(f"lock job {round(stretched(2))} 0"))
+    fake.after.append(LOST_ANSWER)
+    eventually(lambda: len(fake.calls(lockd_pb2.RenewRequest)) >= 4, WITHIN_S)
+    assert program.ask("release job") == "released"
+
+
+@pytest.mark.parametrize("fault", ["silent", "broken"])
+def test_a_renewal_without_an_answer_does_not_extend_the_lease(program: Program, fake: FakeNode, fault: str) -> None:
+    token_of(program.ask("lock job 1 for-ever"))
+    fake.after.extend([fake.hang if fault == "silent" else LOST_ANSWER] * 200)
+    assert program.says() == "lost"
+    fake.after.clear()
+    fake.resume()
+    assert program.ask("release job") == "LockLost"
+
+
+def test_a_grant_that_arrives_after_its_lease_is_not_used(program: Program, fake: FakeNode) -> None:
+    fake.after.append(fake.hang)
+    program.tell("lock job 1 for-ever")
+    eventually(lambda: fake.holds and not fake.after, WITHIN_S)
+    late, expired = fake.holds["job"].token, time.monotonic() + 1
+    fake.lose(late)
+    eventually(lambda: time.monotonic() > expired, WITHIN_S)
+    fake.resume()
+    assert token_of(program.says()) > late
+
+
+def test_a_grant_after_a_long_wait_is_renewed_and_kept(program: Program, fake: FakeNode) -> None:
+    """The allowance for clock drift is 2 % of the wait, so a long wait leaves nothing of the lease, as here."""
+    fake.lease_remaining_ms = 1
+    assert token_of(program.ask("lock job 30 for-ever")) == 1
+    assert fake.calls(lockd_pb2.RenewRequest)
+    assert not fake.calls(lockd_pb2.CancelRequest)
+
+
+def test_frequent_checks_do_not_speed_up_the_lease_clock(program: Program, fake: FakeNode) -> None:
+    """A lease of one second lasts at least 0.93 s by the client's rules. A busy machine can only make it longer."""
+    assert program.ask("many warm-up 1") == "done"
+    began = time.monotonic()
+    token_of(program.ask("lock job 1 for-ever"))
+    fake.before.extend([fake.hang] * 200)
+    assert program.ask("spin job") == "lost"
+    assert time.monotonic() - began > 0.92

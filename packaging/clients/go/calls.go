@@ -2,231 +2,156 @@ package lockd
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
+	"crypto/rand"
 	"fmt"
-	"math/rand"
+	"math/big"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	"lockd/lockdpb"
 )
 
 const (
-	attemptTime = 2500 * time.Millisecond // that a node has for an answer, at most
-	clockFresh  = time.Minute
+	attemptTime = 2500 * time.Millisecond // A node may be silent for this long. Each retry allows this much more.
+	minPause    = 100 * time.Millisecond
+	maxPause    = 5 * time.Second
+	stableAfter = 10 * time.Second // A stream that lasts this long resets the back-off.
+	notAfterMs  = 240_000          // A new request id is accepted for this long.
 )
-
-// These are the client's errors. If a node gave a reason, the error is wrapped in a *Refused.
-var (
-	ErrHeld        = errors.New("others hold the lock")
-	ErrLost        = errors.New("the lock was lost: somebody else may have it")
-	ErrUnavailable = errors.New("no node answered, or none reached a leader; nothing was changed")
-	ErrUnknown     = errors.New("nobody knows whether the call was carried out")
-)
-
-// Refused reports that a node rejected a call. Nothing changed.
-type Refused struct {
-	Reason  string // lockd's word, such as PERMISSION_DENIED
-	Message string
-}
-
-func (r *Refused) Error() string { return r.Reason + ": " + r.Message }
-
-var (
-	// These reasons mean that nothing changed, and that the call can be retried on another node.
-	undone = map[string]bool{"NO_LEADER": true, "STOPPING": true, "RECONNECT": true}
-	// These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
-	final = map[string]bool{"TOO_OLD": true, "ANSWERED": true, "WITHDRAWN": true, "CANCELLED": true,
-		"INVALID_ARGUMENT": true, "ID_REUSED": true}
-	repeated = map[codes.Code]bool{codes.Unavailable: true, codes.DeadlineExceeded: true, codes.Canceled: true,
-		codes.Aborted: true}
-)
-
-type node struct {
-	address string
-	conn    *grpc.ClientConn
-	locks   lockdpb.LockServiceClient
-	cluster lockdpb.ClusterServiceClient
-}
 
 // calls sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once.
 type calls struct {
-	nodes   []*node
-	token   string
-	timeout time.Duration
+	open      context.Context // carries the access token, and is done once the client is closed
+	endpoints []string
+	options   []grpc.DialOption
+	timeout   time.Duration
 
-	mu      sync.Mutex
-	place   int
-	clockMs uint64 // the cluster's, while the present node answers
-	seen    time.Duration
+	mu       sync.Mutex
+	stream   *stream
+	place    int     // the index of the next endpoint to try
+	failures int     // the number of streams in a row that ended before the current one
+	jitter   float64 // scales the pause after the current stream
 }
 
-func dial(endpoints []string, token string, security *tls.Config, timeout time.Duration) (*calls, error) {
-	transport := grpc.WithInsecure()
-	if security != nil {
-		transport = grpc.WithTransportCredentials(credentials.NewTLS(security))
+// do retries a call until it gets a result, and also returns when the successful attempt was sent. The timeout starts
+// again if the call is interrupted while it is queued for a lock.
+func (c *calls) do(ctx context.Context, timeout time.Duration, operation func(attempt uint32) *lockdpb.Operation) (
+	*lockdpb.Result, time.Duration, error) {
+	end, attempt, isInDoubt := now()+timeout, uint32(0), false
+	for allowed := attemptTime; ; allowed += attemptTime {
+		s := c.connect(ctx, end)
+		patience := clamp((end-now())/2, minPause, allowed)
+		failed := unanswered("the client is closed", false)
+		if s != nil {
+			failed = s.awaitReady(ctx, patience)
+		}
+		if failed == nil {
+			attempt++
+			sent := now()
+			message := operation(attempt)
+			result, wasQueued, err := s.exchange(ctx, message, patience, end)
+			if err == nil {
+				return result, sent, nil
+			}
+			if failed = err; wasQueued {
+				end = now() + timeout
+			}
+			isInDoubt = isInDoubt || failed.isInDoubt && message.GetStatus() == nil
+		}
+		switch {
+		case final[failed.Reason], !failed.canRetry && !isInDoubt:
+			return nil, 0, &Refused{failed.Reason, failed.Message}
+		case failed.canRetry && s != nil && ctx.Err() == nil && now() < end:
+			continue
+		case isInDoubt:
+			return nil, 0, fmt.Errorf("%w (%s)", ErrUnknown, failed.Message)
+		case ctx.Err() != nil:
+			return nil, 0, ctx.Err()
+		case s == nil:
+			return nil, 0, fmt.Errorf("%w (%s)", ErrUnavailable, failed.Message)
+		}
+		return nil, 0, fmt.Errorf("%w (%s: %s)", ErrUnavailable, s.address, failed.Message)
 	}
-	alive := grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second})
-	c := &calls{token: token, timeout: timeout}
-	for _, address := range endpoints {
-		conn, err := grpc.Dial(address, transport, alive, grpc.WithNoProxy())
+}
+
+// request returns a new request id.
+func (c *calls) request(ctx context.Context) (*lockdpb.RequestId, error) {
+	clockMs, isFresh := uint64(0), false
+	c.mu.Lock()
+	if c.stream != nil {
+		clockMs, isFresh = c.stream.clock()
+	}
+	c.mu.Unlock()
+	if !isFresh {
+		result, _, err := c.do(ctx, c.timeout, statusOperation)
 		if err != nil {
-			c.close()
 			return nil, err
 		}
-		c.nodes = append(c.nodes, &node{address, conn, lockdpb.NewLockServiceClient(conn),
-			lockdpb.NewClusterServiceClient(conn)})
+		clockMs = result.GetStatus().GetClockMs()
 	}
-	return c, nil
+	id := make([]byte, 16)
+	_, err := rand.Read(id)
+	return &lockdpb.RequestId{Id: id, NotAfterMs: clockMs + notAfterMs}, err
 }
 
-func (c *calls) close() {
-	for _, node := range c.nodes {
-		node.conn.Close()
+// connect returns the current stream, or opens one to the next node after the back-off. It returns nil if the client is
+// closed or ctx is done.
+func (c *calls) connect(ctx context.Context, end time.Duration) *stream {
+	for ctx.Err() == nil && c.open.Err() == nil {
+		s, pause := c.streamOrPause(end)
+		if pause <= 0 || now() >= end {
+			return s
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		case <-c.open.Done():
+		}
 	}
+	return nil
 }
 
-// reach finds a node that responds and knows a leader, and reads the cluster clock from it.
-func (c *calls) reach(ctx context.Context, end time.Duration) (*node, uint64, error) {
-	for tries := 1; ; tries++ {
-		c.mu.Lock()
-		node, clockMs, seen := c.nodes[c.place], c.clockMs, c.seen
-		c.mu.Unlock()
-		if clockMs != 0 && now()-seen < clockFresh {
-			return node, clockMs, nil
-		}
-		attempt, cancel := context.WithTimeout(c.signed(ctx), share(end))
-		var trailer metadata.MD
-		answer, err := node.cluster.Status(attempt, &lockdpb.StatusRequest{}, grpc.Trailer(&trailer))
-		cancel()
-		if err == nil && answer.LeaderId != 0 {
-			c.mu.Lock()
-			if c.nodes[c.place] == node {
-				c.clockMs, c.seen = answer.ClockMs+1, now() // never 0, which is none
-			}
-			c.mu.Unlock()
-			return node, answer.ClockMs, nil
-		}
-		if ctx.Err() != nil {
-			return nil, 0, ctx.Err()
-		}
-		if err != nil && !repeated[status.Code(err)] {
-			return nil, 0, refusal(err, trailer)
-		}
-		c.leave(node)
-		if now() >= end {
-			return nil, 0, fmt.Errorf("%w (%s: %v)", ErrUnavailable, node.address, err)
-		}
-		c.rest(tries)
-	}
-}
-
-type ask func(ctx context.Context, locks lockdpb.LockServiceClient, attempt uint32, trailer grpc.CallOption) error
-
-// do retries a call until it gets a response, and returns when that attempt was sent. If waits is set, the call may
-// wait for a lock until ctx is done.
-func (c *calls) do(ctx context.Context, waits bool, timeout time.Duration, ask ask) (time.Duration, error) {
-	end, inDoubt := now()+timeout, false
-	failed := func(err error) error {
-		if inDoubt {
-			return fmt.Errorf("%w (%v)", ErrUnknown, err)
-		}
-		return err
-	}
-	for attempt := uint32(1); ; attempt++ {
-		node, _, err := c.reach(ctx, end)
-		if err != nil {
-			return 0, failed(err)
-		}
-		sent, within, cancel := now(), c.signed(ctx), func() {}
-		if !waits {
-			within, cancel = context.WithTimeout(within, share(end))
-		}
-		var trailer metadata.MD
-		err = ask(within, node.locks, attempt, grpc.Trailer(&trailer))
-		cancel()
-		if err == nil {
-			return sent, nil
-		}
-		reason := reasonOf(trailer)
-		if final[reason] {
-			return 0, refusal(err, trailer)
-		}
-		if !repeated[status.Code(err)] {
-			return 0, failed(refusal(err, trailer))
-		}
-		inDoubt = inDoubt || !undone[reason]
-		if ctx.Err() != nil {
-			return 0, failed(ctx.Err())
-		}
-		c.leave(node)
-		if now()-sent > attemptTime && waits { // it had been waiting for its lock
-			end = now() + timeout
-		}
-		if now() >= end {
-			if inDoubt {
-				return 0, failed(err)
-			}
-			return 0, fmt.Errorf("%w (%s: %v)", ErrUnavailable, node.address, err)
-		}
-		c.rest(int(attempt))
-	}
-}
-
-// rest pauses after all nodes have been tried.
-func (c *calls) rest(tries int) {
-	if tries%len(c.nodes) == 0 {
-		time.Sleep(time.Duration(100+rand.Intn(200)) * time.Millisecond)
-	}
-}
-
-// share returns one attempt's share of the remaining time, so that a hung node leaves time to try another.
-func share(end time.Duration) time.Duration {
-	part := (end - now()) / 2
-	if part > attemptTime {
-		return attemptTime
-	}
-	if part < 100*time.Millisecond {
-		return 100 * time.Millisecond
-	}
-	return part
-}
-
-// leave switches to the next node, unless another call has already done so.
-func (c *calls) leave(node *node) {
+// streamOrPause returns the stream to use, or an ended stream and the time to wait before it is replaced. There is a
+// pause whenever all nodes have failed. It doubles each time, but is at most a quarter of the time that is left until
+// end. All calls share the pause, so the rate of new connections does not grow with the number of locks.
+func (c *calls) streamOrPause(end time.Duration) (*stream, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.nodes[c.place] == node {
-		c.place, c.clockMs = (c.place+1)%len(c.nodes), 0
+	if s := c.stream; s != nil {
+		if !s.hasEnded() {
+			return s, 0
+		}
+		failures := c.failures + 1
+		if s.endedAt-s.opened > stableAfter {
+			failures = 1
+		}
+		if failures%len(c.endpoints) == 0 {
+			backOff := maxPause
+			if rounds := failures / len(c.endpoints); rounds < 6 {
+				backOff = minPause << rounds
+			}
+			pause := time.Duration(c.jitter * float64(clamp((end-s.endedAt)/4, minPause, backOff)))
+			if left := s.endedAt + pause - now(); left > 0 {
+				return s, left
+			}
+		}
+		c.failures = failures
 	}
+	c.stream = openStream(c.open, c.endpoints[c.place], c.options)
+	c.place, c.jitter = (c.place+1)%len(c.endpoints), jitter()
+	return c.stream, 0
 }
 
-func (c *calls) signed(ctx context.Context) context.Context {
-	if c.token == "" {
-		return ctx
-	}
-	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.token)
-}
+// jitter returns a random factor from 0.5 to 1.
+func jitter() float64 { return 0.5 + float64(random(1000))/2000 }
 
-func reasonOf(trailer metadata.MD) string {
-	if found := trailer.Get("lockd-reason"); len(found) > 0 {
-		return found[0]
+// random returns a number below n. Before Go 1.20, math/rand would give every process the same numbers.
+func random(n int) int {
+	number, err := rand.Int(rand.Reader, big.NewInt(int64(n)))
+	if err != nil {
+		return 0
 	}
-	return ""
-}
-
-func refusal(err error, trailer metadata.MD) error {
-	reason := reasonOf(trailer)
-	if reason == "" {
-		reason = status.Code(err).String()
-	}
-	return &Refused{Reason: reason, Message: status.Convert(err).Message()}
+	return int(number.Int64())
 }

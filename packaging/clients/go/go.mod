@@ -3,6 +3,6 @@ module lockd
 go 1.19
 
 require (
-	google.golang.org/grpc v1.33.3
-	google.golang.org/protobuf v1.28.1
+	github.com/golang/protobuf v1.5.3
+	google.golang.org/grpc v1.56.3
 )

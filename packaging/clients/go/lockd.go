@@ -3,68 +3,130 @@ package lockd
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
-	"sync"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 
 	"lockd/lockdpb"
 )
 
 const (
-	notAfterMs = 240_000 // for so long a new request id is accepted
 	undoWithin = 5 * time.Minute
-	longestNap = time.Second // a timer does not count what the machine sleeps
+	maxSlots   = 4096
+	maxText    = 8192 // Nodes usually have lower limits for each field.
 )
 
 // Config holds the nodes' addresses and the caller's credentials. The zero value connects to 127.0.0.1:2080.
 type Config struct {
 	Endpoints []string      // all nodes, as HOST:PORT
 	Token     string        // the access token, if the cluster requires one
-	TLS       *tls.Config   // nil disables TLS
-	Timeout   time.Duration // of one call, with all its attempts; 0: 10 s
+	TLS       *tls.Config   // turns on TLS with these settings, such as a client certificate
+	Timeout   time.Duration // the timeout of a call, including retries; the default is 10 s
+	CAFile    string        // turns on TLS with this CA certificate file (PEM)
 }
 
 // Client is safe for use by many goroutines.
 type Client struct {
-	calls  *calls
-	closed context.Context
-	close  context.CancelFunc
+	calls *calls
+	close context.CancelFunc
 }
 
 // Open returns a client, which connects on its first call.
 func Open(config Config) (*Client, error) {
-	if len(config.Endpoints) == 0 {
-		config.Endpoints = []string{"127.0.0.1:2080"}
-	}
-	if config.Timeout == 0 {
-		config.Timeout = 10 * time.Second
-	}
-	calls, err := dial(config.Endpoints, config.Token, config.TLS, config.Timeout)
+	transport, err := config.transport()
 	if err != nil {
 		return nil, err
 	}
-	closed, cancel := context.WithCancel(context.Background())
-	return &Client{calls, closed, cancel}, nil
+	alive := grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second})
+	c := &calls{options: []grpc.DialOption{transport, alive, grpc.WithNoProxy()}, timeout: config.Timeout}
+	if c.timeout == 0 {
+		c.timeout = 10 * time.Second
+	}
+	if c.endpoints = append(c.endpoints, config.Endpoints...); len(c.endpoints) == 0 {
+		c.endpoints = []string{"127.0.0.1:2080"}
+	}
+	for i := range c.endpoints { // Shuffling spreads clients over the nodes.
+		j := random(i + 1)
+		c.endpoints[i], c.endpoints[j] = c.endpoints[j], c.endpoints[i]
+	}
+	open, cancel := context.WithCancel(context.Background())
+	if c.open = open; config.Token != "" {
+		c.open = metadata.AppendToOutgoingContext(open, "authorization", "Bearer "+strings.TrimSpace(config.Token))
+	}
+	return &Client{c, cancel}, nil
 }
 
-// Close stops all renewals. Locks that were not released expire with their leases.
-func (c *Client) Close() {
-	c.close()
-	c.calls.close()
+func (config Config) transport() (grpc.DialOption, error) {
+	settings := config.TLS.Clone()
+	if config.CAFile != "" {
+		pem, err := os.ReadFile(config.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("CAFile: %w", err)
+		}
+		if settings == nil {
+			settings = &tls.Config{}
+		}
+		if settings.RootCAs = x509.NewCertPool(); !settings.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("CAFile: %s contains no PEM certificate", config.CAFile)
+		}
+	}
+	if settings == nil {
+		return grpc.WithInsecure(), nil
+	}
+	return grpc.WithTransportCredentials(credentials.NewTLS(settings)), nil
 }
 
-// Options configures one lock.
+// Close ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases.
+func (c *Client) Close() { c.close() }
+
+// Options configures one lock. Setting Slots or Take makes it a semaphore.
 type Options struct {
-	TTL    time.Duration // how long it lives without a renewal; 0: 30 s
+	TTL    time.Duration // how long the lock lasts without a renewal; the default is 30 s
 	Shared bool          // takes a shared lock instead of an exclusive one
 	Owner  string        // a label that shows others who holds the lock
 	Reason string        // why the lock is held
+	Slots  int           // the number of slots that the semaphore has; the default is the size that an admin has set
+	Take   int           // the number of slots to take; the default is 1
+}
+
+// request checks the options and turns them into a request. One oversized or malformed message would end the stream
+// that all calls share.
+func (o Options) request(name string, waitMs int64) (*lockdpb.LockRequest, error) {
+	if o.TTL == 0 {
+		o.TTL = 30 * time.Second
+	}
+	mode, problem := lockdpb.Mode_EXCLUSIVE, ""
+	if o.Slots != 0 || o.Take != 0 {
+		mode = lockdpb.Mode_SLOTS
+	} else if o.Shared {
+		mode = lockdpb.Mode_SHARED
+	}
+	switch {
+	case len(name)+len(o.Owner)+len(o.Reason) > maxText:
+		problem = fmt.Sprint("the name, Owner and Reason must not exceed ", maxText, " bytes in total")
+	case !utf8.ValidString(name) || !utf8.ValidString(o.Owner) || !utf8.ValidString(o.Reason):
+		problem = "the name, Owner and Reason must be valid UTF-8"
+	case o.TTL < time.Millisecond:
+		problem = "TTL must be at least a millisecond"
+	case o.Slots < 0 || o.Slots > maxSlots || o.Take < 0 || o.Take > maxSlots:
+		problem = fmt.Sprint("Slots and Take must be from 0 to ", maxSlots)
+	case o.Shared && mode == lockdpb.Mode_SLOTS:
+		problem = "Shared cannot be combined with Slots or Take"
+	default:
+		return &lockdpb.LockRequest{Name: name, Mode: mode, TtlMs: uint64(o.TTL.Milliseconds()), Owner: o.Owner,
+			Reason: o.Reason, WaitMs: waitMs, Slots: uint32(o.Slots), Take: uint32(o.Take)}, nil
+	}
+	return nil, &Refused{"INVALID_ARGUMENT", problem}
 }
 
 // Lock waits for the lock until ctx is done. Once granted, the lock is renewed until it is released or lost, even after
@@ -89,14 +151,21 @@ func (c *Client) TryLock(ctx context.Context, name string, options Options) (*Lo
 	return nil, fmt.Errorf("%s: %w", name, ErrLost)
 }
 
-// Do runs work under the lock. If the lock is lost, work's context is cancelled and Do returns ErrLost.
-func (c *Client) Do(ctx context.Context, name string, options Options, work func(context.Context, *Lock) error) error {
+// Do runs work under the lock, and releases the lock even if work panics. If the lock is lost, work's context is
+// cancelled and Do returns ErrLost.
+func (c *Client) Do(ctx context.Context, name string, options Options, work func(context.Context, *Lock) error) (
+	err error) {
 	lock, err := c.Lock(ctx, name, options)
 	if err != nil {
 		return err
 	}
 	within, cancel := context.WithCancel(ctx)
-	defer cancel()
+	defer func() {
+		cancel()
+		if released := lock.Release(context.Background()); err == nil || errors.Is(released, ErrLost) {
+			err = released
+		}
+	}()
 	go func() {
 		select {
 		case <-lock.Lost():
@@ -104,81 +173,51 @@ func (c *Client) Do(ctx context.Context, name string, options Options, work func
 		case <-within.Done():
 		}
 	}()
-	err = work(within, lock)
-	if released := lock.Release(context.Background()); err == nil || errors.Is(released, ErrLost) {
-		err = released
-	}
-	return err
+	return work(within, lock)
 }
 
 // acquire returns neither a lock nor an error if the request was withdrawn or its lease has already expired. The
 // caller can then send a new request.
 func (c *Client) acquire(ctx context.Context, name string, options Options, waitMs int64) (*Lock, error) {
-	ttl := options.TTL
-	if ttl == 0 {
-		ttl = 30 * time.Second
-	}
-	request, err := c.request(ctx)
+	message, err := options.request(name, waitMs)
 	if err != nil {
 		return nil, err
 	}
-	message := &lockdpb.LockRequest{Name: name, TtlMs: uint64(ttl.Milliseconds()), Owner: options.Owner,
-		Reason: options.Reason, WaitMs: waitMs, Request: request}
-	if options.Shared {
-		message.Mode = lockdpb.Mode_SHARED
+	id, err := c.calls.request(ctx)
+	if err != nil {
+		return nil, err
 	}
-	var answer *lockdpb.LockResponse
-	sent, err := c.calls.do(ctx, waitMs != 0, c.calls.timeout, func(ctx context.Context,
-		locks lockdpb.LockServiceClient, attempt uint32, trailer grpc.CallOption) (err error) {
-		message.Attempt = attempt
-		answer, err = locks.Lock(ctx, message, trailer)
-		return err
+	result, sent, err := c.calls.do(ctx, c.calls.timeout, func(attempt uint32) *lockdpb.Operation {
+		numbered, _ := options.request(name, waitMs) // The stream may still be encoding the previous attempt.
+		numbered.Request, numbered.Attempt = id, attempt
+		return &lockdpb.Operation{What: &lockdpb.Operation_Lock{Lock: numbered}}
 	})
-	if refused := (*Refused)(nil); errors.As(err, &refused) && refused.Reason == "WITHDRAWN" {
-		return nil, ctx.Err()
+	if errors.Is(err, ErrUnknown) {
+		c.undo(id)
 	}
-	if err != nil {
-		if errors.Is(err, ErrUnknown) {
-			c.undo(request)
-		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
+	var refused *Refused
+	switch answer := result.GetLock(); {
+	case errors.As(err, &refused) && refused.Reason == "WITHDRAWN", answer.GetOutcome() == lockdpb.Outcome_LOST,
+		err != nil && ctx.Err() != nil:
+		return nil, ctx.Err()
+	case err != nil:
 		return nil, err
+	case answer.GetOutcome() == lockdpb.Outcome_TOO_FEW_SLOTS:
+		return nil, &Refused{"TOO_FEW_SLOTS", name + " has fewer slots than the request takes, or has no size"}
+	case !answer.GetAcquired():
+		return nil, fmt.Errorf("%s: %w: %s", name, ErrHeld, owners(answer.GetHolders()))
 	}
-	if answer.Outcome == lockdpb.Outcome_LOST {
-		return nil, ctx.Err()
+	lock, err := newLock(ctx, c.calls, message, result.GetLock(), sent)
+	if lock == nil {
+		c.undo(id)
 	}
-	if !answer.Acquired {
-		return nil, fmt.Errorf("%s: %w: %s", name, ErrHeld, owners(answer.Holders))
-	}
-	until := deadline(sent, answer.LeaseRemainingMs, answer.WaitedMs)
-	if ctx.Err() != nil || now() >= until {
-		c.undo(request)
-		return nil, ctx.Err()
-	}
-	lock := &Lock{Name: name, Token: answer.Token, client: c, ttl: ttl, until: until,
-		lost: make(chan struct{}), over: make(chan struct{})}
-	go lock.tend(sent + ttl/3)
-	return lock, nil
-}
-
-func (c *Client) request(ctx context.Context) (*lockdpb.RequestId, error) {
-	_, clockMs, err := c.calls.reach(ctx, now()+c.calls.timeout)
-	if err != nil {
-		return nil, err
-	}
-	id := make([]byte, 16)
-	_, err = rand.Read(id)
-	return &lockdpb.RequestId{Id: id, NotAfterMs: clockMs + notAfterMs}, err
+	return lock, err
 }
 
 // undo cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
-func (c *Client) undo(request *lockdpb.RequestId) {
-	go c.calls.do(c.closed, false, undoWithin, func(ctx context.Context, locks lockdpb.LockServiceClient, _ uint32,
-		trailer grpc.CallOption) error {
-		_, err := locks.Cancel(ctx, &lockdpb.CancelRequest{Request: request}, trailer)
-		return err
+func (c *Client) undo(id *lockdpb.RequestId) {
+	go c.calls.do(context.Background(), undoWithin, func(uint32) *lockdpb.Operation {
+		return &lockdpb.Operation{What: &lockdpb.Operation_Cancel{Cancel: &lockdpb.CancelRequest{Request: id}}}
 	})
 }
 
@@ -188,120 +227,4 @@ func owners(holders []*lockdpb.Holder) string {
 		found = append(found, holder.Owner)
 	}
 	return strings.Join(found, ", ")
-}
-
-// Lock is a granted lock. Rely on it only while Held returns true.
-type Lock struct {
-	Name  string
-	Token uint64 // the fencing token: greater than that of every grant before
-
-	client *Client
-	ttl    time.Duration
-	lost   chan struct{}
-	over   chan struct{}
-
-	mu     sync.Mutex
-	until  time.Duration
-	isOver bool
-}
-
-// Lost returns a channel that is closed when the lock is lost, before anyone else can acquire it.
-func (l *Lock) Lost() <-chan struct{} { return l.lost }
-
-// Held reports whether the lock is still held. It checks the clock, so it is correct even after the process was paused.
-func (l *Lock) Held() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.isOver && now() >= l.until {
-		l.end()
-		close(l.lost)
-	}
-	return !l.isOver
-}
-
-// end must be called only once, with mu held.
-func (l *Lock) end() {
-	l.isOver = true
-	close(l.over)
-}
-
-// Release releases the lock. It returns ErrLost if the lock had already been lost.
-func (l *Lock) Release(ctx context.Context) error {
-	if !l.Held() {
-		return fmt.Errorf("%s: %w", l.Name, ErrLost)
-	}
-	l.mu.Lock()
-	if !l.isOver {
-		l.end()
-	}
-	l.mu.Unlock()
-	request, err := l.client.request(ctx)
-	if err != nil {
-		return err
-	}
-	var answer *lockdpb.UnlockResponse
-	_, err = l.client.calls.do(ctx, false, l.client.calls.timeout, func(ctx context.Context,
-		locks lockdpb.LockServiceClient, _ uint32, trailer grpc.CallOption) (err error) {
-		answer, err = locks.Unlock(ctx, &lockdpb.UnlockRequest{Token: l.Token, Name: l.Name, Request: request}, trailer)
-		return err
-	})
-	if err == nil && !answer.Released {
-		return fmt.Errorf("%s: %w", l.Name, ErrLost)
-	}
-	return err
-}
-
-// tend renews the lock, and detects its loss even while a renewal is in progress.
-func (l *Lock) tend(renewAt time.Duration) {
-	next := make(chan time.Duration, 1)
-	isRenewing := false
-	for l.Held() {
-		nap := longestNap
-		if !isRenewing && now() >= renewAt {
-			isRenewing = true
-			go func() { next <- l.renew() }()
-		} else if left := renewAt - now(); !isRenewing && left < nap {
-			nap = left
-		}
-		l.mu.Lock()
-		if left := l.until - now(); left < nap {
-			nap = left
-		}
-		l.mu.Unlock()
-		select {
-		case <-l.over:
-		case <-l.client.closed.Done():
-			return
-		case renewAt = <-next:
-			isRenewing = false
-		case <-time.After(nap):
-		}
-	}
-}
-
-// renew renews the lock and returns the time of the next renewal. It checks the deadline before it accepts the
-// response.
-func (l *Lock) renew() time.Duration {
-	l.mu.Lock()
-	timeout := l.until - now()
-	l.mu.Unlock()
-	var answer *lockdpb.RenewResponse
-	sent, err := l.client.calls.do(l.client.closed, false, timeout, func(ctx context.Context,
-		locks lockdpb.LockServiceClient, _ uint32, trailer grpc.CallOption) (err error) {
-		answer, err = locks.Renew(ctx, &lockdpb.RenewRequest{Token: l.Token, TtlMs: uint64(l.ttl.Milliseconds())}, trailer)
-		return err
-	})
-	if err != nil {
-		return now() + l.ttl/10 // the deadline tells if none succeeds
-	}
-	if l.Held() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if answer.Outcome != lockdpb.Outcome_RENEWED {
-			l.until = now()
-		} else if until := deadline(sent, answer.LeaseRemainingMs, 0); until > l.until {
-			l.until = until
-		}
-	}
-	return sent + l.ttl/3
 }

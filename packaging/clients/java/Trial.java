@@ -1,46 +1,153 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.time.Duration;
-import java.util.HashMap;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicReference;
 import lockd.client.Lock;
 import lockd.client.LockdClient;
 import lockd.client.LockdException;
 
-/** What the tests drive: a command a line, and a line for what came of it. The first argument has the nodes. */
+/** The conformance tests drive this program. tests/other_languages/programs.py describes its commands. */
 public final class Trial {
     private static final Map<Class<?>, String> NAMES = Map.of(
             LockdException.Timeout.class, "LockTimeout", LockdException.Lost.class, "LockLost",
             LockdException.Unavailable.class, "Unavailable", LockdException.OutcomeUnknown.class, "OutcomeUnknown");
+    private static final Duration HOUR = Duration.ofHours(1);
+
+    private static final Map<String, Lock> locks = new ConcurrentHashMap<>();
+    private static LockdClient client;
+    private static Thread waiting;
 
     public static void main(String[] arguments) throws Exception {
-        Duration timeout = Duration.ofMillis((long) (1000 * Double.parseDouble(arguments[1])));
-        Map<String, Lock> locks = new HashMap<>();
+        client = new LockdClient(List.of(arguments[0].split(",")), null, false, seconds(arguments[1]));
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
-        try (LockdClient client = new LockdClient(List.of(arguments[0].split(",")), null, false, timeout)) {
-            for (String line = input.readLine(); line != null; line = input.readLine()) {
-                try {
-                    run(client, locks, line.split(" "));
-                } catch (LockdException error) {
-                    System.out.println(NAMES.getOrDefault(error.getClass(), error.getMessage()));
-                }
+        for (String line = input.readLine(); line != null; line = input.readLine()) {
+            String answer;
+            try {
+                answer = run(line.split(" "));
+            } catch (LockdException error) {
+                answer = NAMES.getOrDefault(error.getClass(), "Refused " + error.reason);
+            } catch (IllegalArgumentException error) {
+                answer = "Refused INVALID_ARGUMENT";
+            }
+            if (answer != null) {
+                System.out.println(answer);
             }
         }
     }
 
-    private static void run(LockdClient client, Map<String, Lock> locks, String[] words) throws LockdException {
-        if (words[0].equals("release")) {
-            locks.get(words[1]).close();
-            System.out.println("released");
-            return;
+    private static String run(String[] words) throws LockdException, InterruptedException {
+        switch (words[0]) {
+            case "open":
+                LockdClient opened = LockdClient.builder(words[1].split(","))
+                        .timeout(seconds(words[2]))
+                        .caFile(words[3].equals("-") ? null : words[3])
+                        .token(words[4].equals("-") ? null : words[4])
+                        .build();
+                locks.clear();
+                client.close();
+                client = opened;
+                return "opened";
+            case "close":
+                client.close();
+                return "closed";
+            case "lock":
+                Lock lock = take(words);
+                locks.put(lock.name, lock);
+                lock.onLost(() -> System.out.print(locks.get(lock.name) == lock ? "lost\n" : ""));
+                return "held " + lock.token;
+            case "release":
+                locks.get(words[1]).close();
+                return "released";
+            case "slots":
+                return locks.get(words[1]).slots.toString().replaceAll("[\\[\\],]", "");
+            case "spin":
+                while (locks.get(words[1]).isHeld()) {
+                    Thread.onSpinWait();
+                }
+                return null;
+            case "block":
+                return block(words[1], words[2]);
+            case "many":
+                return many(words[1], Integer.parseInt(words[2]));
+            case "wait":
+                waiting = inThread(words[1], new AtomicReference<>());
+                return null;
+            case "interrupt":
+                waiting.interrupt();
+                waiting.join();
+                return "interrupted";
+            default:
+                throw new AssertionError(words[0]);
         }
-        Duration ttl = Duration.ofSeconds(Long.parseLong(words[2]));
-        Lock lock = words[3].equals("for-ever")
-                ? client.lock(words[1], ttl)
-                : client.lock(words[1], ttl, Duration.ofSeconds(Long.parseLong(words[3])));
-        locks.put(words[1], lock);
-        System.out.println("held " + lock.token);
-        lock.onLost(() -> System.out.println("lost"));
+    }
+
+    private static Lock take(String[] words) throws LockdException {
+        Duration ttl = seconds(words[2]);
+        if (words.length == 4) {
+            return words[3].equals("for-ever") ? client.lock(words[1], ttl) : client.lock(words[1], ttl, seconds(words[3]));
+        }
+        int slots = Integer.parseInt(words[4]);
+        int take = Integer.parseInt(words[5]);
+        return words[3].equals("for-ever")
+                ? client.semaphore(words[1], slots, take, ttl)
+                : client.semaphore(words[1], slots, take, ttl, seconds(words[3]));
+    }
+
+    private static String block(String name, String way) throws LockdException {
+        try (Lock lock = client.lock(name, HOUR)) {
+            switch (way) {
+                case "throw":
+                    throw new IllegalStateException("planned");
+                case "interrupt":
+                    Thread.currentThread().interrupt();
+                    break;
+                case "release":
+                    lock.close();
+                    break;
+                case "close":
+                    client.close();
+                    break;
+                default:
+                    return "left";
+            }
+        } catch (IllegalStateException planned) {
+            return "left";
+        }
+        return Thread.interrupted() == way.equals("interrupt") ? "left" : "the interrupt flag has changed";
+    }
+
+    private static String many(String prefix, int count) throws LockdException, InterruptedException {
+        AtomicReference<LockdException> failed = new AtomicReference<>();
+        List<Thread> threads = new ArrayList<>();
+        for (int index = 0; index < count; index++) {
+            threads.add(inThread(prefix + index, failed));
+        }
+        for (Thread thread : threads) {
+            thread.join();
+        }
+        if (failed.get() != null) {
+            throw failed.get();
+        }
+        return "done";
+    }
+
+    private static Thread inThread(String name, AtomicReference<LockdException> failed) {
+        Thread thread = new Thread(() -> {
+            try {
+                client.lock(name, HOUR).close();
+            } catch (LockdException error) {
+                failed.set(error);
+            }
+        });
+        thread.start();
+        return thread;
+    }
+
+    private static Duration seconds(String word) {
+        return Duration.ofMillis((long) (1000 * Double.parseDouble(word)));
     }
 }

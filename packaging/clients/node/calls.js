@@ -1,139 +1,148 @@
 // Sends calls to whichever node responds, and retries them when that is safe.
 
-import { existsSync } from 'node:fs'
-import { setTimeout as pause } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
+import { randomBytes, randomInt } from 'node:crypto'
+import { setTimeout as sleep } from 'node:timers/promises'
 import grpc from '@grpc/grpc-js'
-import loader from '@grpc/proto-loader'
-import { now } from './clock.js'
+import { clamp, jitter, now } from './clock.js'
 import { LockdError, OutcomeUnknown, Unavailable } from './errors.js'
+import { Failure, FINAL, Stream } from './stream.js'
 
-const ATTEMPT = 2.5 // seconds that a node has for an answer, at most
-const CLOCK_FRESH = 60
-const OPTIONS = { 'grpc.keepalive_time_ms': 5000, 'grpc.keepalive_timeout_ms': 5000, 'grpc.enable_http_proxy': 0 }
-
-/** These reasons mean that nothing changed, and that the call can be retried on another node. */
-const UNDONE = new Set(['NO_LEADER', 'STOPPING', 'RECONNECT'])
-/** These reasons mean that nothing is held under this request id, whatever happened to earlier attempts. */
-const FINAL = new Set(['TOO_OLD', 'ANSWERED', 'WITHDRAWN', 'CANCELLED', 'INVALID_ARGUMENT', 'ID_REUSED'])
-
-const { status } = grpc
-const REPEATED = new Set([status.UNAVAILABLE, status.DEADLINE_EXCEEDED, status.CANCELLED, status.ABORTED])
-
-const PROTO = ['../../../lockd/proto/lockd.proto', './lockd.proto'] // that of a checkout goes first
-  .map((path) => fileURLToPath(new URL(path, import.meta.url)))
-  .find(existsSync)
-const { LockService, ClusterService } = grpc.loadPackageDefinition(
-  loader.loadSync(PROTO, { keepCase: true, longs: Number, enums: String, defaults: true }),
-).lockd.v1
+const ATTEMPT = 2.5 // A node may be silent for this many seconds. Each retry allows this much more.
+const MIN_PAUSE = 0.1
+const MAX_PAUSE = 5
+const STABLE_AFTER = 10 // A stream that lasts this many seconds resets the back-off.
+const IDLE_MS = 250 // An unused stream is ended after this time, because it would keep the process from exiting.
+const NOT_AFTER_MS = 240_000 // A new request id is accepted for this long.
+const OPTIONS = {
+  'grpc.keepalive_time_ms': 10_000,
+  'grpc.keepalive_timeout_ms': 5000,
+  'grpc.enable_http_proxy': 0,
+  'grpc.use_local_subchannel_pool': 1,
+}
 
 /** Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once. */
 export class Calls {
-  #nodes
+  isClosed = false
+
+  #endpoints = [] // The current node is first.
+  #credentials
   #metadata = new grpc.Metadata()
-  #place = 0
-  #clock // { ms, seen }: the cluster's, while the present node answers
   #timeout
+  #channel
+  #stream
+  #failures = 0 // the number of streams in a row that failed before the current one
+  #jitter // scales the pause after the current stream
+  #users = 0
+  #idleTimer
 
   constructor({ endpoints, token, tls, timeout }) {
-    const credentials = tls
+    // Shuffling spreads clients over the nodes.
+    for (const address of endpoints) this.#endpoints.splice(randomInt(this.#endpoints.length + 1), 0, address)
+    this.#credentials = tls
       ? grpc.credentials.createSsl(tls.ca ?? null, tls.key ?? null, tls.cert ?? null)
       : grpc.credentials.createInsecure()
-    this.#nodes = endpoints.map((address) => ({
-      address,
-      locks: new LockService(address, credentials, OPTIONS),
-      cluster: new ClusterService(address, credentials, OPTIONS),
-    }))
-    if (token) this.#metadata.set('authorization', `Bearer ${token}`)
+    // This throws now, rather than during a failover, if gRPC cannot parse an address.
+    for (const address of endpoints) new grpc.Client(address, this.#credentials, OPTIONS).close()
+    if (token) this.#metadata.set('authorization', `Bearer ${token.trim()}`)
     this.#timeout = timeout
   }
 
-  /** Resolves to the cluster clock in milliseconds. Rejects with Unavailable if no node responds. */
-  async clock(end = now() + this.#timeout) {
-    for (let tries = 1; ; tries++) {
-      if (this.#clock && now() - this.#clock.seen < CLOCK_FRESH) return this.#clock.ms
-      const node = this.#nodes[this.#place]
-      try {
-        const answer = await this.#ask(node.cluster, 'Status', {}, share(end))
-        if (!answer.leader_id) throw new Unavailable(`${node.address} knows no leader`, 'NO_LEADER')
-        this.#clock = { ms: answer.clock_ms, seen: now() }
-      } catch (error) {
-        if (!(error instanceof Unavailable) && !REPEATED.has(error.code)) throw refusal(error)
-        this.#leave(node)
-        if (now() >= end) throw new Unavailable(`${node.address}: ${error.message}`, reasonOf(error))
-        await this.#rest(tries)
-      }
-    }
+  /** Resolves to a new request id. */
+  async request(signal) {
+    const clock = this.#stream?.clock ?? (await this.call('status', {}, { signal })).answer.clock_ms
+    return { id: randomBytes(16), not_after_ms: clock + NOT_AFTER_MS }
   }
 
   /**
    * Resolves to the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
-   * waiting for a lock. If `signal` aborts the call, its outcome is unknown.
+   * queued for a lock. If `signal` aborts a call that was sent, its outcome is unknown.
    */
-  async call(method, message, { wait = 0, timeout = this.#timeout, signal } = {}) {
+  async call(kind, message, { wait = 0, timeout = this.#timeout, signal } = {}) {
     let end = now() + timeout
-    let inDoubt = false
-    for (let attempt = 1; ; attempt++) {
-      let sent = now()
-      let node
-      try {
-        await this.clock(end)
-        node = this.#nodes[this.#place]
-        sent = now()
-        const numbered = method === 'Lock' ? { ...message, attempt } : message
-        const within = wait ? wait + ATTEMPT : share(end)
-        return { answer: await this.#ask(node.locks, method, numbered, within, signal), sent }
-      } catch (error) {
-        if (error instanceof LockdError) throw inDoubt ? new OutcomeUnknown(error.message, error.reason) : error
-        const reason = reasonOf(error)
-        if (signal?.aborted) throw new OutcomeUnknown('the call was given up')
-        if (FINAL.has(reason)) throw refusal(error)
-        if (!REPEATED.has(error.code)) throw inDoubt ? new OutcomeUnknown(error.message, reason) : refusal(error)
-        inDoubt ||= !UNDONE.has(reason)
-        this.#leave(node)
-        if (now() - sent > ATTEMPT) end = Math.max(end, now() + timeout) // it had been waiting for its lock
-        if (now() >= end) throw new (inDoubt ? OutcomeUnknown : Unavailable)(`${node.address}: ${error.message}`, reason)
-        await this.#rest(attempt)
+    let attempt = 0
+    let isInDoubt = false
+    this.use()
+    try {
+      for (let allowed = ATTEMPT; ; allowed += ATTEMPT) {
+        let address
+        try {
+          const stream = await this.#connect(end, signal)
+          const patience = clamp((end - now()) / 2, MIN_PAUSE, allowed)
+          address = this.#endpoints[0]
+          await stream.ready(patience)
+          if (signal?.aborted) throw new Failure('the call was aborted')
+          const sent = now()
+          const operation = { [kind]: kind === 'lock' ? { ...message, attempt: ++attempt } : message }
+          return { answer: (await stream.exchange(operation, { patience, end, wait, signal }))[kind], sent }
+        } catch (failure) {
+          if (!(failure instanceof Failure)) throw failure
+          const { message: text, reason, canRetry } = failure
+          if (failure.wasQueued) end = now() + timeout
+          isInDoubt ||= failure.isInDoubt && kind !== 'status'
+          if (FINAL.has(reason) || !(canRetry || isInDoubt)) throw new LockdError(text, reason)
+          if (canRetry && !this.isClosed && !signal?.aborted && now() < end) continue
+          throw new (isInDoubt ? OutcomeUnknown : Unavailable)(address ? `${address}: ${text}` : text, reason)
+        }
       }
+    } finally {
+      this.unuse()
     }
+  }
+
+  /** Keeps the stream open until `unuse` is called. */
+  use() {
+    this.#users++
+    clearTimeout(this.#idleTimer)
+  }
+
+  unuse() {
+    if (--this.#users > 0) return
+    this.#idleTimer = setTimeout(() => {
+      if (this.#stream?.cause) return
+      this.#stream?.end(new Failure('the stream is idle'))
+      this.#stream = undefined
+    }, IDLE_MS).unref()
   }
 
   close() {
-    for (const { locks, cluster } of this.#nodes) {
-      locks.close()
-      cluster.close()
+    this.isClosed = true
+    this.#stream?.end(new Failure('the client is closed'))
+    this.#channel?.close()
+  }
+
+  /**
+   * Resolves to the current stream, or to a new one to the next node. There is a pause whenever all nodes have failed.
+   * It doubles each time, but is at most a quarter of the time that is left until `end`. All calls share the pause, so
+   * the rate of new connections does not grow with the number of locks.
+   */
+  async #connect(end, signal) {
+    for (;;) {
+      if (this.isClosed) throw new Failure('the client is closed')
+      if (signal?.aborted) throw new Failure('the call was aborted')
+      if (!this.#stream) return this.#open()
+      const { cause, opened, endedAt } = this.#stream
+      if (!cause) return this.#stream
+      const failures = endedAt - opened > STABLE_AFTER ? 1 : this.#failures + 1
+      const rounds = failures / this.#endpoints.length
+      const backOff = Math.min(MIN_PAUSE * 2 ** rounds, MAX_PAUSE)
+      const pause = Number.isInteger(rounds) ? this.#jitter * clamp((end - endedAt) / 4, MIN_PAUSE, backOff) : 0
+      const left = endedAt + pause - now()
+      if (left <= 0) {
+        this.#failures = failures
+        this.#endpoints.push(this.#endpoints.shift())
+        this.#channel.close()
+        this.#channel = undefined
+        return this.#open()
+      }
+      if (now() >= end) return this.#stream
+      await sleep(1000 * Math.min(left, MIN_PAUSE)) // Short steps notice a closed client or an aborted call.
     }
   }
 
-  /** Switches to the next node, unless another call has already done so. */
-  #leave(node) {
-    if (this.#nodes[this.#place] !== node) return
-    this.#clock = undefined
-    this.#place = (this.#place + 1) % this.#nodes.length
-  }
-
-  /** Pauses after all nodes have been tried. */
-  async #rest(tries) {
-    if (tries % this.#nodes.length === 0) await pause(100 + 200 * Math.random())
-  }
-
-  #ask(service, method, message, seconds, signal) {
-    const deadline = seconds === Infinity ? Infinity : Date.now() + 1000 * seconds
-    return new Promise((resolve, reject) => {
-      const done = (error, answer) => {
-        signal?.removeEventListener('abort', cancel)
-        if (error) reject(error)
-        else resolve(answer)
-      }
-      const call = service[method](message, this.#metadata, { deadline }, done)
-      const cancel = () => call.cancel()
-      signal?.addEventListener('abort', cancel)
-      if (signal?.aborted) cancel()
-    })
+  #open() {
+    this.#channel ??= new grpc.Client(this.#endpoints[0], this.#credentials, OPTIONS)
+    this.#stream = new Stream(this.#channel, this.#metadata)
+    this.#jitter = jitter()
+    return this.#stream
   }
 }
-
-/** Returns one attempt's share of the remaining time, so that a hung node leaves time to try another. */
-const share = (end) => Math.min(ATTEMPT, Math.max(0.1, (end - now()) / 2))
-const reasonOf = (error) => error.reason ?? error.metadata?.get('lockd-reason')[0] ?? ''
-const refusal = (error) => new LockdError(error.details ?? error.message, reasonOf(error))

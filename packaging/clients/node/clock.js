@@ -1,21 +1,28 @@
 // The clock on which leases are counted down, in seconds.
 
-const RATE_BOUND = 0.01 // by how much the rates of two clocks may differ
+const RATE_BOUND = 0.01 // The rates of two clocks may differ by this fraction.
 const MARGIN = 0.05
+const WALL_TICK = 0.02 // The wall clock may lag by this much without having been set back.
 
-let value = 0
-let steady = process.hrtime.bigint()
-let wall = Date.now()
+const monotonic = () => Number(process.hrtime.bigint()) / 1e9
+
+let offset = Date.now() / 1000 - monotonic() // how far the wall clock is ahead of the monotonic clock
+let slept = 0 // the sum of all increases of offset
 
 /**
- * Advances by whichever clock has advanced further. The monotonic clock may stop while the machine sleeps, and the wall
- * clock may be set back. A wall clock that is set forward ends leases early, never late.
+ * Returns the monotonic clock plus the time that the machine has slept, which shows as a jump of the wall clock. A wall
+ * clock that is set forward ends leases early, and one that is set back has no effect.
  */
 export function now() {
-  const [steadyNow, wallNow] = [process.hrtime.bigint(), Date.now()]
-  value += Math.max(Number(steadyNow - steady) / 1e9, (wallNow - wall) / 1000, 0)
-  ;[steady, wall] = [steadyNow, wallNow]
-  return value
+  // The wall clock is read between two monotonic readings, so that a pause of this process is not taken for a jump.
+  const [before, wall, after] = [monotonic(), Date.now() / 1000, monotonic()]
+  if (wall - after > offset) {
+    slept += wall - after - offset
+    offset = wall - after
+  } else if (wall - before < offset - WALL_TICK) {
+    offset = wall - after
+  }
+  return after + slept
 }
 
 /**
@@ -25,3 +32,8 @@ export function deadline(sent, left, waited = 0) {
   const span = (left + waited) / 1000
   return sent + span - (2 * RATE_BOUND * span + MARGIN)
 }
+
+export const clamp = (value, least, most) => Math.max(least, Math.min(value, most))
+
+/** Returns a random factor from 0.5 to 1. */
+export const jitter = () => 0.5 + Math.random() / 2

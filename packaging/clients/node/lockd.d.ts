@@ -5,7 +5,9 @@ export interface ClientOptions {
   endpoints?: string[]
   /** The access token, if the cluster requires one. */
   token?: string
-  /** TLS certificates and key (PEM). `ca` has the trusted CA certificates. Without `tls`, nothing is encrypted. */
+  /** Turns on TLS with this CA certificate file (PEM). */
+  caFile?: string
+  /** Turns on TLS with these CA certificates, client certificate and key (PEM). */
   tls?: { ca?: Buffer; cert?: Buffer; key?: Buffer }
   /** The timeout of a call in seconds, including retries. Default: 10 */
   timeout?: number
@@ -18,6 +20,10 @@ export interface LockOptions {
   wait?: number
   /** Takes a shared lock, which other shared holders can hold at the same time. */
   shared?: boolean
+  /** Makes the lock a semaphore with this many slots. Default: the size that an admin has set */
+  slots?: number
+  /** Makes the lock a semaphore, and takes this many of its slots. Default: 1 */
+  take?: number
   /** Labels that show others who holds the lock, and why. */
   owner?: string
   reason?: string
@@ -38,7 +44,7 @@ export declare class LockdClient {
   lock(name: string, options?: LockOptions): Promise<Lock>
   /** Runs `work` under a lock. Rejects with LockLost if the lock was lost in the meantime. */
   withLock<T>(name: string, options: LockOptions, work: (lock: Lock) => Promise<T> | T): Promise<T>
-  /** Stops all renewals. Locks that were not released expire with their leases. */
+  /** Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases. */
   close(): void
 }
 
@@ -46,14 +52,20 @@ export declare class Lock {
   readonly name: string
   /** The fencing token, which is greater than that of every earlier grant. */
   readonly token: number
+  /** The numbers of the semaphore's slots that are held, counting from 0. Empty for other locks. */
+  readonly slots: number[]
   /** Whether the lock is still held, by the local clock. */
   readonly held: boolean
   /** An AbortSignal that fires when the lock is lost, before anyone else can acquire it. */
   readonly lost: AbortSignal
   /** Throws LockLost unless the lock is held. */
   check(): void
-  /** Releases the lock. Rejects with LockLost if it had already been lost. */
+  /** Releases the lock. Rejects with LockLost if it had already been lost. Further calls have the same result. */
   release(): Promise<void>
+  /** Stops renewing the lock and reports it as lost. It expires with its lease. */
+  abandon(): void
+  /** Releases the lock if it is still held, at the end of an `await using` block. */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
 export declare class LockdError extends Error {

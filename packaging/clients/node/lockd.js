@@ -1,23 +1,30 @@
 // A client for lockd, a Raft-replicated lock service. It renews locks in the background.
 
-import { randomBytes } from 'node:crypto'
+import { readFileSync } from 'node:fs'
 import { Calls } from './calls.js'
 import { deadline, now } from './clock.js'
-import { LockdError, LockLost, LockTimeout, OutcomeUnknown } from './errors.js'
+import { LockdError, LockTimeout, OutcomeUnknown } from './errors.js'
+import { extend, Lock } from './lock.js'
 
 export * from './errors.js'
+export { Lock }
 
-const NOT_AFTER = 240_000 // milliseconds for which a new request id is accepted
-const TRIES = 3 // of a request that was lost or withdrawn on its way
+const TRIES = 3 // A request that does not wait is sent this often if it is withdrawn or expires on its way.
 const UNDO_WITHIN = 300 // seconds
-const LONGEST_NAP = 1 // second: a timer does not count what the machine sleeps
+const MAX_SLOTS = 4096
+const MAX_TEXT = 8192 // Nodes usually have lower limits for each field.
 
 export class LockdClient {
   #calls
   #locks = new Set()
 
   /** Creates a client. lockd.d.ts describes the options. */
-  constructor({ endpoints = ['127.0.0.1:2080'], token, tls, timeout = 10 } = {}) {
+  constructor({ endpoints = ['127.0.0.1:2080'], token, caFile, tls, timeout = 10 } = {}) {
+    if (!endpoints.length) throw new RangeError('endpoints must list at least one node')
+    if (caFile) {
+      tls = { ...tls, ca: readFileSync(caFile) }
+      if (!tls.ca.includes('BEGIN CERTIFICATE')) throw new RangeError(`caFile: ${caFile} contains no PEM certificate`)
+    }
     this.#calls = new Calls({ endpoints, token, tls, timeout })
   }
 
@@ -25,25 +32,19 @@ export class LockdClient {
    * Acquires a lock, which is renewed until it is released or lost. Rejects with LockTimeout if it is not granted
    * within `wait` seconds. `signal` cancels the wait.
    */
-  async lock(name, { ttl = 30, wait = Infinity, shared = false, owner = '', reason = '', signal } = {}) {
-    if (!(ttl > 0)) throw new RangeError(`ttl is ${ttl}; it is a number of seconds, more than 0`)
+  async lock(name, { ttl = 30, wait = Infinity, signal, ...options } = {}) {
+    const fields = lockFields(name, ttl, options)
     const end = now() + wait
     for (let tries = 1; ; tries++) {
       signal?.throwIfAborted()
-      const left = Math.max(0, end - now())
-      const message = {
-        name,
-        owner,
-        reason,
-        mode: shared ? 'SHARED' : 'EXCLUSIVE',
-        ttl_ms: Math.round(1000 * ttl),
-        wait_ms: left === Infinity ? -1 : Math.round(1000 * left),
-        request: await this.#request(),
-      }
-      const granted = await this.#acquire(message, left, signal)
+      const granted = await this.#acquire(fields, ttl, Math.max(0, end - now()), signal).catch((error) => {
+        signal?.throwIfAborted()
+        if (error.reason !== 'WITHDRAWN') throw error
+      })
       if (granted) {
         const lock = new Lock(this.#calls, name, ttl, granted, () => this.#locks.delete(lock))
         this.#locks.add(lock)
+        if (this.#calls.isClosed) lock.abandon()
         return lock
       }
       if (tries >= TRIES && now() >= end) throw new LockdError(`${name} was lost on its way, ${tries} times`)
@@ -57,151 +58,64 @@ export class LockdClient {
     try {
       result = await work(lock)
     } catch (error) {
-      await lock.release().catch(() => {}) // what went wrong in the work is told
-      throw error
+      await lock.release().catch(() => {}) // The error from the work matters more.
+      const lost = lock.lost.reason
+      throw lost && error?.cause === lost ? lost : error // Node's APIs wrap a signal's reason in an AbortError.
     }
     await lock.release()
     return result
   }
 
-  /** Stops all renewals. Locks that were not released expire with their leases. */
+  /** Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases. */
   close() {
-    for (const lock of this.#locks) lock.abandon()
     this.#calls.close()
+    for (const lock of this.#locks) lock.abandon()
   }
 
-  async #request() {
-    return { id: randomBytes(16), not_after_ms: (await this.#calls.clock()) + NOT_AFTER }
-  }
-
-  /**
-   * Resolves to the fencing token and the deadline, or to undefined if the request was withdrawn or has expired.
-   */
-  async #acquire(message, wait, signal) {
-    let found
-    try {
-      found = await this.#calls.call('Lock', message, { wait, signal })
-    } catch (error) {
-      if (error instanceof OutcomeUnknown) this.#undo(message.request)
-      signal?.throwIfAborted()
-      if (error.reason === 'WITHDRAWN') return undefined
+  /** Resolves to the grant and its deadline, or to undefined if it has already expired. */
+  async #acquire(fields, ttl, wait, signal) {
+    const request = await this.#calls.request(signal)
+    const message = { ...fields, request, wait_ms: wait === Infinity ? -1 : Math.round(1000 * wait) }
+    const { answer, sent } = await this.#calls.call('lock', message, { wait, signal }).catch((error) => {
+      if (error instanceof OutcomeUnknown) this.#undo(request)
       throw error
-    }
-    const { answer, sent } = found
+    })
     if (answer.outcome === 'LOST') return undefined
+    if (answer.outcome === 'TOO_FEW_SLOTS') {
+      throw new LockdError(`${fields.name} has fewer slots than the request takes, or has no size`, answer.outcome)
+    }
     if (!answer.acquired) {
       const who = answer.holders.map((holder) => holder.owner || 'somebody').join(', ')
-      throw new LockTimeout(`${message.name} is held by ${who || 'others'}`, answer.holders)
+      throw new LockTimeout(`${fields.name} is held by ${who || 'others'}`, answer.holders)
     }
-    const until = deadline(sent, answer.lease_remaining_ms, answer.waited_ms)
-    if (now() < until && !signal?.aborted) return { token: answer.token, sent, until }
-    this.#undo(message.request)
-    signal?.throwIfAborted()
-    return undefined
+    let lease = { sent, until: deadline(sent, answer.lease_remaining_ms, answer.waited_ms) }
+    if (lease.until - now() < ttl / 3) {
+      // After a long wait, the allowance for clock drift uses up most of the lease.
+      lease = await extend(this.#calls, answer.token, ttl, { signal }).catch((error) => {
+        this.#undo(request)
+        throw error
+      })
+    }
+    if (now() >= lease.until || signal?.aborted) return this.#undo(request)
+    return { token: answer.token, slots: (answer.granted ?? []).flatMap((want) => want.held_slots), ...lease }
   }
 
   /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
   #undo(request) {
-    this.#calls.call('Cancel', { request }, { timeout: UNDO_WITHIN }).catch(() => {}) // then its lease ends it
+    this.#calls.call('cancel', { request }, { timeout: UNDO_WITHIN }).catch(() => {})
   }
 }
 
-/** A granted lock. Rely on it only while `held` is true. */
-export class Lock {
-  #calls
-  #ttl
-  #until
-  #renewAt
-  #timer
-  #forget
-  #lost = new AbortController()
-  #isOver = false
-
-  constructor(calls, name, ttl, { token, sent, until }, forget) {
-    this.#calls = calls
-    this.#ttl = ttl
-    this.#until = until
-    this.#renewAt = sent + ttl / 3
-    this.#forget = forget
-    this.name = name
-    /** The fencing token, which is greater than that of every earlier grant. */
-    this.token = token
-    this.#sleep()
+/** Checks the options and turns them into fields of a request. An oversized one would end the stream of all calls. */
+function lockFields(name, ttl, { shared = false, owner = '', reason = '', slots = 0, take = 0 }) {
+  if (!(ttl >= 0.001 && ttl < Infinity)) throw new RangeError(`ttl is ${ttl}; it must be a positive number of seconds`)
+  if (Buffer.byteLength(`${name}${owner}${reason}`) > MAX_TEXT) {
+    throw new RangeError(`the name, owner and reason must not exceed ${MAX_TEXT} bytes in total`)
   }
-
-  /** An AbortSignal that fires when the lock is lost, before anyone else can acquire it. */
-  get lost() {
-    this.#look()
-    return this.#lost.signal
+  if (![slots, take].every((count) => Number.isInteger(count) && count >= 0 && count <= MAX_SLOTS)) {
+    throw new RangeError(`slots and take must be integers from 0 to ${MAX_SLOTS}`)
   }
-
-  get held() {
-    this.#look()
-    return !this.#isOver
-  }
-
-  /** Throws LockLost unless the lock is held. */
-  check() {
-    if (!this.held) throw new LockLost(`${this.name} is not held any more`)
-  }
-
-  /** Releases the lock. Rejects with LockLost if it had already been lost. */
-  async release() {
-    this.check()
-    this.abandon()
-    const request = { id: randomBytes(16), not_after_ms: (await this.#calls.clock()) + NOT_AFTER }
-    const { answer } = await this.#calls.call('Unlock', { token: this.token, name: this.name, request })
-    if (!answer.released) throw new LockLost(`${this.name} was lost before it was released`)
-  }
-
-  [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
-    return this.held ? this.release() : Promise.resolve()
-  }
-
-  /** Stops renewing the lock, so that it expires with its lease. */
-  abandon() {
-    this.#isOver = true
-    clearTimeout(this.#timer)
-    this.#forget()
-  }
-
-  /** Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock. */
-  #look() {
-    if (!this.#isOver && now() >= this.#until) this.#lose()
-  }
-
-  #lose() {
-    this.abandon()
-    this.#lost.abort(new LockLost(`${this.name} is lost: somebody else may have it`))
-  }
-
-  #sleep() {
-    const seconds = Math.min(this.#until - now(), Math.max(0, this.#renewAt - now()), LONGEST_NAP)
-    this.#timer = setTimeout(() => this.#tend(), Math.max(0, 1000 * seconds))
-  }
-
-  #tend() {
-    this.#look()
-    if (this.#isOver) return
-    if (now() >= this.#renewAt) {
-      this.#renewAt = Infinity // until this renewal has ended
-      this.#renew()
-    }
-    this.#sleep()
-  }
-
-  async #renew() {
-    const timeout = Math.max(0, this.#until - now())
-    try {
-      const message = { token: this.token, ttl_ms: Math.round(1000 * this.#ttl) }
-      const { answer, sent } = await this.#calls.call('Renew', message, { timeout })
-      this.#look()
-      if (this.#isOver) return
-      if (answer.outcome !== 'RENEWED') return this.#lose()
-      this.#until = Math.max(this.#until, deadline(sent, answer.lease_remaining_ms))
-      this.#renewAt = sent + this.#ttl / 3
-    } catch {
-      this.#renewAt = now() + this.#ttl / 10 // the deadline tells if none succeeds
-    }
-  }
+  if (shared && (slots || take)) throw new RangeError('shared cannot be combined with slots or take')
+  const mode = slots || take ? 'SLOTS' : shared ? 'SHARED' : 'EXCLUSIVE'
+  return { name, owner, reason, mode, slots, take, ttl_ms: Math.round(1000 * ttl) }
 }

@@ -5,7 +5,7 @@ import { setTimeout as work } from 'node:timers/promises'
 import { LockdClient, LockTimeout } from './lockd.js'
 
 const endpoints = (process.env.LOCKD_ENDPOINTS ?? '127.0.0.1:2080').split(',')
-const client = new LockdClient({ endpoints, token: process.env.LOCKD_TOKEN })
+const client = new LockdClient({ endpoints, token: process.env.LOCKD_TOKEN, caFile: process.env.LOCKD_CACERT })
 
 try {
   await client.withLock(process.argv[2] ?? 'sample', { ttl: 10, wait: 60, owner: 'sample.js' }, async (lock) => {

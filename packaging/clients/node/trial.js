@@ -1,23 +1,81 @@
-// What the tests drive: a command a line, and a line for what came of it. The first argument has the nodes.
+// The conformance tests drive this program. tests/other_languages/programs.py describes its commands.
 
 import { createInterface } from 'node:readline'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { LockdClient } from './lockd.js'
 
-const client = new LockdClient({ endpoints: process.argv[2].split(','), timeout: Number(process.argv[3]) })
-const locks = {}
+const PLANNED = new Error('planned')
+const given = (word) => (word === '-' ? undefined : word)
+let client, locks, waiting
 
-async function run([verb, name, ttl, wait]) {
-  if (verb === 'release') {
-    await locks[name].release()
-    return 'released'
-  }
-  const lock = await client.lock(name, { ttl: Number(ttl), wait: wait === 'for-ever' ? Infinity : Number(wait) })
-  lock.lost.addEventListener('abort', () => console.log('lost'))
-  locks[name] = lock
-  return `held ${lock.token}`
+const ways = {
+  return() {},
+  throw() {
+    throw PLANNED
+  },
+  reject: () => Promise.reject(PLANNED),
+  release: (lock) => lock.release(),
+  close(lock) {
+    client.close()
+    return sleep(3_600_000, undefined, { signal: lock.lost })
+  },
 }
 
+const commands = {
+  open(endpoints, timeout, caFile, token) {
+    const previous = client
+    const options = { timeout: Number(timeout), caFile: given(caFile), token: given(token) }
+    client = new LockdClient({ endpoints: endpoints.split(','), ...options })
+    locks = {}
+    previous?.close()
+    return 'opened'
+  },
+  close() {
+    client.close()
+    return 'closed'
+  },
+  async lock(name, ttl, wait, slots = 0, take = 0) {
+    const options = { ttl: Number(ttl), slots: Number(slots), take: Number(take) }
+    const lock = await client.lock(name, { wait: wait === 'for-ever' ? Infinity : Number(wait), ...options })
+    lock.lost.addEventListener('abort', () => locks[name] === lock && console.log('lost'))
+    locks[name] = lock
+    return `held ${lock.token}`
+  },
+  release: (name) => locks[name].release().then(() => 'released'),
+  slots: (name) => locks[name].slots.join(' '),
+  spin(name) {
+    while (locks[name].held);
+  },
+  async block(name, way) {
+    if (way === 'dispose') {
+      const lock = await client.lock(name, { ttl: 3600 })
+      await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]()
+    } else {
+      await client.withLock(name, { ttl: 3600 }, ways[way]).catch((error) => error === PLANNED || Promise.reject(error))
+    }
+    return 'left'
+  },
+  async many(prefix, count) {
+    const calls = Array.from({ length: count }, (_, index) => client.withLock(prefix + index, {}, () => {}))
+    await Promise.allSettled(calls)
+    await Promise.all(calls)
+    return 'done'
+  },
+  wait(name) {
+    waiting = new AbortController()
+    client.lock(name, { signal: waiting.signal }).catch(({ name }) => name === 'AbortError' && console.log('interrupted'))
+  },
+  interrupt: () => waiting.abort(),
+}
+
+function nameOf(error) {
+  if (error instanceof RangeError || error.code === 'ENOENT') return 'Refused INVALID_ARGUMENT'
+  return error.name === 'LockdError' ? `Refused ${error.reason}` : error.name
+}
+
+commands.open(...process.argv.slice(2))
 for await (const line of createInterface({ input: process.stdin })) {
-  console.log(await run(line.split(' ')).catch((error) => error.name))
+  const [verb, ...words] = line.split(' ')
+  const answer = await (async () => commands[verb](...words))().catch(nameOf)
+  if (answer) console.log(answer)
 }
-client.close()

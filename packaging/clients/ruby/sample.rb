@@ -6,7 +6,7 @@
 require 'lockd'
 
 endpoints = ENV.fetch('LOCKD_ENDPOINTS', '127.0.0.1:2080').split(',')
-client = Lockd::Client.new(endpoints: endpoints, token: ENV['LOCKD_TOKEN'])
+client = Lockd::Client.new(endpoints: endpoints, token: ENV['LOCKD_TOKEN'], ca_file: ENV['LOCKD_CACERT'])
 
 client.lock('sample', ttl: 10, wait: 60, owner: 'sample.rb') do |lock|
   puts "held, token #{lock.token}"

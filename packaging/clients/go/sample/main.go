@@ -14,7 +14,7 @@ import (
 )
 
 func main() {
-	config := lockd.Config{Token: os.Getenv("LOCKD_TOKEN")}
+	config := lockd.Config{Token: os.Getenv("LOCKD_TOKEN"), CAFile: os.Getenv("LOCKD_CACERT")}
 	if endpoints := os.Getenv("LOCKD_ENDPOINTS"); endpoints != "" {
 		config.Endpoints = strings.Split(endpoints, ",")
 	}

@@ -1,87 +1,132 @@
 # frozen_string_literal: true
 
-require 'monitor'
-require 'securerandom'
+require 'set'
 require 'lockd/calls'
 require 'lockd/lock'
 
 # A client for lockd, a Raft-replicated lock service. It renews locks in the background.
 module Lockd
-  # Safe for use by many threads.
+  # A client is safe for use by many threads.
   class Client
-    NOT_AFTER_MS = 240_000 # for so long a new request id is accepted
-    TRIES = 3 # of a request that was lost on its way
+    TRIES = 3 # A request that does not wait is sent this often if it is withdrawn or expires on its way.
     UNDO_WITHIN = 300 # seconds
+    MAX_SLOTS = 4096
+    MAX_TEXT = 8192 # Nodes usually have lower limits for each field.
 
-    # Creates a client for the given nodes (HOST:PORT). Pass a GRPC::Core::ChannelCredentials as `credentials` to use
-    # TLS. `timeout` is the timeout of a call in seconds, including retries.
-    def initialize(endpoints: ['127.0.0.1:2080'], token: nil, credentials: nil, timeout: 10)
-      @calls = Calls.new(endpoints, token, credentials, timeout)
+    # Creates a client for the given nodes (HOST:PORT). To use TLS, pass either a CA certificate file (PEM) as
+    # `ca_file`, or a GRPC::Core::ChannelCredentials as `credentials`. `timeout` is the timeout of a call in seconds,
+    # including retries.
+    def initialize(endpoints: ['127.0.0.1:2080'], token: nil, ca_file: nil, credentials: nil, timeout: 10)
+      raise ArgumentError, 'endpoints must list at least one node' if endpoints.empty?
+      raise ArgumentError, 'pass either ca_file or credentials, not both' if ca_file && credentials
+
+      @calls = Calls.new(endpoints, token, ca_file ? trusting(ca_file) : credentials, timeout)
+      @locks = Set.new
+      @guard = Mutex.new
     end
 
-    # Acquires a lock, and raises LockTimeout if it is not granted within `wait` seconds (nil waits forever). With a
-    # block, it holds the lock while the block runs, and raises LockLost if the lock was lost. Otherwise it returns the
-    # lock.
-    def lock(name, ttl: 30, wait: nil, shared: false, owner: '', reason: '')
-      raise ArgumentError, "ttl is #{ttl}; it is a number of seconds, more than 0" unless ttl.positive?
+    # Acquires a lock, and raises LockTimeout if it is not granted within `wait` seconds (nil waits forever). `slots` or
+    # `take` makes it a semaphore. Without a block, this returns the lock. With a block, it releases the lock however
+    # the block is left, and raises LockLost if the lock was lost and the block raised nothing.
+    def lock(name, ttl: 30, wait: nil, shared: false, owner: '', reason: '', slots: 0, take: 0)
+      fields = { name: name, owner: owner, reason: reason, slots: slots, take: take }
+      check(ttl, shared, **fields)
+      fields[:mode] = (slots + take).positive? ? :SLOTS : (shared ? :SHARED : :EXCLUSIVE)
+      return acquire(fields, ttl, wait) unless block_given?
 
-      held = acquire(name, ttl, wait, mode: shared ? :SHARED : :EXCLUSIVE, owner: owner, reason: reason)
-      return held unless block_given?
-
-      begin
-        result = yield held
-      rescue Exception # what went wrong in the block is told
-        quietly { held.release }
+      # Timeout and Thread#kill may interrupt the wait and the block, but not the steps that lead to the release.
+      Thread.handle_interrupt(Object => :never) do
+        held = Thread.handle_interrupt(Object => :on_blocking) { acquire(fields, ttl, wait) }
+        Thread.handle_interrupt(Object => :immediate) { yield held }
+      rescue Exception => e # Only the ensure clause needs to know of it.
         raise
+      ensure
+        e || Thread.current.status == 'aborting' ? quietly { held&.release } : held&.release
       end
-      held.release
-      result
+    end
+
+    # Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases.
+    def close
+      @calls.close
+      @guard.synchronize { @locks.to_a }.each(&:held?)
+      nil
     end
 
     # Returns a new request id, which makes a request take effect only once, however often it is sent.
     def request
-      V1::RequestId.new(id: SecureRandom.bytes(16), not_after_ms: @calls.clock + NOT_AFTER_MS)
+      @calls.request
     end
 
     private
 
-    def acquire(name, ttl, wait, **fields)
-      last = wait && (Lockd.now + wait)
+    def trusting(ca_file)
+      pem = File.binread(ca_file)
+      raise ArgumentError, "ca_file: #{ca_file} contains no PEM certificate" unless pem.include?('BEGIN CERTIFICATE')
+
+      GRPC::Core::ChannelCredentials.new(pem)
+    end
+
+    # Checks the options of a lock. An oversized request would end the stream that all calls share.
+    def check(ttl, shared, slots:, take:, **texts)
+      raise ArgumentError, "ttl is #{ttl}; it must be a positive number of seconds" unless ttl >= 0.001
+      if texts.values.sum { |text| text.to_s.bytesize } > MAX_TEXT
+        raise ArgumentError, "the name, owner and reason must not exceed #{MAX_TEXT} bytes in total"
+      end
+      unless [slots, take].all? { |count| count.is_a?(Integer) && count.between?(0, MAX_SLOTS) }
+        raise ArgumentError, "slots and take must be integers from 0 to #{MAX_SLOTS}"
+      end
+      raise ArgumentError, 'shared cannot be combined with slots or take' if shared && (slots + take).positive?
+    end
+
+    def acquire(fields, ttl, wait)
+      last = Lockd.now + (wait || Float::INFINITY)
       (1..).each do |tries|
-        left = last && [0, last - Lockd.now].max
-        message = V1::LockRequest.new(name: name, ttl_ms: (1000 * ttl).round, request: request,
-                                      wait_ms: left ? (1000 * left).round : -1, **fields)
-        held = ask(message, left)
-        return Lock.new(self, @calls, name, ttl, *held) if held
-        raise LockLost, "#{name} was lost on its way, #{tries} times" if tries >= TRIES && last && Lockd.now >= last
+        left = [0, last - Lockd.now].max
+        message = V1::LockRequest.new(ttl_ms: (1000 * ttl).round, wait_ms: left.finite? ? (1000 * left).round : -1,
+                                      request: request, **fields)
+        held = ask(message, ttl, left)
+        return held if held
+        raise LockLost, "#{message.name} was lost on its way, #{tries} times" if tries >= TRIES && Lockd.now >= last
       end
     end
 
-    # Returns the fencing token, the time at which the request was sent, and the deadline. Returns nil if the request
-    # was withdrawn or its lease has already expired, so that a new one is needed.
-    def ask(message, wait)
-      answer, sent = @calls.call(:lock, message, wait: wait || Float::INFINITY)
+    # Returns the lock, or nil if the request was withdrawn or its lease has already expired, so that a new one is
+    # needed. Unless the outcome is certain, the request is cancelled, for example if the thread is interrupted.
+    def ask(message, ttl, wait)
+      answer, sent = @calls.call(:lock, message, wait: wait)
+      is_settled = !answer.acquired
+      return explain(message.name, answer) unless answer.acquired
+
+      held = Lock.new(@calls, message.name, ttl, answer, sent)
+      return unless held.held?
+
+      @guard.synchronize { @locks << held }
+      held.start { @guard.synchronize { @locks.delete(held) } }
+      is_settled = true
+      held
+    rescue Refused, Unavailable => e
+      is_settled ||= answer.nil?
+      raise unless e.is_a?(Refused) && e.reason == 'WITHDRAWN'
+    ensure
+      undo(message.request) unless is_settled
+    end
+
+    # Raises the error for a request that was not granted, unless a new request may succeed.
+    def explain(name, answer)
       return if answer.outcome == :LOST
-      raise LockTimeout, "#{message.name} is held by #{answer.holders.map(&:owner).join(', ')}" unless answer.acquired
+      if answer.outcome == :TOO_FEW_SLOTS
+        raise Refused.new("#{name} has fewer slots than the request takes, or has no size", 'TOO_FEW_SLOTS')
+      end
 
-      till = Lockd.deadline(sent, answer.lease_remaining_ms, answer.waited_ms)
-      return [answer.token, sent, till] if Lockd.now < till
-
-      undo(message.request)
-      nil
-    rescue Refused => e
-      raise unless e.reason == 'WITHDRAWN'
-    rescue LockTimeout, Unavailable
-      raise
-    rescue Exception # also of a thread that was interrupted while it waited
-      undo(message.request)
-      raise
+      raise LockTimeout, "#{name} is held by #{answer.holders.map(&:owner).join(', ')}"
     end
 
     # Cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
     def undo(request)
       cancel = V1::CancelRequest.new(request: request)
-      Thread.new { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } }
+      Lockd.background { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } }
+    rescue ThreadError
+      nil # The process is exiting, which ends the stream and thereby the wait.
     end
 
     def quietly

@@ -1,160 +1,97 @@
 # frozen_string_literal: true
 
-require 'lockd_services_pb'
+require 'securerandom'
+require 'lockd/clock'
+require 'lockd/errors'
+require 'lockd/stream'
 
 module Lockd
-  class Error < StandardError; end
-
-  # The lock was not granted within the wait.
-  class LockTimeout < Error; end
-
-  # The lock was lost before it was released, so someone else may hold it.
-  class LockLost < Error; end
-
-  # No node responded, or none could reach a leader. Nothing changed.
-  class Unavailable < Error; end
-
-  # The call may or may not have taken effect. Any lock that it acquired is released, or expires with its lease.
-  class OutcomeUnknown < Error; end
-
-  # A node rejected the call, and nothing changed. `reason` is a name such as PERMISSION_DENIED.
-  class Refused < Error
-    attr_reader :reason
-
-    def initialize(message, reason)
-      super(message)
-      @reason = reason
-    end
-  end
-
-  RATE_BOUND = 0.01 # by how much the rates of two clocks may differ
-  MARGIN = 0.05
-  CLOCK = Process.const_defined?(:CLOCK_BOOTTIME) ? Process::CLOCK_BOOTTIME : Process::CLOCK_MONOTONIC
-
-  # Reads the clock for leases, in seconds. On Linux, it keeps counting while the machine sleeps.
-  def self.now
-    Process.clock_gettime(CLOCK)
-  end
-
-  # Returns the earliest time at which a lease can expire. `left` and `waited` come from the response, in milliseconds.
-  def self.deadline(sent, left, waited = 0)
-    span = (left + waited) / 1000.0
-    sent + span - ((2 * RATE_BOUND * span) + MARGIN)
-  end
-
   # Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once.
   class Calls
-    ATTEMPT = 2.5 # seconds that a node has for an answer, at most
-    CLOCK_FRESH = 60
-    OPTIONS = { 'grpc.keepalive_time_ms' => 5000, 'grpc.keepalive_timeout_ms' => 5000,
-                'grpc.enable_http_proxy' => 0 }.freeze
-    # These reasons mean that nothing changed, and that the call can be retried on another node.
-    UNDONE = %w[NO_LEADER STOPPING RECONNECT].freeze
-    # These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
-    FINAL = %w[TOO_OLD ANSWERED WITHDRAWN CANCELLED INVALID_ARGUMENT ID_REUSED].freeze
-    REPEATED = [GRPC::Unavailable, GRPC::DeadlineExceeded, GRPC::Cancelled, GRPC::Aborted].freeze
+    ATTEMPT = 2.5 # A node may be silent for this many seconds. Each retry allows this much more.
+    MIN_PAUSE = 0.1
+    MAX_PAUSE = 5
+    STABLE_AFTER = 10 # A stream that lasts this many seconds resets the back-off.
+    NOT_AFTER_MS = 240_000 # A new request id is accepted for this long.
 
-    Node = Struct.new(:address, :locks, :cluster)
+    attr_reader :closed
 
     def initialize(endpoints, token, credentials, timeout)
-      security = credentials || :this_channel_is_insecure
-      @nodes = endpoints.map do |address|
-        Node.new(address, V1::LockService::Stub.new(address, security, channel_args: OPTIONS),
-                 V1::ClusterService::Stub.new(address, security, channel_args: OPTIONS))
-      end
-      @metadata = token ? { 'authorization' => "Bearer #{token}" } : {}
+      @endpoints = endpoints.shuffle # This spreads clients over the nodes.
+      @credentials = credentials || :this_channel_is_insecure
+      @metadata = token ? { 'authorization' => "Bearer #{token.strip}" } : {}
       @timeout = timeout
-      @place = 0
-      @clock = nil # the cluster's in milliseconds, and when it was seen, while the present node answers
+      @failures = 0 # the number of streams in a row that ended before the current one
       @guard = Mutex.new
     end
 
-    # Returns the cluster clock. Raises Unavailable if no node responds.
-    def clock(last = Lockd.now + @timeout)
-      reach(last)[1]
+    # Returns a new request id.
+    def request
+      clock = @stream&.clock || call(:status, V1::StatusRequest.new).first.clock_ms
+      V1::RequestId.new(id: SecureRandom.bytes(16), not_after_ms: clock + NOT_AFTER_MS)
     end
 
     # Returns the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
-    # waiting for a lock.
-    def call(method, message, wait: 0, timeout: @timeout)
+    # queued for a lock.
+    def call(kind, message, wait: 0, timeout: @timeout)
       last = Lockd.now + timeout
       in_doubt = false
-      (1..).each do |attempt|
-        node, = reach(last, in_doubt)
-        message.attempt = attempt if method == :lock
+      attempt = 0
+      ATTEMPT.step(by: ATTEMPT) do |allowed|
+        was_queued = false
+        stream = connect(last)
+        patience = ((last - Lockd.now) / 2).clamp(MIN_PAUSE, allowed)
+        stream.await_ready(patience)
+        message = message.dup.tap { |copy| copy.attempt = attempt += 1 } if kind == :lock
         sent = Lockd.now
-        begin
-          return [node.locks.public_send(method, message, metadata: @metadata, deadline: till(wait, last)), sent]
-        rescue GRPC::BadStatus => e
-          reason = reason_of(e)
-          raise Refused.new(e.details, reason) if FINAL.include?(reason)
-          raise in_doubt ? OutcomeUnknown.new(e.details) : Refused.new(e.details, reason) unless repeated?(e)
+        result = stream.exchange(V1::Operation.new(kind => message), patience, last, wait) { was_queued = true }
+        return [result[kind.to_s], sent]
+      rescue Failure => e
+        last = Lockd.now + timeout if was_queued
+        in_doubt ||= e.in_doubt && kind != :status
+        raise Refused.new(e.message, e.reason) if Failure::FINAL.include?(e.reason) || !(e.can_retry || in_doubt)
+        next if e.can_retry && !@closed && Lockd.now < last
 
-          in_doubt ||= !UNDONE.include?(reason)
-          leave(node)
-          last = Lockd.now + timeout if wait.positive? && Lockd.now - sent > ATTEMPT # it had been waiting for its lock
-          raise (in_doubt ? OutcomeUnknown : Unavailable), "#{node.address}: #{e.details}" if Lockd.now >= last
-
-          rest(attempt)
-        end
+        raise (in_doubt ? OutcomeUnknown : Unavailable), [stream&.address, e.message].compact.join(': ')
       end
+    end
+
+    def close
+      @guard.synchronize { @closed = true }
+      @stream&.close(Failure.new('the client is closed'))
     end
 
     private
 
-    # Finds a node that responds and knows a leader, and reads the cluster clock from it.
-    def reach(last, in_doubt = false)
-      (1..).each do |tries|
-        node, clock = @guard.synchronize { [@nodes[@place], @clock] }
-        return [node, clock[0]] if clock && Lockd.now - clock[1] < CLOCK_FRESH
+    # Returns the current stream, or opens one to the next node after the back-off.
+    def connect(last)
+      loop do
+        stream, pause = @guard.synchronize { stream_or_pause(last) }
+        return stream if pause.nil? || Lockd.now >= last
 
-        begin
-          answer = node.cluster.status(V1::StatusRequest.new, metadata: @metadata, deadline: till(0, last))
-          if answer.leader_id.positive?
-            @guard.synchronize { @clock = [answer.clock_ms, Lockd.now] if @nodes[@place].equal?(node) }
-            return [node, answer.clock_ms]
-          end
-          said = 'it knows no leader'
-        rescue GRPC::BadStatus => e
-          raise Refused.new(e.details, reason_of(e)) unless repeated?(e)
-
-          said = e.details
-        end
-        leave(node)
-        raise (in_doubt ? OutcomeUnknown : Unavailable), "#{node.address}: #{said}" if Lockd.now >= last
-
-        rest(tries)
+        sleep([pause, MIN_PAUSE].min) # Short steps notice a closed client.
       end
     end
 
-    # Pauses after all nodes have been tried.
-    def rest(tries)
-      sleep(0.1 + (0.2 * rand)) if (tries % @nodes.size).zero?
-    end
+    # Returns the stream to use, or an ended stream and the time to wait before it is replaced. There is a pause
+    # whenever all nodes have failed. It doubles each time, but is at most a quarter of the time that is left until
+    # `last`. All calls share the pause, so the rate of new connections does not grow with the number of locks.
+    def stream_or_pause(last)
+      raise Failure, 'the client is closed' if @closed
 
-    # Returns one attempt's share of the remaining time, so that a hung node leaves time to try another.
-    def till(wait, last)
-      return nil if wait == Float::INFINITY
+      if @stream
+        return [@stream] unless (ended_at = @stream.ended_at)
 
-      Time.now + (wait.positive? ? wait + ATTEMPT : ((last - Lockd.now) / 2).clamp(0.1, ATTEMPT))
-    end
+        failures = ended_at - @stream.opened > STABLE_AFTER ? 1 : @failures + 1
+        rounds, rest = failures.divmod(@endpoints.size)
+        back_off = [MIN_PAUSE * (2.0**rounds), MAX_PAUSE].min
+        left = ended_at + (@jitter * ((last - ended_at) / 4).clamp(MIN_PAUSE, back_off)) - Lockd.now
+        return [@stream, left] if rest.zero? && left.positive?
 
-    # Switches to the next node, unless another call has already done so.
-    def leave(node)
-      @guard.synchronize do
-        next unless @nodes[@place].equal?(node)
-
-        @clock = nil
-        @place = (@place + 1) % @nodes.size
+        @failures = failures
       end
-    end
-
-    def repeated?(error)
-      REPEATED.any? { |kind| error.is_a?(kind) }
-    end
-
-    def reason_of(error)
-      error.metadata['lockd-reason'] || ''
+      @jitter = Lockd.jitter
+      [@stream = Stream.new(@endpoints.rotate!.first, @credentials, @metadata)]
     end
   end
 end

@@ -1,32 +1,48 @@
 # frozen_string_literal: true
 
+require 'monitor'
+
 module Lockd
   # A granted lock. Rely on it only while `held?` returns true.
   class Lock
-    LONGEST_NAP = 1 # second: a sleeping thread may not count what the machine sleeps
+    MAX_SLEEP = 1 # Timers may stop while the machine sleeps, so the deadline is checked this often, in seconds.
 
+    attr_reader :name
     # The fencing token, which is greater than that of every earlier grant.
-    attr_reader :name, :token
+    attr_reader :token
+    # The numbers of the semaphore's slots that are held, counting from 0.
+    attr_reader :slots
 
-    def initialize(client, calls, name, ttl, token, sent, till)
-      @client = client
+    def initialize(calls, name, ttl, grant, sent)
       @calls = calls
       @name = name
       @ttl = ttl
-      @token = token
-      @till = till
+      @token = grant.token
+      @slots = grant.granted.flat_map { |want| want.held_slots.to_a }
+      @till = Lockd.deadline(sent, grant.lease_remaining_ms, grant.waited_ms)
+      # After a long wait, the allowance for clock drift uses up most of the lease.
+      sent, @till = extend_lease if @till - Lockd.now < ttl / 3.0
       @renew_at = sent + (ttl / 3.0)
-      @is_over = @is_lost = false
+      @state = :held
       @listeners = []
       @guard = Monitor.new
-      @renewals = Thread.new { renew_on_time }
-      @watch = Thread.new { sleep([@till - Lockd.now, LONGEST_NAP].min.clamp(0, LONGEST_NAP)) while held? }
+      @changed = @guard.new_cond
+    end
+
+    # Renews the lock in the background, and calls the block once it is released or lost. The client calls this.
+    def start
+      Lockd.background do
+        @guard.synchronize { tend while held? }
+        yield
+      end
     end
 
     # Returns whether the lock is still held. It checks the clock, so it is correct even after the process was paused.
     def held?
-      lose if @guard.synchronize { !@is_over && Lockd.now >= @till }
-      !@is_over
+      @guard.synchronize do
+        finish(:lost) if Lockd.now >= @till || @calls.closed
+        @state == :held
+      end
     end
 
     # Raises LockLost unless the lock is held.
@@ -39,50 +55,65 @@ module Lockd
     def on_lost(&listener)
       is_lost = @guard.synchronize do
         @listeners << listener
-        @is_lost
+        @state == :lost
       end
       listener.call if is_lost
     end
 
-    # Releases the lock. Raises LockLost if it had already been lost.
+    # Releases the lock. Raises LockLost if it had already been lost, and does nothing if it was already released.
     def release
-      check!
-      @guard.synchronize { @is_over = true }
-      unlock = V1::UnlockRequest.new(token: token, name: name, request: @client.request)
-      answer, = @calls.call(:unlock, unlock)
+      @guard.synchronize do
+        return if @state == :released
+
+        check!
+        finish(:released)
+      end
+      answer, = @calls.call(:unlock, V1::UnlockRequest.new(token: token, name: name, request: @calls.request))
       raise LockLost, "#{name} was lost before it was released" unless answer.released
     end
 
     private
 
-    def lose
-      told = @guard.synchronize do
-        return if @is_over
+    def finish(state)
+      return unless @state == :held
 
-        @is_over = @is_lost = true
-        @listeners.dup
-      end
-      told.each(&:call)
+      @state = state
+      @changed.signal
+      @listeners.each { |listener| Lockd.background(&listener) } if state == :lost
     end
 
-    def renew_on_time
-      while held?
-        left = @renew_at - Lockd.now
-        left.positive? ? sleep([left, LONGEST_NAP].min) : renew
+    # Starts a renewal if one is due, and sleeps. The renewal has its own thread, so that it cannot delay a loss.
+    def tend
+      if Lockd.now >= @renew_at
+        @renew_at = Float::INFINITY # until this renewal has ended
+        Lockd.background { renew }
       end
+      @changed.wait(([@till, @renew_at].min - Lockd.now).clamp(0, MAX_SLEEP))
     end
 
     # Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock.
     def renew
-      renewal = V1::RenewRequest.new(token: token, ttl_ms: (1000 * @ttl).round)
-      answer, sent = @calls.call(:renew, renewal, timeout: [0, @till - Lockd.now].max)
-      return unless held?
-      return lose unless answer.outcome == :RENEWED
-
-      @guard.synchronize { @till = [@till, Lockd.deadline(sent, answer.lease_remaining_ms)].max }
-      @renew_at = sent + (@ttl / 3.0)
+      sent, till = extend_lease(timeout: @till - Lockd.now)
+      @guard.synchronize do
+        finish(:lost) if till.zero?
+        @till = [@till, till].max if held?
+      end
+      renew_at(sent + (@ttl / 3.0))
     rescue Error
-      @renew_at = Lockd.now + (@ttl / 10.0) # the deadline tells if none succeeds
+      renew_at(Lockd.now + (Lockd.jitter * @ttl / 10)) # If no renewal succeeds, the deadline reports the loss.
+    end
+
+    def renew_at(time)
+      @guard.synchronize do
+        @renew_at = time
+        @changed.signal
+      end
+    end
+
+    # Sends a renewal, and returns when it was sent and the new deadline. The deadline is 0 if the hold has ended.
+    def extend_lease(**options)
+      answer, sent = @calls.call(:renew, V1::RenewRequest.new(token: token, ttl_ms: (1000 * @ttl).round), **options)
+      [sent, answer.outcome == :RENEWED ? Lockd.deadline(sent, answer.lease_remaining_ms) : 0]
     end
   end
 end

@@ -1,224 +1,158 @@
 package lockd.client;
 
-import io.grpc.ManagedChannel;
-import io.grpc.ManagedChannelBuilder;
-import io.grpc.Metadata;
-import io.grpc.Status;
-import io.grpc.StatusRuntimeException;
-import io.grpc.stub.MetadataUtils;
+import com.google.protobuf.ByteString;
+import io.grpc.ChannelCredentials;
+import io.grpc.Context;
+import io.grpc.Grpc;
+import java.security.SecureRandom;
 import java.util.ArrayList;
-import java.util.EnumSet;
+import java.util.Collections;
 import java.util.List;
-import java.util.Set;
-import java.util.concurrent.ThreadLocalRandom;
-import java.util.concurrent.TimeUnit;
-import lockd.v1.ClusterServiceGrpc;
-import lockd.v1.LockServiceGrpc;
-import lockd.v1.LockServiceGrpc.LockServiceBlockingStub;
-import lockd.v1.Lockd.StatusRequest;
-import lockd.v1.Lockd.StatusResponse;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicBoolean;
+import lockd.v1.Lockd.Operation;
+import lockd.v1.Lockd.RequestId;
+import lockd.v1.Lockd.Result;
 
 /**
  * Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once. Times are
  * in milliseconds.
  */
 final class Calls {
-    static final long FOR_EVER = Long.MAX_VALUE;
-    private static final long ATTEMPT = 2500; // that a node has for an answer, at most
-    private static final long CLOCK_FRESH = 60_000;
+    static final long FOREVER = Long.MAX_VALUE / 2; // This leaves room to add to it.
+    private static final long ATTEMPT = 2500; // A node may be silent for this long. Each retry allows this much more.
+    private static final long MIN_PAUSE = 100;
+    private static final long MAX_PAUSE = 5000;
+    private static final long STABLE_AFTER = 10_000; // A stream that lasts this long resets the back-off.
+    private static final long NOT_AFTER = 240_000; // A new request id is accepted for this long.
 
-    /** These reasons mean that nothing changed, and that the call can be retried on another node. */
-    private static final Set<String> UNDONE = Set.of("NO_LEADER", "STOPPING", "RECONNECT");
-    /** These reasons mean that nothing is held under this request id, whatever happened to earlier attempts. */
-    private static final Set<String> FINAL =
-            Set.of("TOO_OLD", "ANSWERED", "WITHDRAWN", "CANCELLED", "INVALID_ARGUMENT", "ID_REUSED");
-    private static final Set<Status.Code> REPEATED = EnumSet.of(
-            Status.Code.UNAVAILABLE, Status.Code.DEADLINE_EXCEEDED, Status.Code.CANCELLED, Status.Code.ABORTED);
-    private static final Metadata.Key<String> REASON = key("lockd-reason");
-
-    interface Ask<T> {
-        T of(LockServiceBlockingStub locks, int attempt);
-    }
-
-    /** A response, and the time at which the successful attempt was sent. */
-    static final class Answer<T> {
-        final T message;
+    /** A result, and the time at which the successful attempt was sent. */
+    static final class Answer {
+        final Result result;
         final long sent;
 
-        Answer(T message, long sent) {
-            this.message = message;
+        Answer(Result result, long sent) {
+            this.result = result;
             this.sent = sent;
         }
     }
 
-    private static final class Node {
-        final String address;
-        final ManagedChannel channel;
+    final long timeout;
 
-        Node(String address, ManagedChannel channel) {
-            this.address = address;
-            this.channel = channel;
-        }
-    }
+    private final List<String> endpoints;
+    private final ChannelCredentials credentials;
+    private final String token;
+    private final Executor writer;
+    private final SecureRandom random = new SecureRandom();
+    private volatile Stream stream;
+    private volatile boolean isClosed;
+    private int failures; // the number of streams in a row that ended before the current one
+    private double jitter; // scales the pause after the current stream
 
-    private final List<Node> nodes = new ArrayList<>();
-    private final Metadata metadata = new Metadata();
-    private final long timeout;
-    private int place;
-    private long clock = -1; // the cluster's, while the present node answers
-    private long seen;
-
-    Calls(List<String> endpoints, String token, boolean tls, long timeout) {
-        for (String address : endpoints) {
-            ManagedChannelBuilder<?> builder = ManagedChannelBuilder.forTarget(address)
-                    .keepAliveTime(10, TimeUnit.SECONDS)
-                    .keepAliveTimeout(5, TimeUnit.SECONDS);
-            nodes.add(new Node(address, (tls ? builder.useTransportSecurity() : builder.usePlaintext()).build()));
-        }
-        if (token != null) {
-            metadata.put(key("authorization"), "Bearer " + token);
-        }
+    Calls(List<String> endpoints, ChannelCredentials credentials, String token, long timeout, Executor writer) {
+        // This throws now, rather than during a failover, if gRPC cannot use an address or the credentials.
+        endpoints.forEach(address -> Grpc.newChannelBuilder(address, credentials).build().shutdownNow());
+        this.endpoints = new ArrayList<>(endpoints);
+        Collections.shuffle(this.endpoints); // This spreads clients over the nodes.
+        this.credentials = credentials;
+        this.token = token;
         this.timeout = timeout;
+        this.writer = writer;
     }
 
-    long timeout() {
-        return timeout;
-    }
-
-    /** Returns the cluster clock, as reported by a node that responds. */
-    long clock() throws LockdException {
-        reach(Clock.now() + timeout, false);
-        synchronized (this) {
-            return clock;
+    /** Returns a new request id. */
+    RequestId request() throws LockdException {
+        long clock = stream == null ? -1 : stream.clock();
+        if (clock < 0) {
+            clock = call(Stream.STATUS.toBuilder(), 0, timeout).result.getStatus().getClockMs();
         }
+        byte[] id = new byte[16];
+        random.nextBytes(id);
+        return RequestId.newBuilder().setId(ByteString.copyFrom(id)).setNotAfterMs(clock + NOT_AFTER).build();
     }
 
-    <T> Answer<T> call(Ask<T> ask) throws LockdException {
-        return call(ask, 0, timeout);
-    }
-
-    /** Retries a call until it gets a response. The call may spend up to `wait` waiting for a lock. */
-    <T> Answer<T> call(Ask<T> ask, long wait, long timeout) throws LockdException {
+    /** Retries a call until it gets a result. The call may spend up to `wait` queued for a lock. */
+    Answer call(Operation.Builder operation, long wait, long timeout) throws LockdException {
         long end = Clock.now() + timeout;
-        boolean inDoubt = false;
-        for (int attempt = 1; ; attempt++) {
-            Node node = reach(end, inDoubt);
-            LockServiceBlockingStub locks = LockServiceGrpc.newBlockingStub(node.channel)
-                    .withInterceptors(MetadataUtils.newAttachHeadersInterceptor(metadata));
-            long sent = Clock.now();
-            if (wait != FOR_EVER) {
-                long within = wait > 0 ? wait + ATTEMPT : share(end);
-                locks = locks.withDeadlineAfter(within, TimeUnit.MILLISECONDS);
-            }
+        boolean isInDoubt = false;
+        for (long allowed = ATTEMPT; ; allowed += ATTEMPT) {
+            AtomicBoolean wasQueued = new AtomicBoolean();
+            Stream current = null;
             try {
-                return new Answer<>(ask.of(locks, attempt), sent);
-            } catch (StatusRuntimeException error) {
-                String reason = reasonOf(error);
-                if (FINAL.contains(reason)) {
-                    throw refusal(error);
+                current = connect(end);
+                long patience = Clock.clamp((end - Clock.now()) / 2, MIN_PAUSE, allowed);
+                current.awaitReady(patience);
+                if (operation.hasLock()) {
+                    operation.getLockBuilder().setAttempt(operation.getLock().getAttempt() + 1);
                 }
-                if (!REPEATED.contains(error.getStatus().getCode())) {
-                    throw inDoubt ? new LockdException.OutcomeUnknown(error.getMessage()) : refusal(error);
+                long sent = Clock.now();
+                return new Answer(current.exchange(operation, patience, end, wait, () -> wasQueued.set(true)), sent);
+            } catch (Failure failure) {
+                if (wasQueued.get()) {
+                    end = Clock.now() + timeout;
                 }
-                inDoubt |= !UNDONE.contains(reason);
-                if (Thread.currentThread().isInterrupted()) {
-                    throw failure(inDoubt, "the thread was interrupted");
+                isInDoubt |= failure.isInDoubt && !operation.hasStatus();
+                if (Failure.FINAL.contains(failure.reason) || !(failure.canRetry || isInDoubt)) {
+                    throw new LockdException(failure.getMessage(), failure.reason);
                 }
-                leave(node);
-                if (wait > 0 && Clock.now() - sent > ATTEMPT) {
-                    end = Clock.now() + timeout; // it had been waiting for its lock
+                if (!failure.canRetry || isClosed || Thread.currentThread().isInterrupted() || Clock.now() >= end) {
+                    String text = (current == null ? "" : current.address + ": ") + failure.getMessage();
+                    throw isInDoubt ? new LockdException.OutcomeUnknown(text) : new LockdException.Unavailable(text);
                 }
-                if (Clock.now() >= end) {
-                    throw failure(inDoubt, node.address + ": " + error.getMessage());
-                }
-                rest(attempt, inDoubt);
             }
         }
     }
 
-    void close() {
-        nodes.forEach(node -> node.channel.shutdownNow());
+    boolean isClosed() {
+        return isClosed;
     }
 
-    /** Finds a node that responds and knows a leader. */
-    private Node reach(long end, boolean inDoubt) throws LockdException {
-        for (int tries = 1; ; tries++) {
-            Node node;
-            synchronized (this) {
-                node = nodes.get(place);
-                if (clock >= 0 && Clock.now() - seen < CLOCK_FRESH) {
-                    return node;
-                }
+    synchronized void close() {
+        isClosed = true;
+        if (stream != null) {
+            stream.end(new Failure("the client is closed", false));
+        }
+        notifyAll();
+    }
+
+    /**
+     * Returns the current stream, or opens one to the next node. There is a pause whenever all nodes have failed. It
+     * doubles each time, but is at most a quarter of the time that is left until `end`. All calls share the pause, so
+     * the rate of new connections does not grow with the number of locks.
+     */
+    private synchronized Stream connect(long end) throws Failure {
+        while (!isClosed) {
+            if (stream == null) {
+                return open();
             }
-            String said = "it knows no leader";
-            try {
-                StatusResponse status = ClusterServiceGrpc.newBlockingStub(node.channel)
-                        .withInterceptors(MetadataUtils.newAttachHeadersInterceptor(metadata))
-                        .withDeadlineAfter(share(end), TimeUnit.MILLISECONDS)
-                        .status(StatusRequest.getDefaultInstance());
-                if (status.getLeaderId() != 0) {
-                    synchronized (this) {
-                        if (nodes.get(place) == node) {
-                            clock = status.getClockMs();
-                            seen = Clock.now();
-                        }
-                    }
-                    continue;
-                }
-            } catch (StatusRuntimeException error) {
-                if (!REPEATED.contains(error.getStatus().getCode())) {
-                    throw refusal(error);
-                }
-                said = error.getMessage();
+            long endedAt = stream.endedAt();
+            if (endedAt < 0) {
+                return stream;
             }
-            leave(node);
+            int count = endedAt - stream.opened > STABLE_AFTER ? 1 : failures + 1;
+            long backOff = Math.min(MIN_PAUSE << Math.min(count / endpoints.size(), 6), MAX_PAUSE);
+            long left = endedAt + (long) (jitter * Clock.clamp((end - endedAt) / 4, MIN_PAUSE, backOff)) - Clock.now();
+            if (count % endpoints.size() != 0 || left <= 0) {
+                failures = count;
+                return open();
+            }
             if (Clock.now() >= end) {
-                throw failure(inDoubt, node.address + ": " + said);
+                return stream;
             }
-            rest(tries, inDoubt);
+            try {
+                wait(left);
+            } catch (InterruptedException interrupted) {
+                throw Stream.interrupted(false);
+            }
         }
+        throw new Failure("the client is closed", false);
     }
 
-    /** Returns one attempt's share of the remaining time, so that a hung node leaves time to try another. */
-    private static long share(long end) {
-        return Math.min(ATTEMPT, Math.max(100, (end - Clock.now()) / 2));
-    }
-
-    /** Pauses after all nodes have been tried. */
-    private void rest(int tries, boolean inDoubt) throws LockdException {
-        if (tries % nodes.size() != 0) {
-            return;
-        }
-        try {
-            Thread.sleep(100 + ThreadLocalRandom.current().nextInt(200));
-        } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-            throw failure(inDoubt, "the thread was interrupted");
-        }
-    }
-
-    /** Switches to the next node, unless another call has already done so. */
-    private synchronized void leave(Node node) {
-        if (nodes.get(place) == node) {
-            place = (place + 1) % nodes.size();
-            clock = -1;
-        }
-    }
-
-    private static LockdException failure(boolean inDoubt, String message) {
-        return inDoubt ? new LockdException.OutcomeUnknown(message) : new LockdException.Unavailable(message);
-    }
-
-    private static LockdException refusal(StatusRuntimeException error) {
-        return new LockdException(error.getMessage(), reasonOf(error));
-    }
-
-    private static String reasonOf(StatusRuntimeException error) {
-        String reason = error.getTrailers() == null ? null : error.getTrailers().get(REASON);
-        return reason == null ? "" : reason;
-    }
-
-    private static Metadata.Key<String> key(String name) {
-        return Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER);
+    private Stream open() {
+        Collections.rotate(endpoints, 1);
+        jitter = Clock.jitter();
+        // The stream outlives this call, so it must not inherit the deadline of a gRPC request that the thread serves.
+        Context.ROOT.run(() -> stream = new Stream(endpoints.get(0), credentials, token, writer));
+        return stream;
     }
 }

@@ -2,52 +2,71 @@ package lockd.client;
 
 import java.util.ArrayList;
 import java.util.List;
-import java.util.concurrent.ScheduledFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Collectors;
+import lockd.v1.Lockd.LockResponse;
+import lockd.v1.Lockd.Operation;
 import lockd.v1.Lockd.Outcome;
 import lockd.v1.Lockd.RenewRequest;
 import lockd.v1.Lockd.RenewResponse;
 import lockd.v1.Lockd.UnlockRequest;
-import lockd.v1.Lockd.UnlockResponse;
 
 /** A granted lock. Rely on it only while isHeld() returns true. */
 public final class Lock implements AutoCloseable {
-    private static final long LOOK_EVERY = 50; // milliseconds
+    /** Timers may stop while the machine sleeps, so the deadline is checked this often, in milliseconds. */
+    private static final long MAX_SLEEP = 1000;
+
+    private enum State { HELD, RELEASED, LOST }
 
     public final String name;
     /** The fencing token, which is greater than that of every earlier grant. */
     public final long token;
+    /** The numbers of the semaphore's slots that are held, counting from 0. */
+    public final List<Integer> slots;
 
     private final LockdClient client;
     private final long ttl;
     private final List<Runnable> listeners = new ArrayList<>();
-    private final ScheduledFuture<?> tending;
+    private State state = State.HELD;
+    private Future<?> timer;
     private long until;
     private long renewAt;
-    private boolean isOver;
-    private boolean isLost;
 
-    Lock(LockdClient client, String name, long token, long ttl, long sent, long until) {
+    Lock(LockdClient client, String name, long ttl, LockResponse grant, long sent) {
         this.client = client;
         this.name = name;
-        this.token = token;
         this.ttl = ttl;
-        this.until = until;
+        token = grant.getToken();
+        slots = grant.getGrantedList().stream()
+                .flatMap(want -> want.getHeldSlotsList().stream())
+                .collect(Collectors.toUnmodifiableList());
+        until = Clock.deadline(sent, grant.getLeaseRemainingMs(), grant.getWaitedMs());
         renewAt = sent + ttl / 3;
-        tending = client.watch.scheduleAtFixedRate(this::tend, 0, LOOK_EVERY, TimeUnit.MILLISECONDS);
+    }
+
+    /** Starts the renewals, and returns whether the lock is still held. */
+    boolean start() throws LockdException {
+        if (until - Clock.now() < ttl / 3) {
+            // After a long wait, the allowance for clock drift uses up most of the lease.
+            Calls.Answer answer = sendRenewal(client.calls.timeout);
+            until = deadlineIn(answer);
+            renewAt = answer.sent + ttl / 3;
+        }
+        client.locks.add(this);
+        tend();
+        return isHeld();
     }
 
     /**
      * Returns whether the lock is still held. It checks the clock, so it is correct even after the process was paused.
      */
-    public boolean isHeld() {
-        synchronized (this) {
-            if (isOver || Clock.now() < until) {
-                return !isOver;
-            }
+    public synchronized boolean isHeld() {
+        if (state == State.HELD && (Clock.now() >= until || client.calls.isClosed())) {
+            end(State.LOST);
+            listeners.forEach(client.background::execute);
         }
-        lose();
-        return false;
+        return state == State.HELD;
     }
 
     /** Throws LockdException.Lost unless the lock is held. */
@@ -58,89 +77,98 @@ public final class Lock implements AutoCloseable {
     }
 
     /**
-     * Runs the callback in a new thread when the lock is lost, before anyone else can acquire it, or immediately if it
-     * is already lost.
+     * Runs the callback in another thread when the lock is lost, before anyone else can acquire it, or immediately if
+     * it is already lost.
      */
-    public void onLost(Runnable listener) {
-        synchronized (this) {
+    public synchronized void onLost(Runnable listener) {
+        if (state == State.LOST) {
+            client.background.execute(listener);
+        } else {
             listeners.add(listener);
-            if (!isLost) {
-                return;
-            }
         }
-        client.background.execute(listener);
     }
 
-    /** Releases the lock. Throws LockdException.Lost if it had already been lost. */
+    /**
+     * Releases the lock, even if the thread has been interrupted. Throws LockdException.Lost if the lock had already
+     * been lost, and does nothing if it was already released.
+     */
     @Override
     public void close() throws LockdException {
-        check();
-        end();
-        UnlockRequest unlock =
-                UnlockRequest.newBuilder().setToken(token).setName(name).setRequest(client.request()).build();
-        UnlockResponse said = client.calls.call((locks, attempt) -> locks.unlock(unlock)).message;
-        if (!said.getReleased()) {
-            throw new LockdException.Lost(name);
-        }
-    }
-
-    private synchronized void end() {
-        isOver = true;
-        tending.cancel(false);
-    }
-
-    private void lose() {
-        List<Runnable> told;
         synchronized (this) {
-            if (isOver) {
+            if (state == State.RELEASED) {
                 return;
             }
-            end();
-            isLost = true;
-            told = new ArrayList<>(listeners);
+            check();
+            end(State.RELEASED);
         }
-        told.forEach(client.background::execute);
+        boolean wasInterrupted = Thread.interrupted();
+        try {
+            UnlockRequest.Builder unlock =
+                    UnlockRequest.newBuilder().setToken(token).setName(name).setRequest(client.calls.request());
+            Calls.Answer answer = client.calls.call(Operation.newBuilder().setUnlock(unlock), 0, client.calls.timeout);
+            if (!answer.result.getUnlock().getReleased()) {
+                throw new LockdException.Lost(name);
+            }
+        } finally {
+            if (wasInterrupted) {
+                Thread.currentThread().interrupt();
+            }
+        }
     }
 
-    private void tend() {
+    private void end(State next) {
+        state = next;
+        client.locks.remove(this);
+        if (timer != null) {
+            timer.cancel(false);
+        }
+    }
+
+    /** Starts a renewal if one is due, and sets the timer. The renewal runs in a thread of its own. */
+    private synchronized void tend() {
         if (!isHeld()) {
             return;
         }
-        synchronized (this) {
-            if (Clock.now() < renewAt) {
-                return;
-            }
+        if (Clock.now() >= renewAt) {
             renewAt = Long.MAX_VALUE; // until this renewal has ended
+            long left = until - Clock.now();
+            client.background.execute(() -> renew(left));
         }
-        client.background.execute(this::renew);
+        if (timer != null) {
+            timer.cancel(false);
+        }
+        long sleep = Clock.clamp(Math.min(until, renewAt) - Clock.now(), 0, MAX_SLEEP);
+        timer = client.timers.schedule(this::tend, sleep, TimeUnit.MILLISECONDS);
     }
 
     /** Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock. */
-    private void renew() {
-        RenewRequest renewal = RenewRequest.newBuilder().setToken(token).setTtlMs(ttl).build();
-        long next;
+    private void renew(long timeout) {
         try {
-            long left;
+            Calls.Answer answer = sendRenewal(timeout);
+            long deadline = deadlineIn(answer);
             synchronized (this) {
-                left = Math.max(0, until - Clock.now());
-            }
-            Calls.Answer<RenewResponse> answer = client.calls.call((locks, attempt) -> locks.renew(renewal), 0, left);
-            if (!isHeld()) {
-                return;
-            }
-            if (answer.message.getOutcome() != Outcome.RENEWED) {
-                lose();
-                return;
-            }
-            next = answer.sent + ttl / 3;
-            synchronized (this) {
-                until = Math.max(until, Clock.deadline(answer.sent, answer.message.getLeaseRemainingMs(), 0));
+                if (isHeld() && (deadline == 0 || deadline > until)) {
+                    until = deadline;
+                }
+                renewAt = answer.sent + ttl / 3;
             }
         } catch (LockdException failed) {
-            next = Clock.now() + ttl / 10; // the deadline tells if none succeeds
+            synchronized (this) { // If no renewal succeeds, the deadline reports the loss.
+                renewAt = Clock.now() + (long) (Clock.jitter() * ttl / 10);
+            }
         }
-        synchronized (this) {
-            renewAt = next;
-        }
+        tend();
+    }
+
+    private Calls.Answer sendRenewal(long timeout) throws LockdException {
+        RenewRequest.Builder renewal = RenewRequest.newBuilder().setToken(token).setTtlMs(ttl);
+        return client.calls.call(Operation.newBuilder().setRenew(renewal), 0, timeout);
+    }
+
+    /** Returns the deadline that a renewal gives, or 0 if the hold has ended. */
+    private static long deadlineIn(Calls.Answer answer) {
+        RenewResponse renewed = answer.result.getRenew();
+        boolean isRenewed = renewed.getOutcome() == Outcome.RENEWED;
+        return isRenewed ? Clock.deadline(answer.sent, renewed.getLeaseRemainingMs(), 0) : 0;
     }
 }

@@ -1,96 +1,164 @@
 package lockd.client;
 
-import com.google.protobuf.ByteString;
-import java.security.SecureRandom;
+import io.grpc.ChannelCredentials;
+import io.grpc.InsecureChannelCredentials;
+import io.grpc.TlsChannelCredentials;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.cert.CertificateException;
+import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.List;
-import java.util.concurrent.ExecutorService;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import lockd.v1.Lockd.CancelRequest;
+import lockd.v1.Lockd.Holder;
 import lockd.v1.Lockd.LockRequest;
 import lockd.v1.Lockd.LockResponse;
+import lockd.v1.Lockd.Mode;
+import lockd.v1.Lockd.Operation;
 import lockd.v1.Lockd.Outcome;
 import lockd.v1.Lockd.RequestId;
 
 /** A thread-safe client for lockd, a Raft-replicated lock service. It renews locks in the background. */
 public final class LockdClient implements AutoCloseable {
-    private static final long NOT_AFTER = 240_000; // milliseconds for which a new request id is accepted
-    private static final int TRIES = 3; // of a request that was lost on its way
+    /** A request that does not wait is sent this often if it is withdrawn or expires on its way. */
+    private static final int TRIES = 3;
     private static final long UNDO_WITHIN = 300_000;
+    private static final int MAX_SLOTS = 4096;
+    private static final int MAX_TEXT = 8192; // Nodes have a lower limit for names.
+    private static final Duration DEFAULT_TIMEOUT = Duration.ofSeconds(10);
+    private static final Duration FOREVER = Duration.ofMillis(Calls.FOREVER);
 
-    final Calls calls;
+    // The threads of both executors end when they are idle, so listeners can still run after close().
+    final Executor background = Executors.newCachedThreadPool(LockdClient::thread);
     /** Checks the locks' deadlines. Its tasks must never block. */
-    final ScheduledThreadPoolExecutor watch = new ScheduledThreadPoolExecutor(1, LockdClient::thread);
-    final ExecutorService background = Executors.newCachedThreadPool(LockdClient::thread);
-    private final SecureRandom random = new SecureRandom();
+    final ScheduledThreadPoolExecutor timers = new ScheduledThreadPoolExecutor(1, LockdClient::thread);
+    final Set<Lock> locks = ConcurrentHashMap.newKeySet();
+    final Calls calls;
 
-    /** Creates a client for the given nodes (HOST:PORT). The access token is null if authentication is off. */
-    public LockdClient(List<String> endpoints, String token, boolean tls, Duration timeout) {
-        calls = new Calls(endpoints, token, tls, timeout.toMillis());
-        watch.setRemoveOnCancelPolicy(true);
+    /** Collects the settings of a client. */
+    public static final class Builder {
+        private final List<String> endpoints;
+        private String token;
+        private String caFile;
+        private Duration timeout = DEFAULT_TIMEOUT;
+
+        private Builder(List<String> endpoints) {
+            this.endpoints = endpoints;
+        }
+
+        /** Sets the access token, or none if it is null. */
+        public Builder token(String token) {
+            this.token = token;
+            return this;
+        }
+
+        /** Turns on TLS with this CA certificate file (PEM), unless it is null. */
+        public Builder caFile(String caFile) {
+            this.caFile = caFile;
+            return this;
+        }
+
+        /** Sets the timeout of a call, including retries. The default is 10 seconds. */
+        public Builder timeout(Duration timeout) {
+            this.timeout = timeout;
+            return this;
+        }
+
+        /** Creates the client. Throws IllegalArgumentException if the CA certificate file cannot be used. */
+        public LockdClient build() {
+            return new LockdClient(endpoints, token, caFile == null ? credentials(false) : trusting(caFile), timeout);
+        }
     }
 
+    /** Returns a builder for a client of the given nodes (HOST:PORT). */
+    public static Builder builder(String... endpoints) {
+        return new Builder(List.of(endpoints));
+    }
+
+    /** Creates a client for the given nodes (HOST:PORT), without TLS or an access token. */
     public LockdClient(String... endpoints) {
-        this(List.of(endpoints), null, false, Duration.ofSeconds(10));
+        this(List.of(endpoints), null, false, DEFAULT_TIMEOUT);
+    }
+
+    /** Creates a client whose TLS, if it is on, uses the JVM's trust store. The access token may be null. */
+    public LockdClient(List<String> endpoints, String token, boolean tls, Duration timeout) {
+        this(endpoints, token, credentials(tls), timeout);
+    }
+
+    private LockdClient(List<String> endpoints, String token, ChannelCredentials credentials, Duration timeout) {
+        require(!endpoints.isEmpty(), "endpoints must list at least one node");
+        calls = new Calls(endpoints, credentials, token, timeout.toMillis(), background);
+        timers.setRemoveOnCancelPolicy(true);
+        timers.setKeepAliveTime(1, TimeUnit.MINUTES);
+        timers.allowCoreThreadTimeOut(true);
     }
 
     /** Waits until the lock is granted or the thread is interrupted. The lock expires `ttl` after its last renewal. */
     public Lock lock(String name, Duration ttl) throws LockdException {
-        return acquire(name, ttl, Calls.FOR_EVER);
+        return lock(name, ttl, FOREVER);
     }
 
     /** Waits for the lock for at most `wait`, and then throws LockdException.Timeout. */
     public Lock lock(String name, Duration ttl, Duration wait) throws LockdException {
-        return acquire(name, ttl, wait.toMillis());
+        return acquire(LockRequest.newBuilder().setName(name), ttl, wait);
     }
 
-    /** Stops all renewals. Locks that were not released expire with their leases. */
+    /** Waits for `take` slots of a semaphore that has `slots` slots. If `slots` is 0, an admin must have set a size. */
+    public Lock semaphore(String name, int slots, int take, Duration ttl) throws LockdException {
+        return semaphore(name, slots, take, ttl, FOREVER);
+    }
+
+    /** Waits for the slots for at most `wait`, and then throws LockdException.Timeout. */
+    public Lock semaphore(String name, int slots, int take, Duration ttl, Duration wait) throws LockdException {
+        require(slots >= 0 && slots <= MAX_SLOTS, "slots must be from 0 to " + MAX_SLOTS);
+        require(take >= 1 && take <= MAX_SLOTS, "take must be from 1 to " + MAX_SLOTS);
+        LockRequest.Builder message = LockRequest.newBuilder().setName(name).setMode(Mode.SLOTS);
+        return acquire(message.setSlots(slots).setTake(take), ttl, wait);
+    }
+
+    /** Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases. */
     @Override
     public void close() {
-        watch.shutdownNow();
-        background.shutdownNow();
         calls.close();
+        locks.forEach(Lock::isHeld);
     }
 
-    private static Thread thread(Runnable work) {
-        Thread thread = new Thread(work, "lockd");
-        thread.setDaemon(true);
-        return thread;
-    }
-
-    /** Returns a new request id, which makes a request take effect only once, however often it is sent. */
-    RequestId request() throws LockdException {
-        byte[] id = new byte[16];
-        random.nextBytes(id);
-        return RequestId.newBuilder().setId(ByteString.copyFrom(id)).setNotAfterMs(calls.clock() + NOT_AFTER).build();
-    }
-
-    private Lock acquire(String name, Duration ttl, long wait) throws LockdException {
-        long end = wait == Calls.FOR_EVER ? Calls.FOR_EVER : Clock.now() + wait;
+    private Lock acquire(LockRequest.Builder message, Duration ttl, Duration wait) throws LockdException {
+        require(ttl.toMillis() > 0, "ttl must be at least a millisecond");
+        // An oversized request would end the stream that all calls share.
+        int bytes = message.getName().getBytes(StandardCharsets.UTF_8).length;
+        require(bytes <= MAX_TEXT, "the name must not exceed " + MAX_TEXT + " bytes");
+        message.setTtlMs(ttl.toMillis());
+        boolean isEndless = wait.compareTo(FOREVER) >= 0;
+        long end = Clock.now() + (isEndless ? Calls.FOREVER : wait.toMillis());
         for (int tries = 1; ; tries++) {
-            long left = end == Calls.FOR_EVER ? end : Math.max(0, end - Clock.now());
-            Lock lock = ask(name, ttl, left);
+            long left = Math.max(0, end - Clock.now());
+            Lock lock = ask(message.setWaitMs(isEndless ? -1 : left).setRequest(calls.request()).build(), left);
             if (lock != null) {
                 return lock;
             }
             if (tries >= TRIES && Clock.now() >= end) {
-                throw new LockdException.Lost(name);
+                throw new LockdException.Lost(message.getName());
             }
         }
     }
 
     /** Returns null if the request was withdrawn or its lease has already expired, so that a new one is needed. */
-    private Lock ask(String name, Duration ttl, long wait) throws LockdException {
-        LockRequest.Builder message = LockRequest.newBuilder()
-                .setName(name)
-                .setTtlMs(ttl.toMillis())
-                .setWaitMs(wait == Calls.FOR_EVER ? -1 : wait)
-                .setRequest(request());
-        Calls.Answer<LockResponse> answer;
+    private Lock ask(LockRequest message, long wait) throws LockdException {
+        String name = message.getName();
+        Calls.Answer answer;
         try {
-            answer = calls.call((locks, attempt) -> locks.lock(message.setAttempt(attempt).build()), wait, calls.timeout());
+            answer = calls.call(Operation.newBuilder().setLock(message), wait, calls.timeout);
         } catch (LockdException.OutcomeUnknown unknown) {
             undo(message.getRequest());
             throw unknown;
@@ -100,25 +168,64 @@ public final class LockdClient implements AutoCloseable {
             }
             throw refused;
         }
-        LockResponse said = answer.message;
-        if (said.getOutcome() == Outcome.LOST) {
+        LockResponse response = answer.result.getLock();
+        if (response.getOutcome() == Outcome.LOST) {
             return null;
         }
-        if (!said.getAcquired()) {
-            throw new LockdException.Timeout(name + " is held by "
-                    + said.getHoldersList().stream().map(holder -> holder.getOwner()).collect(Collectors.joining(", ")));
+        if (response.getOutcome() == Outcome.TOO_FEW_SLOTS) {
+            throw new LockdException(name + " has fewer slots than the request takes, or has no size", "TOO_FEW_SLOTS");
         }
-        long until = Clock.deadline(answer.sent, said.getLeaseRemainingMs(), said.getWaitedMs());
-        if (Clock.now() >= until) {
-            undo(message.getRequest());
-            return null;
+        if (!response.getAcquired()) {
+            String owners = response.getHoldersList().stream().map(Holder::getOwner).collect(Collectors.joining(", "));
+            throw new LockdException.Timeout(name + " is held by " + owners);
         }
-        return new Lock(this, name, said.getToken(), ttl.toMillis(), answer.sent, until);
+        Lock lock = new Lock(this, name, message.getTtlMs(), response, answer.sent);
+        boolean isHeld = false;
+        try {
+            isHeld = lock.start();
+            return isHeld ? lock : null;
+        } finally {
+            if (!isHeld) {
+                undo(message.getRequest());
+            }
+        }
     }
 
-    /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
+    /** Cancels the request in the background. */
     private void undo(RequestId request) {
         CancelRequest cancel = CancelRequest.newBuilder().setRequest(request).build();
-        background.submit(() -> calls.call((locks, attempt) -> locks.cancel(cancel), 0, UNDO_WITHIN));
+        background.execute(() -> {
+            try {
+                calls.call(Operation.newBuilder().setCancel(cancel), 0, UNDO_WITHIN);
+            } catch (LockdException failed) {
+                // Any lock that the request acquired expires with its lease.
+            }
+        });
+    }
+
+    private static ChannelCredentials credentials(boolean tls) {
+        return tls ? TlsChannelCredentials.create() : InsecureChannelCredentials.create();
+    }
+
+    private static ChannelCredentials trusting(String caFile) {
+        try {
+            byte[] pem = Files.readAllBytes(Path.of(caFile));
+            CertificateFactory.getInstance("X.509").generateCertificate(new ByteArrayInputStream(pem));
+            return TlsChannelCredentials.newBuilder().trustManager(new ByteArrayInputStream(pem)).build();
+        } catch (IOException | CertificateException error) {
+            throw new IllegalArgumentException("caFile: cannot read a PEM certificate from " + caFile, error);
+        }
+    }
+
+    private static void require(boolean condition, String message) {
+        if (!condition) {
+            throw new IllegalArgumentException(message);
+        }
+    }
+
+    private static Thread thread(Runnable work) {
+        Thread thread = new Thread(work, "lockd");
+        thread.setDaemon(true);
+        return thread;
     }
 }

@@ -1,0 +1,183 @@
+# frozen_string_literal: true
+
+require 'lockd_services_pb'
+
+module Lockd
+  # Describes why one attempt at a call failed. If it is in doubt, the attempt may have taken effect.
+  class Failure < StandardError
+    # These reasons mean that nothing changed, and that the call can be retried on another node.
+    NOT_EXECUTED = %w[NO_LEADER STOPPING RECONNECT].freeze
+    # These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
+    FINAL = %w[TOO_OLD ANSWERED WITHDRAWN CANCELLED INVALID_ARGUMENT ID_REUSED].freeze
+    RETRYABLE = %i[UNAVAILABLE DEADLINE_EXCEEDED CANCELLED ABORTED UNKNOWN INTERNAL]
+                .map { |name| GRPC::Core::StatusCodes.const_get(name) }.freeze
+
+    attr_reader :reason, :can_retry, :in_doubt
+
+    # Returns the failure that a result reports, or nil.
+    def self.in(result)
+      return new('the node knows no leader') if result.status&.leader_id&.zero?
+      return unless (error = result.error)
+
+      can_retry = RETRYABLE.include?(error.code) && !FINAL.include?(error.reason)
+      new(error.message, reason: error.reason, can_retry: can_retry,
+                         in_doubt: can_retry && !NOT_EXECUTED.include?(error.reason))
+    end
+
+    def initialize(message, reason: '', can_retry: true, in_doubt: false)
+      super(message)
+      @reason = reason
+      @can_retry = can_retry
+      @in_doubt = in_doubt
+    end
+  end
+
+  # A connection to one node, with a Stream call that carries all operations. It is never reopened.
+  class Stream
+    BATCH_BYTES = 12 * 1024 # Every node accepts messages of 16 KiB.
+    CLOCK_FRESH = 60
+    OPTIONS = { 'grpc.keepalive_time_ms' => 10_000, 'grpc.keepalive_timeout_ms' => 5000,
+                'grpc.http2.ping_timeout_ms' => 5000, 'grpc.http2.max_pings_without_data' => 0,
+                'grpc.enable_http_proxy' => 0, 'grpc.use_local_subchannel_pool' => 1 }.freeze
+
+    # Collects the results of one operation.
+    Pending = Struct.new(:results, :changed)
+
+    attr_reader :address, :opened, :ended_at
+
+    def initialize(address, credentials, metadata)
+      @address = address
+      @opened = Lockd.now
+      @guard = Mutex.new
+      @outbox = Queue.new
+      @pending = {}
+      @last_id = @received = 0
+      @ready = ConditionVariable.new
+      @channel = GRPC::Core::Channel.new(address, OPTIONS.dup, credentials)
+      stub = V1::LockService::Stub.new(address, credentials, channel_override: @channel)
+      @call = stub.stream(to_enum(:each_batch), metadata: metadata.dup, return_op: true)
+      @outbox << V1::Operation.new(id: 0, status: V1::StatusRequest.new)
+      Lockd.background { read }
+    end
+
+    # Returns the cluster clock, if the node has reported it recently.
+    def clock
+      @guard.synchronize { @clock if !@cause && @clock && Lockd.now - @clock_read < CLOCK_FRESH }
+    end
+
+    # Waits until the node has reported a leader.
+    def await_ready(patience)
+      @guard.synchronize do
+        stop(Failure.new('the node did not respond')) unless wait_on(@ready, patience) { @clock || @cause }
+        raise @cause.dup if @cause
+      end
+    end
+
+    # Sends an operation and returns its result. The stream is ended if the node sends nothing at all for `patience`
+    # seconds. A node that is merely slow has until `last`. If the request is queued, this yields and waits for `wait`
+    # seconds more.
+    def exchange(operation, patience, last, wait)
+      @guard.synchronize do
+        raise @cause.dup if @cause
+
+        pending = @pending[operation.id = @last_id += 1] = Pending.new([], ConditionVariable.new)
+        @outbox << operation
+        result = next_result(pending, patience, last)
+        while result.lock&.outcome == :QUEUED
+          yield
+          result = next_result(pending, wait + patience, nil)
+        end
+        next result unless (failure = Failure.in(result))
+
+        stop(Failure.new(failure.message)) if failure.can_retry
+        raise failure
+      ensure
+        @pending.delete(operation.id)
+      end
+    end
+
+    # Cancels the call and fails the pending operations.
+    def close(cause)
+      @guard.synchronize { stop(cause) }
+    end
+
+    private
+
+    def stop(cause)
+      return if @cause
+
+      @cause = cause
+      @ended_at = Lockd.now
+      @outbox.close
+      @call.cancel
+      @ready.broadcast
+      @pending.each_value { |pending| pending.changed.signal }
+    end
+
+    def next_result(pending, patience, last)
+      received = @received
+      until wait_on(pending.changed, patience) { @cause || pending.results.any? }
+        if last.nil? || received == @received
+          stop(Failure.new('the node did not respond'))
+        elsif Lockd.now >= last
+          raise Failure.new('the call timed out', in_doubt: true)
+        end
+        received = @received
+      end
+      pending.results.shift or raise Failure.new(@cause.message, in_doubt: true)
+    end
+
+    # Waits until the block returns true, and returns false if that takes longer than `seconds`.
+    def wait_on(condition, seconds)
+      last = Lockd.now + seconds
+      until yield
+        return false unless (left = last - Lockd.now).positive?
+
+        condition.wait(@guard, [left, 60].min)
+      end
+      true
+    end
+
+    # Yields the operations in the outbox, several in each message.
+    def each_batch
+      while (first = @outbox.pop)
+        size = 0
+        operations = [first, *Array.new(@outbox.size) { @outbox.pop }]
+        batches = operations.slice_before do |operation|
+          bytes = operation.to_proto.bytesize
+          size = bytes if (size += bytes) > BATCH_BYTES
+          size == bytes
+        end
+        batches.each { |batch| yield V1::StreamRequest.new(operations: batch) }
+      end
+    end
+
+    def read
+      @call.execute.each { |response| @guard.synchronize { deliver(response.results) } }
+    rescue GRPC::Unauthenticated, GRPC::PermissionDenied, GRPC::Unimplemented => e
+      close(Failure.new(e.details, reason: e.metadata['lockd-reason'] || '', can_retry: false))
+    rescue GRPC::BadStatus, GRPC::Core::CallError => e
+      close(Failure.new(e.respond_to?(:details) ? e.details : e.message))
+    ensure
+      close(Failure.new('the node ended the stream'))
+      @channel.close
+    end
+
+    def deliver(results)
+      @received += 1
+      results.each do |result|
+        if result.status&.leader_id&.positive?
+          @clock = result.status.clock_ms
+          @clock_read = Lockd.now
+          @ready.broadcast
+        elsif result.id.zero?
+          stop(Failure.in(result))
+        end
+        next unless (pending = @pending[result.id])
+
+        pending.results << result
+        pending.changed.signal
+      end
+    end
+  end
+end
