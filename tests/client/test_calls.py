@@ -199,7 +199,8 @@ def test_closing_ends_calls_in_flight(node: FakeNode, client: LockdClient) -> No
     assert [type(error) for error in failed] == [lockd_client.ClientClosed]
 
 
-OF_THE_CONSOLE = {"ListAwaited", "ListSessions", "Search", "Diagnose"}  # which this client does not make
+OF_THE_CONSOLE = {"ListAwaited", "ListSessions", "Search", "Diagnose", "Timeline", "Blockers", "Activity"}
+"""This client does not make these calls."""
 
 
 def test_the_methods_are_those_of_the_proto_files() -> None:

@@ -13,7 +13,7 @@ from lockd.cli import exits
 from lockd.cli.commands.history import PointInTime
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import visible_prefixes_with_note
-from lockd.cli.options import cluster_options, output_option
+from lockd.cli.options import cluster_options_without_timeout, output_option, timeout_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import SHORTENED
 from lockd.cli.output.locks import as_json
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from lockd_client import Contention, Report, Span
 
 LIMIT_MAX = 100
+TIMEOUT_S = 30.0
+"""This is longer than for other commands, because the node may have to finish other reports first."""
 
 
 @click.command("report", short_help="Show which locks were waited for, and who was in the way.")
@@ -42,7 +44,8 @@ LIMIT_MAX = 100
     help="Show at most N rows in each list. Default: 5.",
 )
 @output_option
-@cluster_options
+@timeout_option(TIMEOUT_S)
+@cluster_options_without_timeout
 def report_command(
     prefix: str, since: float | None, until: float | None, limit: int, output: str, cluster: Cluster, timeout: float
 ) -> None:

@@ -190,12 +190,12 @@ class Operation:
     def unary_timeout(self, time: float, endpoints: int) -> float | None:
         """Returns the timeout of a unary attempt in seconds, or None for no limit.
 
-        A call that cannot be retried after a timeout gets longer, but leaves some time for the other endpoints.
+        A call that is slow, or cannot be retried after a timeout, gets longer but leaves time for the other endpoints.
         """
         if self.call.wait:
             return None if self.deadline == math.inf else max(0.0, self.deadline - time)
         left = max(0.0, self.deadline - time)
-        if self.call.repeat is not Repeat.ONCE:
+        if self.call.repeat is not Repeat.ONCE and not self.call.method.is_slow:
             return min(left, ATTEMPT_S)
         return left if endpoints == 1 else min(left, max(ATTEMPT_S, left / 2))
 

@@ -19,6 +19,8 @@ class Method(Generic[RequestT, AnswerT]):
     request: type[RequestT]
     answer: type[AnswerT]
     field: str = ""
+    is_slow: bool = False
+    """True if a healthy node can take longer than the usual time limit of an attempt."""
 
 
 _SERVICE = "/lockd.v1.LockService"
@@ -30,7 +32,7 @@ IS_LOCKED = Method(f"{_SERVICE}/IsLocked", lockd_pb2.IsLockedRequest, lockd_pb2.
 GET = Method(f"{_SERVICE}/Get", lockd_pb2.GetRequest, lockd_pb2.GetResponse, "get")
 LIST = Method(f"{_SERVICE}/List", lockd_pb2.ListRequest, lockd_pb2.ListResponse, "list")
 HISTORY = Method(f"{_SERVICE}/History", lockd_pb2.HistoryRequest, lockd_pb2.HistoryResponse)
-REPORT = Method(f"{_SERVICE}/Report", lockd_pb2.ReportRequest, lockd_pb2.ReportResponse)
+REPORT = Method(f"{_SERVICE}/Report", lockd_pb2.ReportRequest, lockd_pb2.ReportResponse, is_slow=True)
 RENEW = Method(f"{_SERVICE}/Renew", lockd_pb2.RenewRequest, lockd_pb2.RenewResponse, "renew")
 CHECK_TOKEN = Method(f"{_SERVICE}/CheckToken", lockd_pb2.CheckTokenRequest, lockd_pb2.CheckTokenResponse, "check_token")
 CONVERT = Method(f"{_SERVICE}/Convert", lockd_pb2.ConvertRequest, lockd_pb2.LockResponse, "convert")
