@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
+from lockd.machine.versions import ON_DEMAND
 from lockd.wording import counted, duration, shell_word
 
 if TYPE_CHECKING:
@@ -111,6 +112,8 @@ def pending_upgrade(answers: tuple[StatusResult, ...]) -> list[str]:
     """Returns a note that names the nodes whose old release keeps a newer machine version from taking effect."""
     statuses = [answer.status for answer in answers if answer.status is not None]
     newest = max((status.machine_version for status in statuses), default=0)
+    while newest in ON_DEMAND:  # Such a version waits for its first use, so it is not part of the upgrade.
+        newest -= 1
     if newest <= max([1, *(status.version_in_force for status in statuses)]):
         return []
     supported = {peer.node_id: 0 for status in statuses for peer in status.peers}

@@ -78,6 +78,7 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
         ((node(1, knows=2, in_force=1, peers={2: 2, 3: 2}),), ""),
         ((node(1, knows=2, in_force=2, peers={2: 2, 3: 0}),), ""),
         ((node(1, knows=1, peers={2: 0}), node(2, knows=1, in_force=1)), ""),
+        ((node(1, knows=6, in_force=5, peers={2: 6, 3: 0}),), ""),
         ((StatusResult("db1:2080", None, "silent"),), ""),
     ],
 )
