@@ -53,6 +53,10 @@ def test_every_call_and_what_it_takes_has_words() -> None:
     assert name["description"].startswith("1 to 512 bytes")
 
 
+def test_floating_point_fields_are_numbers() -> None:
+    assert document(API)["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
+
+
 def test_the_page_loads_from_this_node_alone() -> None:
     async def go() -> None:
         async with serving() as (http, _):

@@ -164,7 +164,7 @@ def _ensembl() -> JsonObject:
                 request_body=schema("ResourceLockRequest"),
             ),
         },
-        "/locks/{id}": _by_id("lock", lock, {}),
+        "/locks/{id}": _by_id("lock", lock, {"424": _error("It is a tree lock, or another identity holds it.")}),
     }
     in_use = {"400": _error("The entry has active locks.")}
     for path, field, kind in (

@@ -197,6 +197,8 @@ class _Schemas:
         if field.type in _NUMBERS:
             lowest, highest = _NUMBERS[field.type]
             return {"type": "integer", "minimum": lowest, "maximum": highest}
+        if field.type in (FieldDescriptor.TYPE_DOUBLE, FieldDescriptor.TYPE_FLOAT):
+            return {"type": "number"}
         if field.type == FieldDescriptor.TYPE_BYTES:
             return {"type": "string", "contentEncoding": "base64"}
         return {"type": "boolean" if field.type == FieldDescriptor.TYPE_BOOL else "string"}
