@@ -222,7 +222,8 @@ class AccessPolicy:
             if command is None:
                 self._require_role(credential, Role.READ)
             else:
-                self._check(credential, command)
+                # The follower has checked the hold's names, which never change. A new leader may not have the hold yet.
+                self._check(credential, command, is_issued=isinstance(command, c.TakeOver | c.Ask))
         except Refused as refused:
             return Refusal.UNKNOWN_CALLER if refused.reason is Reason.UNAUTHENTICATED else Refusal.DENIED
         return None
@@ -328,7 +329,7 @@ class AccessPolicy:
     def _visible_holders(self, credential: str, holders: tuple[o.Holder, ...]) -> tuple[o.Holder, ...]:
         return tuple(holder for holder in holders if self.may_see(credential, holder.name))
 
-    def _check(self, credential: str, command: c.Command) -> None:
+    def _check(self, credential: str, command: c.Command, *, is_issued: bool = False) -> None:
         rule = rule_of(command)
         grant = self._require_role(credential, rule.role)
         if _caller(command) not in (None, grant.name):
@@ -339,7 +340,8 @@ class AccessPolicy:
             raise Refused(
                 Reason.PERMISSION_DENIED, f"{grant.name} is restricted to prefixes; this requires an unrestricted token"
             )
-        self._check_is_issued(grant, command)
+        if not is_issued:
+            self._check_is_issued(grant, command)
         for name in rule.names(command, self._state()):
             _check_covers(grant, name, _label(command, name))
         if isinstance(command, c.Ask) and (hold := self._state().holds.get(command.token)) and not grant.reaches(hold):

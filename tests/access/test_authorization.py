@@ -413,3 +413,13 @@ def test_where_nobody_is_asked_everybody_may_do_everything():
         assert authority.authorize_proposal("", command) is None
     authority.check_read("", "")
     assert authority.may_see("", "anything")
+
+
+def test_a_new_leader_accepts_a_forwarded_take_over_of_a_hold_that_it_has_not_applied_yet():
+    authority = authority_of(declared("ci", "lock", prefixes=("ci/",)))
+    credential = authority.of_secret(SECRET).credential
+    take_over = c.TakeOver(call=call(), request=request(free_key(caller="ci")), token=1, ttl_ms=5_000)
+    assert authority.lacks_hold(credential, take_over)
+    assert authority.authorize_proposal(credential, take_over) is None
+    with pytest.raises(Refused, match="hold 1 does not exist on this node yet"):
+        authority.check(credential, take_over)
