@@ -179,6 +179,8 @@ class Clients:
 
     def _ping(self, everyone: bool, driver: Driver) -> None:
         with driver.locked_engine() as engine:
+            for check in list(engine.hold_checks):  # The watches behind `wanted` get their events in real time.
+                check()
             for link in engine.links.all:
                 if self._reaches(link.endpoint) and (everyone or waits_in_queue(link)):
                     engine.links.ask_status(link, now())

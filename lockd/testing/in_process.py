@@ -220,8 +220,9 @@ class InProcessLockd:
     def expire(self, name: str) -> None:
         """Expires the leases of this lock's holders on the node, and grants the lock to the next waiters.
 
-        If a holder uses a session, all of that session's locks expire. The holders' clients find out when they next
-        renew or release. Raises LookupError if the lock is free, and ValueError if it is held without a lease.
+        This includes all slots of a semaphore, and the tree locks that cover the name. If a holder uses a session, all
+        of that session's locks expire. The holders' clients find out when they next renew or release. Raises
+        LookupError if the lock is free, and ValueError if it is held without a lease.
         """
         with self._exclusive():
             self._node.run(self._node.expire(name))

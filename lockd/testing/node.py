@@ -123,7 +123,8 @@ class NodeThread:
         Raises LookupError if the lock is free, and ValueError if it is held without a lease.
         """
         state = self._node.replica.state
-        leases = {state.holds[token].lease for token in state.lock(name).holders}
+        locks = [*state.trees_above(name), state.lock(name)]
+        leases = {state.holds[token].lease for lock in locks for token in lock.holders}
         if not leases:
             raise LookupError(f"{name!r} is not held")
         if 0 in leases:

@@ -3,26 +3,42 @@
 import asyncio
 import math
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
+from functools import partial
 from types import TracebackType
 from typing import Self
 
 from lockd_client._async.any_loop import Event, TaskMutex
+from lockd_client._async.hold_watch import start_watch
 from lockd_client._async.transport import AioTransport
+from lockd_client._core.engine import Engine
+from lockd_client._core.hold_changes import state_class
 from lockd_client._core.lock_base import _Lock, _Session
-from lockd_client._core.lock_state import LockSpec, LockState
+from lockd_client._core.lock_items import in_mode, lock_items
+from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.session_state import SessionState
+from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Flow
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, NotOwned
-from lockd_client.values import CycleLink, State
+from lockd_client.values import Asked, CycleLink, Slots, State, Tree
+
+
+class _WantedEvent(Event):
+    """The event behind `AsyncLock.wanted`, which any thread can set and clear."""
+
+    def show(self, is_wanted: bool) -> None:
+        if is_wanted:
+            self.set()
+        else:
+            self.clear()
 
 
 class AsyncLock(_Lock):
-    """A lock or a set of locks, created by `AsyncLockdClient.lock()` or `lock_all()`.
+    """A lock or a set of locks, created by `AsyncLockdClient.lock()`, `lock_all()`, `semaphore()` or `take_over()`.
 
     Entering the `async with` block acquires the lock, or raises `LockTimeout` after `wait` seconds. Leaving it releases
     the lock, and raises `LockLost` if the lock was lost and the block raised nothing itself::
@@ -55,7 +71,7 @@ class AsyncLock(_Lock):
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
-        self._holding = LockState(
+        self._holding = state_class(wants)(
             transport,
             wants,
             auto_renew=auto_renew,
@@ -148,6 +164,82 @@ class AsyncLock(_Lock):
     def on_state(self, callback: Callable[[State], object]) -> None:
         super().on_state(self._transport.on_loop(callback))
 
+    async def upgrade(self) -> bool:
+        """Make a shared lock exclusive without releasing it, and return whether that was possible. It never waits.
+
+        True means that `token` has changed. False means that others hold the lock too, and it stays shared. In a set,
+        every lock becomes exclusive, and slots stay as they are. The errors are those of `convert()`.
+        """
+        return await self._transport.run(self._holding.convert(partial(in_mode, shared=False)))
+
+    async def downgrade(self) -> None:
+        """Make an exclusive lock shared without releasing it, which changes `token`.
+
+        In a set, every lock becomes shared, and slots stay as they are. The errors are those of `convert()`.
+        """
+        await self._transport.run(self._holding.downgrade(partial(in_mode, shared=True)))
+
+    async def convert(self, names: Iterable[str | tuple[str, bool] | Slots | Tree]) -> bool:
+        """Exchange the held locks for these in one step, and return whether that was possible. It never waits.
+
+        True means that `token` has changed. After False, the hold is as it was. The lease continues either way.
+
+        After `OutcomeUnknown` or cancellation, the conversion may have taken effect. The lock stays held, and the
+        client finds out in the background. Until then, `names` and `slots` have only what is held in both cases. Repeat
+        the call to be sure.
+
+        Args:
+            names: All the locks to hold afterwards, as for `lock_all()`. Slots that are kept keep their numbers.
+
+        Raises:
+            LockLost: The lock has been lost.
+            NotOwned: This object does not hold the lock.
+            HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
+            TooFewSlots: A semaphore has fewer slots than the request takes.
+        """
+        items = lock_items(names)
+        return await self._transport.run(self._holding.convert(lambda _: items))
+
+    async def detach(self, ttl: float | timedelta, heir: str | None = None) -> int:
+        """Give the lock up without releasing it, and return a ticket with which one receiver can `take_over()`.
+
+        Stop using the lock before you call this. The end of the block, or `release()`, then releases nothing.
+
+        If this raises, `owned` says whether the object still holds the lock. After `OutcomeUnknown` it does not: nobody
+        has the ticket, so the client releases the lock in the background.
+
+        Args:
+            ttl: How many seconds the ticket lasts. If nobody takes the lock over by then, it expires.
+            heir: Another identity that may take the lock over. By default, only this client's identity may.
+
+        Raises:
+            LockLost: The lock has been lost.
+            NotOwned: This object does not hold the lock.
+            HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
+        """
+        return await self._transport.run(self._holding.detach(ttl, heir, []))
+
+    @property
+    def wanted(self) -> asyncio.Event:
+        """The event that is set while the lock blocks a waiter, or once someone has asked for it.
+
+        The first use starts a watch in the background, so the event is up to date a moment later. It is cleared when
+        the waiters leave, and when the lock is acquired again.
+        """
+        self._monitor()
+        return self._wanted
+
+    def on_wanted(self, callback: Callable[[], object]) -> None:
+        super().on_wanted(self._transport.on_loop(callback))
+
+    def on_asked(self, callback: Callable[[Asked], object]) -> None:
+        super().on_asked(self._transport.on_loop(callback))
+
+    def _create_monitor(self, engine: Engine, on_ended: Callable[[Engine, int], None]) -> WantedMonitor:
+        self._wanted = _WantedEvent()
+        run_watch = partial(start_watch, self._transport)
+        return WantedMonitor(self._transport, engine, event=self._wanted, run_watch=run_watch, on_ended=on_ended)
+
     async def _lock_mutex(self, agent: str, wait: float) -> bool:
         """Waits until no other task is using this object. Returns False if `wait` seconds pass first."""
         mutex = self._mutex
@@ -157,7 +249,7 @@ class AsyncLock(_Lock):
             if self._reentrant:
                 return True
             if wait:
-                own = CycleLink(owner="", session_id=0, agent=agent, name=self._holding.wants.names[0][0])
+                own = CycleLink(owner="", session_id=0, agent=agent, name=self._first_name())
                 raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
         return mutex.try_acquire(agent) or (wait > 0 and await mutex.acquire(agent, wait))
 

@@ -16,22 +16,26 @@ from lockd_client import history, locks, reports
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._config.settings import ClientArguments, resolve
+from lockd_client._core import freezes
 from lockd_client._core.elections import VALUE, concerns, leader_in
 from lockd_client._core.endpoint_picker import EndpointPicker
+from lockd_client._core.hold_changes import checked_ticket, convert_token
+from lockd_client._core.lock_items import checked_slots, checked_tree, lock_items
 from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
 from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
 from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import ManagedSessions
 from lockd_client._core.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, explain, methods
-from lockd_client._rpc.arguments import check_type, lock_names, seconds
+from lockd_client._rpc import asks, calls, explain, methods
+from lockd_client._rpc.arguments import check_type, seconds
 from lockd_client._runtime.agents import ThreadAgents
 from lockd_client._sync.admin import _Administration
 from lockd_client._sync.transport import Transport
 from lockd_client._sync.watch import stream_events
 from lockd_client.clock import now
-from lockd_client.errors import Compacted
+from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
+    Asked,
     Event,
     Explanation,
     Holder,
@@ -41,8 +45,10 @@ from lockd_client.values import (
     Mode,
     RenewAnswer,
     RequestId,
+    Slots,
     Status,
     TokenCheck,
+    Tree,
     UnlockAnswer,
     Waiter,
 )
@@ -178,6 +184,7 @@ class LockdClient(_Administration):
         ttl: float | timedelta = 30,
         *,
         shared: bool = False,
+        tree: bool = False,
         wait: float | timedelta | None = None,
         auto_renew: bool = True,
         owner: str | None = None,
@@ -195,6 +202,7 @@ class LockdClient(_Administration):
             ttl: How many seconds the lock lasts without renewal. By default, nodes accept 2 to 86400. With 0, the lock
                 is held until it is released, even if this process dies.
             shared: Take a shared (read) lock instead of an exclusive one.
+            tree: Lock every name that starts with `name`.
             wait: How many seconds `with` waits before it raises `LockTimeout`. None waits indefinitely, and 0
                 does not wait. `acquire()` has its own timeout.
             auto_renew: Renew the lock in the background. If False, the lock expires after `ttl`.
@@ -212,7 +220,7 @@ class LockdClient(_Administration):
             InvalidArgument: An argument is invalid.
         """
         wants = LockSpec(
-            names=((name, shared),),
+            names=(checked_tree(Tree(name, shared), "name") if tree else (name, shared),),
             ttl=ttl,
             owner=owner,
             reason=reason,
@@ -224,7 +232,7 @@ class LockdClient(_Administration):
 
     def lock_all(
         self,
-        names: Iterable[str | tuple[str, bool]],
+        names: Iterable[str | tuple[str, bool] | Slots | Tree],
         ttl: float | timedelta = 30,
         *,
         wait: float | timedelta | None = None,
@@ -241,7 +249,7 @@ class LockdClient(_Administration):
         The set holds nothing while it waits, so two sets cannot deadlock, whatever the order of their names.
 
         Args:
-            names: Up to 64 locks. Each is a name, or a `(name, shared)` pair.
+            names: Up to 64 locks. Each is a name, a `(name, shared)` pair, `Slots` or `Tree`.
             ttl: How many seconds the locks last without renewal.
             wait: How many seconds `with` waits. None waits indefinitely.
             auto_renew: Renew the locks in the background.
@@ -256,7 +264,7 @@ class LockdClient(_Administration):
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
         wants = LockSpec(
-            names=lock_names(names),
+            names=lock_items(names),
             ttl=ttl,
             owner=owner,
             reason=reason,
@@ -264,6 +272,99 @@ class LockdClient(_Administration):
             lock_delay=lock_delay,
         )
         return self._lock(wants, wait, auto_renew, progress_within, session)
+
+    def semaphore(
+        self,
+        name: str,
+        ttl: float | timedelta = 30,
+        *,
+        slots: int | None = None,
+        take: int = 1,
+        wait: float | timedelta | None = None,
+        auto_renew: bool = True,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float | timedelta = 0,
+        progress_within: float | timedelta | None = None,
+        session: locks.Session | None = None,
+    ) -> locks.Lock:
+        """Create a lock object for slots of a semaphore. Once it is acquired, its `slots` are their numbers.
+
+        Acquiring it raises `TooFewSlots` if the semaphore has fewer slots than `take`, or no size at all.
+
+        Args:
+            name: The name of the semaphore.
+            ttl: How many seconds the slots stay held without renewal.
+            slots: The number of slots that the semaphore has, from 1 to 4096. If an admin has set a size, the lower of
+                the two applies. None uses the admin's size.
+            take: The number of slots to take. They are granted together.
+            wait: How many seconds `with` waits. None waits indefinitely.
+            auto_renew: Renew the hold in the background.
+            owner: A label for the holder.
+            reason: Why the slots are held.
+            metadata: Strings to store with the hold.
+            lock_delay: How many seconds others must wait for these slots after the hold expires or is broken.
+            progress_within: Stop renewing if `progress()` is not called for this many seconds.
+            session: Hold the slots in this session.
+
+        Raises:
+            InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
+        """
+        wants = LockSpec(
+            names=(checked_slots(Slots(name, slots, take)),),
+            ttl=ttl,
+            owner=owner,
+            reason=reason,
+            metadata=metadata,
+            lock_delay=lock_delay,
+        )
+        return self._lock(wants, wait, auto_renew, progress_within, session)
+
+    def take_over(
+        self,
+        ticket: int,
+        ttl: float | timedelta = 30,
+        *,
+        auto_renew: bool = True,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float | timedelta = 0,
+        progress_within: float | timedelta | None = None,
+        session: locks.Session | None = None,
+    ) -> locks.Lock:
+        """Create a lock object that takes over a detached lock when it is acquired, and gets a new fencing token.
+
+        Acquiring it never waits, and raises `LockLost` if the ticket has been used or has expired. If the outcome is
+        unknown, the client cancels the request in the background, and releases the lock if it was taken over.
+
+        Args:
+            ticket: The result of a lock's `detach()`.
+            ttl: How many seconds the lock lasts without renewal. It must not be 0.
+            auto_renew: Renew the lock in the background.
+            owner: A label for the new holder.
+            reason: Why the lock is held. The previous holder's reason is not kept.
+            metadata: Strings to store with the hold, instead of the previous holder's.
+            lock_delay: How many seconds others must wait after the hold expires or is broken.
+            progress_within: Stop renewing if `progress()` is not called for this many seconds.
+            session: Hold the lock in this session.
+
+        Raises:
+            InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
+        """
+        wants = LockSpec(
+            names=(),
+            ticket=checked_ticket(ticket),
+            ttl=ttl,
+            owner=owner,
+            reason=reason,
+            metadata=metadata,
+            lock_delay=lock_delay,
+        )
+        if not wants.ttl and session is None:
+            raise InvalidArgument("ttl must be more than 0 seconds, because a lock that is taken over needs a lease")
+        return self._lock(wants, 0, auto_renew, progress_within, session)
 
     def synchronized(
         self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
@@ -358,6 +459,67 @@ class LockdClient(_Administration):
         self._transport.run(session.hold.open())
         return session
 
+    # ---- freezing and asking
+
+    def freeze(self, prefix: str, *, reason: str, wait: float | timedelta | None = 60, owner: str | None = None) -> int:
+        """Lock every name that starts with a prefix until `thaw()` is called, and return the fencing token.
+
+        This waits for the current holders to finish, while newer requests queue behind it. A freeze has no TTL, so it
+        outlives this process.
+
+        Args:
+            prefix: The prefix of the lock names to freeze.
+            reason: Why they are frozen. The callers who are blocked see it.
+            wait: How many seconds to wait for the current holders. None waits indefinitely.
+            owner: A label for whoever freezes them. The default is `user@host:pid`.
+
+        Raises:
+            LockTimeout: Some names were still held after `wait`. Nothing is frozen, and the error lists the holders.
+        """
+        undo: freezes.Undo = []
+        flow = freezes.freeze(self._transport, self._agents.label(), prefix, reason, wait, owner, undo)
+        try:
+            return self._transport.run(flow)
+        except BaseException:
+            for release in undo:  # A signal handler raised just before the return.
+                with self._transport.locked_engine() as engine:
+                    engine.background(release, now())
+            raise
+
+    def thaw(self, prefix: str, *, force: bool = False, owner: str | None = None) -> Holder | None:
+        """End the freeze of a prefix, and return its hold, or None if exactly this prefix was not frozen.
+
+        A tree lock that has a lease, has no reason or is part of a set is not a freeze, and is left alone.
+
+        Args:
+            prefix: The prefix that was frozen.
+            force: End the freeze even if another identity made it. This requires the admin role.
+            owner: A label for whoever forces it. The default is `user@host:pid`.
+        """
+        return self._transport.run(freezes.thaw(prefix, force, owner))
+
+    def ask(self, name: str, *, reason: str = "", owner: str | None = None) -> tuple[Holder, ...]:
+        """Ask the current holders of a lock to release it, and return them. They are free to ignore this.
+
+        This includes the holders of tree locks that cover the name, and at most 1000 holders in all.
+
+        Args:
+            name: The name of the lock.
+            reason: Why the lock is needed, up to 512 bytes. A holder that was asked before keeps the first reason.
+            owner: A label for whoever is asking. The default is `user@host:pid`.
+        """
+        return self._transport.run(asks.ask_holders(name, reason, owner))
+
+    def ask_hold(self, token: int, *, reason: str = "", owner: str | None = None) -> Asked | None:
+        """Ask one holder to release its lock. Return the ask that it sees, or None if there is no such hold.
+
+        Args:
+            token: The fencing token of the hold.
+            reason: Why the lock is needed, up to 512 bytes. A holder that was asked before keeps the first reason.
+            owner: A label for whoever is asking. The default is `user@host:pid`.
+        """
+        return self._transport.run(asks.ask_hold(token, reason, owner))
+
     # ---- single calls
 
     def try_lock(
@@ -366,6 +528,7 @@ class LockdClient(_Administration):
         *,
         ttl: float | timedelta,
         shared: bool = False,
+        tree: bool = False,
         owner: str | None = None,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
@@ -380,6 +543,7 @@ class LockdClient(_Administration):
             name: The name of the lock.
             ttl: How many seconds the lock lasts without renewal. With 0, it is held until it is released.
             shared: Take a shared lock instead of an exclusive one.
+            tree: Lock every name that starts with `name`.
             owner: A label for the holder. The default is `user@host:pid`.
             reason: Why the lock is held.
             metadata: Strings to store with the hold.
@@ -390,9 +554,8 @@ class LockdClient(_Administration):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        wants = LockSpec(
-            names=((name, shared),), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
-        )
+        item = checked_tree(Tree(name, shared), "name") if tree else (name, shared)
+        wants = LockSpec(names=(item,), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay)
         return self._transport.run(try_lock_flow(wants, self._agents.label(), request))
 
     def unlock(self, token: int, *, name: str = "", request: RequestId | None = None) -> UnlockAnswer:
@@ -434,8 +597,29 @@ class LockdClient(_Administration):
         """
         return self._transport.ask(calls.renew(token, ttl))
 
+    def convert(
+        self, token: int, names: Iterable[str | tuple[str, bool] | Slots | Tree], *, request: RequestId | None = None
+    ) -> LockAnswer:
+        """Exchange the locks of a hold for these without waiting, and return an answer that is true if that was done.
+
+        The hold keeps its lease and gets the answer's token, so keep using the deadline that you had. For a lock
+        object, call its own `convert()` instead.
+
+        Args:
+            token: The fencing token of the hold.
+            names: All the locks to hold afterwards, as for `lock_all()`.
+            request: The `request` of an `OutcomeUnknown` error, to find out what happened to that call. All other
+                arguments must be the same as they were.
+
+        Raises:
+            RequestTooOld: The cluster no longer remembers `request`.
+        """
+        return self._transport.run(convert_token(token, lock_items(names), request))
+
     def cancel(self, request: RequestId) -> None:
         """Undo a lock request, whether it is waiting, has been granted or has not yet arrived.
+
+        A `convert()` that has taken effect is not undone. Repeat that call with its `request` to learn the new token.
 
         Args:
             request: The id of the request, for example from an `OutcomeUnknown` error.

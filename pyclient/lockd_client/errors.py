@@ -212,9 +212,16 @@ class LockTimeout(LockdError):
 class LockLost(LockdError):
     """The lock was lost: its lease ended or an admin broke it. Another holder may have changed the protected resource
     since then.
+
+    If `take_over()` is given a ticket that has been used or has expired, `reason` is `INVALID_TICKET`.
     """
 
     default_reason = "LOST"
+
+    def _opening(self) -> str:
+        if self.reason == "INVALID_TICKET":
+            return "The lock was not taken over, because its ticket has already been used or has expired."
+        return super()._opening()
 
 
 class SessionLost(LockdError):

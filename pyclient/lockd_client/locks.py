@@ -4,24 +4,30 @@ import math
 import os
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
+from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
+from lockd_client._core.engine import Engine
+from lockd_client._core.hold_changes import state_class
 from lockd_client._core.lock_base import _Lock, _Session
-from lockd_client._core.lock_state import LockSpec, LockState
+from lockd_client._core.lock_items import in_mode, lock_items
+from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.session_state import SessionState
+from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
-from lockd_client._rpc.calls import Flow
+from lockd_client._rpc.calls import Call, Flow
 from lockd_client._runtime import greenlets
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
+from lockd_client._sync.hold_watch import follow_hold_in_thread
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, NotOwned
-from lockd_client.values import CycleLink
+from lockd_client.values import CycleLink, Slots, Tree
 
 
 class _LostEvent(threading.Event):
@@ -40,8 +46,35 @@ class _LostEvent(threading.Event):
             self._run_callback(self.set)
 
 
+class _WantedEvent(threading.Event):
+    """An event that the client's background threads can set and clear safely, even under eventlet or after a fork."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._run_callback = greenlets.callback_runner()
+        self._process = os.getpid()
+        self._is_wanted = False
+
+    def show(self, is_wanted: bool) -> None:
+        self._is_wanted = is_wanted
+        self._run_callback(self._apply)
+
+    def clear(self) -> None:
+        if self._process != os.getpid():  # Another thread may have held the event's lock at the fork.
+            self._process, self._run_callback = os.getpid(), greenlets.callback_runner()
+            self._at_fork_reinit()  # type: ignore[attr-defined]  # threading does the same
+        self._is_wanted = False
+        super().clear()
+
+    def _apply(self) -> None:
+        if self._is_wanted:
+            self.set()
+        else:
+            super().clear()
+
+
 class Lock(_Lock):
-    """A lock or a set of locks, created by `LockdClient.lock()` or `lock_all()`.
+    """A lock or a set of locks, created by `LockdClient.lock()`, `lock_all()`, `semaphore()` or `take_over()`.
 
     Entering the `with` block acquires the lock, or raises `LockTimeout` after `wait` seconds. Leaving it releases the
     lock, and raises `LockLost` if the lock was lost and the block raised nothing itself::
@@ -73,7 +106,7 @@ class Lock(_Lock):
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
-        self._holding = LockState(
+        self._holding = state_class(wants)(
             transport,
             wants,
             auto_renew=auto_renew,
@@ -159,6 +192,82 @@ class Lock(_Lock):
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return self._transport.run(self._holding.locked())
 
+    def upgrade(self) -> bool:
+        """Make a shared lock exclusive without releasing it, and return whether that was possible. It never waits.
+
+        True means that `token` has changed. False means that others hold the lock too, and it stays shared. In a set,
+        every lock becomes exclusive, and slots stay as they are. The errors are those of `convert()`.
+        """
+        return self._transport.run(self._holding.convert(partial(in_mode, shared=False)))
+
+    def downgrade(self) -> None:
+        """Make an exclusive lock shared without releasing it, which changes `token`.
+
+        In a set, every lock becomes shared, and slots stay as they are. The errors are those of `convert()`.
+        """
+        self._transport.run(self._holding.downgrade(partial(in_mode, shared=True)))
+
+    def convert(self, names: Iterable[str | tuple[str, bool] | Slots | Tree]) -> bool:
+        """Exchange the held locks for these in one step, and return whether that was possible. It never waits.
+
+        True means that `token` has changed. After False, the hold is as it was. The lease continues either way.
+
+        After `OutcomeUnknown` or Ctrl-C, the conversion may have taken effect. The lock stays held, and the client
+        finds out in the background. Until then, `names` and `slots` have only what is held in both cases. Repeat the
+        call to be sure.
+
+        Args:
+            names: All the locks to hold afterwards, as for `lock_all()`. Slots that are kept keep their numbers.
+
+        Raises:
+            LockLost: The lock has been lost.
+            NotOwned: This object does not hold the lock.
+            HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
+            TooFewSlots: A semaphore has fewer slots than the request takes.
+        """
+        items = lock_items(names)
+        return self._transport.run(self._holding.convert(lambda _: items))
+
+    def detach(self, ttl: float | timedelta, heir: str | None = None) -> int:
+        """Give the lock up without releasing it, and return a ticket with which one receiver can `take_over()`.
+
+        Stop using the lock before you call this. The end of the block, or `release()`, then releases nothing.
+
+        If this raises, `owned` says whether the object still holds the lock. After `OutcomeUnknown` it does not: nobody
+        has the ticket, so the client releases the lock in the background.
+
+        Args:
+            ttl: How many seconds the ticket lasts. If nobody takes the lock over by then, it expires.
+            heir: Another identity that may take the lock over. By default, only this client's identity may.
+
+        Raises:
+            LockLost: The lock has been lost.
+            NotOwned: This object does not hold the lock.
+            HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
+        """
+        tickets: list[Call[Any]] = []
+        try:
+            return self._transport.run(self._holding.detach(ttl, heir, tickets))
+        except BaseException:
+            for release in tickets:  # A signal handler raised just before the return.
+                self._holding.in_background(release)
+            raise
+
+    @property
+    def wanted(self) -> threading.Event:
+        """The event that is set while the lock blocks a waiter, or once someone has asked for it.
+
+        The first use starts a watch in the background, so the event is up to date a moment later. It is cleared when
+        the waiters leave, and when the lock is acquired again.
+        """
+        self._monitor()
+        return self._wanted
+
+    def _create_monitor(self, engine: Engine, on_ended: Callable[[Engine, int], None]) -> WantedMonitor:
+        self._wanted = _WantedEvent()
+        run_watch = partial(follow_hold_in_thread, self._transport)
+        return WantedMonitor(self._transport, engine, event=self._wanted, run_watch=run_watch, on_ended=on_ended)
+
     def _acquire(self, wait: float, before: list[tuple[int, int]], *, must_succeed: bool = False) -> bool:
         """Acquires the lock.
 
@@ -200,7 +309,7 @@ class Lock(_Lock):
                 self._mutex.reenter()
                 return True
             if wait:
-                name = self._holding.wants.names[0][0]
+                name = self._first_name()
                 own = CycleLink(owner="", session_id=0, agent=agent, name=name)
                 raise DeadlockError("This thread already holds the lock through the same object.", cycle=[own])
         return self._mutex.acquire(agent, wait)

@@ -421,7 +421,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockAnswer:
-    """The result of `try_lock()`, which is true if the lock was acquired.
+    """The result of `try_lock()` or `convert()`, which is true if the lock was acquired.
 
     Attributes:
         acquired: Whether the lock was acquired.
@@ -438,6 +438,7 @@ class LockAnswer:
         cycle: For a deadlock, the waits in the cycle, starting with this request.
         count: The number of re-entrant acquisitions, including this one.
         sent: When the answered attempt was sent, on the same clock as `deadline`.
+        held_slots: The numbers of the granted slots, by semaphore name.
     """
 
     acquired: bool
@@ -453,6 +454,7 @@ class LockAnswer:
     cycle: tuple[CycleLink, ...] = ()
     count: int = 0
     sent: float = 0.0
+    held_slots: Mapping[str, tuple[int, ...]] = field(default_factory=dict, hash=False)
 
     def __bool__(self) -> bool:
         return self.acquired

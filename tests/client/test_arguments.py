@@ -50,7 +50,7 @@ def enter(lock: Any) -> None:
         (lambda c: c.lock("a", session=3), "session must be a Session, not int"),
         (lambda c: c.lock("a").acquire(timeout="1"), "timeout must be a number of seconds or a timedelta, not str"),
         (lambda c: c.lock_all(17), "names must be a list, not int"),
-        (lambda c: c.lock_all(["a", 17]), "names[1] must be a str or a (name, shared) pair, not int"),
+        (lambda c: c.lock_all(["a", 17]), "names[1] must be a str, a (name, shared) pair, Slots or Tree, not int"),
         (lambda c: c.elect("a", 17), "value must be a str, not int"),
         (lambda c: c.try_lock("a", ttl=5, request="x"), "request must be a RequestId, not str"),
         (lambda c: c.cancel("x"), "request must be a valid RequestId, not 'x'"),

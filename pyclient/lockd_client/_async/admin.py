@@ -1,12 +1,12 @@
-"""Defines the methods of the client for asyncio that manage access tokens, members and quotas."""
+"""Defines the methods of the client for asyncio that manage access tokens, members, quotas and semaphore sizes."""
 
 from collections.abc import Iterable
 
 from lockd_client._async.transport import AioTransport
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
-from lockd_client._rpc import admin
-from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
+from lockd_client._rpc import admin, sizes
+from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role, SemaphoreSize
 
 
 class _Administration:
@@ -109,3 +109,30 @@ class _Administration:
             identity: The caller that the quota applies to, instead of a prefix.
         """
         return await self._transport.ask(admin.remove_quota(prefix, identity))
+
+    async def set_size(self, name: str, size: int) -> int | None:
+        """Set the size of a semaphore, and return its previous size, if any. This requires the admin role for the name.
+
+        The size applies at once. Holders keep their slots, and waiters that take more slots get `TooFewSlots`.
+
+        Args:
+            name: The name of the semaphore.
+            size: The number of slots, from 1 to 4096.
+        """
+        return await self._transport.run(sizes.set_size(name, size))
+
+    async def remove_size(self, name: str) -> int | None:
+        """Remove the size of a semaphore, and return it, or None if there was none. Callers must then pass `slots`.
+
+        Args:
+            name: The name of the semaphore.
+        """
+        return await self._transport.run(sizes.remove_size(name))
+
+    async def list_sizes(self, prefix: str = "") -> tuple[SemaphoreSize, ...]:
+        """Return the semaphores that have a size, sorted by name, with their current use. Any role may call this.
+
+        Args:
+            prefix: Include only semaphores whose names begin with this.
+        """
+        return await self._transport.run(sizes.list_sizes(prefix))

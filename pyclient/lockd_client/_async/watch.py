@@ -1,16 +1,17 @@
-"""Implements `watch()` for the client for asyncio."""
+"""Implements `watch()`, and the watches behind `wanted`, for the client for asyncio."""
 
 import asyncio
 from collections.abc import AsyncIterator
 
 from lockd_client._async.transport import AioTransport
 from lockd_client._core.retry import MISMATCH, Failure
+from lockd_client._core.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._core.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.stream_timeout import aio_until_silent
 from lockd_client.clock import now
-from lockd_client.errors import Compacted
+from lockd_client.errors import ClientClosed, Compacted, LockdError
 from lockd_client.values import Event
 
 
@@ -50,6 +51,19 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIt
         raised = cursor.failed(failure, now())
         if raised is not None:
             raise raised
+
+
+async def follow_hold(transport: AioTransport, watch: NameWatch) -> None:
+    """Runs a watch for `wanted` until its hold ends or the client is closed. While it cannot watch, it polls."""
+    while not watch.is_stopped:
+        try:
+            async for _ in stream_events(transport, watch.cursor()):
+                pass  # The cursor passes the events on.
+        except (WatchStopped, ClientClosed):
+            return
+        except LockdError:
+            watch.check()
+            await asyncio.sleep(POLL_S)
 
 
 async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:

@@ -16,6 +16,8 @@ _LOCAL_ANSWERS: dict[methods.Method[Any, Any], Any] = {
     methods.UNLOCK: lockd_pb2.UnlockResponse(outcome=lockd_pb2.NOT_HELD),
     methods.UNLOCK_BY_NAME: lockapi_pb2.LockResult(success=False),
     methods.RENEW: lockd_pb2.RenewResponse(outcome=lockd_pb2.NOT_HELD),
+    methods.CONVERT: lockd_pb2.LockResponse(outcome=lockd_pb2.NOT_HELD),
+    methods.TAKE_OVER: lockd_pb2.LockResponse(outcome=lockd_pb2.NOT_HELD),
     methods.CHECK_TOKEN: lockd_pb2.CheckTokenResponse(is_current=False),
     methods.CLOSE_SESSION: lockd_pb2.CloseSessionResponse(),
     methods.CANCEL: lockd_pb2.CancelResponse(),

@@ -39,7 +39,7 @@ OPERATIONS_MAX = 128
 MESSAGE_BYTES = 256 * 1024
 """No more operations are added to a stream message once it has reached this size."""
 
-_TAKING = (methods.LOCK, methods.LOCK_BY_NAME)
+_TAKING = (methods.LOCK, methods.LOCK_BY_NAME, methods.CONVERT, methods.TAKE_OVER)
 
 
 class Engine(ClusterSurvey):
@@ -63,6 +63,7 @@ class Engine(ClusterSurvey):
         self.links = Links(EndpointPicker(endpoints, rng), credentials)
         self.leases = LeaseRenewer(self.submit)
         self.clusters = Clusters(endpoints, timeout)
+        self.hold_checks: set[Callable[[], None]] = set()  # Each reads whether a hold is wanted, for lockd.testing.
         self._probes = []
         self._replaced_at = -math.inf
         self._alarm = math.inf
@@ -118,8 +119,11 @@ class Engine(ClusterSurvey):
         """Drops, finishes or undoes a call whose caller has stopped waiting, as `call.on_abandon` specifies."""
         on_abandon, result = operation.call.on_abandon, operation.result
         if result is not None:
-            if on_abandon is OnAbandon.CANCEL and isinstance(result, Answer) and result.message.acquired:
-                self.background(calls.unlock(result.message.token).issued_at(result.sent), time)
+            if on_abandon is OnAbandon.CANCEL and isinstance(result, Answer):
+                if operation.call.undo is not None:
+                    operation.call.undo(operation)
+                elif result.message.acquired:
+                    self.background(calls.unlock(result.message.token).issued_at(result.sent), time)
             return
         operation.done = ignore_result
         operation.is_background = True
@@ -397,7 +401,9 @@ class Engine(ClusterSurvey):
             is_unknown = isinstance(result, OutcomeUnknown)
         operation.result, operation.ended = result, time
         if request is not None and not self.is_closed:
-            if is_unknown and operation.call.on_abandon is OnAbandon.CANCEL:
+            if is_unknown and operation.call.undo is not None:
+                operation.call.undo(operation)
+            elif is_unknown and operation.call.on_abandon is OnAbandon.CANCEL:
                 self._undo(request, time)
             elif request.client == self._requests.client:
                 if is_unknown:

@@ -30,6 +30,11 @@ class Lease:
     Renewal stops when `progress()` has not been called for `progress_within` seconds.
     """
 
+    is_replacing = False
+    """Whether a request that changes the hold's token may have taken effect. See `replacement.py`."""
+    _was_rejected = False  # A renewal was rejected while `is_replacing` was set.
+    _renewed_token = 0  # The last renewal was for this token.
+
     def __init__(
         self,
         ttl: float,
@@ -80,6 +85,7 @@ class Lease:
     def renewal(self, time: float) -> Call[RenewAnswer]:
         """Returns the call that renews this lease. It times out at the deadline, when a response would be useless."""
         timeout = max(0.0, self.deadline - time)
+        self._renewed_token = self.token
         if self.session_id:
             call = calls.keep_alive(self.session_id, timeout)
         else:
@@ -96,6 +102,22 @@ class Lease:
             return False
         self.extend(answer)
         return True
+
+    def excuse_rejection(self, time: float) -> bool:
+        """Returns whether the last renewal may have been rejected only because the hold has a new token.
+
+        The lease is then renewed again as soon as that token is known. Its deadline does not move.
+        """
+        if self.is_replacing:
+            self._was_rejected = True
+            self.postpone(time)
+        return self.is_replacing or self._renewed_token != self.token
+
+    def end_replacement(self, token: int, time: float) -> None:
+        """Switches to the token that counts after a conversion, which may be the old one."""
+        if self._was_rejected:
+            self.next_renewal = min(self.next_renewal, time)
+        self.token, self.is_replacing, self._was_rejected = token, False, False
 
     def extend(self, answer: RenewAnswer) -> None:
         """Moves the deadline forward. Unlike `renewed()`, this also revives a lease that no caller has seen yet."""

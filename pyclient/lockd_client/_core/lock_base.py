@@ -2,15 +2,19 @@
 asyncio clients.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
-from lockd_client._core.lock_state import LockState
+from lockd_client._core.engine import Engine
+from lockd_client._core.hold_changes import ChangeableLockState
+from lockd_client._core.lock_items import pair_of
 from lockd_client._core.session_state import SessionState
-from lockd_client.values import State
+from lockd_client._core.wanted import WantedMonitor
+from lockd_client.errors import InvalidArgument
+from lockd_client.values import Asked, State
 
 
 class _Lock:
-    _holding: LockState
+    _holding: ChangeableLockState
     _agent: Callable[[], str]
 
     @property
@@ -20,13 +24,38 @@ class _Lock:
 
     @property
     def token(self) -> int:
-        """The fencing token, or 0 if the lock is not held."""
+        """The fencing token, or 0 if the lock is not held. A conversion changes it."""
         return self._holding.token
 
     @property
     def names(self) -> tuple[tuple[str, bool], ...]:
-        """The `(name, shared)` pair of each lock in this object."""
-        return self._holding.wants.names
+        """The `(name, shared)` pair of each lock in this object. A tree has its prefix, and a semaphore is shared.
+
+        After a conversion, these are the locks that are held now. The object returns to its own names when released.
+        """
+        return tuple(map(pair_of, self._holding.items))
+
+    @property
+    def slots(self) -> tuple[int, ...]:
+        """The numbers of the semaphore's slots that are held, counting from 0. It is empty if none are held.
+
+        Raises:
+            InvalidArgument: The set has several semaphores. Use `held_slots`.
+        """
+        held = self._holding.slots
+        if len(held) > 1:
+            raise InvalidArgument("slots is ambiguous for a set with several semaphores; use held_slots[name]")
+        return next(iter(held.values()), ())
+
+    @property
+    def held_slots(self) -> Mapping[str, tuple[int, ...]]:
+        """The numbers of the slots that are held, by semaphore name."""
+        return dict(self._holding.slots)
+
+    @property
+    def asked(self) -> Asked | None:
+        """The first request to release this hold, or None. Reading it starts the same watch as `wanted`."""
+        return self._monitor().asked
 
     @property
     def agent(self) -> str:
@@ -74,6 +103,36 @@ class _Lock:
             callback: A function that takes the new `State`. The restrictions of `on_lost()` apply.
         """
         self._holding.on_state(callback)
+
+    def on_wanted(self, callback: Callable[[], object]) -> None:
+        """Register a function to call whenever `wanted` becomes set. It is called immediately if it is set now.
+
+        Args:
+            callback: A function without arguments. The restrictions of `on_lost()` apply.
+        """
+        monitor = self._monitor()
+        with self._holding.driver.locked_engine():
+            monitor.on_wanted(callback)
+
+    def on_asked(self, callback: Callable[[Asked], object]) -> None:
+        """Register a function to call when someone asks for the lock, at most once for each acquisition.
+
+        Args:
+            callback: A function that takes the `Asked`. The restrictions of `on_lost()` apply.
+        """
+        monitor = self._monitor()
+        with self._holding.driver.locked_engine():
+            monitor.on_asked(callback)
+
+    def _first_name(self) -> str:
+        return next((name for name, _ in self.names), "")
+
+    def _monitor(self) -> WantedMonitor:
+        return self._holding.monitor or self._holding.start_monitor(self._create_monitor)
+
+    def _create_monitor(self, engine: Engine, on_ended: Callable[[Engine, int], None]) -> WantedMonitor:
+        """Creates the `wanted` event and its monitor, which must not refer to this object."""
+        raise NotImplementedError
 
     def __repr__(self) -> str:
         names = ", ".join(repr(name) for name, _ in self.names)

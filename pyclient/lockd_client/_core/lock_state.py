@@ -5,7 +5,7 @@ them in its own way.
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -14,27 +14,43 @@ from typing import Any
 
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
+from lockd_client._core.lock_items import (
+    NO_SLOTS,
+    HeldSlots,
+    Items,
+    common_items,
+    item_of,
+    kept_slots,
+    pair_of,
+    slots_in,
+    want_message,
+)
 from lockd_client._core.lock_timeout import lock_timeout
+from lockd_client._core.replacement import Replacement
 from lockd_client._core.retry import WITHDRAWN, Repeat
 from lockd_client._core.session_state import Driver, LeaseOwner, SessionState, renew_if_short
+from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, rename, seconds, wrong_type
 from lockd_client._rpc.calls import Call, OnAbandon, default_owner
 from lockd_client._rpc.calls import Flow as Flow
+from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
     CallFailed,
     DeadlockError,
+    HoldBusy,
     InvalidArgument,
     LockdError,
     LockLost,
     NotOwned,
     OutcomeUnknown,
     SessionLost,
+    TooFewSlots,
     UpgradeRefused,
 )
 from lockd_client.proto import lockd_pb2
-from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, State
+from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, Slots, State, Tree
 
 TRIES_MAX = 3
 """After its wait has ended, a request that was lost or withdrawn is retried until it has had this many tries."""
@@ -46,26 +62,30 @@ WAIT_MS_MAX = 2**63 - 1
 class LockSpec:
     """The validated arguments of a lock object, from which its requests are built.
 
-    `names` has `(name, shared)` pairs. `ttl` is ignored for a hold in a session. The constructor raises InvalidArgument
-    if an argument has the wrong type or sign.
+    `names` has the items to acquire, and is empty if the hold comes from a `ticket` instead. `ttl` is ignored for a
+    hold in a session. The constructor raises InvalidArgument if an argument has the wrong type or sign.
     """
+
+    has_slots = False
 
     def __init__(
         self,
         *,
-        names: tuple[tuple[str, bool], ...],
+        names: Items,
         ttl: float | timedelta,
         owner: str | None = None,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
         lock_delay: float | timedelta = 0.0,
         reentrant: bool = False,
+        ticket: int = 0,
     ) -> None:
-        self.names, self.ttl, self.reentrant = names, seconds(ttl, "ttl"), reentrant
+        self.items, self.ttl, self.reentrant, self.ticket = names, seconds(ttl, "ttl"), reentrant, ticket
         self.aliases: dict[str, str] = {}
         """The names by which errors call arguments that the user passed under another name."""
         self._owner, self._metadata = owner, metadata
-        name, shared = names[0] if len(names) == 1 else ("", False)
+        plain = names[0] if len(names) == 1 and isinstance(names[0], tuple) else None
+        name, shared = plain or ("", False)
         if name is None:
             raise wrong_type("name", "a str", name)
         self._template = build(
@@ -78,10 +98,24 @@ class LockSpec:
             reentrant=reentrant,
             lock_delay_ms=milliseconds(seconds(lock_delay, "lock_delay")) if lock_delay != 0 else 0,
         )
-        if len(names) > 1:
-            self._template.wants.extend(build(lockd_pb2.Want, name=n, mode=translate.mode_message(s)) for n, s in names)
+        if plain is None:
+            self._set_wants([want_message(item) for item in names])
         if metadata:
             self.message()  # reports invalid metadata now, not at the first acquire
+
+    @property
+    def names(self) -> tuple[tuple[str, bool], ...]:
+        """The `(name, shared)` pair of each item."""
+        return tuple(map(pair_of, self.items))
+
+    def _set_wants(self, wants: list[lockd_pb2.Want]) -> None:
+        template = self._template
+        self.has_slots = any(want.take for want in wants)
+        if len(wants) == 1:  # A node's errors then name the argument, and not an item of a list.
+            (want,) = wants
+            template.name, template.mode, template.take, template.slots = want.name, want.mode, want.take, want.slots
+        else:
+            template.wants.extend(wants)
 
     def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
         """Builds the request for one attempt to acquire the lock, which may wait for `wait` seconds."""
@@ -114,7 +148,7 @@ def lock(
     return Call(
         method=methods.LOCK,
         message=message,
-        decode=partial(_lock_answer, bool(message.ttl_ms)),
+        decode=partial(lock_answer, bool(message.ttl_ms)),
         repeat=Repeat.SAFE,
         needs_id=True,
         request=request,
@@ -124,7 +158,7 @@ def lock(
     )
 
 
-def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
+def lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
     """Converts a Lock response. `has_lease` says whether the hold has a TTL of its own."""
     remaining, waited = message.lease_remaining_ms / 1000, message.waited_ms / 1000
     deadline = PASSED
@@ -144,6 +178,7 @@ def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) 
         cycle=translate.cycle_of(message.cycle) if message.cycle else (),
         count=message.count,
         sent=sent,
+        held_slots=dict(slots_in(message.granted)) if message.granted else {},
     )
 
 
@@ -154,18 +189,28 @@ class Grant:
     token: int
     deadline: float
     sent: float
+    granted: Sequence[lockd_pb2.Want] = ()  # This is set if the lock object cannot tell what it got from its request.
 
 
 def acquire_call(wants: LockSpec, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
     """Returns the Lock call for a lock object. Its result is a Grant, or a LockAnswer if the lock was not granted."""
     message = wants.message(session_id, agent, wait)
-    return Call(methods.LOCK, message, _grant, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
+    decode = detailed_grant if wants.has_slots else _grant
+    return Call(methods.LOCK, message, decode, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
 
 def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
     if not message.acquired:
-        return _lock_answer(False, message, sent)
+        return lock_answer(False, message, sent)
     return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
+
+
+def detailed_grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
+    """Converts a response that lists the granted locks, as those for slots and for TakeOver do."""
+    answer = _grant(message, sent)
+    if isinstance(answer, Grant):
+        answer.granted = message.granted
+    return answer
 
 
 def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
@@ -180,6 +225,7 @@ def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flo
             return answer
         except LockdError as error:
             if error.reason != WITHDRAWN or request is not None or tries == TRIES_MAX:
+                raise_if_unsupported(error)
                 raise
         tries += 1
 
@@ -197,7 +243,18 @@ class LockState(LeaseOwner):
     """The state of one lock object, which has at most one hold at a time.
 
     `session` is a flow that returns the session in which to hold the lock. Without it, each hold has its own lease.
+    `hold_changes.py` adds conversions and hand-overs.
     """
+
+    # Plain locks never set these attributes.
+    replacement: Replacement | None = None
+    """The conversion or hand-over whose outcome is not known yet."""
+    monitor: WantedMonitor | None = None
+    """The monitor that follows whether the hold is wanted. It is created when the user first asks."""
+    is_detached = False
+    """Whether the hold was handed over, and `release()` has not been called since."""
+    _items: Items | None = None  # What is held, if that is not what `wants` asked for.
+    _slots: HeldSlots = NO_SLOTS
 
     def __init__(
         self,
@@ -212,6 +269,7 @@ class LockState(LeaseOwner):
         super().__init__(driver, signal)
         self.wants = wants
         self.token = 0
+        self._first_token = 0  # identifies the acquisition, because a conversion changes `token`
         self.count = 0  # unreleased re-entrant acquisitions
         self.lease: Lease | None = None
         self._auto_renew = auto_renew
@@ -224,12 +282,26 @@ class LockState(LeaseOwner):
     @property
     def is_owned(self) -> bool:
         """Whether the lock is held, judged by the client's own clock."""
-        return self.state() not in (None, State.LOST)
+        return self.state() not in (None, State.LOST) and not self._may_hold_nothing()
+
+    @property
+    def items(self) -> Items:
+        """What is held, or will be acquired. During a conversion, it is what both outcomes have in common."""
+        replacement = self.replacement  # It is read first, because it is cleared last.
+        items = self.wants.items if self._items is None else self._items
+        return items if replacement is None or replacement.target is None else common_items(items, replacement.target)
+
+    @property
+    def slots(self) -> HeldSlots:
+        """The slots that are held. During a conversion, it has only those that are certain to be kept."""
+        replacement = self.replacement
+        slots = self._slots
+        return slots if replacement is None or replacement.target is None else kept_slots(slots, replacement.target)
 
     @property
     def is_taken(self) -> bool:
         """Whether the lock was acquired and not yet released. It may have been lost since."""
-        return self.lease is not None
+        return self.lease is not None or self.is_detached
 
     def forget_inherited_hold(self) -> None:
         """Forgets the parent's hold in a forked child, so that the child can acquire the lock itself."""
@@ -246,6 +318,8 @@ class LockState(LeaseOwner):
     def check(self) -> None:
         """Raises LockLost if the lock was lost, or NotOwned if it was not acquired."""
         self._require_held()
+        if self.replacement is not None and self._may_hold_nothing():
+            raise OutcomeUnknown("It is not known yet whether convert() has exchanged the locks.")
 
     def progress(self) -> None:
         """Records progress so that renewals continue, after making the same checks as `check()`."""
@@ -254,6 +328,8 @@ class LockState(LeaseOwner):
             lease.progress(now())
             if lease in engine.leases:
                 engine.leases.keep(lease)
+        if self.replacement is not None:
+            self.check()
 
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """Acquires the lock, waiting until the time `end` at most, and returns whether it was acquired.
@@ -261,8 +337,13 @@ class LockState(LeaseOwner):
         `must_succeed` is for `with` blocks, and raises LockTimeout instead of returning False. A re-entrant acquisition
         raises LockLost if the existing hold was lost.
         """
-        if self.lease is not None:
+        if self.count:
+            yield from self._await_replacement()
             self._require_held()
+            if self.replacement is not None:
+                raise HoldBusy("Another call is converting or detaching it.")
+        elif self.monitor is not None:
+            self.monitor.reset()
         refusal = None
         for tries in count(1):
             session = None if self._session is None else (yield from self._session())
@@ -272,13 +353,14 @@ class LockState(LeaseOwner):
                 answer = yield acquire_call(self.wants, session_id, agent, left)
             except LockdError as error:
                 if error.reason != WITHDRAWN:
+                    raise_if_unsupported(error)
                     rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
                     raise
             else:
                 if isinstance(answer, Grant):
                     if (yield from self._adopt_grant(answer, session)):
                         return True
-                elif not _should_retry(answer):
+                elif not _should_retry(answer, self.wants.items):
                     refusal = answer
                     break
             if tries >= TRIES_MAX and now() >= end:
@@ -292,20 +374,33 @@ class LockState(LeaseOwner):
 
         Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
-        lease, token = self.lease, self.token
+        lease, first_token = self.lease, self._first_token
+        if self.replacement is not None:
+            try:
+                yield from self._await_replacement()
+            except BaseException:
+                self.roll_back(0, first_token)
+                raise
         with self.driver.locked_engine() as engine:
-            if lease is None or self.lease is not lease or self.token != token:  # another thread released it first
-                raise NotOwned(self._names())
+            if self.is_detached:
+                self._clear()
+                return
+            if lease is None or self.lease is not lease or self._first_token != first_token:
+                raise NotOwned(self._names())  # another thread released it first
+            token, items = self.token, self._items
             was_lost = self._has_ended or lease.has_expired(now())
-            if was_lost and not lease.is_inherited:
+            is_deferred = was_lost or self.replacement is not None
+            if is_deferred and not lease.is_inherited:
                 if lease.has_expired(now()):  # if only the hold has ended, its session lives on
                     engine.leases.lose(lease, now())
-                engine.background(calls.unlock(token).issued_at(lease.opened), now())
+                self._unlock_in_background(engine, lease)
             self.count -= 1
             if not self.count:
                 self._forget(engine)
         if was_lost:
-            raise LockLost(self._names())
+            raise LockLost(self._names(items))
+        if is_deferred:
+            return
         try:
             answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
         except LockdError as error:
@@ -317,7 +412,14 @@ class LockState(LeaseOwner):
             with self.driver.locked_engine():
                 if self.token == token:
                     self._mark_ended(lease)
-            raise LockLost(self._names())
+            raise LockLost(self._names(items))
+
+    def disown(self) -> int:
+        """Forgets the hold without releasing it, and returns its token."""
+        with self.driver.locked_engine() as engine:
+            token = self.token
+            self._forget(engine)
+        return token
 
     def abandon(self) -> None:
         """Lets the hold expire with its TTL or its session, because the lock object was garbage-collected.
@@ -327,6 +429,8 @@ class LockState(LeaseOwner):
         lease = self.lease
         if lease is None:
             return
+        if self.monitor is not None:
+            self.monitor.is_abandoned = True
         if not lease.session_id:
             lease.renews = False
         elif self._in_managed_session:
@@ -338,10 +442,10 @@ class LockState(LeaseOwner):
         Returns False if there is none: the hold was released, and another thread may have acquired the object since.
         """
         lease = self.lease
-        if lease is None or self.token != token or self.count <= count:
+        if lease is None or token not in (self.token, self._first_token) or self.count <= count:
             return False
         with self.driver.locked_engine() as engine:
-            engine.background(calls.unlock(self.token).issued_at(lease.opened), now())
+            self._unlock_in_background(engine, lease)
             self.count = count
             if not count:
                 self._forget(engine)
@@ -349,10 +453,57 @@ class LockState(LeaseOwner):
 
     def locked(self) -> Flow[bool]:
         """Asks the cluster whether anyone holds any of the locks."""
-        for name, _ in self.wants.names:
-            if (yield calls.is_locked(name)):
+        for item in self.items:
+            if isinstance(item, Tree):
+                page = yield calls.page(item.prefix, "", owner="", mode=None, waiters=False)
+                while page.next and not page.holders:
+                    page = yield calls.page(item.prefix, page.next, owner="", mode=None, waiters=False)
+                if page.holders:
+                    return True
+            elif (yield calls.is_locked(pair_of(item)[0])):
                 return True
         return False
+
+    def start_monitor(self, create: Callable[[Engine, Callable[[Engine, int], None]], WantedMonitor]) -> WantedMonitor:
+        """Returns the monitor, which `create` makes at the first call."""
+        with self.driver.locked_engine() as engine:
+            if self.monitor is None:
+                self.monitor = create(engine, self._on_token_ended)
+                self._follow()
+            return self.monitor
+
+    def on_lease_state(self, lease: Lease, state: State) -> None:
+        if state is State.LOST and self.monitor is not None:
+            self.monitor.stop()
+        super().on_lease_state(lease, state)
+
+    def _follow(self) -> None:
+        """Points the monitor, if there is one, at the current hold. The engine must be locked."""
+        if self.monitor is not None and self.lease is not None and self.state() is not State.LOST:
+            self.monitor.follow(self.token, self._items or self.wants.items, self.lease.opened)
+
+    def _on_token_ended(self, engine: Engine, token: int) -> None:
+        """Reports the hold as lost if the cluster no longer knows its token. The engine must be locked."""
+        if self.lease is not None and token == self.token and self.replacement is None:
+            self._lose(engine, self.lease)
+
+    def _await_replacement(self) -> Flow[None]:
+        """Finds out which token counts after an interrupted conversion, unless the lock is lost anyway."""
+        replacement = self.replacement
+        if replacement is not None and self.state() is not State.LOST:
+            yield from replacement.find_outcome(self.driver)
+
+    def _may_hold_nothing(self) -> bool:
+        """Returns whether a conversion to entirely different locks was interrupted, and its outcome is unknown."""
+        replacement = self.replacement
+        return replacement is not None and replacement.is_abandoned and not self.items
+
+    def _unlock_in_background(self, engine: Engine, lease: Lease) -> None:
+        """Releases one acquisition, as soon as it is known which token counts. The engine must be locked."""
+        if self.replacement is None:
+            engine.background(calls.unlock(self.token).issued_at(lease.opened), now())
+        else:
+            self.replacement.is_released = True
 
     def _adopt_grant(self, answer: Grant, session: SessionState | None) -> Flow[bool]:
         """Starts holding a granted lock. Returns False if the hold has already ended or is about to expire."""
@@ -378,8 +529,10 @@ class LockState(LeaseOwner):
                     self._mark_ended(lease)
                     raise LockLost(self._names())
                 self.token, self.count = answer.token, self.count + 1
+                if answer.granted:
+                    self._items, self._slots = tuple(map(item_of, answer.granted)), slots_in(answer.granted)
                 if self.lease is not lease:
-                    self.lease, self._was_lost = lease, False
+                    self.lease, self._was_lost, self._first_token = lease, False, answer.token
                     self._unwatch = lease.listen(partial(self.on_lease_state, lease))
                 if session is None:
                     if self._progress_within < math.inf:
@@ -387,6 +540,8 @@ class LockState(LeaseOwner):
                     engine.leases.keep(lease)
                 else:
                     self._in_managed_session = session.is_managed
+                if self.monitor is not None and self.count == 1:
+                    self._follow()
         except BaseException:
             self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
             raise
@@ -395,7 +550,7 @@ class LockState(LeaseOwner):
     def _require_held(self) -> Lease:
         lease = self.lease
         if lease is None:
-            raise NotOwned
+            raise NotOwned("It was detached.") if self.is_detached else NotOwned
         if self._has_ended or lease.has_expired(now()):
             raise LockLost(self._names())
         return lease
@@ -406,11 +561,20 @@ class LockState(LeaseOwner):
             self._has_ended = True
             self.on_lease_state(lease, State.LOST)
 
+    def _lose(self, engine: Engine, lease: Lease) -> None:
+        """Reports the hold as lost, and stops renewing it if it has its own lease. The engine must be locked."""
+        if lease.session_id:
+            self._mark_ended(lease)
+        else:
+            engine.leases.lose(lease, now())
+
     def _release_calls(self) -> list[Call[Any]]:
         """Reports an abandoned hold as lost, and returns the calls that release it. The engine must be locked."""
         lease, unlocks = self.lease, [calls.unlock(self.token) for _ in range(self.count)]
         if lease is None:
             return []
+        if self.replacement is not None:
+            self.replacement.is_released, unlocks = True, []
         self._unwatch()
         self._clear()
         self.on_lease_state(lease, State.LOST)
@@ -424,15 +588,19 @@ class LockState(LeaseOwner):
 
     def _clear(self) -> None:
         self.lease, self.token, self.count, self._has_ended = None, 0, 0, False
+        if self._items is not None or self.replacement is not None or self.is_detached:
+            self._items, self._slots, self.replacement, self.is_detached = None, NO_SLOTS, None, False
+        if self.monitor is not None:
+            self.monitor.stop()
 
-    def _names(self) -> str:
-        return ", ".join(name for name, _ in self.wants.names)
+    def _names(self, items: Items | None = None) -> str:
+        return ", ".join(pair_of(item)[0] for item in items or self.items)
 
 
-def _should_retry(answer: LockAnswer) -> bool:
+def _should_retry(answer: LockAnswer, items: Items) -> bool:
     """Returns whether a request that was not granted should be repeated, because its hold ended before the response.
 
-    It returns False if the lock is unavailable, and raises for a deadlock or a rejected upgrade.
+    It returns False if the lock is unavailable, and raises if waiting cannot help.
     """
     match answer.outcome:
         case Outcome.LOST:
@@ -442,7 +610,19 @@ def _should_retry(answer: LockAnswer) -> bool:
         case Outcome.DEADLOCK:
             cycle = " -> ".join(f"{link.owner} ({link.agent}) waits for {link.name}" for link in answer.cycle)
             raise DeadlockError(cycle, cycle=answer.cycle)
-        case Outcome.UPGRADE_REFUSED:
-            raise UpgradeRefused
         case _:
-            raise CallFailed(f"the node returned an outcome that this client does not know: {answer.outcome}")
+            raise refusal_error(answer.outcome, items)
+
+
+def refusal_error(outcome: Outcome, items: Items) -> LockdError:
+    """Returns the error for a request for `items` that was refused with this outcome."""
+    match outcome:
+        case Outcome.UPGRADE_REFUSED:
+            return UpgradeRefused()
+        case Outcome.TOO_FEW_SLOTS:
+            takes = ", ".join(f"{item.take} of {item.name!r}" for item in items if isinstance(item, Slots))
+            return TooFewSlots(f"It takes {takes}.")
+        case Outcome.HOLD_BUSY:
+            return HoldBusy("It has been acquired more than once. Release the inner acquisitions first.")
+        case _:
+            return CallFailed(f"the node returned an outcome that this client does not know: {outcome}")

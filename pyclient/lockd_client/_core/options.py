@@ -25,6 +25,7 @@ class LockOptions(ElectionOptions, total=False):
     """The keyword arguments of `lock()` that `synchronized()` accepts."""
 
     shared: bool
+    tree: bool
     metadata: dict[str, str] | None
     reentrant: bool
 

@@ -15,7 +15,7 @@ from lockd_client._core.operation import Answer, Link, Operation, least_slack
 from lockd_client._core.renewals import LeaseRenewer
 from lockd_client._core.request_ids import RequestIds, cancel
 from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
-from lockd_client._rpc.calls import Call
+from lockd_client._rpc.calls import Call, unlock
 from lockd_client.errors import ClientClosed, LockdError, RequestTooOld
 from lockd_client.values import RequestId
 
@@ -36,6 +36,9 @@ class Recovery(ABC):
 
     @abstractmethod
     def submit(self, call: Call[Any], done: Done, time: float) -> Operation: ...
+
+    @abstractmethod
+    def background(self, call: Call[Any], time: float) -> Operation: ...
 
     @abstractmethod
     def _dispatch(self, time: float) -> None: ...
@@ -183,10 +186,21 @@ class Recovery(ABC):
             self._finish(operation, operation.attempt_log.exhausted(), time)
 
     def _undo(self, request: RequestId, time: float) -> None:
-        """Cancels a request in the background, and retries until a node has confirmed that."""
+        """Cancels a request in the background, and retries until a node has confirmed that.
+
+        A TakeOver that was granted cannot be cancelled, so its hold is released instead.
+        """
 
         def done(cancel: Operation) -> None:
-            if request.client == self._requests.client and not isinstance(cancel.result, ClientClosed):
-                self._requests.answered(request.sequence)
+            result = cancel.result
+            if not isinstance(result, ClientClosed):
+                self.acknowledge(request)
+            if isinstance(result, Answer) and result.message.token:
+                self.background(unlock(result.message.token).issued_at(result.sent), cancel.ended)
 
         self.submit(cancel(request, math.inf), done, time).is_background = True
+
+    def acknowledge(self, request: RequestId) -> None:
+        """Lets the cluster forget a request of this client, because its outcome is known."""
+        if request.client == self._requests.client:
+            self._requests.answered(request.sequence)

@@ -126,7 +126,8 @@ class LeaseRenewer(LeaseSchedule):
             self.lose(lease, time)
             return
         if isinstance(result, Answer):
-            if not lease.renewed(operation.call.decode(result.message, result.sent), time):
+            answer = operation.call.decode(result.message, result.sent)
+            if not (lease.renewed(answer, time) or lease.excuse_rejection(time)):
                 self.lose(lease, time)
                 return
         else:

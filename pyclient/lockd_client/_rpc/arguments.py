@@ -7,7 +7,7 @@ import math
 import re
 import sys
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, ParamSpec, TypeVar
 
@@ -85,26 +85,6 @@ def unix_milliseconds(moment: float, name: str) -> int:
         return 0 if math.isinf(moment) else int(1000 * moment)
     except (TypeError, ValueError):
         raise InvalidArgument(f"{name} must be a Unix time in seconds, not {moment!r}") from None
-
-
-def lock_names(names: Iterable[str | tuple[str, bool]]) -> tuple[tuple[str, bool], ...]:
-    """Converts the `names` argument of `lock_all()` to `(name, shared)` pairs, or raises InvalidArgument."""
-    if isinstance(names, str):
-        raise InvalidArgument(f"names must be a list, as in lock_all([{names!r}])")
-    if not isinstance(names, Iterable):
-        raise wrong_type("names", "a list", names)
-    pairs = []
-    for index, item in enumerate(names):
-        match item:
-            case str():
-                pairs.append((item, False))
-            case [str() | bytes() as name, shared, *_]:
-                pairs.append((name, bool(shared)))
-            case _:
-                raise wrong_type(f"names[{index}]", "a str or a (name, shared) pair", item)
-    if not pairs:
-        raise InvalidArgument("names must not be empty")
-    return tuple(pairs)
 
 
 def build(message_type: Callable[P, T], /, *args: P.args, **fields: P.kwargs) -> T:

@@ -61,6 +61,8 @@ class Call(Generic[T]):
         on_abandon: What to do if the caller stops waiting.
         endpoint: If set, the call is sent only to this node, without failover.
         issued: When the client requested the token or session that the call refers to. See `issued_at()`.
+        undo: With `OnAbandon.CANCEL`, a function that undoes the call instead of the engine. It is given the finished
+            Operation, and must acknowledge the request id if the outcome is unknown.
         is_scheduled: Whether this is an automatic renewal, which nobody waits for and which may use its whole timeout.
     """
 
@@ -75,6 +77,7 @@ class Call(Generic[T]):
     on_abandon: OnAbandon = OnAbandon.DROP
     endpoint: str = ""
     issued: float = math.inf
+    undo: Callable[[Any], None] | None = None
     is_scheduled: bool = False
 
     def issued_at(self, time: float) -> "Call[T]":

@@ -27,7 +27,7 @@ def explain(name: str) -> Flow[Explanation]:
         lock=lock,
         chain=chain,
         is_whole=has_all_beneath and has_whole_chain,
-        slots=_usable_slots(lock),
+        slots=usable_slots(lock),
         beneath=beneath,
         passing=_passing(lock),
     )
@@ -80,7 +80,7 @@ def _beneath(lock: LockInfo) -> Flow[tuple[tuple[Holder, ...], bool]]:
     return tuple(found.values())[:SHOWN_MAX], is_whole and len(found) <= SHOWN_MAX
 
 
-def _usable_slots(lock: LockInfo) -> int:
+def usable_slots(lock: LockInfo) -> int:
     """Returns the highest limit that applies to any holder or waiter of a semaphore, or else the admin's size."""
     stated = [holder.slots for holder in lock.holders if holder.held_slots]
     stated += [waiter.slots for waiter in lock.waiters if waiter.take]

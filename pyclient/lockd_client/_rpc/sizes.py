@@ -1,0 +1,38 @@
+"""Sets, removes and lists the sizes of semaphores."""
+
+from lockd_client._core.lock_items import check_slot_count
+from lockd_client._core.retry import Repeat
+from lockd_client._rpc import methods
+from lockd_client._rpc.arguments import build
+from lockd_client._rpc.calls import PAGE, Call, Flow
+from lockd_client._rpc.old_nodes import if_supported
+from lockd_client.proto import lockd_pb2
+from lockd_client.values import SemaphoreSize
+
+
+def set_size(name: str, size: int) -> Flow[int | None]:
+    check_slot_count(size, "size")
+    return _store(name, size)
+
+
+def remove_size(name: str) -> Flow[int | None]:
+    return _store(name, 0)
+
+
+def list_sizes(prefix: str) -> Flow[tuple[SemaphoreSize, ...]]:
+    found, after = list[SemaphoreSize](), ""
+    while True:
+        message = build(lockd_pb2.ListSizesRequest, prefix=prefix, after=after, limit=PAGE)
+        page = yield from if_supported(Call(methods.LIST_SIZES, message, lambda answer, _: answer, Repeat.READ))
+        found += [SemaphoreSize(name=row.name, size=row.size, held=row.held, waiters=row.waiters) for row in page.sizes]
+        after = page.next
+        if not after:
+            return tuple(found)
+
+
+def _store(name: str, size: int) -> Flow[int | None]:
+    """Stores a size, where 0 means none, and returns the previous one."""
+    message = build(lockd_pb2.SetSizeRequest, name=name, size=size)
+    return if_supported(
+        Call(methods.SET_SIZE, message, lambda answer, _: answer.previous_size or None, Repeat.SAFE, needs_id=True)
+    )

@@ -1,0 +1,153 @@
+"""Tests `detach()` and `take_over()` against a real node, including calls with an unknown outcome."""
+
+import asyncio
+
+import pytest
+
+from lockd_client import HoldBusy, InvalidArgument, LockLost, NotOwned, OutcomeUnknown, Slots, Tree
+from tests.client.modes.faults import WITHIN_S, Faults, renew_now
+from tests.support.eventually import async_eventually, eventually
+
+
+def ticket_of(client, ttl=600):
+    with client.lock("a") as lock:
+        return lock.detach(ttl)
+
+
+def test_a_set_is_handed_over_to_one_receiver_before_any_waiter(lockd_server, client, other, in_thread):
+    with client.lock_all(["a", Tree("b/", shared=True), Slots("gpu", slots=4, take=2)], reason="export") as giver:
+        waiting = in_thread(other.lock("a").acquire)
+        lockd_server.until_waiting("a")
+        first, ticket = giver.token, giver.detach(600)
+        assert (giver.owned, giver.token, giver.slots, giver.lost.is_set()) == (False, 0, (), False)
+        with pytest.raises(NotOwned, match="detached"):
+            giver.check()
+    lockd_server.advance(599)
+    assert [(each.token, each.reason, each.agent) for each in lockd_server.holders("a")] == [(ticket, "export", "")]
+
+    receiver = other.take_over(ticket, owner="worker")
+    assert receiver.names == ()
+    with receiver:
+        assert first < ticket < receiver.token
+        assert (sorted(receiver.names), receiver.slots) == ([("a", False), ("b/", True), ("gpu", True)], (0, 1))
+        with pytest.raises(LockLost, match="has already been used or has expired") as raised:
+            client.take_over(ticket).acquire()
+        assert raised.value.reason == "INVALID_TICKET"
+        assert receiver.upgrade()
+        lockd_server.advance(100)
+        assert [(each.owner, each.tree) for each in lockd_server.holders("b/c")] == [("worker", "b/")]
+        assert not waiting.done()
+    assert waiting.result(WITHIN_S)
+
+
+def test_a_ticket_expires(lockd_server, client):
+    ticket = ticket_of(client, ttl=60)
+    lockd_server.advance(60)
+    assert not client.is_locked("a")
+    with pytest.raises(LockLost):
+        client.take_over(ticket).acquire()
+
+
+def test_the_receiver_gives_up_before_its_own_lease_ends_and_not_the_tickets(lockd_server, client, other):
+    lock = other.take_over(ticket_of(client), ttl=10)
+    lock.acquire()
+    assert 9 < lock.remaining() < 10
+    lockd_server.partition(other)
+    lockd_server.advance(lock.remaining())
+    assert (lock.lost.is_set(), client.is_locked("a")) == (True, True)
+    lockd_server.advance(1)
+    assert not client.is_locked("a")
+
+
+def test_a_lock_moves_out_of_one_session_and_into_another(client, other):
+    with client.open_session() as session, client.lock("a", session=session) as lock:
+        ticket = lock.detach(60)
+    with other.open_session() as session:
+        assert other.take_over(ticket, session=session).acquire()
+        assert [holder.session_id for holder in other.holders("a")] == [session.id]
+    assert not client.is_locked("a")
+
+
+def test_a_detached_object_can_be_used_again_after_its_release(client):
+    lock = client.lock("a")
+    lock.acquire()
+    ticket = lock.detach(60)
+    with pytest.raises(NotOwned):
+        lock.detach(60)
+    lock.release()
+    with pytest.raises(NotOwned):
+        lock.release()
+    assert client.unlock(ticket)
+    with lock:
+        assert lock.token > ticket
+
+
+def test_a_rejected_detach_keeps_the_lock(lockd_server, client):
+    with client.lock("a", reentrant=True) as lock:
+        for options in ({"ttl": 0}, {"ttl": 10**9}, {"ttl": 60, "heir": 1}):
+            with pytest.raises(InvalidArgument, match=f"^{list(options)[-1]} "):
+                lock.detach(**options)
+        with client.lock("a", reentrant=True), pytest.raises(HoldBusy):
+            lock.detach(60)
+        lockd_server.advance(100)
+        assert client.check_token("a", lock.token)
+    assert not client.is_locked("a")
+
+
+def test_a_renewal_during_a_detach_does_not_report_a_loss(client, in_thread):
+    faults = Faults(client)
+    with client.lock("a") as lock:
+        faults.withholding.add("take_over")
+        detaching = in_thread(lock.detach, 60)
+        eventually(lambda: faults.responses("take_over"), WITHIN_S)
+        renew_now(lock)
+        eventually(lambda: faults.responses("renew"), WITHIN_S)
+        faults.deliver()
+        assert client.check_token("a", detaching.result(WITHIN_S))
+        assert not lock.lost.is_set()
+
+
+@pytest.mark.parametrize("fault", ["failing", "dropping"])
+def test_a_detach_with_an_unknown_outcome_loses_and_releases_the_lock(lockd_server, client, fault):
+    faults = Faults(client)
+    with client.lock("a", ttl=0) as lock:
+        getattr(faults, fault).add("take_over")
+        with pytest.raises(OutcomeUnknown):
+            lock.detach(600)
+        assert (lock.owned, lock.lost.is_set()) == (False, True)
+    lockd_server.advance(0)
+    assert (client.is_locked("a"), len(faults.responses("unlock"))) == (False, 1)
+
+
+@pytest.mark.parametrize(("fault", "is_still_valid"), [("failing", False), ("dropping", True)])
+def test_a_take_over_with_an_unknown_outcome_holds_nothing(lockd_server, client, other, fault, is_still_valid):
+    ticket, faults = ticket_of(client), Faults(other)
+    getattr(faults, fault).add("take_over")
+    lock = other.take_over(ticket)
+    with pytest.raises(OutcomeUnknown):
+        lock.acquire()
+    lockd_server.advance(0)
+    assert (lock.owned, [holder.token for holder in client.holders("a")]) == (False, [ticket] * is_still_valid)
+
+
+@pytest.mark.parametrize("has_response", [False, True])
+@pytest.mark.parametrize("call", ["detach", "take_over"])
+def test_a_cancelled_task_leaves_no_hold_behind(lockd_server, lockd_async_client, call, has_response):
+    async def test():
+        faults = Faults(lockd_async_client)
+        async with lockd_async_client.lock("a") as lock:
+            receiver = lockd_async_client.take_over(await lock.detach(600)) if call == "take_over" else None
+            faults.results.clear()
+            faults.withholding.add("take_over")
+            task = asyncio.create_task(receiver.acquire() if receiver else lock.detach(600))
+            await async_eventually(lambda: faults.responses("take_over"), WITHIN_S)
+            task.cancel()
+            if has_response:  # It arrives before the task runs again.
+                faults.deliver()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            assert not (receiver or lock).owned
+        await lockd_server.advance_async(0)
+        assert not await lockd_async_client.is_locked("a")
+
+    asyncio.run(test())

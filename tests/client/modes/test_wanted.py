@@ -1,0 +1,181 @@
+"""Tests `wanted`, `asked` and their callbacks against a real node."""
+
+import asyncio
+import gc
+import threading
+
+import pytest
+
+from lockd_client import Asked, Slots, Tree
+from lockd_client._core import wanted
+from tests.client.modes.faults import WITHIN_S, Faults
+from tests.support.cluster import running
+from tests.support.eventually import eventually
+
+
+def watch_threads():
+    return [thread for thread in threading.enumerate() if thread.name == "lockd-wanted"]
+
+
+@pytest.fixture(autouse=True)
+def no_watch_from_an_earlier_test():
+    eventually(lambda: not watch_threads(), WITHIN_S)
+
+
+def test_a_lock_that_never_asks_makes_no_call_and_starts_no_watch(lockd_server, client, other):
+    faults = Faults(client)
+    with client.lock("a") as lock:
+        other.ask("a")
+        lock.downgrade()
+        lockd_server.advance(60)
+        assert (faults.responses("check_token"), watch_threads()) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("held", "requested"),
+    [
+        (["a"], ["a"]),
+        (["a", "b"], ["b"]),
+        (["db/a"], [Tree("db/")]),
+        ([Tree("db/")], ["db/a"]),
+        ([Slots("gpu", slots=2)], [Slots("gpu", slots=2, take=2)]),
+    ],
+)
+def test_the_watch_reports_a_waiter_and_ends_with_the_hold(client, other, in_thread, held, requested):
+    """The clock stands still, so only an event can cause the state to be read again."""
+    faults = Faults(client)
+    with client.lock_all(held) as lock:
+        assert not lock.wanted.is_set()
+        eventually(lambda: len(faults.responses("check_token")) >= 2, WITHIN_S)  # A watch has connected.
+        waiting = in_thread(other.lock_all(requested).acquire)
+        assert lock.wanted.wait(WITHIN_S)
+        assert lock.asked is None
+    assert waiting.result(WITHIN_S)
+    eventually(lambda: not watch_threads(), WITHIN_S)
+
+
+def test_wanted_follows_the_waiters_and_is_up_to_date_after_advance(lockd_server, client, other, in_thread):
+    calls: list[str] = []
+    with client.lock("a") as lock:
+        for expected in (1, 2):
+            waiting = in_thread(other.lock("a").acquire, timeout=5)
+            lockd_server.until_waiting("a")
+            if not calls:  # The first waiter was there before anyone looked.
+                lock.on_wanted(lambda: calls.append("wanted"))
+            lockd_server.advance(0)
+            assert (lock.wanted.is_set(), len(calls)) == (True, expected)
+            lockd_server.advance(5)
+            assert (waiting.result(WITHIN_S), lock.wanted.is_set()) == (False, False)
+
+
+def test_a_downgrade_that_admits_the_waiter_clears_wanted(lockd_server, client, other, in_thread):
+    with client.lock("a") as lock:
+        waiting = in_thread(other.lock("a", shared=True).acquire)
+        assert lock.wanted.wait(WITHIN_S)
+        lock.downgrade()
+        assert waiting.result(WITHIN_S)
+        lockd_server.advance(0)
+        assert (lock.wanted.is_set(), lock.owned) == (False, True)
+
+
+def test_the_first_ask_is_reported_once_and_follows_the_hold(lockd_server, client, other):
+    asks: list[Asked] = []
+    lock = client.lock("a")
+    lock.on_asked(asks.append)
+    assert (other.ask("a"), other.ask_hold(12345)) == ((), None)
+    with lock:
+        (holder,) = other.ask("a", reason="deploy", owner="ada")
+        assert (holder.token, holder.asked.reason, holder.asked.by) == (lock.token, "deploy", "ada")
+        assert other.ask_hold(lock.token, reason="later") == holder.asked
+        lockd_server.advance(0)
+        lock.downgrade()
+        lockd_server.advance(0)
+        assert (asks, lock.asked, lock.wanted.is_set()) == ([holder.asked], holder.asked, True)
+        ticket = lock.detach(60)
+    with other.take_over(ticket) as receiver:
+        assert receiver.wanted.wait(WITHIN_S)
+        assert receiver.asked == holder.asked
+    assert client.history("a").entries[0].asked == holder.asked
+    with lock:
+        assert (lock.wanted.is_set(), lock.asked) == (False, None)
+        other.ask("a", reason="again")
+        lockd_server.advance(0)
+        assert [ask.reason for ask in asks] == ["deploy", "again"]
+
+
+def test_an_ask_during_a_partition_is_not_missed(lockd_server, client, other):
+    with client.lock("a", ttl=300) as lock:
+        assert not lock.wanted.is_set()
+        lockd_server.advance(0)
+        lockd_server.partition(client)
+        other.ask("a")
+        lockd_server.advance(60)
+        assert not lock.wanted.is_set()
+        lockd_server.heal(client)
+        assert lock.wanted.is_set()
+
+
+def test_a_lock_that_is_watched_notices_a_break_before_its_renewal(client, other):
+    lock = client.lock("a")
+    lock.on_wanted(lambda: None)
+    lock.acquire()
+    other.break_hold(lock.token, reason="test")
+    assert lock.lost.wait(WITHIN_S)
+
+
+def test_a_watched_lock_can_be_garbage_collected(client, other):
+    lock = client.lock("a", ttl=0)
+    lock.acquire()
+    event = lock.wanted
+    eventually(watch_threads, WITHIN_S)
+    del lock
+    gc.collect()
+    other.ask("a")
+    eventually(lambda: not watch_threads(), WITHIN_S)
+    assert not event.is_set()
+
+
+def test_a_task_awaits_wanted_and_its_callback_runs_on_the_loop(lockd_async_client):
+    async def test():
+        loops = asyncio.Queue[asyncio.AbstractEventLoop]()
+        async with lockd_async_client.lock("a") as lock:
+            lock.on_asked(lambda _: loops.put_nowait(asyncio.get_running_loop()))
+            await lockd_async_client.ask("a", reason="deploy")
+            async with asyncio.timeout(WITHIN_S):
+                await lock.wanted.wait()
+                assert await loops.get() is asyncio.get_running_loop()
+            assert (lock.asked.reason, watch_threads()) == ("deploy", [])
+
+    asyncio.run(test())
+
+
+def test_the_watch_of_an_asyncio_lock_outlives_its_event_loop(lockd_async_client, other):
+    lock = lockd_async_client.lock("a")
+    lock.on_wanted(lambda: None)
+    asyncio.run(lock.acquire())
+    other.ask("a")
+    asyncio.run(asyncio.wait_for(lock.wanted.wait(), WITHIN_S))
+    assert lock.asked is not None
+
+
+@pytest.mark.slow
+def test_names_without_a_watch_are_still_checked(tmp_path, monkeypatch):
+    """One name is beyond the number that a set watches, and the node rejects the watch on the other."""
+    monkeypatch.setattr(wanted, "WATCHES_MAX", 1)
+    monkeypatch.setattr(wanted, "CHECK_S", 0.1)
+    with (
+        running(tmp_path, size=1, settings={"limits": {"watchers_max": 1}}) as cluster,
+        cluster.client(timeout=WITHIN_S) as client,
+    ):
+        faults = Faults(client)
+        with client.lock_all(["a", "b"], ttl=600) as pair, client.lock("c", ttl=600) as single:
+            assert not pair.wanted.is_set()
+            eventually(lambda: len(faults.responses("check_token")) >= 2, WITHIN_S)
+            assert not single.wanted.is_set()
+            eventually(lambda: client.status().refused.get("watchers_max"), WITHIN_S)
+            waiter = threading.Thread(target=client.lock("b").acquire)
+            waiter.start()
+            client.ask("c")
+            assert pair.wanted.wait(WITHIN_S)
+            assert single.wanted.wait(WITHIN_S)
+        waiter.join(WITHIN_S)
