@@ -181,3 +181,24 @@ def test_guards_of_files_and_of_requests_need_the_standard_library_alone():
     program = f"import sys, {modules}; print(*{{name.partition('.')[0] for name in sys.modules}})"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
     assert set(run.stdout.split()) & {"google", "grpc", "sqlalchemy"} == set()
+
+
+@pytest.mark.parametrize("name", ["gpu", "g" * 512])
+def test_each_slot_has_its_own_mark_beside_that_of_the_name(marks, name):
+    marks.check(name, 50)
+    for slot, token in ((0, 9), (1, 5), (4095, 1), (0, 9)):
+        marks.check(name, token, slot=slot)
+    marks.check(name[:-1] + "x", 1, slot=0)
+    for shared in (False, True):
+        with pytest.raises(StaleToken, match="slot 1: token 4, the highest seen is 5") as raised:
+            marks.check(name, 4, shared=shared, slot=1)
+    assert pickle.loads(pickle.dumps(raised.value)).slot == 1  # The test has just pickled it.
+    assert passes(marks, name, 49) == 50
+
+
+@pytest.mark.parametrize("slot", [-1, 4096, True, "0", (0,)])
+def test_a_slot_must_be_one_valid_number(slot, tmp_path):
+    for marks in (MemoryMarks(), FileMarks(tmp_path)):
+        with pytest.raises(InvalidArgument, match="slot must be one number from 0 to 4095"):
+            marks.check("gpu", 1, slot=slot)
+    assert not list(tmp_path.iterdir())

@@ -19,7 +19,7 @@ from typing import Any
 from lockd_client.fence.errors import FenceError
 from lockd_client.fence.marks import Marks
 from lockd_client.fence.values import Fence
-from lockd_client.fence.web import HEADER, KEY, PROBLEM_TYPE, REFUSALS, WRITING, NameOf, Rules, problem
+from lockd_client.fence.web import HEADER, KEY, PROBLEM_TYPE, REFUSALS, WRITING, NameOf, Rules, check, problem
 
 Message = MutableMapping[str, Any]
 Scope = MutableMapping[str, Any]
@@ -38,15 +38,22 @@ class FenceMiddleware:
     """
 
     def __init__(
-        self, app: App, marks: Marks | None = None, *, name: NameOf = None, methods: Collection[str] = WRITING
+        self,
+        app: App,
+        marks: Marks | None = None,
+        *,
+        name: NameOf = None,
+        methods: Collection[str] = WRITING,
+        slots: bool = False,
     ) -> None:
         """Wrap an ASGI application.
 
         `marks` stores the highest tokens, and is called in a thread because it may block. With None, the handler must
         check the tokens. `name` and `methods` select the requests that need a token, as described in `web.Rules`.
+        With `slots`, a slot of a semaphore permits writing, and each slot has its own mark.
         """
         self._app, self._marks = app, marks
-        self._rules = Rules(name=name, methods=methods)
+        self._rules = Rules(name=name, methods=methods, slots=slots)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -84,7 +91,7 @@ class FenceMiddleware:
         fences = self._rules.fences(scope["method"], scope["path"], lines)
         if self._marks is not None:
             for fence in fences:
-                await asyncio.to_thread(self._marks.check, fence.name, fence.token, shared=fence.shared)
+                await asyncio.to_thread(check, self._marks, fence)
         return fences
 
 

@@ -19,14 +19,18 @@ class StaleToken(FenceError):
         name: The name of the lock, or the path of the file.
         token: The rejected fencing token.
         highest: The highest exclusive token that the fence has seen.
+        slot: The slot of the semaphore that the token was checked for, or None.
     """
 
     default_reason = "STALE_TOKEN"
 
-    def __init__(self, name: str, token: int, highest: int) -> None:
-        super().__init__(f"{name!r}: token {token}, the highest seen is {highest}.")
-        self.name, self.token, self.highest = name, token, highest
+    def __init__(self, name: str, token: int, highest: int, slot: int | None = None) -> None:
+        where = repr(name) if slot is None else f"{name!r}, slot {slot}"
+        super().__init__(f"{where}: token {token}, the highest seen is {highest}.")
+        self.name, self.token, self.highest, self.slot = name, token, highest, slot
         self.args = (name, token, highest)  # pickle recreates the error from these
+        if slot is not None:
+            self.args += (slot,)
 
 
 class DamagedMark(FenceError):
@@ -59,8 +63,8 @@ class TooManyNames(FenceError):
 
 class BadFence(FenceError, ValueError):
     """The Lockd-Fence header is malformed. It must be a comma-separated list of entries, each with a percent-encoded
-    lock name, a space and the fencing token, followed by a space and `shared` for a shared lock. For example:
-    `Lockd-Fence: nightly-report 42`.
+    lock name, a space and the fencing token, followed by a space and `shared` for a shared lock or `slot=NUMBER` for a
+    slot of a semaphore. For example: `Lockd-Fence: nightly-report 42`.
     """
 
     default_reason = "BAD_FENCE"

@@ -7,7 +7,8 @@
 
 Next to `report.csv`, the fence keeps the highest exclusive token (the mark) in `report.csv.fence`. It also locks
 `report.csv.fence-lock` from the check until the end of the `with` block, so no token is checked while another holder is
-writing. A writer that is paused inside the block therefore keeps others out until it continues or dies.
+writing. A writer that is paused inside the block therefore keeps others out until it continues or dies. The files for
+slot 3 of a semaphore are `report.csv.fence-slot-3` and `report.csv.fence-slot-3-lock`.
 
 The mark is replaced atomically, and is on disk before the block runs. An unreadable mark raises DamagedMark, because
 starting again from 0 would admit a stale writer. Delete these files only while nobody is writing.
@@ -26,7 +27,7 @@ from lockd_client._rpc.arguments import time_left
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import FenceBusy
 from lockd_client.fence.mark_file import MarkFile
-from lockd_client.fence.values import check_not_stale, checked_name, checked_token
+from lockd_client.fence.values import check_not_stale, checked_name, checked_slot, checked_token
 
 POLL_S = 0.01
 """The interval between attempts to take the file lock, because flock(2) has no timeout."""
@@ -46,50 +47,57 @@ class FileFence:
             raise InvalidArgument(f"path must have a parent directory for the mark file, unlike {os.fspath(path)!r}")
         self.path = given.parent.resolve() / given.name
         self._name = str(self.path) if name is None else name
-        self._mark = MarkFile(self.path.with_name(self.path.name + ".fence"))
-        self._lock = self.path.with_name(self.path.name + ".fence-lock")
 
     @contextmanager
-    def write(self, token: int, *, wait: float | timedelta | None = None) -> Iterator[Path]:
+    def write(self, token: int, *, wait: float | timedelta | None = None, slot: int | None = None) -> Iterator[Path]:
         """Check an exclusive holder's token, and keep all other users out of the file during the `with` block.
 
         `wait` limits how many seconds to wait for other users, and None waits indefinitely. Raises StaleToken if a
         higher token has been seen, FenceBusy if the wait ends, or DamagedMark if the mark is unreadable.
+
+        For a semaphore, pass the number of a held `slot`. Each slot has its own mark, and keeps out only the other
+        users of the same slot.
         """
         checked_token(token)
-        with self._locked(fcntl.LOCK_EX, wait):
-            highest = self._mark.highest()
-            check_not_stale(highest, self._name, token)
+        with self._locked(fcntl.LOCK_EX, wait, slot) as mark:
+            highest = mark.highest()
+            check_not_stale(highest, self._name, token, slot)
             if token > highest:
-                self._mark.replace(token)
+                mark.replace(token)
             yield self.path
 
     @contextmanager
-    def read(self, token: int, *, wait: float | timedelta | None = None) -> Iterator[Path]:
+    def read(self, token: int, *, wait: float | timedelta | None = None, slot: int | None = None) -> Iterator[Path]:
         """Check a shared holder's token, and keep writers out of the file during the `with` block.
 
         The token does not raise the mark. The arguments and errors are those of `write()`.
         """
         checked_token(token)
-        with self._locked(fcntl.LOCK_SH, wait):
-            check_not_stale(self._mark.highest(), self._name, token)
+        with self._locked(fcntl.LOCK_SH, wait, slot) as mark:
+            check_not_stale(mark.highest(), self._name, token, slot)
             yield self.path
 
-    def check(self, token: int, *, shared: bool = False, wait: float | timedelta | None = None) -> None:
+    def check(
+        self, token: int, *, shared: bool = False, wait: float | timedelta | None = None, slot: int | None = None
+    ) -> None:
         """Check a token as `write()` or `read()` does, but without protecting anything that the caller
         does afterwards.
         """
-        with self.read(token, wait=wait) if shared else self.write(token, wait=wait):
+        with self.read(token, wait=wait, slot=slot) if shared else self.write(token, wait=wait, slot=slot):
             return
 
     @contextmanager
-    def _locked(self, mode: int, wait: float | timedelta | None) -> Iterator[None]:
+    def _locked(self, mode: int, wait: float | timedelta | None, slot: int | None) -> Iterator[MarkFile]:
+        """Takes the file lock that protects a mark, and yields that mark."""
+        mark = f"{self.path.name}.fence" if checked_slot(slot) is None else f"{self.path.name}.fence-slot-{slot}"
         access = os.O_RDWR if mode == fcntl.LOCK_EX else os.O_RDONLY  # NFS needs a writable descriptor
-        descriptor = os.open(self._lock, access | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
+        descriptor = os.open(
+            self.path.with_name(mark + "-lock"), access | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666
+        )
         process = os.getpid()
         try:
             self._flock(descriptor, mode, wait)
-            yield
+            yield MarkFile(self.path.with_name(mark))
         finally:
             if os.getpid() == process:  # a child forked in the block shares the lock, and must not release it
                 fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing is not enough while such a child lives
@@ -119,7 +127,7 @@ class FileMarks:
         """Use an existing directory for the mark files."""
         self._folder = Path(folder)
 
-    def check(self, name: str, token: int, *, shared: bool = False) -> None:
+    def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
         """Raise StaleToken if the token is below the lock's mark. Otherwise an exclusive token becomes the new mark."""
         file = hashlib.sha256(checked_name(name).encode()).hexdigest()  # a lock name may be too long for a file name
-        FileFence(self._folder / file, name=name).check(token, shared=shared)
+        FileFence(self._folder / file, name=name).check(token, shared=shared, slot=slot)

@@ -4,7 +4,7 @@ import threading
 from typing import Protocol
 
 from lockd_client.fence.errors import TooManyNames
-from lockd_client.fence.values import check_not_stale, checked_name, checked_token
+from lockd_client.fence.values import check_not_stale, checked_token, mark_key
 
 NAMES_MAX = 100_000
 
@@ -12,7 +12,7 @@ NAMES_MAX = 100_000
 class Marks(Protocol):
     """A store of the highest exclusive fencing token of each lock. It must be thread-safe, and may block.
 
-    MemoryMarks, `file.FileMarks` and `sql.SqlMarks` implement it.
+    MemoryMarks, `file.FileMarks` and `sql.SqlMarks` implement it, and also SlotMarks.
     """
 
     def check(self, name: str, token: int, *, shared: bool = False) -> None:
@@ -22,25 +22,32 @@ class Marks(Protocol):
         """
 
 
+class SlotMarks(Marks, Protocol):
+    """A store that also keeps a mark for each slot of a semaphore. Middleware with `slots=True` requires one."""
+
+    def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
+        """Do what `Marks.check()` does, with the mark of `slot` if one is given."""
+
+
 class MemoryMarks:
     """Stores marks in memory, for a service with a single process. It is thread-safe, and a restart clears it."""
 
     def __init__(self, names_max: int = NAMES_MAX) -> None:
-        """Track up to `names_max` locks. None is ever evicted, because that would admit a stale token."""
+        """Track up to `names_max` locks or slots. None is ever evicted, because that would admit a stale token."""
         self._names_max = names_max
         self._highest: dict[str, int] = {}
         self._mutex = threading.Lock()
 
-    def check(self, name: str, token: int, *, shared: bool = False) -> None:
+    def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
         """Raise StaleToken if the token is below the lock's mark, or TooManyNames if there is no room for a
         new lock.
         """
-        checked_name(name)
+        key = mark_key(name, slot)
         checked_token(token)
         with self._mutex:
-            check_not_stale(self._highest.get(name, 0), name, token)
+            check_not_stale(self._highest.get(key, 0), name, token, slot)
             if shared:
                 return
-            if name not in self._highest and len(self._highest) >= self._names_max:
+            if key not in self._highest and len(self._highest) >= self._names_max:
                 raise TooManyNames(f"names_max is {self._names_max}")
-            self._highest[name] = token
+            self._highest[key] = token

@@ -21,7 +21,7 @@ from typing import Any
 
 from lockd_client._config.extras import install
 from lockd_client.errors import InvalidArgument
-from lockd_client.fence.values import check_not_stale, checked_name, checked_token
+from lockd_client.fence.values import check_not_stale, checked_token, mark_key
 
 try:
     from sqlalchemy import BigInteger, Column, Connection, Engine, MetaData, String, Table, case, select
@@ -66,30 +66,37 @@ class SqlFence:
         )
 
     def check(
-        self, connection: Connection | Session | scoped_session[Any], name: str, token: int, *, shared: bool = False
+        self,
+        connection: Connection | Session | scoped_session[Any],
+        name: str,
+        token: int,
+        *,
+        shared: bool = False,
+        slot: int | None = None,
     ) -> None:
         """Check a fencing token, and protect the rest of the current transaction with it.
 
         `connection` may also be an ORM session. With asyncio, use `await connection.run_sync(fence.check, name,
         token)`. A `shared` token is only compared with the transaction's view of the table. It locks nothing and leaves
-        no mark.
+        no mark. For a semaphore, pass the number of a held `slot`. Each slot has its own row, so the holders of
+        different slots neither reject nor wait for each other.
 
         Raises StaleToken if a higher token has been seen. The caller must then roll the transaction back.
         """
-        checked_name(name)
+        mark = mark_key(name, slot)
         checked_token(token)
         if not isinstance(connection, Connection):
             connection = connection.connection(bind_arguments={"clause": self.table})
         dialect = connection.dialect.name
         if dialect not in _DIALECTS:
             raise InvalidArgument(f"the database is {dialect}; the fence supports {', '.join(_DIALECTS)}")
-        key = name.encode() if dialect in _MYSQL else name
+        key = mark.encode() if dialect in _MYSQL else mark
         if shared:
             highest = connection.scalar(select(self.table.c.token).where(self.table.c.name == key)) or 0
         else:
             _refuse_autocommit(connection, dialect)
             highest = self._raised(connection, dialect, key, token)
-        check_not_stale(highest, name, token)
+        check_not_stale(highest, name, token, slot)
 
     def _raised(self, connection: Connection, dialect: str, key: str | bytes, token: int) -> int:
         """Increases the stored mark to at least `token`, locks its row, and returns the resulting mark."""
@@ -116,10 +123,10 @@ class SqlMarks:
     def __init__(self, engine: Engine, fence: SqlFence) -> None:
         self._engine, self._fence = engine, fence
 
-    def check(self, name: str, token: int, *, shared: bool = False) -> None:
+    def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
         """Check a token with `SqlFence.check()` in a new transaction."""
         with self._engine.begin() as connection:
-            self._fence.check(connection, name, token, shared=shared)
+            self._fence.check(connection, name, token, shared=shared, slot=slot)
 
 
 def _refuse_autocommit(connection: Connection, dialect: str) -> None:

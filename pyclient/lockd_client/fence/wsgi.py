@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from lockd_client.fence.errors import FenceError
 from lockd_client.fence.marks import Marks
 from lockd_client.fence.values import Fence
-from lockd_client.fence.web import HEADER, KEY, PROBLEM_TYPE, REFUSALS, WRITING, NameOf, Rules, problem
+from lockd_client.fence.web import HEADER, KEY, PROBLEM_TYPE, REFUSALS, WRITING, NameOf, Rules, check, problem
 
 if TYPE_CHECKING:
     from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
@@ -36,14 +36,16 @@ class FenceMiddleware:
         *,
         name: NameOf = None,
         methods: Collection[str] = WRITING,
+        slots: bool = False,
     ) -> None:
         """Wrap a WSGI application.
 
         `marks` stores the highest tokens. With None, the handler must check the tokens. `name` and `methods` select the
-        requests that need a token, as described in `web.Rules`.
+        requests that need a token, as described in `web.Rules`. With `slots`, a slot of a semaphore permits writing,
+        and each slot has its own mark.
         """
         self._app, self._marks = app, marks
-        self._rules = Rules(name=name, methods=methods)
+        self._rules = Rules(name=name, methods=methods, slots=slots)
 
     def __call__(self, environ: "WSGIEnvironment", start_response: "StartResponse") -> Iterable[bytes]:
         begun: list[str] = []
@@ -73,7 +75,7 @@ class FenceMiddleware:
         fences = self._rules.fences(environ["REQUEST_METHOD"], path, lines)
         if self._marks is not None:
             for fence in fences:
-                self._marks.check(fence.name, fence.token, shared=fence.shared)
+                check(self._marks, fence)
         return fences
 
 

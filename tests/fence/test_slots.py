@@ -1,0 +1,70 @@
+"""Tests fencing by slot in files and in the HTTP middleware. `test_marks.py` covers the stores of marks."""
+
+import asyncio
+import json
+from wsgiref.util import setup_testing_defaults
+
+import pytest
+
+from lockd_client.fence import BadFence, Fence, FenceBusy, asgi, wsgi
+from lockd_client.fence.file import FileFence
+from lockd_client.fence.marks import MemoryMarks
+from lockd_client.fence.web import HEADER, header, parse
+from tests.fence.resources import put_to_asgi
+
+
+def test_the_writers_of_different_slots_do_not_wait_for_each_other(tmp_path):
+    fence = FileFence(tmp_path / "data")
+    with fence.write(7, slot=0), fence.write(5, slot=1, wait=0), pytest.raises(FenceBusy):
+        fence.check(8, slot=0, wait=0)
+    assert sorted(path.name for path in tmp_path.glob("*-0*")) == ["data.fence-slot-0", "data.fence-slot-0-lock"]
+
+
+def test_the_header_has_an_entry_for_each_slot():
+    fences = (Fence("gpu", 7, slot=0), Fence("gpu", 7, slot=3), Fence("db", 7))
+    assert header(*fences) == {HEADER: "gpu 7 slot=0, gpu 7 slot=3, db 7"}
+    assert parse(header(*fences)[HEADER]) == fences
+
+
+@pytest.mark.parametrize("value", ["a 1 slot=", "a 1 slot=01", "a 1 slot=4096", "a 1 slot=0, a 2 slot=0"])
+def test_a_malformed_slot_is_rejected(value):
+    with pytest.raises(BadFence):
+        parse(value)
+
+
+def asgi_service(**options):
+    async def handler(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b"{}"})
+
+    app = asgi.FenceMiddleware(handler, MemoryMarks(), name="gpu", **options)
+    return lambda value: asyncio.run(put_to_asgi(app, {HEADER: value}))
+
+
+def wsgi_service(**options):
+    def handler(environ, start_response):
+        start_response("200 OK", [])
+        return [b"{}"]
+
+    app = wsgi.FenceMiddleware(handler, MemoryMarks(), name="gpu", **options)
+
+    def put(value):
+        statuses, environ = [], {"REQUEST_METHOD": "PUT", "HTTP_LOCKD_FENCE": value}
+        setup_testing_defaults(environ)
+
+        def start_response(status, *_):
+            statuses.append(int(status[:3]))
+
+        body = b"".join(app(environ, start_response))
+        return statuses[0], json.loads(body)
+
+    return put
+
+
+@pytest.mark.parametrize("service", [asgi_service, wsgi_service])
+def test_a_slot_permits_writing_only_if_the_service_accepts_slots(service):
+    assert service()("gpu 9 slot=0")[0] == 428
+    put = service(slots=True)
+    assert [put(value)[0] for value in ("gpu 9 slot=0", "gpu 5 slot=1")] == [200, 200]
+    status, problem = put("gpu 8 slot=1, gpu 8 slot=0")
+    assert (status, problem["slot"], problem["highest"]) == (409, 0, 9)
