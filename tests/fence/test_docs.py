@@ -18,7 +18,7 @@ from tests.fence.resources import put_to_asgi
 from tests.support.cluster import running
 from tests.support.examples import examples
 
-IMPORTS, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS = examples("fencing.md")
+IMPORTS, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("fencing.md")
 
 
 async def answer(scope: Scope, receive: Receive, send: Send) -> None:
@@ -56,11 +56,14 @@ def names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
             names["token"] = names["lock"].token
             exec(FILE.replace("/srv", str(tmp_path)), names | {"fence": None})
             exec(REQUEST, names)
+            exec(SLOT.replace("execute(...)", "execute(done)"), names | {"client": client})
     return names
 
 
 def test_a_holder_writes_and_says_under_which_token(names: dict[str, Any], tmp_path: Path) -> None:
     assert inspect(names["engine"]).get_table_names() == ["lockd_fence"]
+    with names["engine"].connect() as connection:
+        assert set(connection.scalars(text("SELECT name FROM lockd_fence"))) == {"nightly-report", "shard\t0"}
     assert (tmp_path / "report.csv").read_text() == "..."
     assert names["sent"] == [{"Lockd-Fence": f"nightly-report {names['token']}"}]
 

@@ -1,0 +1,84 @@
+"""Runs the Python examples of the how-to pages for semaphores, hand-overs, tree locks, asks and conversions."""
+
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from lockd_client import LockLost, LockTimeout, Mode
+from tests.client.modes.faults import WITHIN_S
+from tests.support.examples import examples
+
+
+def test_semaphores(client):
+    stated, stored, in_a_set = examples("semaphores.md")
+    used = []
+    names = {
+        "client": client,
+        "train": lambda devices: used.append(devices),
+        "copy": lambda stream: used.append(stream),
+    }
+    for example in (stated, stored, in_a_set):
+        exec(example, names)
+    assert (used, list(client.list())) == ([(0, 1), (0,), 0], [])
+
+
+def test_handing_a_lock_over(client, other):
+    request, task = examples("passing-locks.md")
+    queue, written = list[int](), list[int]()
+    web = {"client": client, "export": SimpleNamespace(delay=queue.append)}
+    exec(request, web)
+    with pytest.raises(LockTimeout):
+        exec(request, web)
+    worker = {"client": other, "write_export": written.append}
+    exec(task, worker)
+    (ticket,) = queue
+    worker["export"](ticket)
+    with pytest.raises(LockLost):
+        worker["export"](ticket)
+    assert ([token > ticket for token in written], list(client.list())) == ([True], [])
+
+
+def test_tree_locks(client):
+    seen: list[Mode] = []
+
+    def work():
+        seen.extend(holder.mode for holder in client.holders("db/staging/users"))
+
+    for example in examples("tree-locks.md"):
+        exec(example, {"client": client, "back_up": work, "refresh_staging": work, "swap_disks": work})
+    assert (seen, list(client.list())) == ([Mode.SHARED, Mode.EXCLUSIVE, Mode.EXCLUSIVE], [])
+
+
+def test_asking(lockd_server, client, other, capsys):
+    loop, ask, callbacks = examples("asking.md")
+    steps = iter(range(10))
+
+    def be_asked(*_):
+        exec(ask, {"client": other})
+        lockd_server.advance(0)
+
+    exec(loop, {"client": client, "more": lambda: next(steps) < 5, "step": be_asked})
+    assert next(steps) == 2
+    stop = threading.Event()
+    exec(callbacks, {"client": client, "stop": stop, "work_until": be_asked})
+    assert stop.wait(WITHIN_S)
+    output = capsys.readouterr().out
+    assert (output.count("asked "), output.count("needs the lock: deploy at 14:00")) == (2, 1)
+
+
+def test_converting(client):
+    upgrade, convert = examples("converting.md")
+    seen = []
+
+    def work(*_, **__):
+        seen.append([(holder.name, holder.mode, len(holder.held_slots)) for holder in client.list()])
+
+    exec(upgrade, {"client": client, "is_stale": lambda: True, "rebuild": work, "search": work})
+    exec(convert, {"client": client, "dump": work, "load": work})
+    assert seen == [
+        [("index", Mode.EXCLUSIVE, 0)],
+        [("index", Mode.SHARED, 0)],
+        [("copy", Mode.SHARED, 4), ("db/source", Mode.EXCLUSIVE, 0)],
+        [("copy", Mode.SHARED, 1), ("db/target", Mode.EXCLUSIVE, 0)],
+    ]
