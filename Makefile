@@ -116,6 +116,10 @@ bench: $(STAMP)  ## measure one lock, fail-over, and what HTTP costs, about two 
 compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md, under eight minutes; ARGS: --part, --rounds
 	@$(BIN)/python bench/compare.py $(ARGS)
 
+.PHONY: bench-capacity
+bench-capacity: $(STAMP)  ## measure thousands of idle clients and a frozen leader, about five minutes; ARGS: --part, --clients
+	@$(BIN)/python bench/capacity.py $(ARGS)
+
 .PHONY: bench-many
 bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two minutes; ARGS: --locks, --sessions
 	@$(BIN)/python bench/many_locks.py $(ARGS)

@@ -1,5 +1,6 @@
 """Runs a three-node etcd cluster from the operating system's package, and provides a client of its Lock service."""
 
+import asyncio
 import contextlib
 import subprocess
 from pathlib import Path
@@ -28,6 +29,8 @@ _FIELDS: dict[str, dict[str, tuple[int, Any]]] = {
     "GrantRequest": {"ttl": (1, _TYPE.TYPE_INT64)},
     "GrantResponse": {"id": (2, _TYPE.TYPE_INT64)},
     "RevokeRequest": {"id": (1, _TYPE.TYPE_INT64)},
+    "KeepAliveRequest": {"id": (1, _TYPE.TYPE_INT64)},
+    "KeepAliveResponse": {"ttl": (3, _TYPE.TYPE_INT64)},
     "PutRequest": {"key": (1, _TYPE.TYPE_BYTES), "lease": (3, _TYPE.TYPE_INT64)},
     "Change": {"put": (2, "PutRequest")},
     "TxnRequest": {"success": (2, "[Change")},
@@ -171,8 +174,22 @@ class EtcdClient:
         self._lease = 0
         self._key = b""
 
-    async def open(self) -> None:
-        self._lease = (await self._grant(M["GrantRequest"](ttl=LEASE_S))).id
+    async def open(self, ttl_s: int = LEASE_S) -> None:
+        self._lease = (await self._grant(M["GrantRequest"](ttl=ttl_s))).id
+
+    async def keep_alive(self, every_s: float) -> None:
+        """Renews the lease at this interval, on one stream. It returns only if the lease has expired."""
+        stream = self._channel.stream_stream(
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+            request_serializer=M["KeepAliveRequest"].SerializeToString,
+            response_deserializer=M["KeepAliveResponse"].FromString,
+        )()
+        while True:
+            await asyncio.sleep(every_s)
+            await stream.write(M["KeepAliveRequest"](id=self._lease))
+            response: Any = await stream.read()
+            if response is grpc.aio.EOF or response.ttl <= 0:
+                return
 
     async def acquire(self, name: str) -> None:
         self._key = (await self._lock(M["LockRequest"](name=name.encode(), lease=self._lease))).key

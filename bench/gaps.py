@@ -1,10 +1,13 @@
-"""Measures how long no lock is granted after the leader is killed, for both lockd and etcd."""
+"""Measures how long no lock is granted after the leader is killed or frozen, for both lockd and etcd."""
 
 import asyncio
 import contextlib
 import itertools
+import signal
+import statistics
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import grpc
 
@@ -37,7 +40,7 @@ async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object
     return max(after - before for before, after in itertools.pairwise(taken))
 
 
-async def _of_lockd(cluster: Cluster) -> float:
+async def _of_lockd(cluster: Cluster, fault: signal.Signals = signal.SIGKILL) -> float:
     leader = await asyncio.to_thread(cluster.wait_until_healthy)
     process = cluster.nodes[leader].process
     assert process is not None
@@ -47,13 +50,16 @@ async def _of_lockd(cluster: Cluster) -> float:
             answer = await client.try_lock(f"gap/{number}", ttl=30)
             await client.unlock(answer.token)
 
-        gap = await _gap(take, process.kill)
-    cluster.wait_for_exit(leader)
-    cluster.start(leader)
+        gap = await _gap(take, partial(process.send_signal, fault))
+    if fault is signal.SIGSTOP:
+        process.send_signal(signal.SIGCONT)
+    else:
+        cluster.wait_for_exit(leader)
+        cluster.start(leader)
     return gap
 
 
-async def _of_etcd(etcd: Etcd) -> float:
+async def _of_etcd(etcd: Etcd, fault: signal.Signals = signal.SIGKILL) -> float:
     """Measures one gap of etcd. If a node does not answer, the client moves to the next with a new lease and name."""
     leader = await asyncio.to_thread(etcd.leader)
     endpoints = itertools.cycle(etcd.endpoints())
@@ -72,9 +78,13 @@ async def _of_etcd(etcd: Etcd) -> float:
             client = None
             raise
 
-    gap = await _gap(take, etcd.processes[leader].kill)
-    etcd.processes[leader].wait()
-    etcd.start(leader)
+    process = etcd.processes[leader]
+    gap = await _gap(take, partial(process.send_signal, fault))
+    if fault is signal.SIGSTOP:
+        process.send_signal(signal.SIGCONT)
+    else:
+        process.wait()
+        etcd.start(leader)
     await asyncio.to_thread(etcd.wait_until_healthy)
     return gap
 
@@ -84,4 +94,14 @@ async def longest_gaps(cluster: Cluster, etcd: Etcd, kills: int) -> str:
     etcds = [await _of_etcd(etcd) for _ in range(kills)]
     lines = [["lockd, 3 nodes", spread(lockds)], [EtcdService.title, spread(etcds)]]
     head = [f"milliseconds without a lock, {kills} kills", "median", "minimum", "maximum"]
+    return table(head, lines)
+
+
+async def silent_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
+    """Freezes the two leaders in turn. Their connections stay open, as when a host loses its power or its network."""
+    pairs = [(await _of_lockd(cluster, signal.SIGSTOP), await _of_etcd(etcd, signal.SIGSTOP)) for _ in range(times)]
+    lockds, etcds = zip(*pairs, strict=True)
+    ratio = statistics.median(lockds) / statistics.median(etcds)
+    lines = [["lockd, 3 nodes", spread(lockds), f"{ratio:.2f}"], [EtcdService.title, spread(etcds), ""]]
+    head = [f"milliseconds without a lock, {times} frozen leaders", "median", "minimum", "maximum", "ratio"]
     return table(head, lines)

@@ -1,6 +1,7 @@
 """Adapts lockd, etcd and Redis to one interface for bench/compare.py."""
 
 import asyncio
+import os
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping
@@ -9,12 +10,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+import grpc
 import redis.asyncio
 from redis.asyncio.lock import Lock as RedisLock
 
 from bench.etcd import Etcd, EtcdClient
 from lockd_client import AsyncLockdClient
 from lockd_client.aio_locks import AsyncLock, AsyncSession
+from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.support.cluster import Cluster, free_port, is_free
 from tests.support.eventually import eventually
 
@@ -86,6 +89,47 @@ class Lockd(Service):
         leader = self._cluster.wait_for_leader()
         roles = {id: "leader" if id == leader else f"follower {id}" for id in self._cluster.nodes}
         return {roles[id]: node.pid for id, node in self._cluster.nodes.items()}
+
+
+class SingleCallLocker:
+    """Takes locks with one unary gRPC call for each request, on a connection of its own."""
+
+    def __init__(self, endpoint: str, clock_ms: int) -> None:
+        self.channel = grpc.aio.insecure_channel(endpoint, options=[("grpc.use_local_subchannel_pool", 1)])
+        self._stub: Any = lockd_pb2_grpc.LockServiceStub(self.channel)
+        self._client, self._not_after_ms = os.urandom(16), clock_ms + 240_000
+        self._sequence = self._token = 0
+
+    def _request_id(self) -> lockd_pb2.RequestId:
+        self._sequence += 1
+        return lockd_pb2.RequestId(
+            client=self._client, sequence=self._sequence, answered_below=self._sequence, not_after_ms=self._not_after_ms
+        )
+
+    async def acquire(self, name: str) -> None:
+        request = lockd_pb2.LockRequest(name=name, ttl_ms=int(1000 * TTL_S), wait_ms=-1, request=self._request_id())
+        self._token = (await self._stub.Lock(request, timeout=CALL_S)).token
+
+    async def release(self) -> None:
+        await self._stub.Unlock(lockd_pb2.UnlockRequest(token=self._token, request=self._request_id()), timeout=CALL_S)
+
+
+class LockdSingleCalls(Service):
+    title = "lockd, single calls"
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @asynccontextmanager
+    async def lockers(self, count: int) -> AsyncIterator[list[SingleCallLocker]]:
+        leader = self._cluster.wait_for_leader()
+        clock_ms = self._cluster.statuses()[leader].clock_ms
+        lockers = [SingleCallLocker(self._cluster.nodes[leader].endpoint, clock_ms) for _ in range(count)]
+        yield lockers
+        await in_batches([locker.channel.close(None) for locker in lockers])
+
+    def pids(self) -> Mapping[str, int]:
+        return Lockd(self._cluster, is_shared=False).pids()
 
 
 class EtcdService(Service):

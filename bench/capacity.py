@@ -1,0 +1,227 @@
+"""Measures how lockd serves thousands of idle clients, and prints the tables of docs/capacity.md.
+
+Each client has its own connection and renews one lock. Three nodes and all clients run on this machine, on loopback.
+
+idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (75 s)
+failover  the locks that are kept when the leader is killed, and when the next leader is frozen (100 s)
+silence   how long one busy client goes without a lock when the leader is frozen, beside etcd (45 s)
+single    the throughput of single gRPC calls and of a stream, beside etcd (45 s)
+"""
+
+import argparse
+import contextlib
+import math
+import os
+import shutil
+import signal
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(ROOT))
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
+import psutil  # noqa: E402  # These imports need the path set above.
+import uvloop  # noqa: E402
+
+from bench.compare import rates  # noqa: E402
+from bench.etcd import Etcd  # noqa: E402
+from bench.farm import Farm, Plan, etcd_holder, lockd_holder, running_farm  # noqa: E402
+from bench.figures import load, machine, table  # noqa: E402
+from bench.gaps import silent_gaps  # noqa: E402
+from bench.loops import in_rounds, own_names  # noqa: E402
+from bench.services import EtcdService, Lockd, LockdSingleCalls  # noqa: E402
+from tests.support.cluster import Cluster, running  # noqa: E402
+
+STARTS_PER_S = 200
+"""At most this many clients start per second."""
+TASKS = (1, 16, 64)
+
+Options = argparse.Namespace
+
+
+def start_s(clients: int, ttl_s: int) -> float:
+    """Returns the time over which clients start. It is a multiple of the renewal interval, so the load is even."""
+    interval_s = ttl_s / 3
+    return interval_s * math.ceil(clients / STARTS_PER_S / interval_s)
+
+
+def cpu_shares(pids: Mapping[str, Sequence[int]], seconds: float) -> dict[str, list[float]]:
+    """Waits for `seconds`, and returns the fraction of a core that each process of each group used meanwhile."""
+
+    def used() -> dict[int, float]:
+        return {pid: sum(psutil.Process(pid).cpu_times()[:2]) for group in pids.values() for pid in group}
+
+    began, before = time.monotonic(), used()
+    time.sleep(seconds)
+    after, elapsed = used(), time.monotonic() - began
+    return {name: [(after[pid] - before[pid]) / elapsed for pid in group] for name, group in pids.items()}
+
+
+def percent(share: float) -> str:
+    return f"{100 * share:.1f} %"
+
+
+def connections(cluster: Cluster) -> str:
+    """Formats the number of connections to the client port of each running node."""
+    counts = [
+        sum(each.laddr.port == node.port and bool(each.raddr) for each in psutil.Process(node.pid).net_connections())
+        for node in cluster.nodes.values()
+        if node.is_running and not node.paused
+    ]
+    return ", ".join(map(str, counts))
+
+
+def memory(pids: Sequence[int]) -> int:
+    return sum(psutil.Process(pid).memory_info().rss for pid in pids)
+
+
+def progress(cluster: Cluster) -> tuple[int, int, int]:
+    """Returns the term, the commit index and the number of held locks, according to the leader."""
+    status = cluster.status(cluster.wait_for_leader())
+    assert status is not None
+    return status.term, status.commit_index, status.held_locks
+
+
+def idle(folder: Path, options: Options) -> str:
+    """Measures both services during the same intervals, so that any other load affects them equally."""
+    clients, ttl_s = options.clients or 2000, options.ttl
+    with contextlib.ExitStack() as stack:
+        cluster, etcd = stack.enter_context(running(folder / "lockd")), stack.enter_context(Etcd(folder / "etcd"))
+        pids = {
+            "lockd": [node.pid for node in cluster.nodes.values()],
+            "etcd": [process.pid for process in etcd.processes.values()],
+        }
+        empty = cpu_shares(pids, ttl_s / 10)
+        empty_bytes, (first_term, _, _) = {name: memory(group) for name, group in pids.items()}, progress(cluster)
+        farms = [
+            stack.enter_context(running_farm(Plan(holder, endpoints, clients, ttl_s, start_s(clients, ttl_s))))
+            for holder, endpoints in ((lockd_holder, cluster.endpoints()), (etcd_holder, etcd.endpoints()))
+        ]
+        time.sleep(ttl_s / 3)  # Every client renews once, and lockd's clients choose their nodes.
+        _, first_index, _ = progress(cluster)
+        rounds = [cpu_shares(pids, ttl_s / 3) for _ in range(options.rounds)]
+        term, index, _ = progress(cluster)
+        kept = [str(clients - farm.conditions()["lost"]) for farm in farms]
+        per_client = [f"{(memory(pids[name]) - empty_bytes[name]) / clients / 1024:.0f} KiB" for name in pids]
+
+        def row(
+            title: str, windows: Sequence[Mapping[str, list[float]]], total: Callable[[list[float]], float]
+        ) -> list[str]:
+            ours, theirs = ([total(window[name]) for window in windows] for name in pids)
+            ratios = [mine / other for mine, other in zip(ours, theirs, strict=True) if other]
+            ratio = f"{statistics.median(ratios):.2f}" if ratios else ""
+            return [title, percent(statistics.median(ours)), percent(statistics.median(theirs)), ratio]
+
+        return table(
+            [f"{clients:,} idle clients, TTL {ttl_s} s", "lockd", "etcd", "ratio"],
+            [
+                row("CPU of all three nodes, in cores", rounds, sum),
+                row("CPU of the busiest node", rounds, max),
+                row("CPU of all three nodes without clients", [empty], sum),
+                ["locks kept", *kept, ""],
+                ["memory per client, on all nodes together", *per_client, ""],
+                ["connections, by node", connections(cluster), "", ""],
+                ["log entries per second", f"{(index - first_index) / (options.rounds * ttl_s / 3):.1f}", "", ""],
+                ["elections", str(term - first_term), "", ""],
+            ],
+        )
+
+
+@contextlib.contextmanager
+def killed(cluster: Cluster, id: int) -> Iterator[None]:
+    """Kills a node, and restarts it at the end of the block."""
+    cluster.kill(id)
+    yield
+    cluster.start(id)
+
+
+def observed(cluster: Cluster, farm: Farm, seconds: float) -> list[str]:
+    """Waits for `seconds`, and returns a table column that describes the clients and nodes."""
+    nodes = [node.pid for node in cluster.nodes.values() if node.is_running and not node.paused]
+    shares = cpu_shares({"nodes": nodes, "clients": farm.pids}, seconds)
+    conditions = farm.conditions()
+    term, _, held = progress(cluster)
+    return [
+        str(conditions["held"] + conditions["suspended"]),
+        str(held),
+        str(conditions["suspended"]),
+        percent(sum(shares["nodes"])),
+        percent(max(shares["nodes"])),
+        percent(sum(shares["clients"])),
+        connections(cluster),
+        str(term),
+    ]
+
+
+def failover(folder: Path, options: Options) -> str:
+    """Keeps each leader away for more than a TTL, so that every lock which was not renewed without it has expired."""
+    clients, ttl_s = options.clients or 4000, options.ttl
+    with (
+        running(folder / "lockd") as cluster,
+        running_farm(Plan(lockd_holder, cluster.endpoints(), clients, ttl_s, start_s(clients, ttl_s))) as farm,
+    ):
+        columns = [observed(cluster, farm, ttl_s / 3 + 1)]
+        with killed(cluster, cluster.wait_for_leader()):
+            columns.append(observed(cluster, farm, ttl_s + 2))
+        with cluster.paused(cluster.wait_until_healthy()):
+            columns.append(observed(cluster, farm, ttl_s + 2))
+    titles = [
+        "locks held, according to the clients",
+        "locks held, according to the cluster",
+        "of these, SUSPENDED at some time so far",
+        "CPU of the nodes, in cores",
+        "CPU of the busiest node",
+        "CPU of the clients",
+        "connections, by node",
+        "Raft term",
+    ]
+    head = [f"{clients:,} clients, TTL {ttl_s} s", "at first", "leader killed", "next leader frozen"]
+    return table(head, zip(titles, *columns, strict=True))
+
+
+def silence(folder: Path, options: Options) -> str:
+    with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
+        return uvloop.run(silent_gaps(cluster, etcd, 3 * options.rounds))
+
+
+def single(folder: Path, options: Options) -> str:
+    tasks = [count for count in TASKS if count <= (options.clients or count)]
+    with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
+        services = [LockdSingleCalls(cluster), Lockd(cluster, is_shared=False), EtcdService(etcd)]
+        services[1].title = "lockd, a stream"
+        return rates(uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names)), services, tasks)
+
+
+PARTS = {"idle": idle, "failover": failover, "silence": silence, "single": single}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
+    )
+    parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
+    parser.add_argument("--clients", type=int, help="default: 2000 for idle, and 4000 for failover")
+    parser.add_argument("--ttl", type=int, default=30, help="in seconds; default: 30")
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
+    options = parser.parse_args()
+    if options.rounds < 1 or options.ttl < 2 or (options.clients is not None and options.clients < 1):
+        parser.error("at least 1 round, 1 client and a TTL of 2 seconds")
+    parts = options.part or list(PARTS)
+    if parts != ["failover"] and shutil.which("etcd") is None:
+        parser.error("etcd is not installed; Debian has it in etcd-server")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
+    for part in parts:
+        with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
+            print(f"\n{part}: {machine(Path(scratch))}; {load()}\n", flush=True)
+            print(PARTS[part](Path(scratch), options), flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,25 @@
+"""Runs bench/capacity.py with a few clients, and checks that it prints its tables and cleans up."""
+
+import shutil
+
+import pytest
+
+from tests.bench.test_bench_runs import printed, rows
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")]
+
+
+@pytest.mark.parametrize(
+    ("part", "titles"),
+    [
+        ("idle", ["locks kept", "elections"]),
+        ("failover", ["locks held, according to the clients", "Raft term"]),
+        ("silence", ["lockd, 3 nodes", "etcd, 3 nodes"]),
+        ("single", ["lockd, single calls", "lockd, a stream"]),
+    ],
+)
+def test_each_part_prints_its_figures(tmp_path, part, titles):
+    few = ("--clients", "6", "--ttl", "3", "--rounds", "1")
+    table = rows(printed("capacity.py", "--part", part, *few, "--folder", str(tmp_path)))
+    assert all(table[title][0][0].isdigit() for title in titles), table
+    assert list(tmp_path.iterdir()) == []
