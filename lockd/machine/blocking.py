@@ -8,11 +8,12 @@ the rest. A large request therefore collects slots as they are released, and nev
 """
 
 from collections.abc import Iterator
+from heapq import merge
 
 from lockd.machine.commands import Key, Mode, Slots, Want
 from lockd.machine.constants import SLOTS_MAX
 from lockd.machine.index.locks import NO_LOCK, Lock, Locks
-from lockd.machine.index.slots import below, highest, lowest_numbers
+from lockd.machine.index.slots import Queue, below, highest, lowest_numbers
 from lockd.machine.tables import LATEST, Hold
 from lockd.machine.wants import CONFLICTS
 
@@ -89,7 +90,8 @@ def reserved_count(locks: Locks, lock: Lock) -> int:
 
 def widest_bound(locks: Locks, lock: Lock, horizon: int) -> int:
     """Returns the highest bound of any waiter for slots that arrived before the horizon."""
-    return max((locks.bound(slots) for _, slots in _requests(lock, horizon)), default=0)
+    limits = [limit for limit, queue in lock.semaphore.queues.items() if next(iter(queue.values())) < horizon]
+    return max([locks.bound(Slots(lock.name, 1, limit)) for limit in limits], default=0)
 
 
 def _available(locks: Locks, slots: Slots, horizon: int) -> int:
@@ -122,33 +124,31 @@ def _reservation(locks: Locks, slots: Slots, free: int) -> int:
     return highest(free & below(locks.bound(slots)), slots.take)
 
 
-def _requests(lock: Lock, horizon: int) -> Iterator[tuple[Key, Slots]]:
-    """Yields the waiters for slots that arrived before the horizon, in arrival order."""
-    for key, arrival in lock.queues.get(Mode.SLOTS, {}).items():
-        if arrival >= horizon:
-            return
-        yield key, lock.semaphore.requests[key]
-
-
 def _reservations(locks: Locks, lock: Lock, horizon: int) -> Iterator[tuple[Key, Slots, int]]:
     """Yields the waiters before the horizon that reserve any slots, in arrival order, each with the set it reserves."""
-    free, open_limits = _ALL_SLOTS & ~lock.semaphore.taken, set(lock.semaphore.demand)
-    for key, slots in _requests(lock, horizon):
-        if slots.limit not in open_limits:
-            continue
+    free = _ALL_SLOTS & ~lock.semaphore.taken
+
+    def while_any_is_free(queue: Queue, limit: int) -> Iterator[tuple[int, Key]]:
+        usable = below(locks.bound(Slots(lock.name, 1, limit)))
+        for key, arrival in queue.items():
+            if arrival >= horizon or not free & usable:
+                return
+            yield arrival, key
+
+    for _, key in merge(*[while_any_is_free(queue, limit) for limit, queue in lock.semaphore.queues.items()]):
+        slots = lock.semaphore.requests[key]
         if reserved := _reservation(locks, slots, free):
             free ^= reserved
             yield key, slots, reserved
-        else:
-            open_limits.remove(slots.limit)  # no later waiter with this limit finds a slot either
-            if not open_limits:
-                return
 
 
 def _is_slot_wanted(locks: Locks, lock: Lock, number: int) -> bool:
     """Returns whether any waiter lacks slots, while it or a waiter ahead of it could use the slot with this number."""
+    if number >= widest_bound(locks, lock, LATEST):
+        return False
     free, widest = _ALL_SLOTS & ~lock.semaphore.taken, 0
-    for key, slots in _requests(lock, LATEST):
+    for key in lock.queues[Mode.SLOTS]:
+        slots = lock.semaphore.requests[key]
         reserved = _reservation(locks, slots, free)
         free ^= reserved
         widest = max(widest, locks.bound(slots))

@@ -52,14 +52,15 @@ def set_size(txn: Transaction, command: SetSize) -> Outcome:
         if refusal := check_bounds(state, (slots,)):
             waiter = state.waiters[key]
             txn.end_wait(waiter, refusal, "too few slots", token=refusal.bound, count=refusal.take, names=(name,))
-    _end_deadlocks(txn, name)
+    if command.size and (before is None or command.size < before.size):
+        _end_deadlocks(txn, name)
     txn.dirty[Want(name, Mode.SLOTS)] = None
     done = SizeSet(before.size if before else 0)
     return record_outcome(txn, command.request, done, count=done.previous)
 
 
 def _end_deadlocks(txn: Transaction, name: str) -> None:
-    """Resolves the deadlocks that a new size causes, by passing or else by refusing the latest waiter first."""
+    """Resolves the deadlocks that a lower size causes, by passing or else by refusing the latest waiter first."""
     state, budget = txn.state, Budget()
     keys = list(state.lock(name).semaphore.requests)
     try:

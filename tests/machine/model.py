@@ -513,7 +513,8 @@ class Model(ModelQuotas):
         for waiter in list(self.waiters):
             if too_few := self.too_few(tuple(slots for slots in waiter.slots if slots.name == ask.name)):
                 self.leave(waiter, o.TooFewSlots, "too few slots", **too_few)
-        for key in [waiter.key for waiter in reversed(self.waiters) if slots_entry(waiter, ask.name)]:
+        is_lower = ask.size and (not before or ask.size < before.size)
+        for key in [waiter.key for waiter in reversed(self.waiters) if is_lower and slots_entry(waiter, ask.name)]:
             world = self.world()
             world.untangle(key, others=True)
             self.waiters, waiter = list(world.waiters), world.waiter(key)

@@ -5,12 +5,9 @@ from collections.abc import Iterator, Mapping
 
 from lockd.machine.commands import Key, Mode, Slots, Want
 from lockd.machine.index.names import SortedNames
-from lockd.machine.index.slots import Semaphore, slot_set
+from lockd.machine.index.slots import Queue, Semaphore, slot_set
 from lockd.machine.tables import LATEST, Delay, DelayKey, Hold, Size, Waiter
 from lockd.machine.wants import CONFLICTS, EXCLUSIVE_MODES, SHARED_MODES, TREE_MODES, is_plain
-
-Queue = OrderedDict[Key, int]
-"""A queue has the arrival number of each waiter, by request key in arrival order."""
 
 _EMPTY_QUEUE: Queue = OrderedDict()
 _NO_QUEUES: dict[Mode, Queue] = {}
@@ -267,7 +264,7 @@ class Locks:
         for want in waiter.wants:
             self.table(want.mode).enqueue(want, waiter)
         for slots in waiter.slots:
-            self.names.by_name[slots.name].own_semaphore().add_request(waiter.key, slots)
+            self.names.by_name[slots.name].own_semaphore().add_request(waiter.key, waiter.arrival, slots)
         if waiter.passes:
             self.note_passing(waiter)
         elif not is_plain(waiter.wants):

@@ -1,15 +1,18 @@
 """Tracks which slots of a semaphore are taken or wanted. A set of slots is an integer with one bit for each slot."""
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 
 from lockd.machine.commands import Key, Slots
+
+Queue = OrderedDict[Key, int]
+"""A queue has the arrival number of each waiter, by request key in arrival order."""
 
 
 class Semaphore:
     """Tracks the taken slots and the waiting requests of one semaphore."""
 
-    __slots__ = ("demand", "held", "requests", "taken")
+    __slots__ = ("demand", "held", "queues", "requests", "taken")
 
     def __init__(self) -> None:
         self.taken = 0
@@ -18,18 +21,22 @@ class Semaphore:
         """The number of slots that are held."""
         self.requests: dict[Key, Slots] = {}
         """The slots that each waiter is waiting for."""
+        self.queues: dict[int, Queue] = {}
+        """The waiters that gave each `limit`."""
         self.demand: Counter[int] = Counter()
         """The total number of slots that waiters want, for each `limit` that they gave."""
 
-    def add_request(self, key: Key, slots: Slots) -> None:
+    def add_request(self, key: Key, arrival: int, slots: Slots) -> None:
         self.requests[key] = slots
+        self.queues.setdefault(slots.limit, OrderedDict())[key] = arrival
         self.demand[slots.limit] += slots.take
 
     def remove_request(self, key: Key) -> None:
         slots = self.requests.pop(key)
         self.demand[slots.limit] -= slots.take
+        del self.queues[slots.limit][key]
         if not self.demand[slots.limit]:
-            del self.demand[slots.limit]
+            del self.demand[slots.limit], self.queues[slots.limit]
 
 
 def below(bound: int) -> int:
