@@ -1,6 +1,6 @@
-"""Measures the cost of an idle HTTP port, and compares this checkout of lockd with others, both nodes and client.
+"""Measures the cost of an idle HTTP port and of tree locks, and compares this checkout of lockd with others.
 
-It starts a three-node cluster for each row on free loopback ports. The clusters are called in short alternating rounds,
+Each row has its own client and three-node cluster, on loopback. The clusters are called in short alternating rounds,
 so background load affects them equally: ratios are comparable between runs, but times are not.
 """
 
@@ -22,12 +22,14 @@ sys.path.insert(0, str(ROOT))
 import psutil  # noqa: E402
 
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # These imports need the path set above.
+from bench.pipeline import Pipeline  # noqa: E402
+from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
 from tests.support.cluster import Cluster, free_port  # noqa: E402
 from tests.support.json_process import JsonProcess  # noqa: E402
 
 WARM_UP = 50
 
-ON, OFF = "HTTP on, nobody asks", "HTTP off"
+ON, OFF, TREES = "HTTP on, nobody asks", "HTTP off", "100 tree locks elsewhere"
 
 
 @dataclass(eq=False)
@@ -71,6 +73,16 @@ def of_checkout(folder: Path) -> Callable[[int], list[str]]:
     return lambda _: ["env", "-C", str(folder), f"PYTHONPATH={folder}:{folder / 'pyclient'}"]
 
 
+def hold_trees(cluster: Cluster) -> None:
+    """Takes 100 tree locks without a TTL. Their prefixes have 20 different lengths, each of which costs a look-up."""
+    prefixes = [f"{number:02}{'/' * (number % 20)}" for number in range(100)]
+    with Pipeline(cluster.nodes[cluster.wait_until_healthy()].endpoint) as pipeline:
+        results = pipeline.run(
+            pb.Operation(lock=pb.LockRequest(name=name, mode=pb.EXCLUSIVE_TREE)) for name in prefixes
+        )
+    assert all(result.lock.acquired for result in results)
+
+
 def caller(checkout: Path, cluster: Cluster) -> JsonProcess:
     """Starts a process that calls the cluster with the client of this checkout."""
     environment = os.environ | {"PYTHONPATH": str(checkout / "pyclient")}
@@ -79,15 +91,16 @@ def caller(checkout: Path, cluster: Cluster) -> JsonProcess:
 
 def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls: int) -> dict[str, dict[str, Row]]:
     """Runs the benchmark, and returns the results by kind of client and then by cluster."""
-    clusters = {ON: WithHttp(folder / "on"), OFF: Cluster(folder / "off")}
+    clusters = {ON: WithHttp(folder / "on"), OFF: Cluster(folder / "off"), TREES: Cluster(folder / "trees")}
     for number, checkout in enumerate(checkouts):
         clusters[str(checkout)] = Cluster(folder / f"other{number}", under=of_checkout(checkout.resolve()))
     with contextlib.ExitStack() as stack:
         for cluster in clusters.values():
             stack.enter_context(cluster).start()
             cluster.wait_until_healthy()
+        hold_trees(clusters[TREES])
         found = {kind: {row: Row.new(row) for row in clusters} for kind in ("one thread", f"{tasks} tasks")}
-        code = {ON: ROOT, OFF: ROOT} | {str(checkout): checkout.resolve() for checkout in checkouts}
+        code = {ON: ROOT, OFF: ROOT, TREES: ROOT} | {str(checkout): checkout.resolve() for checkout in checkouts}
         callers = {row: stack.enter_context(caller(code[row], cluster)) for row, cluster in clusters.items()}
         for process in callers.values():
             process.call("in_one_thread", calls=WARM_UP)

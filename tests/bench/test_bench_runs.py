@@ -106,6 +106,12 @@ def test_beside(tmp_path):
     table = rows(text)
     for kind in ("one thread", "16 tasks"):
         assert all(float(cell) > 0 for cell in table[f"{kind}: HTTP on, nobody asks"]), text
+        assert all(float(cell) > 0 for cell in table[f"{kind}: 100 tree locks elsewhere"]), text
+
+
+def test_trees():
+    table = rows(printed("trees.py", "--names", "200", "--rounds", "1", "--calls", "3"))
+    assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])
 
 
 def test_database_copy():

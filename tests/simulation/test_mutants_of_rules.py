@@ -15,6 +15,11 @@ FIRST_SEEDS = {
     "grant-records-dropped": 11,
     "quotas-ignored": 5,
     "lease-from-answer": 6,
+    "slots-not-reserved": 6,
+    "waiting-tree-ignored": 3,
+    "replacement-in-two-steps": 2,
+    "cancel-undoes-replacement": 2,
+    "holders-never-pass": 3,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
