@@ -18,7 +18,7 @@ from lockd.raft.ports import Offload
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 
-STEP_S = 0.001
+STEP_S = 0.002
 """A step ends at the first pause after this time."""
 
 BATCH = 128

@@ -145,7 +145,7 @@ def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch
 
 def test_times_stay_right_after_the_cluster_was_down() -> None:
     made_up, records = night(), night().records()
-    # The cluster stood still for an hour in the middle of the culprit's hold.
+    # The cluster was down for an hour in the middle of the culprit's hold.
     down_ms = made_up.culprit_began_ms + 10 * MINUTE_MS
     up_unix_ms = made_up.from_unix_ms + down_ms
     records[stored.number_key(stored.WALL, 0)] = stored.encode_number(made_up.from_unix_ms - HOUR_MS)
