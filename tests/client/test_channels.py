@@ -56,3 +56,15 @@ def test_a_silent_connection_is_replaced_but_not_one_that_is_still_being_made(ha
     way.has_responded = has_responded
     found.replace("db1:2080")
     assert (found.acquire("db1:2080") is not way) == has_responded
+
+
+def test_channels_to_other_nodes_are_closed_once_their_calls_have_ended() -> None:
+    pool = Channels(Credentials(Settings(endpoints=("a:1",))), lambda *_: object())
+    kept, unused, watching = map(pool.acquire, ("a:1", "b:1", "c:1"))
+    pool.release(kept)
+    pool.release(unused)
+    pool.keep_only("a:1")
+    assert pool.take_idle() == [unused.channel]
+    pool.release(watching)
+    assert pool.take_idle() == [watching.channel]
+    assert pool.acquire("a:1") is kept

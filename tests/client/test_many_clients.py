@@ -12,7 +12,7 @@ from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
-from lockd_client._core.links import Open, Replace, UnaryCall
+from lockd_client._core.links import KeepOnly, Open, Replace, UnaryCall
 from lockd_client._core.operation import CONNECT_S, Link, Operation, ignore_result
 from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
 from lockd_client._core.retry import ATTEMPT_S, Failure
@@ -43,6 +43,7 @@ class Client:
         self.opened: list[tuple[float, str]] = []
         self.probed: list[str] = []
         self.replaced: list[str] = []
+        self.channels: set[str] = set()
         self.states: list[State] = []
         self.pings = 0
         self._events: list[tuple[float, Callable[[], None]]] = []
@@ -99,6 +100,9 @@ class Client:
         for action in engine.take_actions():
             if isinstance(action, Open):
                 self.opened.append((self.time, action.link.endpoint))
+                self.channels.add(action.link.endpoint)
+            elif isinstance(action, KeepOnly):
+                self.channels &= {action.endpoint}
             elif isinstance(action, Replace):
                 self.replaced.append(action.endpoint)
             elif isinstance(action, UnaryCall):
@@ -174,10 +178,11 @@ def test_idle_clients_spread_over_voters_and_learners() -> None:
     assert all(len(client.engine.links.all) == 1 for client in clients)
 
 
-def test_an_idle_client_moves_at_most_once() -> None:
+def test_an_idle_client_moves_at_most_once_and_keeps_one_connection() -> None:
     for client in idle_clients(6):
         client.run(3 * REVIEW_S)
         assert len(client.opened) <= 2
+        assert client.channels == {client.node}
 
 
 def test_the_clients_of_a_failed_node_spread_over_the_others_and_return_later() -> None:

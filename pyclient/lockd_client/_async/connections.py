@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from lockd_client._config.credentials import Credentials, Pem
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import Action, CancelCall, Close, Open, Replace, UnaryCall, Warn
+from lockd_client._core.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
 from lockd_client._core.operation import Link
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
@@ -82,6 +82,8 @@ class LoopConnections:
                     self._streams.pop(link).close()
                 case Replace(endpoint):
                     self.channels.replace(endpoint)
+                case KeepOnly(endpoint):
+                    self.channels.keep_only(endpoint)
                 case UnaryCall():
                     self._start(self._ask(action)).add_done_callback(partial(self._returned, action))
                 case CancelCall():

@@ -374,7 +374,7 @@ class Engine(ClusterSurvey):
                 self._clock = (message.clock_ms, time)
             link.last_response = time
             if link is self.links.current and link.endpoint != self.links.picker.last_working:
-                self.links.picker.succeeded(link.endpoint)
+                self.links.settle(link)
                 if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
                     self.links.ask_status(link, time)
             if operation.call.is_scheduled:

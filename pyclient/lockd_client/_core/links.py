@@ -57,6 +57,13 @@ class Replace:
 
 
 @dataclass(frozen=True, slots=True)
+class KeepOnly:
+    """An action that tells the transport to close its channels to all other endpoints, once their calls have ended."""
+
+    endpoint: str
+
+
+@dataclass(frozen=True, slots=True)
 class UnaryCall:
     """An action that tells the transport to start a unary call.
 
@@ -85,7 +92,7 @@ class Warn:
     message: str
 
 
-Action = Link | Open | Close | Replace | UnaryCall | CancelCall | Warn
+Action = Link | Open | Close | Replace | KeepOnly | UnaryCall | CancelCall | Warn
 """A request from the engine to its transport. A bare Link means that the link has operations to write."""
 
 
@@ -186,6 +193,14 @@ class Links:
             if address := self.placement.better_member(status):
                 self._switch(link, address, time)
         return link.leaderless < LEADERLESS_MAX or self.picker.is_only(link.endpoint)
+
+    def settle(self, link: Link) -> None:
+        """Records that a new node has answered a call, and lets go of the nodes that the client tried or used before.
+
+        Otherwise each client would keep a connection to its first endpoint, and keep dialling a node that is down.
+        """
+        self.picker.succeeded(link.endpoint)
+        self.actions.append(KeepOnly(link.endpoint))
 
     def prefer(self, link: Link, leader_address: str, time: float) -> None:
         """Moves a busy client to the leader, if the current link's node has reported that another node leads."""

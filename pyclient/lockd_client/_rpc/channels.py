@@ -229,6 +229,11 @@ class Channels:
             del self._current[endpoint]
             self._retire(pooled)
 
+    def keep_only(self, endpoint: str) -> None:
+        """Retires the channels to all other endpoints."""
+        for other in self._current.keys() - {endpoint}:
+            self._retire(self._current.pop(other))
+
     def _retire(self, pooled: PooledChannel) -> None:
         self._retired.append(pooled)
         self.has_changed = True

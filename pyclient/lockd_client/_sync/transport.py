@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from lockd_client._config.credentials import Credentials, Pem
 from lockd_client._core.engine import OPERATIONS_MAX, Engine
-from lockd_client._core.links import Action, CancelCall, Close, Open, Replace, UnaryCall, Warn
+from lockd_client._core.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
 from lockd_client._core.operation import Answer, Link, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
@@ -282,6 +282,8 @@ class Transport(Forkable):
                         self._todo.append(stream.call.cancel)
                 case Replace(endpoint):
                     self._channels.replace(endpoint)
+                case KeepOnly(endpoint):
+                    self._channels.keep_only(endpoint)
                 case UnaryCall():
                     self._unary[action.key] = None
                     self._todo.append(partial(self._ask, action))
