@@ -213,14 +213,18 @@ class LockLost(LockdError):
     """The lock was lost: its lease ended or an admin broke it. Another holder may have changed the protected resource
     since then.
 
-    If `take_over()` is given a ticket that has been used or has expired, `reason` is `INVALID_TICKET`.
+    If `take_over()` is given a ticket that has been used, has expired or is for another identity, `reason` is
+    `INVALID_TICKET`.
     """
 
     default_reason = "LOST"
 
     def _opening(self) -> str:
         if self.reason == "INVALID_TICKET":
-            return "The lock was not taken over, because its ticket has already been used or has expired."
+            return (
+                "The lock was not taken over, because its ticket has already been used or has expired, or is for "
+                "another identity."
+            )
         return super()._opening()
 
 

@@ -381,3 +381,12 @@ def test_a_lock_whose_names_get_no_ids_is_given_back(tmp_path: Path) -> None:
         with pytest.raises(LimitReached, match="registered_max: 1 of 1"):
             locker.lock(ANN, DB, "write")
         eventually(lambda: locker.get_locks() == [], WITHIN_S)
+
+
+def test_a_conflict_with_a_freeze_names_its_prefix_and_reason(locker: ResourceLocker, url: str) -> None:
+    with LockdClient(url.removeprefix("lockd://")) as client:
+        token = client.freeze("mysql://", reason="disk swap", owner="ops")
+        with pytest.raises(LockException) as conflict:
+            locker.lock(ANN, DB, "read")
+        assert client.thaw("mysql://")
+    assert str(conflict.value).endswith(f"blocked by: write lock {token} of ops on the prefix 'mysql://' (disk swap)")

@@ -1,6 +1,7 @@
 """Runs the watches behind `AsyncLock.wanted`, as tasks if the client uses grpc.aio and otherwise in threads."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -15,13 +16,17 @@ _tasks: set[asyncio.Task[None]] = set()
 
 def start_watch(transport: AioTransport, watch: NameWatch) -> None:
     """Starts a watch. The transport calls this on its event loop, unless it has moved to threads."""
-    if transport.threads is not None:
-        follow_hold_in_thread(transport.threads, watch)
-    elif _is_needed(transport, watch):
-        task = asyncio.get_running_loop().create_task(follow_hold(transport, watch), name="lockd-wanted")
-        _tasks.add(task)
-        task.add_done_callback(partial(_ended, transport, watch))
-        watch.on_stop = partial(_cancel, task)
+    with transport.locked_engine() as engine:
+        threads = transport.threads
+        if threads is None and not (watch.is_stopped or engine.is_closed):
+            task = asyncio.get_running_loop().create_task(follow_hold(transport, watch), name="lockd-wanted")
+            _tasks.add(task)
+            move = partial(_move_to_thread, transport, watch, task)
+            transport.on_move.add(move)
+            task.add_done_callback(partial(_ended, transport, watch, move))
+            watch.on_stop = partial(_cancel, task)
+    if threads is not None:
+        follow_hold_in_thread(threads, watch)
 
 
 def _cancel(task: asyncio.Task[None]) -> None:
@@ -29,13 +34,18 @@ def _cancel(task: asyncio.Task[None]) -> None:
         task.get_loop().call_soon_threadsafe(task.cancel)
 
 
-def _ended(transport: AioTransport, watch: NameWatch, task: asyncio.Task[None]) -> None:
-    """Continues a watch in a thread if the lock is still held, as when `asyncio.run()` has cancelled all tasks."""
+def _move_to_thread(transport: AioTransport, watch: NameWatch, task: asyncio.Task[None]) -> None:
+    """Follows the engine to threads, because the task's loop may be blocked or may never run again."""
+    _cancel(task)
+    start_watch(transport, watch)
+
+
+def _ended(transport: AioTransport, watch: NameWatch, move: Callable[[], None], task: asyncio.Task[None]) -> None:
+    """Moves the client to threads if the task was cancelled while the lock is held, as `asyncio.run()` does."""
     _tasks.discard(task)
-    if task.cancelled() and _is_needed(transport, watch):
-        follow_hold_in_thread(transport.move_to_threads(), watch)
-
-
-def _is_needed(transport: AioTransport, watch: NameWatch) -> bool:
     with transport.locked_engine() as engine:
-        return not (watch.is_stopped or engine.is_closed)
+        is_needed = task.cancelled() and not (watch.is_stopped or engine.is_closed)
+        if not is_needed:
+            transport.on_move.discard(move)
+    if is_needed:
+        transport.move_to_threads()

@@ -69,6 +69,8 @@ class AioTransport:
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
         self._callbacks_due: list[Callable[[], object]] = []
+        self.on_move: set[Callable[[], object]] = set()
+        """The callbacks to run in the background thread once the engine has moved. The engine's lock protects this."""
         self._pending_calls: dict[object, Operation] = {}  # by flow, until it has read the result
         self._progress = any_loop.Event()  # set on every change during shutdown
 
@@ -248,6 +250,8 @@ class AioTransport:
                 engine.due(now())
                 while self._callbacks_due:
                     threads.schedule_callback(self._callbacks_due.pop(0))
+                while self.on_move:
+                    threads.schedule_callback(self.on_move.pop())
                 if self._connections is not None:
                     with suppress(RuntimeError):  # The loop is closed.
                         self._connections.loop.call_soon_threadsafe(self._connections.perform, last_actions)

@@ -10,7 +10,7 @@ from lockd_client._rpc import calls
 from lockd_client._rpc.arguments import time_limit
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client.clock import now
-from lockd_client.errors import InvalidArgument
+from lockd_client.errors import InvalidArgument, PermissionDenied
 from lockd_client.values import Holder, LockInfo, Mode, Tree
 
 Undo = list[Call[Any]]
@@ -34,7 +34,7 @@ def freeze(
 
 
 def thaw(prefix: str, force: bool, owner: str | None) -> Flow[Holder | None]:
-    """Ends the freeze of exactly this prefix, and returns its hold."""
+    """Ends the freeze of exactly this prefix, and returns its hold. Raises PermissionDenied if it is another's."""
     checked_tree(Tree(prefix), "prefix")
     lock: LockInfo = yield calls.get(prefix, 1)  # An exclusive tree lock is the only holder.
     for holder in lock.holders:
@@ -43,6 +43,11 @@ def thaw(prefix: str, force: bool, owner: str | None) -> Flow[Holder | None]:
             forced = calls.unlock(holder.token, force=True, reason="thawed", owner=label)
             if (yield forced if force else calls.unlock(holder.token)):
                 return holder
+            if (yield calls.check_token(prefix, holder.token)):  # Nodes answer NOT_HELD for another identity's hold.
+                raise PermissionDenied(
+                    f"The prefix {prefix!r} was frozen by {holder.identity or 'another identity'}. "
+                    "An admin can thaw it by force."
+                )
     return None
 
 

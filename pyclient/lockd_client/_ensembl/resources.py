@@ -288,8 +288,15 @@ def _created(holder: Holder) -> datetime:
     return created if created and created.tzinfo is None else _utc_now() - timedelta(seconds=holder.age)
 
 
+def _describe(holder: Holder) -> str:
+    text = f"{_TYPES[holder.mode]} lock {holder.token} of {holder.owner}"
+    if not holder.tree:
+        return text
+    return f"{text} on the prefix {holder.tree!r}" + (f" ({holder.reason})" if holder.reason else "")
+
+
 def _conflict_message(resource_uri: str, lock_type: str, answer: LockAnswer) -> str:
-    held = [f"{_TYPES[holder.mode]} lock {holder.token} of {holder.owner}" for holder in answer.holders]
+    held = [_describe(holder) for holder in answer.holders]
     more = [f"{len(held) - SHOWN_MAX} more"] if len(held) > SHOWN_MAX else []
     waiting = [f"{answer.waiters} waiting"] if answer.waiters else []
     delay = ["a lock delay"] if answer.delayed_until_ms else []

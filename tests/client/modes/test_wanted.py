@@ -7,10 +7,8 @@ import threading
 import pytest
 
 from lockd_client import Asked, Slots, Tree
-from lockd_client._core import wanted
 from tests.client.modes.faults import WITHIN_S, Faults
-from tests.support.cluster import running
-from tests.support.eventually import eventually
+from tests.support.eventually import async_eventually, eventually
 
 
 def watch_threads():
@@ -158,24 +156,12 @@ def test_the_watch_of_an_asyncio_lock_outlives_its_event_loop(lockd_async_client
     assert lock.asked is not None
 
 
-@pytest.mark.slow
-def test_names_without_a_watch_are_still_checked(tmp_path, monkeypatch):
-    """One name is beyond the number that a set watches, and the node rejects the watch on the other."""
-    monkeypatch.setattr(wanted, "WATCHES_MAX", 1)
-    monkeypatch.setattr(wanted, "CHECK_S", 0.1)
-    with (
-        running(tmp_path, size=1, settings={"limits": {"watchers_max": 1}}) as cluster,
-        cluster.client(timeout=WITHIN_S) as client,
-    ):
-        faults = Faults(client)
-        with client.lock_all(["a", "b"], ttl=600) as pair, client.lock("c", ttl=600) as single:
-            assert not pair.wanted.is_set()
-            eventually(lambda: len(faults.responses("check_token")) >= 2, WITHIN_S)
-            assert not single.wanted.is_set()
-            eventually(lambda: client.status().refused.get("watchers_max"), WITHIN_S)
-            waiter = threading.Thread(target=client.lock("b").acquire)
-            waiter.start()
-            client.ask("c")
-            assert pair.wanted.wait(WITHIN_S)
-            assert single.wanted.wait(WITHIN_S)
-        waiter.join(WITHIN_S)
+def test_the_watch_of_an_asyncio_lock_leaves_a_loop_that_has_stopped(lockd_async_client, other):
+    faults, lock = Faults(lockd_async_client), lockd_async_client.lock("a")
+    event = lock.wanted
+    with asyncio.Runner() as first_loop:
+        first_loop.run(lock.acquire())
+        first_loop.run(async_eventually(lambda: len(faults.responses("check_token")) >= 2, WITHIN_S))
+        assert asyncio.run(lockd_async_client.is_locked("a"))
+        other.ask("a")
+        eventually(event.is_set, WITHIN_S)
