@@ -272,11 +272,11 @@ def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_p
 
     monkeypatch.setattr("lockd.server.services.reports.report", endless)
 
-    async def is_answered(node: Node) -> bool | None:
+    async def is_answered(node: Node) -> Any:
         try:
             return bool((await node.call("Activity")).buckets)
         except Refusal:
-            return None
+            return False
 
     async def scenario(node: Node) -> None:
         calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX + 1)]
