@@ -17,7 +17,7 @@ CONFLICTS: dict[Mode, frozenset[Mode]] = {
 
 def is_plain(wants: tuple[Want, ...]) -> bool:
     """Returns whether none of the wants is for slots or for a tree."""
-    return all(mode in PLAIN_MODES for _, mode in wants)
+    return PLAIN_MODES.issuperset([mode for _, mode in wants])
 
 
 def contains(outer: Want, inner: Want) -> bool:

@@ -10,6 +10,7 @@ from lockd.machine.index import lazy as lazy_module
 from lockd.machine.state import State
 
 NAMES, SESSIONS = 40, 3
+MODES = [*[c.Mode.EXCLUSIVE, c.Mode.SHARED] * 10, *c.Mode]
 
 
 def command(chance: random.Random, number: int, state: State) -> c.Command:
@@ -21,10 +22,12 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
     if state.sessions_count < SESSIONS:
         return c.OpenSession(call=call, request=request, ttl_ms=150)
     if draw < 0.5:
+        wants = tuple(c.Want(name, chance.choice(MODES)) for name in names)
         return c.Acquire(
             call=call,
             request=request,
-            wants=tuple(c.Want(name, chance.choice(list(c.Mode))) for name in names),
+            wants=wants,
+            slots=tuple(c.Slots(name, 1, 2) for name, mode in wants if mode is c.Mode.SLOTS),
             session=session,
             agent=agent,
             ttl_ms=0 if session else chance.choice([1, 50]),
@@ -41,6 +44,8 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
         c.Release(call=call, request=request, session=session, agent=agent, name=names[0]),
         c.SetQuota(call=call, request=request, prefix="n", bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, 12),)),
         c.SetQuota(call=call, request=request, prefix="n"),
+        c.Ask(call=call, token=chance.choice([1, *state.holds][-4:]), caller="bo", reason="deploy"),
+        c.TakeOver(call=call, request=request, token=chance.choice([1, *state.holds][-4:]), ttl_ms=50),
     ]
     return chance.choice(rare)
 
@@ -51,7 +56,7 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
 def test_it_makes_no_difference_when_holds_are_indexed(seed: int, lone_max: int, monkeypatch: pytest.MonkeyPatch):
     chance, eager, lazy = random.Random(seed), State(), State()
     for state in (eager, lazy):
-        apply(state, c.BeginEpoch(epoch=1, version=4), 1)
+        apply(state, c.BeginEpoch(epoch=1, version=6), 1)
     waited = 0
     for number in range(1, 3_000):
         commands = c.OpenNode(call=c.CallId(1, 1, 0)), command(chance, number, eager)

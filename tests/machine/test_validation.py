@@ -111,7 +111,20 @@ requests = st.builds(
 )
 wants = st.lists(st.builds(c.Want, names, st.sampled_from(c.Mode)), max_size=3).map(tuple)
 calls = st.builds(c.CallId, st.just(NODE), st.sampled_from([1, 7]), numbers)
+slot_counts = st.sampled_from([0, 1, 2, 4_096, 4_097])
+slots = st.builds(c.Slots, st.just("a"), slot_counts, slot_counts).map(lambda slots: (slots,))
+for_slots = st.just((c.Want("a", c.Mode.SLOTS),))
+tokens = st.integers(0, 4)
 commands = st.one_of(
+    st.builds(c.Acquire, call=calls, request=requests, wants=for_slots, slots=slots, agent=names, wait_ms=st.just(-1)),
+    st.builds(c.Convert, call=calls, request=requests, token=tokens, wants=wants),
+    st.builds(c.Convert, call=calls, request=requests, token=tokens, wants=for_slots, slots=slots),
+    st.builds(
+        c.TakeOver, call=calls, request=requests, token=tokens, ttl_ms=numbers, session=tokens, lock_delay_ms=numbers
+    ),
+    st.builds(c.Ask, call=calls, token=tokens),
+    st.builds(c.SetSize, call=calls, request=requests, name=names, size=slot_counts),
+    st.builds(c.ListSizes, call=calls, prefix=names, limit=st.sampled_from([0, 1, 2**32 - 1])),
     st.builds(
         c.Acquire,
         call=calls,

@@ -9,7 +9,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.backup.format import Backup, BadBackup, read
+from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken
+from lockd.machine.state import State
+from lockd.machine.transaction import holders
+from lockd.machine.versions import MODES
+from lockd.persistence.memory import MemoryStore
+from lockd.raft.codec import MODES_MARKER, STATE, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, CI, READER, bearer, hashed
@@ -51,6 +57,30 @@ def test_what_was_answered_before_is_in_it():
                     assert max(backup.state.holds) == backup.header.last_token == token
                     assert backup.header.locks == number + 1
                     assert backup.header.is_complete
+
+    asyncio.run(run())
+
+
+def test_a_restored_cluster_keeps_sizes_slots_trees_asks_and_tickets():
+    async def run() -> None:
+        async with running() as node:
+            assert (await taken(node)).header.machine < MODES
+            await node.locks.SetSize(pb.SetSizeRequest(name="gpu", size=3))
+            slots = await node.lock("gpu", mode=pb.SLOTS, take=2)
+            ticket = await node.locks.TakeOver(pb.TakeOverRequest(token=slots.token, ttl_ms=600_000))
+            freeze = await node.lock("db/", mode=pb.EXCLUSIVE_TREE)
+            await node.locks.Ask(pb.AskRequest(token=freeze.token, reason="deploy"))
+            backup = await taken(node)
+        assert backup.header.machine == MODES
+        rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
+        records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+        assert MODES_MARKER[0] in records
+        state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
+        assert (state.scalars.version, state.sizes["gpu"].size) == (MODES, 3)
+        assert state.holds[ticket.token].slots[0].held == (0, 1)
+        assert [(holder.tree, holder.asked and holder.asked.reason) for holder in holders(state, "db/1", 9)] == [
+            ("db/", "deploy")
+        ]
 
     asyncio.run(run())
 
