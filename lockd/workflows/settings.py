@@ -17,6 +17,7 @@ from typing import Any, Final
 from lockd.workflows.passwords import encode_credentials, has_password
 from lockd_client import LockdClient
 from lockd_client._config import files
+from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.strict_yaml import as_bool, as_int, as_number, load
 
 NAMES: Final[Mapping[str, str]] = {
@@ -37,6 +38,7 @@ NAMES: Final[Mapping[str, str]] = {
     "lockd_cert": "client certificate file (PEM) for connecting to lockd",
     "lockd_key": "private key file (PEM) for lockd_cert",
     "lockd_token_file": "file with this service's access token for lockd",
+    "lockd_console": "URL of lockd's console, for links to locks (default: the first node, on the next port)",
 }
 """Maps the name of each setting that both services have to its help text."""
 
@@ -198,6 +200,7 @@ class CommonSettings:
     mail_from: str = ""
     smtp: SmtpSettings = SmtpSettings()
     lockd: LockdSettings = LockdSettings()
+    lockd_console: str = ""
 
     @classmethod
     def of(cls, values: Mapping[str, Any], folder: Path) -> "CommonSettings":
@@ -216,7 +219,25 @@ class CommonSettings:
             mail_from=get_text(values, "mail_from"),
             smtp=SmtpSettings.of(values),
             lockd=LockdSettings.of(values),
+            lockd_console=_get_console(values),
         )
+
+    def console_url(self) -> str:
+        """Returns the URL of lockd's console. By default, a node serves HTTP on the port after its gRPC port."""
+        if self.lockd_console:
+            return self.lockd_console
+        with self.lockd.client() as client:
+            first = client.endpoints[0]
+        host, _, port = first.rpartition(":")
+        scheme = "http" if is_loopback(first) and not self.lockd.cacert else "https"
+        return f"{scheme}://{host}:{int(port) + 1}/ui/" if port.isdecimal() else ""
+
+
+def _get_console(values: Mapping[str, Any]) -> str:
+    url = get_text(values, "lockd_console")
+    if url and not re.fullmatch(r"https?://[^/@?#\s]+(/[^?#\s]*)?", url):
+        raise BadSetting("lockd_console must be a URL without a user or a query, such as https://db1:2081/ui/")
+    return url and f"{url.rstrip('/').removesuffix('/ui')}/ui/"
 
 
 def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:

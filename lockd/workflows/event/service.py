@@ -165,6 +165,25 @@ class Events:
         if found is None:
             self._delete_foreign(process, id)
             return
+        self._withdraw_from_ehive(found, id)
+        self.jobs.delete(KIND, found.id)
+
+    def cancel(self, process: str, id: str, *, by: str = "") -> EventJob:
+        """Stops a job as delete() does, but keeps its record. `by` names the caller in the job's reports.
+
+        Raises UnknownJob, AlreadyRunning while eHive runs the job, or WrongState if it has succeeded or failed.
+        """
+        found = self._newest(process, id)
+        if found is None:
+            self.get(process, id)
+            raise WrongState(f"{process} {id} was not started by an event, so it has no record to keep; delete it")
+        if view_of(found).state in (State.COMPLETE, State.FAILED):
+            raise WrongState(f"{process} {id} has already ended, so it cannot be cancelled")
+        self._withdraw_from_ehive(found, id)
+        return self.view(self.jobs.cancel(KIND, found.id, by=by))
+
+    def _withdraw_from_ehive(self, found: Job, id: str) -> None:
+        """Removes a job from its eHive pipeline, if it has one. Raises AlreadyRunning if it may still be running."""
         try:
             if hive := hive_of(found.spec, self.settings.lookups):
                 _remove_from_ehive(hive, id)
@@ -173,7 +192,6 @@ class Events:
         except Failed as error:  # the job's pipeline is no longer configured, or cannot be read
             if not found.state.is_final:
                 raise AlreadyRunning(str(error)) from None
-        self.jobs.delete(KIND, found.id)
 
     def _delete_foreign(self, process: str, id: str) -> None:
         known = self._process(process)

@@ -10,10 +10,12 @@ from lockd.workflows.event.ehive import JobState
 from lockd.workflows.event.portable import portable
 from lockd.workflows.jobs import Job, WrongState
 from lockd.workflows.jobs import State as EngineState
+from lockd.workflows.jobs.values import StepState
 from lockd.workflows.passwords import mask_passwords
 
 KIND: Final = "event"
 ALL_LOCKS: Final = "event:"  # the prefix of the locks of all processes
+STEP_NAMES: Final = ("process", "events")
 LATEST: Final = 1e11  # a Unix time in the year 5138; a greater number must be in another unit
 
 
@@ -50,6 +52,8 @@ class EventJob:
     state: State
     message: str = ""
     waits_for: tuple[str, ...] = ()
+    waits_for_locks: tuple[str, ...] = ()
+    steps: tuple[StepState, ...] = ()
     progress_complete: int = 0
     progress_total: int = 0
     output: Mapping[str, Any] | None = None
@@ -70,6 +74,8 @@ def view_of(job: Job) -> EventJob:
         state=_state(job),
         message=mask_passwords(job.damage or job.message),
         waits_for=job.waits_for,
+        waits_for_locks=job.waits_for_locks,
+        steps=job.step_states(STEP_NAMES),
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
         output=_displayable(job.memory.get("output"), "output"),

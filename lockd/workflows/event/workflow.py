@@ -20,7 +20,7 @@ from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.portable import portable
 from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
 from lockd.workflows.event.submit import hive_of
-from lockd.workflows.event.values import KIND, State, lock_of, name_of
+from lockd.workflows.event.values import KIND, STEP_NAMES, State, lock_of, name_of
 from lockd.workflows.jobs import IdConflict
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.passwords import mask_passwords
@@ -39,7 +39,7 @@ _NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # for the
 
 def build_workflow(events: Events) -> Workflow:
     slots = threading.BoundedSemaphore(events.settings.commands_at_once)
-    steps = (Step("process", partial(_process, events, slots)), Step("events", partial(_follow_up, events)))
+    steps = tuple(map(Step, STEP_NAMES, (partial(_process, events, slots), partial(_follow_up, events))))
     return Workflow(KIND, steps, at_once=AT_ONCE)
 
 
@@ -136,7 +136,7 @@ def _run_in_ehive(events: Events, run: Run) -> ehive.JobState:
             run.pause(wait)
             wait = min(wait * 1.5, POLL_MAX_S)
     except ehive.NoSuchJob:
-        run.pause(RECHECK_S)  # a deletion removes the eHive job first, so give it time to cancel this job too
+        run.pause(RECHECK_S)  # Delete and Cancel remove the eHive job first, so give them time to stop this job too
         raise
     output = portable(remote.output, events.depth_max)
     size = len(json.dumps(output))

@@ -64,6 +64,7 @@ _STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
     "superseded": _drop_superseded,
     "events": _send_events,
 }
+STEP_NAMES = tuple(_STEPS)
 
 
 def build_workflow(settings: Settings) -> Workflow:

@@ -12,6 +12,8 @@ from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, 
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
 from lockd.workflows.jobs.retry import backoff_delay
+from lockd.workflows.jobs.store import now_ms
+from lockd.workflows.jobs.trace import Trace, join
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Stopped
@@ -62,7 +64,7 @@ class JobRun:
         self._resume = resume
         self.phase = Phase.ACTIVE
         self._job, self._claim, self._locks, self._prepare_report = job, claim, locks, prepare_report
-        self._memory = dict(job.memory)
+        self._memory, self._trace = dict(job.memory), job.trace
         self._halts: set[Halt] = set()
         self._ignored: set[Halt] = set()
         self._halted = threading.Condition()
@@ -89,7 +91,7 @@ class JobRun:
     def remember(self, **values: Any) -> None:
         memory = self._memory | json.loads(json.dumps(values, allow_nan=False))
         if memory != self._memory:
-            self.write({"memory": memory})
+            self.write({"memory": join(memory, self._trace)})
             self._memory = memory
             self.last_progress = time.monotonic()
 
@@ -141,6 +143,19 @@ class JobRun:
             self.remember(**{CRASHES: None})
 
     # ---- methods for the executor
+
+    def begin_step(self, name: str) -> None:
+        """Stores that a step is running. Raises Stopped."""
+        values = {"step": name, "state": State.RUNNING, "waits_for": []}
+        self._write_trace(self._trace.begin(name, now_ms()), values)
+
+    def end_step(self, name: str, done: Sequence[str]) -> None:
+        """Stores that a step has finished. `done` lists all finished steps, including this one. Raises Stopped."""
+        self._write_trace(self._trace.end(name, now_ms()), {"done": list(done)})
+
+    def _write_trace(self, trace: Trace, values: Mapping[str, Any], reports: Sequence[NewReport] = ()) -> None:
+        self.write({**values, "memory": join(self._memory, trace)}, reports)
+        self._trace = trace
 
     def wait(self, seconds: float) -> None:
         """Sleeps like pause(), but does not count as progress. Raises Stopped as soon as the run is halted."""
@@ -233,7 +248,9 @@ class JobRun:
         """Marks the job WAITING and blocks until it has the locks. Raises LocksLost, Deadlock or Stopped."""
         self._owners = self._locks.blockers(wanted)
         waits = {"state": State.WAITING, "waits_for": list(self._owners)}
-        self.write(waits, [self._wait_report(wanted, self._owners)])
+        self._write_trace(
+            Trace(self._trace.steps, tuple(sorted(wanted))), waits, [self._wait_report(wanted, self._owners)]
+        )
         with self._halted:
             self._wanted = wanted
         try:

@@ -91,10 +91,10 @@ def _run_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> 
     done = list(job.done)
     for step in workflow.steps:
         if step.name not in done:
-            run.write({"step": step.name, "state": State.RUNNING, "waits_for": []})
+            run.begin_step(step.name)
             _run_with_retries(run, step.name, step.action, outage_max)
             done = [*done, step.name]
-            run.write({"done": done})
+            run.end_step(step.name, done)
     run.release_all()
     run.write({"state": State.SUCCEEDED, "waits_for": [], "ended_ms": now_ms()})
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from sqlalchemy import Text, cast
 
-from lockd.workflows.jobs import tables
+from lockd.workflows.jobs import tables, trace
 from lockd.workflows.jobs.values import Job, State
 
 CANCEL_REQUESTED = "it was cancelled"
@@ -35,6 +35,7 @@ def job_of(row: Any) -> Job:
     if state is None:
         damaged.append("state")
     damage = f"its record in the job database cannot be read ({', '.join(damaged)})" if damaged else ""
+    memory, traced = trace.split(values["memory"] or {})
     return Job(
         number=row.number,
         kind=row.kind,
@@ -48,12 +49,13 @@ def job_of(row: Any) -> Job:
         waits_for=tuple(values["waits_for"] or ()),
         progress_complete=row.progress_complete,
         progress_total=row.progress_total,
-        memory=values["memory"] or {},
+        memory=memory,
         created=row.created_ms / 1000,
         changed=row.changed_ms / 1000,
         ended=None if row.ended_ms is None else row.ended_ms / 1000,
         revision=row.revision,
         damage=damage,
+        trace=traced,
     )
 
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import Connection, Select, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from lockd.workflows.jobs import tables
+from lockd.workflows.jobs import tables, trace
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
@@ -185,6 +185,7 @@ class Jobs:
                 state = phrases.get(job.state, f"is {job.state.lower()}")
                 raise WrongState(f"{kind} {id} {state}; only a failed or cancelled {kind} can be retried")
             resumed = rewind(job)
+            memory = {**resumed.memory, RETRIES: job.memory.get(RETRIES, 0) + 1}
             message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
             update_job(
                 connection,
@@ -195,7 +196,7 @@ class Jobs:
                 waits_for=[],
                 message=message,
                 done=[*resumed.done],
-                memory={**resumed.memory, RETRIES: job.memory.get(RETRIES, 0) + 1},
+                memory=trace.join(memory, job.trace.only(resumed.done)),
                 progress_complete=resumed.progress_complete,
             )
             add_report(connection, job.number, Level.INFO, message)

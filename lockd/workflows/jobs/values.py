@@ -1,9 +1,11 @@
 """The value types of the job engine. Times are in seconds since the Unix epoch."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any
+from typing import Any, NamedTuple
+
+from lockd.workflows.jobs.trace import StepTime, Trace
 
 
 class State(StrEnum):
@@ -84,6 +86,26 @@ class Job:
     revision: int
     damage: str = ""
     """The reason why the stored record cannot be read, if any. The unreadable fields, even `spec`, are then empty."""
+    trace: Trace = field(default_factory=Trace)
+
+    @property
+    def waits_for_locks(self) -> tuple[str, ...]:
+        """The names of the locks that the job is waiting for."""
+        return self.trace.locks if self.state is State.WAITING else ()
+
+    def step_states(self, names: Iterable[str]) -> tuple["StepState", ...]:
+        """Describes each of the workflow's steps, whose names are given in order."""
+        times = self.trace.steps
+        return tuple(StepState(name, name in self.done, *times.get(name, StepTime())) for name in names)
+
+
+class StepState(NamedTuple):
+    """Describes one step of a job. Its times are Unix times in milliseconds, or 0 if they are unknown."""
+
+    name: str
+    done: bool
+    began_ms: int
+    ended_ms: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -134,6 +134,13 @@ class EventService:
         log.info("event job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(job=retried)
 
+    async def Cancel(self, message: pb.CancelRequest, caller: Caller) -> pb.CancelResponse:  # noqa: N802 - gRPC's name
+        job = await self._get(message.process, message.id, caller, Role.LOCK)
+        cancel = partial(self._events.cancel, job.process, job.id, by=caller.identity)
+        cancelled = await self._api.run_slow(lambda: job_message(cancel()))
+        log.info("event job cancelled", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
+        return pb.CancelResponse(job=cancelled)
+
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
         await self._api.run_slow(lambda: self._events.delete(job.process, job.id))
@@ -164,6 +171,7 @@ class EventService:
             identity=caller.identity,
             caller_role=self._callers.role(caller).name,
             trouble=self._health.problem,
+            lockd_console=self._health.lockd_console,
             jobs=counts(self._health.counts) if self._callers.covers(caller, [ALL_LOCKS]) else {},
         )
 

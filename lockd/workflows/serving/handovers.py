@@ -16,7 +16,7 @@ from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
-from lockd.workflows.handover.workflow import KIND
+from lockd.workflows.handover.workflow import KIND, STEP_NAMES
 from lockd.workflows.jobs import Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.store import PAGE_MAX, RETRY_REQUEST
@@ -144,6 +144,7 @@ class HandoverService:
             identity=caller.identity,
             caller_role=self._callers.role(caller).name,
             trouble=self._health.problem,
+            lockd_console=self._health.lockd_console,
             jobs={state.name: count for state, count in counts.items()},
         )
 
@@ -256,6 +257,8 @@ def handover_message(job: Job) -> pb.Handover:
         step=job.step,
         message=mask_passwords(job.message),
         waits_for=job.waits_for,
+        waits_for_locks=job.waits_for_locks,
+        steps=[step._asdict() for step in job.step_states(STEP_NAMES)],
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
         created_ms=milliseconds(job.created),

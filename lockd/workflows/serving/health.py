@@ -48,6 +48,8 @@ class ServiceHealth:
         self._callers = callers
         self.calls = calls
         self.is_stopping = False
+        self.lockd_console = ""
+        """The URL of lockd's own console, to which the service's pages link, if it is known."""
         self._status = _Status({}, "it has not been checked yet", "")
 
     async def watch(self) -> None:

@@ -193,6 +193,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     api = JobApi(components.jobs)
     callers = TokenAuth(components.common.lockd) if listen.requires_tokens else NoAuth()
     health = ServiceHealth(kind, components.jobs, lambda: workers.problem, CallMetrics(), api.threads, callers)
+    health.lockd_console = components.common.console_url()
 
     def reject(given: Mapping[str, Any], reason: str) -> None:
         reports.reject(kind, given, f"{kind.capitalize()} failed: {reason}")

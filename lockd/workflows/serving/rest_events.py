@@ -48,6 +48,7 @@ ROUTES = (
     ApiRoute("GET", "/v1/jobs", SERVICE, "Get", "process/id", errors=(404,)),
     ApiRoute("DELETE", "/v1/jobs", SERVICE, "Delete", "process/id", errors=(404, 409)),
     ApiRoute("POST", "/v1/jobs", SERVICE, "Retry", "process/id", "/retry", errors=(404, 409), example={}),
+    ApiRoute("POST", "/v1/jobs", SERVICE, "Cancel", "process/id", "/cancel", errors=(404, 409), example={}),
     ApiRoute("GET", "/v1/types", SERVICE, "ListTypes"),
     ApiRoute("GET", "/v1/status", SERVICE, "Status"),
 )

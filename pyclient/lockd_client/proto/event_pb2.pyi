@@ -33,7 +33,7 @@ WAIT: IfRunning
 REFUSE: IfRunning
 
 class Job(_message.Message):
-    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted")
+    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -47,6 +47,8 @@ class Job(_message.Message):
     CREATED_MS_FIELD_NUMBER: _ClassVar[int]
     COMPLETED_MS_FIELD_NUMBER: _ClassVar[int]
     OMITTED_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_LOCKS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
     process: str
     id: str
     task: str
@@ -60,7 +62,21 @@ class Job(_message.Message):
     created_ms: int
     completed_ms: int
     omitted: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ...) -> None: ...
+    waits_for_locks: _containers.RepeatedScalarFieldContainer[str]
+    steps: _containers.RepeatedCompositeFieldContainer[Step]
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ...) -> None: ...
+
+class Step(_message.Message):
+    __slots__ = ("name", "done", "began_ms", "ended_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    done: bool
+    began_ms: int
+    ended_ms: int
+    def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
 
 class SubmitRequest(_message.Message):
     __slots__ = ("event", "if_running", "id")
@@ -144,6 +160,20 @@ class RetryResponse(_message.Message):
     job: Job
     def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
 
+class CancelRequest(_message.Message):
+    __slots__ = ("process", "id")
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    process: str
+    id: str
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
+
+class CancelResponse(_message.Message):
+    __slots__ = ("job",)
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    job: Job
+    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
+
 class WatchRequest(_message.Message):
     __slots__ = ("process", "id")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
@@ -183,7 +213,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("version", "identity", "caller_role", "trouble", "jobs")
+    __slots__ = ("version", "identity", "caller_role", "trouble", "jobs", "lockd_console")
     class JobsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -196,9 +226,11 @@ class StatusResponse(_message.Message):
     CALLER_ROLE_FIELD_NUMBER: _ClassVar[int]
     TROUBLE_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
+    LOCKD_CONSOLE_FIELD_NUMBER: _ClassVar[int]
     version: str
     identity: str
     caller_role: str
     trouble: str
     jobs: _containers.ScalarMap[str, int]
-    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    lockd_console: str
+    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ..., lockd_console: _Optional[str] = ...) -> None: ...

@@ -60,6 +60,11 @@ class EventServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.RetryRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.RetryResponse.FromString,
                 _registered_method=True)
+        self.Cancel = channel.unary_unary(
+                '/lockd.event.v1.EventService/Cancel',
+                request_serializer=lockd__client_dot_proto_dot_event__pb2.CancelRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_event__pb2.CancelResponse.FromString,
+                _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/lockd.event.v1.EventService/Watch',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.WatchRequest.SerializeToString,
@@ -116,6 +121,14 @@ class EventServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Cancel(self, request, context):
+        """Stops a job and keeps its record. It becomes CANCELLED once its command has ended. A job that is running in eHive
+        cannot be cancelled.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Watch(self, request, context):
         """Streams a job's current state and each change, until it ends.
         """
@@ -164,6 +177,11 @@ def add_EventServiceServicer_to_server(servicer, server):
                     servicer.Retry,
                     request_deserializer=lockd__client_dot_proto_dot_event__pb2.RetryRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_event__pb2.RetryResponse.SerializeToString,
+            ),
+            'Cancel': grpc.unary_unary_rpc_method_handler(
+                    servicer.Cancel,
+                    request_deserializer=lockd__client_dot_proto_dot_event__pb2.CancelRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_event__pb2.CancelResponse.SerializeToString,
             ),
             'Watch': grpc.unary_stream_rpc_method_handler(
                     servicer.Watch,
@@ -317,6 +335,33 @@ class EventService(object):
             '/lockd.event.v1.EventService/Retry',
             lockd__client_dot_proto_dot_event__pb2.RetryRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.RetryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Cancel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Cancel',
+            lockd__client_dot_proto_dot_event__pb2.CancelRequest.SerializeToString,
+            lockd__client_dot_proto_dot_event__pb2.CancelResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -27,7 +27,7 @@ FAILED: State
 CANCELLED: State
 
 class Handover(_message.Message):
-    __slots__ = ("token", "src_uri", "tgt_uri", "contact", "comment", "state", "step", "message", "waits_for", "progress_complete", "progress_total", "created_ms", "changed_ms", "ended_ms", "database", "release", "submitted_by")
+    __slots__ = ("token", "src_uri", "tgt_uri", "contact", "comment", "state", "step", "message", "waits_for", "progress_complete", "progress_total", "created_ms", "changed_ms", "ended_ms", "database", "release", "submitted_by", "waits_for_locks", "steps")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     SRC_URI_FIELD_NUMBER: _ClassVar[int]
     TGT_URI_FIELD_NUMBER: _ClassVar[int]
@@ -45,6 +45,8 @@ class Handover(_message.Message):
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SUBMITTED_BY_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_LOCKS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
     token: str
     src_uri: str
     tgt_uri: str
@@ -62,7 +64,21 @@ class Handover(_message.Message):
     database: str
     release: int
     submitted_by: str
-    def __init__(self, token: _Optional[str] = ..., src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., state: _Optional[_Union[State, str]] = ..., step: _Optional[str] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., created_ms: _Optional[int] = ..., changed_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., database: _Optional[str] = ..., release: _Optional[int] = ..., submitted_by: _Optional[str] = ...) -> None: ...
+    waits_for_locks: _containers.RepeatedScalarFieldContainer[str]
+    steps: _containers.RepeatedCompositeFieldContainer[Step]
+    def __init__(self, token: _Optional[str] = ..., src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., state: _Optional[_Union[State, str]] = ..., step: _Optional[str] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., created_ms: _Optional[int] = ..., changed_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., database: _Optional[str] = ..., release: _Optional[int] = ..., submitted_by: _Optional[str] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ...) -> None: ...
+
+class Step(_message.Message):
+    __slots__ = ("name", "done", "began_ms", "ended_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    done: bool
+    began_ms: int
+    ended_ms: int
+    def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("id", "level", "message", "time_ms")
@@ -211,7 +227,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("version", "identity", "caller_role", "trouble", "jobs")
+    __slots__ = ("version", "identity", "caller_role", "trouble", "jobs", "lockd_console")
     class JobsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -224,9 +240,11 @@ class StatusResponse(_message.Message):
     CALLER_ROLE_FIELD_NUMBER: _ClassVar[int]
     TROUBLE_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
+    LOCKD_CONSOLE_FIELD_NUMBER: _ClassVar[int]
     version: str
     identity: str
     caller_role: str
     trouble: str
     jobs: _containers.ScalarMap[str, int]
-    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    lockd_console: str
+    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ..., lockd_console: _Optional[str] = ...) -> None: ...

@@ -74,7 +74,7 @@ def test_the_timeline_works_with_the_keyboard(page: Page, night: Night) -> None:
     expect(details(page)).to_contain_text(CULPRIT)
     expect(page.locator(".bar.blamed").first).to_have_accessible_name(re.compile(f"^{CULPRIT} held"))
     page.keyboard.press("Tab")
-    expect(focused).to_have_text("Close")
+    expect(details(page).get_by_role("link", name=CULPRIT_LOCK)).to_be_focused()
     page.keyboard.press("Escape")
     expect(details(page)).to_be_hidden()
     for key, length in (("+", HOUR_MS // 2), ("-", HOUR_MS), ("Shift+ArrowRight", HOUR_MS)):

@@ -25,7 +25,7 @@ def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> 
     page.get_by_role("link", name="deploy/shop", exact=True).click()
     expect(page.get_by_text("ann has held this lock")).to_be_visible()
     assert [(each.owner, each.reason) for each in client.get("deploy/shop").holders] == [("ann", "maintenance")]
-    page.get_by_role("button", name="Release…").click()
+    page.get_by_role("button", name="Release…", exact=True).click()
     page.get_by_role("button", name="Release", exact=True).click()
     expect(page.get_by_text("This lock is free.")).to_be_visible()
     assert not client.IsLocked("deploy/shop")

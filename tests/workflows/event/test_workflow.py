@@ -14,6 +14,7 @@ import pytest
 
 from lockd.workflows import event
 from lockd.workflows.event import EventJob, Events, Settings, State, submit, workflow
+from lockd.workflows.event.values import AlreadyRunning
 from lockd.workflows.jobs import Jobs, WorkerPool, WrongState
 from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd_client import LockdClient
@@ -300,6 +301,24 @@ def test_a_command_whose_job_is_deleted_ends(events, serve, jobs, lockd_client, 
     pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), SOON_S)
     events.delete("sleep", job.id)
     eventually(lambda: not psutil.pid_exists(int(pid)), SOON_S)
+    eventually(lambda: not list(lockd_client.list()), SOON_S)
+
+
+def test_a_cancelled_job_stops_and_keeps_its_record(events, hive, serve, lockd_client, tmp_path):
+    serve(events)
+    (command,) = events.submit(EVENT | {"type": "endless", "file": str(tmp_path / "pid")})
+    (pipeline,) = events.submit(EVENT)
+    pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    hive.set(1, "RUN")
+    with pytest.raises(AlreadyRunning):
+        events.cancel(pipeline.process, pipeline.id)
+    hive.set(1, "READY")
+    for job in (command, pipeline):
+        events.cancel(job.process, job.id)
+        assert [step.done for step in is_now(events, job, State.CANCELLED).steps] == [False, False]
+    assert hive.jobs() == {}
+    assert not psutil.pid_exists(int(pid))
     eventually(lambda: not list(lockd_client.list()), SOON_S)
 
 

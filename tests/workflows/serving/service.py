@@ -23,6 +23,7 @@ from lockd.workflows.serving.main import ServiceFactory, handover_service
 from lockd.workflows.serving.server import Server
 
 WITHIN_S = 30.0
+CONSOLE = "https://locks.example/ui/"
 
 
 class Service(NamedTuple):
@@ -61,6 +62,7 @@ async def serving(
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
     desk, callers = JobApi(jobs), callers or NoAuth()
     condition = ServiceHealth(kind, jobs, lambda: "", CallMetrics(), desk.threads, callers)
+    condition.lockd_console = CONSOLE
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))
     server = Server(offer, ListenSettings.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0), callers, condition)
     await server.start()

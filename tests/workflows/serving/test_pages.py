@@ -4,17 +4,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
 from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import update
 
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import Level, tables
+from lockd.workflows.jobs.trace import StepTime, Trace, join
 from lockd.workflows.serving.main import event_service
-from tests.gateway.console.browsing import browser, looking
+from tests.gateway.console.browsing import browser, check, looking
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
-from tests.workflows.serving.service import Service, started
+from tests.workflows.serving.service import CONSOLE, Service, started
 
 
 @pytest.fixture(scope="module")
@@ -33,13 +33,6 @@ def url(service: Service) -> str:
     return f"http://127.0.0.1:{service.server.http_port}"
 
 
-def check(page: Page) -> None:
-    """Asserts that the page has no accessibility violations and needs no horizontal scrolling."""
-    found = Axe().run(page)
-    assert not found.violations_count, found.generate_report()
-    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
-
-
 def hand_over(page: Page, database: str) -> None:
     page.get_by_role("button", name="Hand over a database…").click()
     page.get_by_label("Source database", exact=True).fill(database)
@@ -48,12 +41,9 @@ def hand_over(page: Page, database: str) -> None:
     page.get_by_role("button", name="Submit", exact=True).click()
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_a_database_is_handed_over_followed_and_deleted(
-    chromium: Browser, service: Service, tmp_path: Path, scheme: str
-) -> None:
+def test_a_database_is_handed_over_followed_and_deleted(chromium: Browser, service: Service, tmp_path: Path) -> None:
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
-    with looking(chromium, url(service), color_scheme=scheme, viewport={"width": 390, "height": 844}) as page:
+    with looking(chromium, url(service), viewport={"width": 390, "height": 844}) as page:
         page.goto("/")
         expect(page.get_by_text("No handovers have been submitted yet.")).to_be_visible()
         hand_over(page, "sqlite:////nowhere/x_core_100_1.db")
@@ -67,11 +57,22 @@ def test_a_database_is_handed_over_followed_and_deleted(
         (job,) = service.jobs.list(kind="handover").jobs
         with service.jobs.database.writing() as connection:
             row = tables.jobs.c.number == job.number
-            connection.execute(update(tables.jobs).where(row).values(state="WAITING", waits_for=["handover:other"]))
+            traced = Trace({"datachecks": StepTime(1_000, 126_000), "copy": StepTime(126_000)}, ("db/<b>",))
+            waiting = {"waits_for": ["handover:other"], "done": ["datachecks"], "memory": join({}, traced)}
+            connection.execute(update(tables.jobs).where(row).values(state="WAITING", **waiting))
         service.report(job.id, Level.WARN, "the copy is slow")
         expect(page.get_by_role("link", name="handover:other")).to_be_visible()
+        expect(page.get_by_role("link", name="db/<b>")).to_have_attribute("href", f"{CONSOLE}lock?name=db%2F%3Cb%3E")
         expect(page.get_by_role("cell", name="the copy is slow")).to_be_visible()
+        steps = page.locator("#steps tr")
+        expect(steps).to_contain_text(["datachecksdone2 min 5 s", "copywaiting", "metadatanot started"])
         check(page)
+        page.get_by_role("button", name="Cancel…").click()
+        page.get_by_role("button", name="Stop it").click()
+        expect(steps.nth(1)).to_contain_text("cancelled")
+        page.get_by_role("button", name="Retry…").click()
+        page.get_by_role("button", name="Retry", exact=True).click()
+        expect(page.get_by_text("queued", exact=True)).to_be_visible()
         page.get_by_role("button", name="Delete…").click()
         page.get_by_role("button", name="Delete", exact=True).click()
         expect(page.get_by_text("was deleted.")).to_be_visible()
@@ -101,3 +102,6 @@ def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Pa
         page.get_by_role("button", name="Retry…").click()
         page.get_by_role("button", name="Retry", exact=True).click()
         expect(page.get_by_text("Retry requested")).to_be_visible()
+        page.get_by_role("button", name="Cancel…").click()
+        page.get_by_role("button", name="Stop it").click()
+        expect(page.get_by_text("cancelled", exact=True)).to_be_visible()

@@ -5,7 +5,11 @@ import { briefMoment, count, day, fromUntil, timeOfDay } from "./times.js";
 
 const HEIGHT = 150;
 const COMPACT = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 3 });
-const AVERAGE = new Intl.NumberFormat(undefined, { maximumFractionDigits: 1, maximumSignificantDigits: 1, roundingPriority: "morePrecision" });
+const AVERAGE = new Intl.NumberFormat(undefined, {
+  maximumFractionDigits: 1,
+  maximumSignificantDigits: 1,
+  roundingPriority: "morePrecision",
+});
 
 const total = (values) => `${count(values.reduce((sum, value) => sum + value, 0))} in total`;
 const peak = (values) => `peak ${AVERAGE.format(Math.max(0, ...values))}`;
@@ -17,7 +21,10 @@ const CHARTS = [
 ];
 
 /** Returns a function that reads a colour from the style sheet, so that a chart follows the colour scheme. */
-const colour = (name, opacity = "") => () => getComputedStyle(document.body).getPropertyValue(name).trim() + opacity;
+const colour =
+  (name, opacity = "") =>
+  () =>
+    getComputedStyle(document.body).getPropertyValue(name).trim() + opacity;
 
 /** Adds the charts to `parent`, and returns a function that draws an ActivityResponse in them.
  *  `picked` is called with {from, until} when the user clicks on a chart or drags across it.
@@ -37,7 +44,9 @@ function chart(parent, kind, picked) {
     const bucket = buckets[cursor.idx];
     figure.textContent = bucket
       ? `${timeOfDay(bucket.fromUnixMs)}: ${AVERAGE.format(bucket[kind.field])}${kind.unit}`
-      : buckets.length > 0 ? kind.summary(data[1].slice(0, -1)) : "";
+      : buckets.length > 0
+        ? kind.summary(data[1].slice(0, -1))
+        : "";
   }
 
   const hooks = { setCursor: [describe], drawClear: [(plot) => shadeGaps(plot, buckets)] };
@@ -51,7 +60,10 @@ function chart(parent, kind, picked) {
     const [from, until] = [activity.coverage.fromUnixMs, activity.coverage.untilUnixMs].map(Number);
     const values = buckets.map((each) => Number(each[kind.field]));
     // The last value is repeated at the end of the period, so that its step has a width.
-    plot.setData([[...buckets.map((each) => Number(each.fromUnixMs)), until], [...values, values.at(-1)]]);
+    plot.setData([
+      [...buckets.map((each) => Number(each.fromUnixMs)), until],
+      [...values, values.at(-1)],
+    ]);
     describe(plot);
     const highest = buckets[values.indexOf(Math.max(...values))];
     const when = values.some(Boolean) ? `, highest on ${briefMoment(highest.fromUnixMs)}` : "";
@@ -72,9 +84,17 @@ function options(kind) {
     scales: { y: { range: (_plot, _least, most) => [0, most > 0 ? most * 1.05 : 1] } },
     axes: [
       { ...axis, size: 24, space: 70, grid: { show: false }, values: (_plot, times) => times.map(label) },
-      { ...axis, size: 42, grid: { stroke: colour("--line"), width: 1 }, values: (_plot, all) => all.map(COMPACT.format) },
+      {
+        ...axis,
+        size: 42,
+        grid: { stroke: colour("--line"), width: 1 },
+        values: (_plot, all) => all.map(COMPACT.format),
+      },
     ],
-    series: [{}, { stroke: colour(kind.colour), fill: colour(kind.colour, "33"), width: 1.5, paths, points: { show: false } }],
+    series: [
+      {},
+      { stroke: colour(kind.colour), fill: colour(kind.colour, "33"), width: 1.5, paths, points: { show: false } },
+    ],
   };
 }
 
@@ -93,13 +113,17 @@ const CLICK_PX = 12; // A shorter drag counts as a click, which picks this many 
 
 function pickRanges(plot, picked) {
   let start = null;
-  const at = (event) => Math.max(0, Math.min(plot.over.clientWidth, event.clientX - plot.over.getBoundingClientRect().left));
+  const at = (event) =>
+    Math.max(0, Math.min(plot.over.clientWidth, event.clientX - plot.over.getBoundingClientRect().left));
   plot.over.addEventListener("mousedown", (event) => (start = event.button === 0 ? at(event) : null));
   addEventListener("mouseup", (event) => {
     if (start === null || !plot.data[0].length) return;
     const [left, right] = [Math.min(start, at(event)), Math.max(start, at(event))];
     const margin = right - left < CLICK_PX ? CLICK_PX : 0;
     start = null;
-    picked({ from: Math.round(plot.posToVal(left - margin, "x")), until: Math.round(plot.posToVal(right + margin, "x")) });
+    picked({
+      from: Math.round(plot.posToVal(left - margin, "x")),
+      until: Math.round(plot.posToVal(right + margin, "x")),
+    });
   });
 }

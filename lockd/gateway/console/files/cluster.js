@@ -17,7 +17,12 @@ function show() {
 
 function findingItem({ about, what, advice }) {
   const label = h("span", { class: "badge waits" }, about.replaceAll("_", " "));
-  return h("li", { class: "card finding" }, h("p", {}, label, " ", h("strong", {}, sentence(what))), h("p", {}, advice));
+  return h(
+    "li",
+    { class: "card finding" },
+    h("p", {}, label, " ", h("strong", {}, sentence(what))),
+    h("p", {}, advice),
+  );
 }
 
 function answer() {

@@ -33,7 +33,10 @@ export function showHistory(name) {
     byId("history-part").hidden = !found;
     byId("history-table").hidden = !shown.length;
     byId("history-none").hidden = shown.length > 0 || Boolean(found?.next);
-    put(byId("history"), shown.map((entry) => line(entry, byToken)));
+    put(
+      byId("history"),
+      shown.map((entry) => line(entry, byToken)),
+    );
     byId("history-gaps").textContent = found ? gaps(found) : "";
     pages.show(found?.next ?? "");
   }
@@ -80,7 +83,8 @@ function line(entry, byToken) {
     cell(
       "Outcome",
       replacedBy === "0" ? outcome(span) : replacement(entry, replacedBy, byToken.get(replacedBy), "to"),
-      asked && note("asked by ", said(asked.by || asked.byIdentity || "someone"), asked.reason && [": ", said(asked.reason)]),
+      asked &&
+        note("asked by ", said(asked.by || asked.byIdentity || "someone"), asked.reason && [": ", said(asked.reason)]),
     ),
   );
 }

@@ -54,7 +54,11 @@ function show(lock) {
 function more(total, shown, what) {
   if (total <= shown) return null;
   if (limit === LIMIT_MAX) {
-    return h("a", { href: pageUrl("timeline", { name, by: "owner" }) }, `See all ${count(total)} ${what} on the timeline`);
+    return h(
+      "a",
+      { href: pageUrl("timeline", { name, by: "owner" }) },
+      `See all ${count(total)} ${what} on the timeline`,
+    );
   }
   return button(`Show ${count(Math.min(total, LIMIT_MAX) - shown)} more ${what}`, () => {
     limit = LIMIT_MAX;
@@ -66,7 +70,12 @@ function sizeLine(lock) {
   const text = lock.size
     ? `An admin has set the size to ${count(lock.size)}. `
     : "No admin has set a size, so each caller states the number of slots. ";
-  return h("p", { class: "hint" }, text, may("ADMIN") && button("Set the size…", () => setSize(name, lock.size, reload), "quiet"));
+  return h(
+    "p",
+    { class: "hint" },
+    text,
+    may("ADMIN") && button("Set the size…", () => setSize(name, lock.size, reload), "quiet"),
+  );
 }
 
 const waitsOf = (holder) => chain.get(holder.token) ?? [];
@@ -78,7 +87,8 @@ const leftOf = (holder, readAtMs) => Number(readAtMs) + Number(holder.leaseRemai
 // -- the summary
 
 function answer(lock, semaphore) {
-  if (!lock.holders.length) return [h("p", {}, nobodyHolds(lock)), lock.waiters.filter((each) => each.tree).map(treeWait)];
+  if (!lock.holders.length)
+    return [h("p", {}, nobodyHolds(lock)), lock.waiters.filter((each) => each.tree).map(treeWait)];
   const waiting = `${lock.waitersCount ? plural(lock.waitersCount, "request is", "requests are") : "No requests are"} waiting.`;
   const trees = lock.holders.filter((each) => each.tree);
   const direct = lock.holders.filter((each) => !each.tree);
@@ -96,14 +106,28 @@ function held(first, holders) {
 
 function slotsHeld({ held, total, reserved }) {
   const more = reserved ? `, and ${plural(reserved, "is", "are")} reserved for waiters.` : ".";
-  return [h("strong", {}, `${count(held)} of ${plural(total, "slot", "slots")} ${held === 1 ? "is" : "are"} held`), more];
+  return [
+    h("strong", {}, `${count(held)} of ${plural(total, "slot", "slots")} ${held === 1 ? "is" : "are"} held`),
+    more,
+  ];
 }
 
-const beneath = (prefix) => ["every name that begins with ", h("a", { href: pageUrl("locks", { prefix }) }, said(prefix))];
+const beneath = (prefix) => [
+  "every name that begins with ",
+  h("a", { href: pageUrl("locks", { prefix }) }, said(prefix)),
+];
 
 function treeHeld(holder) {
   const since = [` for ${heldFor(holder)}`, because(holder), "."];
-  if (isFreeze(holder)) return [h("span", { class: "badge frozen" }, "frozen"), " ", who(holder), " has frozen ", beneath(holder.tree), since];
+  if (isFreeze(holder))
+    return [
+      h("span", { class: "badge frozen" }, "frozen"),
+      " ",
+      who(holder),
+      " has frozen ",
+      beneath(holder.tree),
+      since,
+    ];
   const kind = holder.mode === "SHARED" ? "a shared" : "an exclusive";
   return [who(holder), ` has held ${kind} tree lock on `, beneath(holder.tree), since];
 }
@@ -117,7 +141,11 @@ function nobodyHolds(lock) {
     const text = ` It cannot be acquired for ${duration(delayMs)}, because its last holder may still be running.`;
     return [h("strong", {}, "A lock delay is in effect."), text];
   }
-  return h("strong", {}, lock.waiters.length ? "No one holds this lock, but its waiters also need others." : "This lock is free.");
+  return h(
+    "strong",
+    {},
+    lock.waiters.length ? "No one holds this lock, but its waiters also need others." : "This lock is free.",
+  );
 }
 
 /** Returns nested lists of the locks that these holders are waiting for, and of who holds those. */
@@ -204,7 +232,12 @@ function holderCard(holder, { readAtMs, isRoot }) {
   return h(
     "li",
     { key: holder.token, class: "card" },
-    h("h3", {}, said(holder.owner || "an unnamed owner"), holder.asked && [" ", h("span", { class: "badge waits" }, "asked to release")]),
+    h(
+      "h3",
+      {},
+      said(holder.owner || "an unnamed owner"),
+      holder.asked && [" ", h("span", { class: "badge waits" }, "asked to release")],
+    ),
     Number(holder.ttlMs) ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs)) : h("p", {}, "Never expires"),
     h(
       "dl",
@@ -218,7 +251,11 @@ function holderCard(holder, { readAtMs, isRoot }) {
         ["Asked", holder.asked && askedText(holder.asked)],
         ["Fencing token", holder.token],
         ["Identity", holder.identity && said(holder.identity)],
-        ["Session", holder.sessionId !== "0" && h("a", { href: pageUrl("locks", { session: holder.sessionId }) }, holder.sessionId)],
+        [
+          "Session",
+          holder.sessionId !== "0" &&
+            h("a", { href: pageUrl("locks", { session: holder.sessionId }) }, holder.sessionId),
+        ],
         ["Locks", holder.names > 1 && `${holder.names}, acquired together`],
         ["Acquired", holder.count > 1 && `${holder.count} times`],
         ["Metadata", metadata.length > 0 && metadata],

@@ -27,7 +27,10 @@ export async function loadLocks(wanted, limit, after) {
 
 export function showLocks({ rows, wanted, latest }) {
   const isSearched = ["prefix", "owner", "mode", "session", "awaited"].some((name) => wanted[name]);
-  put(byId("rows"), rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row))));
+  put(
+    byId("rows"),
+    rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row))),
+  );
   byId("table").hidden = !rows.length;
   byId("none").hidden = rows.length > 0;
   byId("none").textContent = isSearched ? "No held locks match this search." : "No locks are held.";
@@ -51,10 +54,14 @@ function pastLinks({ prefix, owner }, latest, rows) {
   return lines.map((line) => h("li", {}, line));
 }
 
-const queue = (row) => row.waitersCount > 0 && h("span", { class: "badge waits" }, `${count(row.waitersCount)} waiting`);
+const queue = (row) =>
+  row.waitersCount > 0 && h("span", { class: "badge waits" }, `${count(row.waitersCount)} waiting`);
 
 const heldFor = (holder) =>
-  cell("Held for", holder && h("span", { title: moment(holder.acquiredMs) }, duration(clock() - Number(holder.acquiredMs))));
+  cell(
+    "Held for",
+    holder && h("span", { title: moment(holder.acquiredMs) }, duration(clock() - Number(holder.acquiredMs))),
+  );
 
 function mode({ holder, size, slotsHeld }) {
   if (!holder) return null;

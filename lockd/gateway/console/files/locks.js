@@ -42,7 +42,13 @@ function where({ totalLocks, wanted }) {
   return [
     h("span", {}, plural(totalLocks, "lock matches", "locks match")),
     parts.length > 0 && h("span", {}, joined([top, ...above], " › ")),
-    wanted.session && h("span", {}, `Only session ${wanted.session} `, button("Show all", () => change("session", ""), "quiet")),
+    wanted.session &&
+      h(
+        "span",
+        {},
+        `Only session ${wanted.session} `,
+        button("Show all", () => change("session", ""), "quiet"),
+      ),
   ];
 }
 

@@ -21,7 +21,8 @@ const PAST_EVERY_MS = 60_000;
 
 const wanted = searchForm(byId("search"), () => reloadPresent());
 
-const loadPresent = () => Promise.all([loadLocks(wanted(), ROWS), findLocks({ awaited: true, sort: "waiters" }, LINES)]);
+const loadPresent = () =>
+  Promise.all([loadLocks(wanted(), ROWS), findLocks({ awaited: true, sort: "waiters" }, LINES)]);
 
 function showPresent([locks, awaited]) {
   showLocks(locks);
@@ -40,9 +41,16 @@ const line = (key, title, detail, figure) => h("li", { key }, h("div", {}, title
 
 function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) {
   const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
-  const by = holder ? [isFreeze(holder) ? "frozen by " : "held by ", said(holder.owner || "someone"), others] : "not held";
+  const by = holder
+    ? [isFreeze(holder) ? "frozen by " : "held by ", said(holder.owner || "someone"), others]
+    : "not held";
   const longest = ` · longest wait ${duration(clock() - Number(awaitedSinceMs))}`;
-  return line(name, lockLink(name), [by, longest], h("span", { class: "badge waits" }, `${count(waitersCount)} waiting`));
+  return line(
+    name,
+    lockLink(name),
+    [by, longest],
+    h("span", { class: "badge waits" }, `${count(waitersCount)} waiting`),
+  );
 }
 
 // -- the past
@@ -78,7 +86,11 @@ function showPast({ report, problem }) {
 
 function delayLine({ owner, causedWaitMs, worst }) {
   const link = h("a", { href: timelineOf(worst) }, said(owner || "an unnamed owner"));
-  const held = ["held ", said(worst.name), ` for ${preciseDuration(worst.durationMs)} on ${briefMoment(worst.beganUnixMs)}`];
+  const held = [
+    "held ",
+    said(worst.name),
+    ` for ${preciseDuration(worst.durationMs)} on ${briefMoment(worst.beganUnixMs)}`,
+  ];
   return line(owner, link, held, h("strong", { class: "figure" }, preciseDuration(causedWaitMs)));
 }
 

@@ -18,7 +18,8 @@ const RECENT = new Map([
 ]);
 
 /** Formats a Unix time for a datetime-local input. */
-const inputValue = (unixMs) => new Date(unixMs - new Date(unixMs).getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
+const inputValue = (unixMs) =>
+  new Date(unixMs - new Date(unixMs).getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
 
 const LATEST_MS = Date.UTC(9999, 0);
 

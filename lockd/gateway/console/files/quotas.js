@@ -13,7 +13,13 @@ const EVERY_MS = 5000;
 const ROWS = 50;
 
 function usage(used, most, isNearlyFull = false) {
-  const [text, kind] = !most ? ["blocked", "bad"] : used >= most ? ["used up", "bad"] : isNearlyFull ? ["nearly used up", "waits"] : [];
+  const [text, kind] = !most
+    ? ["blocked", "bad"]
+    : used >= most
+      ? ["used up", "bad"]
+      : isNearlyFull
+        ? ["nearly used up", "waits"]
+        : [];
   const badge = text && [" ", h("span", { class: `badge ${kind}` }, text)];
   return [`${count(used)} of ${count(most)}`, badge, gauge(most ? used / most : 1, kind)];
 }
@@ -34,7 +40,12 @@ function quotaRow(quota) {
   const nearlyFull = node.quotas.find((each) => isSame(each, quota));
   const subject = prefix ? h("a", { href: pageUrl("locks", { prefix }), class: "name" }, said(prefix)) : said(identity);
   const limits = Object.entries(LIMITS).map(([name, label]) =>
-    cell(label, quota[name] ? usage(quota[name].used, quota[name].most, nearlyFull?.[name]) : h("span", { class: "faint" }, "no limit")),
+    cell(
+      label,
+      quota[name]
+        ? usage(quota[name].used, quota[name].most, nearlyFull?.[name])
+        : h("span", { class: "faint" }, "no limit"),
+    ),
   );
   const actions = [button("Change…", () => edit(quota)), button("Remove…", () => remove(quota), "danger")];
   return h(
@@ -48,7 +59,10 @@ function quotaRow(quota) {
 
 /** Opens the dialog that changes a quota, or that adds one if `quota` is null. */
 function edit(quota) {
-  const kinds = [h("option", { value: "prefix" }, "names that begin with a prefix"), h("option", { value: "identity" }, "one identity")];
+  const kinds = [
+    h("option", { value: "prefix" }, "names that begin with a prefix"),
+    h("option", { value: "identity" }, "one identity"),
+  ];
   const subject = [
     field("Applies to", h("select", { name: "kind" }, kinds)),
     field("Prefix or identity", h("input", { name: "subject", required: true, maxlength: 512, spellcheck: "false" })),
@@ -56,7 +70,11 @@ function edit(quota) {
   const limits = Object.entries(LIMITS)
     .filter(([name]) => name !== "sessions" || !quota?.prefix)
     .map(([name, label]) =>
-      field(label, h("input", { name, type: "number", min: 0, value: quota?.[name]?.most }), name === "sessions" && "Only for an identity."),
+      field(
+        label,
+        h("input", { name, type: "number", min: 0, value: quota?.[name]?.most }),
+        name === "sessions" && "Only for an identity.",
+      ),
     );
   const hint = h("p", {}, "A limit that you leave empty stays as it is. A limit of 0 blocks all new requests.");
   const title = quota ? ["Change the quota of ", said(quota.prefix || quota.identity)] : "Add a quota";
@@ -86,9 +104,14 @@ const pages = pager(() => reloadSizes());
 /** Loads a page of sizes. A user who is restricted to prefixes has to list each of them, so the pages are merged. */
 async function loadSizes() {
   const query = (prefix) => ({ prefix, after: pages.cursor(), limit: ROWS });
-  const found = await Promise.all((isBound() ? node.prefixes : [""]).map((each) => ask("GET", "sizes", { query: query(each) })));
+  const found = await Promise.all(
+    (isBound() ? node.prefixes : [""]).map((each) => ask("GET", "sizes", { query: query(each) })),
+  );
   const byName = new Map(found.flatMap((page) => page.sizes).map((size) => [size.name, size]));
-  const sizes = [...byName.keys()].sort().slice(0, ROWS).map((name) => byName.get(name));
+  const sizes = [...byName.keys()]
+    .sort()
+    .slice(0, ROWS)
+    .map((name) => byName.get(name));
   const hasMore = byName.size > ROWS || found.some((page) => page.next);
   return { sizes, next: hasMore ? sizes.at(-1).name : "" };
 }
@@ -108,7 +131,16 @@ function sizeRow({ name, size, held, waiters }) {
     h("th", { scope: "row" }, lockLink(name)),
     cell("Slots held", `${count(held)} of ${count(size)}`, gauge(held / size)),
     cell("Queue", waiters > 0 && h("span", { class: "badge waits" }, `${count(waiters)} waiting`)),
-    h("td", {}, may("ADMIN") && h("div", { class: "actions" }, button("Resize…", () => setSize(name, size, reloadSizes)))),
+    h(
+      "td",
+      {},
+      may("ADMIN") &&
+        h(
+          "div",
+          { class: "actions" },
+          button("Resize…", () => setSize(name, size, reloadSizes)),
+        ),
+    ),
   );
 }
 

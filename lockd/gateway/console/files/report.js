@@ -36,8 +36,12 @@ function show(report) {
   put(byId("totals"), tiles(totals));
   byId("none").hidden = ["waits", "expiries", "breaks"].some((name) => Number(totals[name]));
   const most = (rows, field) => Number(rows[0]?.[field]);
-  table("holders", report.holders, totals.blockingOwners, (row) => holderRow(row, most(report.holders, "causedWaitMs")));
-  table("names", report.names, totals.contendedNames, (row) => contentionRow(row, most(report.names, "waitedMs"), nameLink));
+  table("holders", report.holders, totals.blockingOwners, (row) =>
+    holderRow(row, most(report.holders, "causedWaitMs")),
+  );
+  table("names", report.names, totals.contendedNames, (row) =>
+    contentionRow(row, most(report.names, "waitedMs"), nameLink),
+  );
   table("patterns", report.patterns, null, (row) => contentionRow(row, most(report.patterns, "waitedMs"), patternLink));
   for (const part of ["timeouts", "expiries", "breaks"]) table(part, report[part], totals[part], spanRow);
   const unknown = Number(totals.unattributedMs);
@@ -47,9 +51,12 @@ function show(report) {
 }
 
 function tiles(totals) {
-  const tile = (label, value, kind) => h("div", { class: `card ${kind ?? ""}` }, h("dt", {}, label), h("dd", {}, value));
+  const tile = (label, value, kind) =>
+    h("div", { class: `card ${kind ?? ""}` }, h("dt", {}, label), h("dd", {}, value));
   const failures = (label, many) =>
-    Number(many) ? tile(label, h("a", { href: `#${label.toLowerCase()}-part` }, count(many)), "failed") : tile(label, "0");
+    Number(many)
+      ? tile(label, h("a", { href: `#${label.toLowerCase()}-part` }, count(many)), "failed")
+      : tile(label, "0");
   return [
     tile("Time waited", preciseDuration(totals.waitedMs), Number(totals.waitedMs) ? "waited" : ""),
     tile("Waits", count(totals.waits)),
@@ -86,9 +93,19 @@ function holderRow({ owner, causedWaitMs, holds, worst }, most) {
   return h(
     "tr",
     { key: owner },
-    h("th", { scope: "row" }, ownerLink(owner, period.fields()), holds > 1 && h("small", {}, `in ${count(holds)} holds`)),
+    h(
+      "th",
+      { scope: "row" },
+      ownerLink(owner, period.fields()),
+      holds > 1 && h("small", {}, `in ${count(holds)} holds`),
+    ),
     ranked("Others waited", causedWaitMs, most),
-    cell("Worst hold", lockLink(worst.name), worst.tree && " (tree)", worst.reason && h("small", {}, said(worst.reason))),
+    cell(
+      "Worst hold",
+      lockLink(worst.name),
+      worst.tree && " (tree)",
+      worst.reason && h("small", {}, said(worst.reason)),
+    ),
     cell("Held for", preciseDuration(worst.durationMs), worst.endedUnixMs === "0" && " so far"),
     cell("From", began(worst)),
   );
@@ -120,7 +137,10 @@ function contentionRow(row, most, link) {
 }
 
 function spanRow(span) {
-  const why = span.end === "EVENT_BROKEN" ? [said(span.by || "someone"), span.why && [": ", said(span.why)]] : span.reason && said(span.reason);
+  const why =
+    span.end === "EVENT_BROKEN"
+      ? [said(span.by || "someone"), span.why && [": ", said(span.why)]]
+      : span.reason && said(span.reason);
   return h(
     "tr",
     {},

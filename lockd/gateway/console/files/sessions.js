@@ -28,7 +28,9 @@ function show({ sessions, next, clockMs }) {
 function line(session, readAtMs) {
   const left = Number(readAtMs) + Number(session.leaseRemainingMs) - clock();
   const locks = (many, one, more, awaited) =>
-    many ? h("a", { href: pageUrl("locks", { session: session.sessionId, awaited }) }, plural(many, one, more)) : "none";
+    many
+      ? h("a", { href: pageUrl("locks", { session: session.sessionId, awaited }) }, plural(many, one, more))
+      : "none";
   return h(
     "tr",
     { key: session.sessionId },
@@ -37,7 +39,16 @@ function line(session, readAtMs) {
     cell("Holds", locks(session.holds, "lock", "locks")),
     cell("Waiting", locks(session.waiters, "request", "requests", "on")),
     cell("Expires in", duration(left)),
-    h("td", {}, may("LOCK") && h("div", { class: "actions" }, button("Close…", () => close(session), "danger"))),
+    h(
+      "td",
+      {},
+      may("LOCK") &&
+        h(
+          "div",
+          { class: "actions" },
+          button("Close…", () => close(session), "danger"),
+        ),
+    ),
   );
 }
 

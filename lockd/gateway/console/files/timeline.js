@@ -79,7 +79,11 @@ function show({ coverage, rows, totalRows, mergedSpans, byOwner }) {
   const what = byOwner ? plural(totalRows, "owner", "owners") : plural(totalRows, "lock", "locks");
   const merged = Number(mergedSpans) ? ` ${count(mergedSpans)} holds and waits are merged; zoom in to see them.` : "";
   byId("count").textContent = `${what}, longest total wait first.${merged}`;
-  put(byId("only"), wanted().name && h("span", { class: "chip" }, "Only ", said(wanted().name), " ", button("Show all locks", showAll, "quiet")));
+  put(
+    byId("only"),
+    wanted().name &&
+      h("span", { class: "chip" }, "Only ", said(wanted().name), " ", button("Show all locks", showAll, "quiet")),
+  );
   showPages(Math.ceil(totalRows / ROWS));
   restoreSelection();
 }

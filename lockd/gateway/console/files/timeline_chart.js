@@ -106,7 +106,11 @@ export function timelineChart(root, rowLink) {
       for (const bar of group) addElement(Object.assign(bar, { row: index }), top + bar.lane * height, height);
       top += lanes * height;
     }
-    const track = h("div", { class: "track" }, bars.map((bar) => bar.element));
+    const track = h(
+      "div",
+      { class: "track" },
+      bars.map((bar) => bar.element),
+    );
     track.style.minHeight = `${top + PADDING_PX}px`;
     const waited = Number(row.waits) > 0 && h("b", {}, `waited ${preciseDuration(row.waitedMs)}`);
     const name = said(row.label || "an unnamed owner", { title: row.label });
@@ -117,7 +121,13 @@ export function timelineChart(root, rowLink) {
 
   function addElement(bar, top, height) {
     const kinds = ["bar", bar.isWait ? "wait" : "hold", !bar.span && "merged", bar.hasFailed && "failed"];
-    const props = { type: "button", class: kinds.filter(Boolean).join(" "), tabindex: -1, title: bar.label, "aria-label": bar.label };
+    const props = {
+      type: "button",
+      class: kinds.filter(Boolean).join(" "),
+      tabindex: -1,
+      title: bar.label,
+      "aria-label": bar.label,
+    };
     bar.element = h("button", props, bar.span && height === LANE_PX && said(bar.text));
     bar.element.style.top = `${top}px`;
     bar.element.style.height = `${height - 2}px`;
@@ -132,7 +142,11 @@ export function timelineChart(root, rowLink) {
       element.style.left = `${percent(time)}%`;
       return element;
     };
-    axis.replaceChildren(...marks.filter(({ time }) => ((100 - percent(time)) * width) / 100 > TEXT_MIN_PX).map(({ time, text }) => at(h("span", {}, text), time)));
+    axis.replaceChildren(
+      ...marks
+        .filter(({ time }) => ((100 - percent(time)) * width) / 100 > TEXT_MIN_PX)
+        .map(({ time, text }) => at(h("span", {}, text), time)),
+    );
     const gap = h("div", { class: "gap" });
     place(gap, view.from, incompleteUntil);
     grid.replaceChildren(gap, ...marks.map(({ time }) => at(h("i"), time)));
@@ -166,15 +180,25 @@ export function timelineChart(root, rowLink) {
   function draw(found, period, coverage) {
     const [before, hadFocus] = [current, root.contains(document.activeElement)];
     rows = found.map((row) =>
-      [...row.spans.map((span) => spanBar(span, row.isOwner)), ...row.merged.map(mergedBar)].sort((one, other) => one.from - other.from),
+      [...row.spans.map((span) => spanBar(span, row.isOwner)), ...row.merged.map(mergedBar)].sort(
+        (one, other) => one.from - other.from,
+      ),
     );
     incompleteUntil = coverage.complete ? 0 : Number(coverage.completeSinceUnixMs) || period.until;
     list.replaceChildren(...found.map((row, index) => rowElement(row, rows[index], index)));
     move(period);
     mark();
     const same = before?.key && rows.flat().find((bar) => bar.key === before.key);
-    const longestWait = rows.find((bars) => bars.some((bar) => bar.isWait))?.filter((bar) => bar.isWait).sort((one, other) => other.until - other.from - (one.until - one.from))[0];
-    makeCurrent(same || (hadFocus && before && nearest(Math.min(before.row, rows.length - 1), middle(before))) || longestWait || rows[0]?.[0]);
+    const longestWait = rows
+      .find((bars) => bars.some((bar) => bar.isWait))
+      ?.filter((bar) => bar.isWait)
+      .sort((one, other) => other.until - other.from - (one.until - one.from))[0];
+    makeCurrent(
+      same ||
+        (hadFocus && before && nearest(Math.min(before.row, rows.length - 1), middle(before))) ||
+        longestWait ||
+        rows[0]?.[0],
+    );
     if (hadFocus) (current?.element ?? root).focus({ preventScroll: true });
   }
 
@@ -192,7 +216,8 @@ export function timelineChart(root, rowLink) {
     barAt: (element) => barOf.get(element.closest(".bar")),
     find: (span) => rows.flat().find((bar) => bar.key === keyOf(span)) ?? null,
     /** Returns the bar that is `steps` further along in the same row, or the last one in that direction. */
-    along: (bar, steps) => rows[bar.row][Math.max(0, Math.min(rows[bar.row].length - 1, rows[bar.row].indexOf(bar) + steps))],
+    along: (bar, steps) =>
+      rows[bar.row][Math.max(0, Math.min(rows[bar.row].length - 1, rows[bar.row].indexOf(bar) + steps))],
     /** Returns the closest bar in the row that is `steps` further down. */
     across: (bar, steps) => nearest(bar.row + steps, middle(bar)),
     reveal: (bar) => bar.element.scrollIntoView({ block: "nearest" }),

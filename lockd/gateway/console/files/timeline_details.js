@@ -23,7 +23,9 @@ export function detailsPanel({ closed, zoom, blamed }) {
 
   function describe(span) {
     const { from, until } = extent(span);
-    const what = isWait(span) ? [` waited ${preciseDuration(span.durationMs)} for `, lockLink(span.name)] : [" held ", lockLink(span.name), ` for ${preciseDuration(span.durationMs)}`];
+    const what = isWait(span)
+      ? [` waited ${preciseDuration(span.durationMs)} for `, lockLink(span.name)]
+      : [" held ", lockLink(span.name), ` for ${preciseDuration(span.durationMs)}`];
     put(byId("details-title"), who(span), what);
     const others = span.otherNames > 0 && `, with ${plural(span.otherNames, "other lock", "other locks")}`;
     const list = facts([
@@ -35,7 +37,16 @@ export function detailsPanel({ closed, zoom, blamed }) {
       ["Fencing token", span.token !== "0" && span.token],
     ]);
     const context = h("a", { href: timelineOf(span) }, "Everyone who used this lock then");
-    put(byId("details-facts"), h("dl", {}, list), h("p", { class: "buttons" }, button("Zoom to this", () => zoom({ from, until })), context));
+    put(
+      byId("details-facts"),
+      h("dl", {}, list),
+      h(
+        "p",
+        { class: "buttons" },
+        button("Zoom to this", () => zoom({ from, until })),
+        context,
+      ),
+    );
   }
 
   /** Shows a span. For a wait, its `kind`, `name`, `owner` and `beganMs` are enough. */
@@ -49,7 +60,11 @@ export function detailsPanel({ closed, zoom, blamed }) {
     if (!isWait(span)) return;
     put(byId("blockers"), hint("Looking it up…"));
     try {
-      const found = await scan("blockers", { name: span.name, owner: span.owner, beganMs: span.beganMs, limit }, signal);
+      const found = await scan(
+        "blockers",
+        { name: span.name, owner: span.owner, beganMs: span.beganMs, limit },
+        signal,
+      );
       if (signal.aborted) return;
       if (!found.wait) return put(byId("blockers"), hint("This wait is no longer in the history."));
       describe(found.wait);
@@ -57,7 +72,14 @@ export function detailsPanel({ closed, zoom, blamed }) {
       put(byId("blockers"), blockers(found, limit < ROWS_MAX && (() => show(found.wait, ROWS_MAX))));
     } catch (problem) {
       if (!(problem instanceof Problem)) throw problem;
-      if (!signal.aborted) put(byId("blockers"), hint(`${problem.message}. `, button("Retry", () => show(span, limit), "quiet")));
+      if (!signal.aborted)
+        put(
+          byId("blockers"),
+          hint(
+            `${problem.message}. `,
+            button("Retry", () => show(span, limit), "quiet"),
+          ),
+        );
     }
   }
 
@@ -75,24 +97,53 @@ export function detailsPanel({ closed, zoom, blamed }) {
 
 function blockers({ wait, holders, totalHolders, ahead, totalAhead, unattributedMs, coverage }, showMore) {
   const isCut = totalHolders > holders.length || totalAhead > ahead.length;
-  const more = showMore ? button("Show more", showMore, "quiet") : h("a", { href: timelineOf(wait) }, "See them all on the timeline");
+  const more = showMore
+    ? button("Show more", showMore, "quiet")
+    : h("a", { href: timelineOf(wait) }, "See them all on the timeline");
   const queue = ahead.map((each, index) => [index ? ", " : ": ", h("a", { href: timelineOf(each) }, who(each))]);
   const unknown = Number(unattributedMs);
   return [
-    holders.length > 0 && h("ol", { class: "lines" }, holders.map((each) => blocker(each, wait))),
-    ahead.length > 0 && hint(`${plural(totalAhead, "request was", "requests were")} ahead in the queue`, queue, totalAhead > ahead.length ? ", …" : "."),
+    holders.length > 0 &&
+      h(
+        "ol",
+        { class: "lines" },
+        holders.map((each) => blocker(each, wait)),
+      ),
+    ahead.length > 0 &&
+      hint(
+        `${plural(totalAhead, "request was", "requests were")} ahead in the queue`,
+        queue,
+        totalAhead > ahead.length ? ", …" : ".",
+      ),
     isCut && hint(totalHolders > holders.length && `${count(totalHolders)} holds were in the way. `, more),
-    (unknown > 0 || !holders.length) && hint(`For ${preciseDuration(unknown)} no holder is known, for example during a lock delay.`),
+    (unknown > 0 || !holders.length) &&
+      hint(`For ${preciseDuration(unknown)} no holder is known, for example during a lock delay.`),
     !coverage.complete && hint(`The history of this wait is incomplete. ${gapsIn(coverage)}`),
   ];
 }
 
 function blocker(hold, wait) {
-  const held = ["held ", said(hold.name), hold.tree && " (tree)", ` for ${preciseDuration(hold.durationMs)} from ${briefMoment(hold.beganUnixMs)}`];
+  const held = [
+    "held ",
+    said(hold.name),
+    hold.tree && " (tree)",
+    ` for ${preciseDuration(hold.durationMs)} from ${briefMoment(hold.beganUnixMs)}`,
+  ];
   return h(
     "li",
     {},
-    h("div", {}, h("a", { href: timelineOf(hold) }, who(hold)), h("small", {}, held), hold.reason && h("small", {}, said(hold.reason))),
-    h("span", { class: "figure" }, h("b", {}, preciseDuration(hold.causedWaitMs)), gauge(hold.causedWaitMs / wait.durationMs, "waits")),
+    h(
+      "div",
+      {},
+      h("a", { href: timelineOf(hold) }, who(hold)),
+      h("small", {}, held),
+      hold.reason && h("small", {}, said(hold.reason)),
+    ),
+    h(
+      "span",
+      { class: "figure" },
+      h("b", {}, preciseDuration(hold.causedWaitMs)),
+      gauge(hold.causedWaitMs / wait.durationMs, "waits"),
+    ),
   );
 }

@@ -16,7 +16,8 @@ export function timelineInput(chart, { view, moveTo, select, close }) {
   }
 
   const pan = (ms, start = view()) => moveTo({ from: start.from + ms, until: start.until + ms });
-  const offsetOf = (event) => Math.max(0, Math.min(chart.width(), event.clientX - chart.axis.getBoundingClientRect().left));
+  const offsetOf = (event) =>
+    Math.max(0, Math.min(chart.width(), event.clientX - chart.axis.getBoundingClientRect().left));
   const timeAt = (offset) => view().from + (offset / chart.width()) * length();
 
   const buttons = {

@@ -1,9 +1,9 @@
 // The event service's front page: a list of jobs, newest first, and a form for submitting an event.
 
 import { Problem, ask } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
-import { dialog, field, live, may, node, tell } from "./frame.js";
-import { ago, badge, counts, paged, waitsFor } from "./work.js";
+import { byId, cell, h, said } from "./dom.js";
+import { dialog, field, tell } from "./frame.js";
+import { ago, badge, jobList, took, waitsFor } from "./work.js";
 
 const ROWS = 50;
 
@@ -16,28 +16,19 @@ async function load({ process, genome, state }, after) {
 }
 
 function line(job) {
-  const waits = job.waitsFor.length ? [" for ", waitsFor(job.waitsFor)] : "";
   return h(
     "tr",
     { key: page(job) },
     h("th", { scope: "row" }, h("a", { href: page(job) }, said(`${job.process} ${job.id}`))),
-    h("td", { "data-label": "State" }, badge(job.state), waits),
-    h("td", { "data-label": "Event" }, said([job.event?.type, job.event?.genome].filter(Boolean).join(" "))),
-    h("td", { "data-label": "Last message" }, said(job.waitsFor.length ? "" : job.message)),
-    h("td", { "data-label": "Submitted" }, Number(job.createdMs) ? ago(job.createdMs) : "by another program"),
+    cell("State", badge(job.state)),
+    cell("Event", said([job.event?.type, job.event?.genome].filter(Boolean).join(" "))),
+    cell("Last message", waitsFor(job) ?? said(job.message)),
+    cell("Submitted", Number(job.createdMs) ? ago(job.createdMs) : "by another program"),
+    cell("Duration", took(job, job.completedMs)),
   );
 }
 
-const [loadPage, showPage, begin] = paged(load, line, "No events have been submitted yet.");
-
-function show(found) {
-  put(byId("summary"), counts(node.jobs));
-  byId("submit").hidden = !may("LOCK");
-  showPage(found, put);
-}
-
-const refresh = live(loadPage, show);
-begin(refresh);
+const refresh = jobList(load, line, "No events have been submitted yet.");
 
 /** Parses the JSON that the user entered for an event's fields other than type and genome. */
 function rest(text) {
@@ -52,20 +43,38 @@ function rest(text) {
 
 byId("submit").onclick = async () => {
   const { types } = await ask("GET", "types");
-  const option = ({ type, processes }) => h("option", { value: type }, `${type} (${processes.join(", ") || "no processes"})`);
+  const option = ({ type, processes }) =>
+    h("option", { value: type }, `${type} (${processes.join(", ") || "no processes"})`);
   const fields = [
-    field("Event type", h("select", { name: "type", required: true }, types.map(option)), "The processes that each type starts are in parentheses."),
+    field(
+      "Event type",
+      h("select", { name: "type", required: true }, types.map(option)),
+      "The processes that each type starts are in parentheses.",
+    ),
     field("Genome", h("input", { name: "genome", required: true, spellcheck: "false", autocomplete: "off" })),
-    field("Additional fields", h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }), "Optional. A JSON object."),
+    field(
+      "Additional fields",
+      h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }),
+      "Optional. A JSON object.",
+    ),
     field(
       "If a process is already running for this genome",
-      h("select", { name: "ifRunning" }, h("option", { value: "WAIT" }, "wait"), h("option", { value: "REFUSE" }, "refuse the event")),
+      h(
+        "select",
+        { name: "ifRunning" },
+        h("option", { value: "WAIT" }, "wait"),
+        h("option", { value: "REFUSE" }, "refuse the event"),
+      ),
     ),
   ];
   dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }) => {
     const body = { event: { ...rest(more), type, genome }, ifRunning };
     const { jobs } = await ask("POST", "jobs", { body, timeoutMs: 60_000 });
-    tell(jobs.length ? `Submitted: ${jobs.map((job) => `${job.process} ${job.id}`).join(", ")}.` : "No process is configured for this event type.");
+    tell(
+      jobs.length
+        ? `Submitted: ${jobs.map((job) => `${job.process} ${job.id}`).join(", ")}.`
+        : "No process is configured for this event type.",
+    );
     refresh();
   });
 };

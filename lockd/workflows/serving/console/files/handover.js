@@ -1,19 +1,22 @@
-// The page of one handover: its state, the lock owners that it is waiting for, and its reports.
+// The page of one handover: its state, the locks that it is waiting for, its steps and its reports.
 
 import { ask } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
-import { dialog, live, may, tell } from "./frame.js";
+import { byId, facts, h, put, said } from "./dom.js";
+import { live, may } from "./frame.js";
 import { wallMoment } from "./times.js";
-import { ago, badge, facts, hasEnded, progress, waitsFor } from "./work.js";
+import { action, ago, badge, hasEnded, progress, showSteps, took, waitsFor } from "./work.js";
 
 const token = new URLSearchParams(location.search).get("token") ?? "";
 
-const load = () => ask("GET", `handovers/${encodeURIComponent(token)}`);
+const path = `handovers/${encodeURIComponent(token)}`;
+
+const load = () => ask("GET", path);
 
 function show({ handover, reports }) {
   put(byId("name"), said(handover.database));
   put(byId("answer"), answer(handover));
-  put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, button(handover)));
+  put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(handover)));
+  showSteps(handover, handover.endedMs);
   put(
     byId("facts"),
     facts([
@@ -25,6 +28,7 @@ function show({ handover, reports }) {
       ["Submitted", ago(handover.createdMs)],
       ["Submitted by", handover.submittedBy && said(handover.submittedBy)],
       ["Ended", handover.endedMs !== "0" && ago(handover.endedMs)],
+      ["Duration", took(handover, handover.endedMs)],
       ["Handover ID", said(handover.token)],
     ]),
   );
@@ -35,8 +39,11 @@ function show({ handover, reports }) {
 function answer(handover) {
   const { state, step } = handover;
   const where = !hasEnded(state) && step ? [" Step: ", said(step), "."] : "";
-  const waits = handover.waitsFor.length ? [" Waiting for ", waitsFor(handover.waitsFor), "."] : "";
-  return [h("p", {}, badge(state), where, waits), progress(handover), h("p", {}, said(handover.message))];
+  return [
+    h("p", {}, badge(state), where),
+    progress(handover),
+    h("p", {}, waitsFor(handover) ?? said(handover.message)),
+  ];
 }
 
 function report({ id, level, message, timeMs }) {
@@ -45,23 +52,24 @@ function report({ id, level, message, timeMs }) {
     "tr",
     { key: id },
     h("th", { scope: "row" }, wallMoment(timeMs)),
-    h("td", { "data-label": "" }, kind && h("span", { class: `badge ${kind}` }, level.toLowerCase()), " ", said(message)),
+    h("td", {}, kind && h("span", { class: `badge ${kind}` }, level.toLowerCase()), " ", said(message)),
   );
 }
 
-const button = (handover) =>
-  h("button", { type: "button", class: "danger", onclick: () => remove(handover) }, "Delete…");
+const STOPPED = "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
 
-function remove(handover) {
-  const what = hasEnded(handover.state)
-    ? "Its reports will be deleted too. No database will be changed."
-    : "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
-  const act = async () => {
-    await ask("DELETE", `handovers/${encodeURIComponent(token)}`);
-    tell(["The handover of ", said(handover.database), " was deleted."]);
-    refresh();
-  };
-  dialog(["Delete the handover of ", said(handover.database), "?"], h("p", {}, what), "Delete", act, "danger");
+function buttons({ state, database, endedMs }) {
+  const subject = { path, name: () => said(database), done: refresh };
+  const canRetry = ["FAILED", "CANCELLED"].includes(state) && endedMs !== "0";
+  return [
+    canRetry && action("Retry", subject, "It resumes at the step that did not finish."),
+    !hasEnded(state) && action("Cancel", subject, `${STOPPED} You can retry it later.`),
+    action(
+      "Delete",
+      subject,
+      hasEnded(state) ? "Its reports will be deleted too. No database will be changed." : STOPPED,
+    ),
+  ];
 }
 
 const refresh = live(load, show, 1000);

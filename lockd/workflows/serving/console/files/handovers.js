@@ -1,9 +1,9 @@
 // The handover service's front page: a list of handovers, newest first, and a form for submitting one.
 
 import { ask } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
-import { dialog, field, live, may, node, tell } from "./frame.js";
-import { ago, badge, counts, paged, waitsFor } from "./work.js";
+import { byId, cell, h, said } from "./dom.js";
+import { dialog, field, tell } from "./frame.js";
+import { ago, badge, currentStep, jobList, took, waitsFor } from "./work.js";
 
 const ROWS = 50;
 const MAIL = "lockd.mail";
@@ -17,28 +17,24 @@ async function load({ contact, release, state }, after) {
 }
 
 function line(handover) {
-  const waits = handover.waitsFor.length ? [" for ", waitsFor(handover.waitsFor)] : "";
   return h(
     "tr",
     { key: handover.token },
     h("th", { scope: "row" }, h("a", { href: page(handover.token) }, said(handover.database))),
-    h("td", { "data-label": "State" }, badge(handover.state), waits),
-    h("td", { "data-label": "Last message" }, said(handover.message)),
-    h("td", { "data-label": "Contact" }, said(handover.contact)),
-    h("td", { "data-label": "Submitted" }, ago(handover.createdMs)),
+    cell("State", badge(handover.state), stepOf(handover)),
+    cell("Last message", waitsFor(handover) ?? said(handover.message)),
+    cell("Contact", said(handover.contact)),
+    cell("Submitted", ago(handover.createdMs)),
+    cell("Duration", took(handover, handover.endedMs)),
   );
 }
 
-const [loadPage, showPage, begin] = paged(load, line, "No handovers have been submitted yet.");
-
-function show(found) {
-  put(byId("summary"), counts(node.jobs));
-  byId("submit").hidden = !may("LOCK");
-  showPage(found, put);
+function stepOf(handover) {
+  const step = currentStep(handover);
+  return step && h("small", {}, `${step.name}, step ${handover.steps.indexOf(step) + 1} of ${handover.steps.length}`);
 }
 
-const refresh = live(loadPage, show);
-begin(refresh);
+const refresh = jobList(load, line, "No handovers have been submitted yet.");
 
 function withPassword(uri, password) {
   const at = uri.lastIndexOf("@");

@@ -16,7 +16,11 @@ export const whose = () => h("a", { href: "../apidocs" }, "API");
 /** Returns a warning if the service is up but cannot run jobs, or null if it is healthy. */
 export function uneasy({ trouble }) {
   if (!trouble) return null;
-  return [h("strong", { role: "alert" }, "Jobs are blocked."), " They will resume when this is resolved: ", said(trouble)];
+  return [
+    h("strong", { role: "alert" }, "Jobs are blocked."),
+    " They will resume when this is resolved: ",
+    said(trouble),
+  ];
 }
 
 /** A service has no health bar. Its problems are reported by uneasy(). */

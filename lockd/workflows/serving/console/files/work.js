@@ -1,7 +1,11 @@
-// The parts that the handover and event pages share: state badges, progress bars and paginated lists.
+// The parts that the handover and event pages share: state badges, steps, actions and paginated lists.
 
-import { byId, h, said } from "./dom.js";
-import { count, duration, wallMoment } from "./times.js";
+import { ask } from "./api.js";
+import { byId, cell, h, joined, put, said, svg } from "./dom.js";
+import { pager, searchForm } from "./forms.js";
+import { button, dialog, live, may, node, tell } from "./frame.js";
+import { pageUrl } from "./links.js";
+import { count, duration, preciseDuration, wallMoment } from "./times.js";
 
 const WORDS = {
   QUEUED: ["queued", ""],
@@ -24,21 +28,32 @@ export function badge(state) {
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
 /** Returns a summary of the number of jobs in each state, in the order of WORDS. */
-export function counts(jobs) {
+function counts(jobs) {
   const states = Object.keys(WORDS).filter((state) => Number(jobs?.[state]));
   return states.length
     ? states.map((state) => h("span", {}, `${count(jobs[state])} ${WORDS[state][0]}`))
     : h("span", {}, "No jobs");
 }
 
-/** Lists the lock owners that a job is waiting for. On the handover pages, other handovers become links. */
-export const waitsFor = (owners) =>
-  owners.map((owner, index) => {
-    const [kind, token] = [owner.slice(0, 9), owner.slice(9)];
-    const link = kind === "handover:" && byId("handover-page");
-    const who = link ? h("a", { href: `handover?${new URLSearchParams({ token })}` }, said(owner)) : said(owner);
-    return [index ? ", " : "", who];
-  });
+/** Returns a link to a lock's page in lockd's own console, or just the name if that console's address is unknown. */
+function lockLink(name) {
+  return node.lockdConsole
+    ? h("a", { href: node.lockdConsole + pageUrl("lock", { name }), class: "name" }, said(name))
+    : said(name);
+}
+
+/** Returns the owner of a lock. On the handover pages, another handover becomes a link. */
+function ownerLink(owner) {
+  const token = byId("handover-page") && /^handover:(.+)/s.exec(owner)?.[1];
+  return token ? h("a", { href: pageUrl("handover", { token }) }, said(owner)) : said(owner);
+}
+
+/** Returns the locks that a job is waiting for and who is in its way, or null if it is not waiting. */
+export function waitsFor({ waitsFor: owners, waitsForLocks: locks }) {
+  if (!owners.length && !locks.length) return null;
+  const blocked = locks.length > 0 && owners.length > 0 && ", blocked by ";
+  return ["Waiting for ", joined(locks.map(lockLink)), blocked, joined(owners.map(ownerLink))];
+}
 
 export function progress(job) {
   const { progressComplete: done, progressTotal: all } = job;
@@ -48,55 +63,90 @@ export function progress(job) {
 
 export const ago = (ms) => h("span", { title: wallMoment(ms) }, `${duration(Date.now() - Number(ms))} ago`);
 
-export const facts = (pairs) =>
-  pairs.filter(([, value]) => value).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]);
+/** Returns how long a job took, or has taken so far. The times are Unix times, or "0" if they are unknown. */
+export function took({ state, createdMs }, endedMs) {
+  if (!Number(createdMs) || (hasEnded(state) && !Number(endedMs))) return null;
+  return Number(endedMs) ? preciseDuration(Math.max(0, endedMs - createdMs)) : duration(Date.now() - createdMs);
+}
 
-/** Sets up a paginated list with a search form, and returns [load, show, begin].
- *
- *  The `load` argument receives the search fields and a page token, and returns the rows and the next page's token.
- *  Pass the first two results to live(), and pass the refresh function that live() returns to `begin`.
- */
-export function paged(load, line, nothing) {
-  const search = byId("search");
-  const pages = [""];
-  const wanted = () =>
-    Object.fromEntries(Object.entries(Object.fromEntries(new FormData(search))).filter(([, value]) => value));
-  for (const [name, value] of new URLSearchParams(location.search)) {
-    if (search.elements[name]) search.elements[name].value = value;
+/** Returns the step that a job is at or has stopped at. It is undefined before the first one and after the last. */
+export const currentStep = ({ steps }) => steps.find((step) => !step.done && Number(step.beganMs));
+
+/** Fills the table of a job's steps. Each has a bar that shows when it ran, relative to the others. */
+export function showSteps(job, endedMs) {
+  const end = (step) => Number(step.endedMs) || Number(endedMs) || Date.now();
+  const timed = job.steps.filter((step) => Number(step.beganMs));
+  const first = Math.min(...timed.map((step) => Number(step.beganMs)));
+  const percent = (ms) => `${(100 * Math.max(0, ms)) / Math.max(1, Math.max(...timed.map(end)) - first)}%`;
+  function line(step) {
+    const isCurrent = step === currentStep(job);
+    const state = step.done
+      ? h("span", { class: "badge good" }, "done")
+      : isCurrent
+        ? badge(job.state)
+        : h("span", { class: "faint" }, "not started");
+    const began = Number(step.beganMs);
+    const bar = svg("rect", {
+      x: began && percent(began - first),
+      width: began && percent(end(step) - began),
+      height: "100%",
+      rx: 3,
+    });
+    return h(
+      "tr",
+      { key: step.name },
+      h("th", { scope: "row" }, step.name),
+      cell("State", state),
+      cell("Duration", began > 0 && preciseDuration(Math.max(0, end(step) - began))),
+      h(
+        "td",
+        {},
+        began > 0 && svg("svg", { class: `gauge ${isCurrent ? WORDS[job.state][1] : ""}`, "aria-hidden": "true" }, bar),
+      ),
+    );
   }
+  byId("steps-part").hidden = !job.steps.length;
+  put(byId("steps"), job.steps.map(line));
+}
 
-  function shown({ rows, next }, put) {
+const ACTIONS = {
+  Retry: { suffix: "/retry", result: "is queued again", kind: "main" },
+  Cancel: { suffix: "/cancel", result: "is being cancelled", kind: "danger" },
+  Delete: { result: "was deleted", kind: "danger" },
+};
+
+/** Returns a button that retries, cancels or deletes the job at an API path, after a dialog that explains `effect`. */
+export function action(verb, { path, name, done }, effect) {
+  const { suffix, result, kind } = ACTIONS[verb];
+  async function act() {
+    await (suffix ? ask("POST", path + suffix, { body: {} }) : ask("DELETE", path));
+    tell([name(), ` ${result}.`]);
+    done();
+  }
+  // Every dialog has a Cancel button that closes it, so the one that cancels the job needs another text.
+  const confirm = verb === "Cancel" ? "Stop it" : verb;
+  return button(`${verb}…`, () => dialog([`${verb} `, name(), "?"], h("p", {}, effect), confirm, act, kind), kind);
+}
+
+/** Keeps a paginated list with a search form up to date, and returns a function that reloads it.
+ *
+ *  `load` receives the search fields and a page token, and returns the rows and the next page's token. `line` turns a
+ *  row into an element, and `nothing` is the text for an empty list.
+ */
+export function jobList(load, line, nothing) {
+  const pages = pager(() => reload());
+  const wanted = searchForm(byId("search"), pages.restart);
+
+  function show({ rows, next }) {
+    put(byId("summary"), counts(node.jobs));
+    byId("submit").hidden = !may("LOCK");
     put(byId("rows"), rows.map(line));
     byId("table").hidden = !rows.length;
     byId("none").hidden = rows.length > 0;
-    byId("none").textContent = Object.keys(wanted()).length ? "No results match this search." : nothing;
-    byId("pages").hidden = pages.length === 1 && !next;
-    byId("page").textContent = `Page ${count(pages.length)}`;
-    byId("first").disabled = byId("previous").disabled = pages.length === 1;
-    byId("next").disabled = !next;
-    byId("next").onclick = () => turn(() => pages.push(next));
+    byId("none").textContent = Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing;
+    pages.show(next);
   }
 
-  let refresh = () => {};
-  function turn(change) {
-    change();
-    refresh();
-  }
-  function searched() {
-    const fields = new URLSearchParams(wanted());
-    history.replaceState(null, "", fields.size ? `?${fields}` : location.pathname);
-    turn(() => pages.splice(1));
-  }
-  let typed = 0;
-  search.oninput = () => {
-    clearTimeout(typed);
-    typed = setTimeout(searched, 200);
-  };
-  search.onsubmit = (event) => {
-    event.preventDefault();
-    searched();
-  };
-  byId("previous").onclick = () => turn(() => pages.pop());
-  byId("first").onclick = () => turn(() => pages.splice(1));
-  return [() => load(wanted(), pages.at(-1)), shown, (again) => (refresh = again)];
+  const reload = live(() => load(wanted(), pages.cursor()), show);
+  return reload;
 }
