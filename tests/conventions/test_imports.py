@@ -11,7 +11,18 @@ import pytest
 
 from tests.conventions.sources import ROOT, place, python_files, tree
 
-MACHINE_MAY_IMPORT = {"__future__", "bisect", "collections", "dataclasses", "enum", "itertools", "msgspec", "typing"}
+MACHINE_MAY_IMPORT = {
+    "__future__",
+    "bisect",
+    "collections",
+    "dataclasses",
+    "enum",
+    "heapq",
+    "itertools",
+    "msgspec",
+    "operator",
+    "typing",
+}
 THIRD_PARTIES = {
     "click",
     "cryptography",
