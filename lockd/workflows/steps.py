@@ -70,6 +70,14 @@ class Run(Protocol):
         """
         ...
 
+    def take_slots(self, names: Collection[str], size: int) -> None:
+        """Takes one slot of each of these semaphores at once, and waits for them like lock(). unlock() releases them.
+
+        Each semaphore has `size` slots. To rule out deadlocks, take slots after all other locks, and release them
+        before taking another lock. Raises Stopped, or Failed if waiting would cause a deadlock.
+        """
+        ...
+
     def unlock(self, *names: str) -> None:
         """Releases locks. A group that was acquired together stays held until its last name is released.
 

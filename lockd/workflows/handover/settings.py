@@ -25,6 +25,7 @@ NAMES: Final[Mapping[str, str]] = {
     "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks",
     "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob (default: lockd copies)",
     "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once",
+    "copies_per_server": "how many copies may read from or write to one server or folder at once (default: no limit)",
     "copy_definer": "account on the target server, USER@HOST, that copied views, routines, triggers and events run as",
     "meta_uri": "metadata service, http://HOST:PORT/, or the database that stores the metadata",
     "event_uri": "event service, http://HOST:PORT/ (default: no events are sent)",
@@ -43,6 +44,7 @@ NAMES: Final[Mapping[str, str]] = {
 RETRY_WAIT_S = 60.0
 SERVICE_MAX_S = 72 * 3600.0
 COPY_JOB_USER = "ensprod"
+COPIES_PER_SERVER_MAX = 4096  # the size of lockd's largest semaphore
 
 LOCAL_METADATA_WARNING = (
     "meta_uri is not set, so metadata are stored in a local file; workers on several machines need a shared "
@@ -72,6 +74,8 @@ class Settings:
     datachecks_file: str = ""
     copies: str = ""
     copy_options: CopyOptions = field(default_factory=CopyOptions)
+    copies_per_server: int = 0
+    """The number of copies that may use one server or folder at once, or 0 for no limit."""
     metadata: str = ""
     events: str = ""
     dispatch: Mapping[str, Address] = field(default_factory=dict)
@@ -118,6 +122,7 @@ class Settings:
             datachecks_file="" if _is_url(checks) else _datachecks(checks),
             copies=_url(get_text(values, "copy_uri"), "copy_uri"),
             copy_options=_copy_options(values),
+            copies_per_server=get_int(values, "copies_per_server", 0, 0, COPIES_PER_SERVER_MAX),
             metadata=_url(metadata, "meta_uri") if _is_url(metadata) else "",
             metadata_store=_metadata_store("" if _is_url(metadata) else metadata, get_text(values, "jobs_uri"), folder),
             events=_url(get_text(values, "event_uri"), "event_uri"),

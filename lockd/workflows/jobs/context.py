@@ -69,6 +69,7 @@ class JobRun:
         self._ignored: set[Halt] = set()
         self._halted = threading.Condition()
         self._wanted: dict[str, bool] = {}  # the locks that the run is waiting for, each with whether it is shared
+        self._wants_slots = False  # whether those locks are semaphores
         self._owners: tuple[str, ...] = ()  # the owners that block those locks, as last stored with the job
         self._refreshing = threading.Lock()  # during a wait, another thread writes to the job too
         self._started = time.monotonic()
@@ -105,14 +106,20 @@ class JobRun:
         self.write({"progress_complete": complete, "progress_total": total})
 
     def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None:
-        names = dict.fromkeys(shared, True) | dict.fromkeys(exclusive, False)
+        self._acquire(dict.fromkeys(shared, True) | dict.fromkeys(exclusive, False))
+
+    def take_slots(self, names: Collection[str], size: int) -> None:
+        self._acquire(dict.fromkeys(names, False), slots=size)
+
+    def _acquire(self, names: dict[str, bool], slots: int = 0) -> None:
+        """Acquires the locks that the run does not hold yet. See JobLocks.acquire() for the arguments."""
         self.check()
         try:
             wanted = self._locks.keep(names)
             if not wanted:
                 return
-            if not self._locks.acquire(wanted, blocking=False):
-                self._wait_for(wanted)
+            if not self._locks.acquire(wanted, blocking=False, slots=slots):
+                self._wait_for(wanted, slots)
         except LocksLost as error:
             self.check()
             raise Stopped(str(error)) from error
@@ -244,9 +251,9 @@ class JobRun:
                     self._claim.write({"waits_for": list(owners)}, [self._wait_report(self._wanted, owners)])
                 self._owners = owners
 
-    def _wait_for(self, wanted: dict[str, bool]) -> None:
+    def _wait_for(self, wanted: dict[str, bool], slots: int) -> None:
         """Marks the job WAITING and blocks until it has the locks. Raises LocksLost, Deadlock or Stopped."""
-        self._owners = self._locks.blockers(wanted)
+        self._owners, self._wants_slots = self._locks.blockers(wanted), bool(slots)
         waits = {"state": State.WAITING, "waits_for": list(self._owners)}
         self._write_trace(
             Trace(self._trace.steps, tuple(sorted(wanted))), waits, [self._wait_report(wanted, self._owners)]
@@ -255,7 +262,7 @@ class JobRun:
             self._wanted = wanted
         try:
             self.check()
-            self._locks.acquire(wanted, blocking=True)
+            self._locks.acquire(wanted, blocking=True, slots=slots)
         finally:
             with self._refreshing, self._halted:
                 self._wanted = {}
@@ -263,4 +270,5 @@ class JobRun:
 
     def _wait_report(self, wanted: dict[str, bool], owners: Sequence[str]) -> NewReport:
         held = f", held by {', '.join(owners)}" if owners else ""
-        return self.new_report(f"Waiting for {', '.join(sorted(wanted))}{held}", Level.INFO)
+        what = "a slot of " if self._wants_slots else ""
+        return self.new_report(f"Waiting for {what}{', '.join(sorted(wanted))}{held}", Level.INFO)

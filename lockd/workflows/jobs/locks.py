@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import structlog
 
 from lockd.workflows.steps import TryAgain
-from lockd_client import LockdClient
+from lockd_client import LockdClient, Slots
 from lockd_client.errors import DeadlockError, LockdError, LockLost, NotOwned, SessionLost
 from lockd_client.locks import Lock, Session
 from lockd_client.values import Mode
@@ -94,12 +94,13 @@ class JobLocks:
         self.release([name for name, is_shared in missing.items() if not is_shared])
         return missing
 
-    def acquire(self, names: dict[str, bool], *, blocking: bool) -> bool:
+    def acquire(self, names: dict[str, bool], *, blocking: bool, slots: int = 0) -> bool:
         """Acquires all of the locks or none. `names` maps each name to whether it is shared.
 
-        Returns False if a lock is taken and `blocking` is false. Raises LocksLost or Deadlock.
+        If `slots` is not 0, the names are semaphores of that size, and one slot of each is taken. Returns False if a
+        lock is taken and `blocking` is false. Raises LocksLost or Deadlock.
         """
-        return self._acquire(self._lock(names), blocking=blocking)
+        return self._acquire(self._lock(names, slots), blocking=blocking)
 
     def release(self, names: Collection[str]) -> None:
         """Releases locks. A group that was acquired together stays held until its last name is released.
@@ -190,8 +191,8 @@ class JobLocks:
         except LockdError:
             return lock.owned
 
-    def _lock(self, names: dict[str, bool]) -> Lock:
-        wanted = sorted(names.items())
+    def _lock(self, names: dict[str, bool], slots: int = 0) -> Lock:
+        wanted = [Slots(name, slots=slots) if slots else (name, shared) for name, shared in sorted(names.items())]
         return self._client.lock_all(wanted, session=self._session, owner=self._owner)
 
     def _acquire(self, lock: Lock, *, blocking: bool) -> bool:

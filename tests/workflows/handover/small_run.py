@@ -60,6 +60,11 @@ class SmallRun:
                     lock.acquire()
                     self._locks[name] = lock
 
+    def take_slots(self, names: Collection[str], size: int) -> None:
+        for name in names:
+            lock = self._locks[name] = self.client.semaphore(name, slots=size, owner=f"handover:{self.job_id}", ttl=30)
+            lock.acquire()
+
     def unlock(self, *names: str) -> None:
         self.moment()
         for name in names:

@@ -23,12 +23,12 @@ WITHIN_S = 30
 class Service:
     """A job store with the workers that run its handovers."""
 
-    def __init__(self, folder: Path, client: LockdClient) -> None:
+    def __init__(self, folder: Path, client: LockdClient, **settings: str) -> None:
         self.folder = folder
         self.client = client
         (folder / "staging").mkdir()
         self.target = Address.of(f"sqlite:///{folder}/staging/{CORE}.db")
-        self.settings = Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder)
+        self.settings = Settings.of({"staging_uri": f"sqlite:///{folder}/staging/", **settings}, folder)
         self.jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
         common = CommonSettings(jobs_uri="", outage_max=0)
         self.workers = WorkerPool(
@@ -56,8 +56,8 @@ class Service:
 
 
 @pytest.fixture
-def service(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Service]:
-    service = Service(tmp_path, lockd_client)
+def service(tmp_path: Path, lockd_client: LockdClient, request: pytest.FixtureRequest) -> Iterator[Service]:
+    service = Service(tmp_path, lockd_client, **getattr(request, "param", {}))
     service.workers.start()
     yield service
     assert service.workers.stop()
@@ -112,6 +112,66 @@ def test_databases_that_would_be_each_others_targets(service, monkeypatch):
     [failed] = [token for token, state in states.items() if state is State.FAILED]
     assert service.messages(failed)[-1].startswith("Handover failed: waiting for its locks would cause a deadlock: ")
     assert genes(one) == genes(other)
+
+
+ONE_COPY_AT_A_TIME = pytest.mark.parametrize("service", [{"copies_per_server": "1"}], indirect=True)
+
+
+@ONE_COPY_AT_A_TIME
+def test_copies_to_one_server_wait_for_a_slot_and_others_do_not(service, monkeypatch):
+    gate = Gate(monkeypatch, "copy")
+    (service.folder / "elsewhere").mkdir()
+    beside, elsewhere = service.target.with_name("beside"), Address.of(f"sqlite:///{service.folder}/elsewhere/a.db")
+    service.submit(service.source(3), "first")
+    eventually(lambda: gate.came, WITHIN_S)
+    service.submit(service.source(5), "second", target=beside)
+    eventually(lambda: service.job("second").state is State.WAITING, WITHIN_S)
+    waits, folder = service.job("second"), f"sqlite:///{service.folder}"
+    assert waits.waits_for == ("handover:first",)
+    assert waits.message == (
+        f"Waiting for a slot of {folder}/from-5/.copies, {folder}/staging/.copies, held by handover:first"
+    )
+    service.submit(service.source(7), "third", target=elsewhere)
+    eventually(lambda: len(gate.came) == 2, WITHIN_S)
+    assert [target for _, target, _ in gate.came] == [service.target, elsewhere]
+    gate.opens.set()
+    assert {service.ended(token).state for token in ("first", "second", "third")} == {State.SUCCEEDED}
+    assert [genes(target) for target in (service.target, beside, elsewhere)] == [3, 5, 7]
+
+
+@ONE_COPY_AT_A_TIME
+def test_a_handover_that_waits_for_its_target_holds_no_slot(service):
+    with service.client.lock(service.target.resource, owner="someone"):
+        service.submit(service.source(3), "blocked")
+        eventually(lambda: service.job("blocked").state is State.WAITING, WITHIN_S)
+        service.submit(service.source(5), "other", target=service.target.with_name("beside"))
+        assert service.ended("other").state is State.SUCCEEDED
+    assert service.ended("blocked").state is State.SUCCEEDED
+
+
+@pytest.mark.slow
+@ONE_COPY_AT_A_TIME
+def test_a_handover_can_be_deleted_while_it_waits_for_a_slot(service):
+    with service.client.semaphore(f"sqlite:///{service.folder}/staging/.copies", slots=1):
+        service.submit(service.source(3), "a")
+        eventually(lambda: service.job("a").state is State.WAITING, WITHIN_S)
+        service.jobs.delete("handover", "a")
+        eventually(lambda: not service.jobs.list(kind="handover").jobs, WITHIN_S)
+    assert list((service.folder / "staging").iterdir()) == []
+
+
+@ONE_COPY_AT_A_TIME
+def test_a_failed_copy_releases_its_slots_before_the_rollback(service, monkeypatch):
+    def fail(*_: object, **__: object) -> None:
+        raise Failed("the disk is full")
+
+    monkeypatch.setattr(databases, "copy", fail)
+    rollback = Gate(monkeypatch, "restore")
+    service.submit(service.source(3), "a")
+    eventually(lambda: rollback.came, WITHIN_S)
+    assert [holder.name for holder in service.client.list() if holder.name.endswith(".copies")] == []
+    rollback.opens.set()
+    assert service.ended("a").message == "Handover failed: the disk is full"
 
 
 def test_a_failure_is_reported_last_and_leaves_the_target(service, monkeypatch):

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.handover.copy_slots import semaphore_of
 from lockd.workflows.handover.names import TYPES
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.settings import BadSetting
@@ -89,3 +90,14 @@ def test_workers_on_several_machines_share_their_metadata():
     [warning] = of(jobs_uri="postgresql://a:b@db1/jobs").warnings
     assert warning.startswith("meta_uri is not set, so metadata are stored in a local file")
     assert of(jobs_uri="postgresql://a:b@db1/jobs", meta_uri="http://c:5003/").warnings == ()
+
+
+def test_copies_per_server_is_off_by_default_and_has_a_range():
+    assert (of().copies_per_server, of(copies_per_server="2").copies_per_server) == (0, 2)
+    with pytest.raises(BadSetting, match="copies_per_server is '4097'; it must be an integer from 0 to 4096"):
+        of(copies_per_server="4097")
+
+
+def test_all_spellings_of_a_server_share_one_semaphore():
+    uris = ("mysql://ro@127.0.0.1/one", "mariadb://rw:pw@localhost:3306/other")
+    assert {semaphore_of(Address.of(uri)) for uri in uris} == {"mysql://localhost:3306/.copies"}

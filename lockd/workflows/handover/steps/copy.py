@@ -12,6 +12,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.copy_progress import CopyProgress
+from lockd.workflows.handover.copy_slots import copy_slots
 from lockd.workflows.handover.ensembl_services import Service, clean_message, reset_jobs, run_remote_job
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
@@ -85,16 +86,17 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
         found.raise_for_problems(source, target)
         for warning in found.warnings:
             run.report(warning, "WARN")
-        run.remember(**{_begun(key): True, _content(key): digest(state)})
         expected, options = fingerprint_in(state), settings.copy_options
-        if settings.copies:
-            _copy_with_service(settings, run, key, source, target)
-            databases.verify_external(source, target, token, expected, options, run.check)
-        else:
-            progress = CopyProgress(run, target, found.size)
-            databases.copy(
-                source, target, token, expected=expected, options=options, check=run.check, progress=progress
-            )
+        with copy_slots(settings, run, source, target):
+            run.remember(**{_begun(key): True, _content(key): digest(state)})
+            if settings.copies:
+                _copy_with_service(settings, run, key, source, target)
+                databases.verify_external(source, target, token, expected, options, run.check)
+            else:
+                progress = CopyProgress(run, target, found.size)
+                databases.copy(
+                    source, target, token, expected=expected, options=options, check=run.check, progress=progress
+                )
     databases.replace(target, token, run.check)
 
 
