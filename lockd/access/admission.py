@@ -190,24 +190,25 @@ class Admission:
         Meanwhile it counts as one of the caller's calls in flight.
         """
 
-        async def prepare() -> None:
-            failure = None
-            try:
-                if is_behind:
-                    await catch_up(self.replica, timeout.work_s)
-                else:
-                    await enable_version(self.replica, required_version(pending.command), timeout.work_s)
-            except Exception as error:  # noqa: BLE001  # only this command fails
-                failure = error
-            del self._deferred[pending]
+        def resume(task: "asyncio.Task[None]") -> None:
+            if task.cancelled():
+                return
+            error = task.exception()
+            if self._deferred.pop(pending, None) is None:  # the caller left just as the task finished
+                return
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=False)
-            if failure:
-                on_answers([_failed(pending, failure)])
+            if isinstance(error, Exception):
+                on_answers([_failed(pending, error)])
             else:
                 self.submit([pending], timeout, on_answers, is_prepared=True)
 
+        if is_behind:
+            prerequisite = catch_up(self.replica, timeout.work_s)
+        else:
+            prerequisite = enable_version(self.replica, required_version(pending.command), timeout.work_s)
         self.caller_limits.reserve(pending.caller.key, pending.weight)
-        self._deferred[pending] = asyncio.get_running_loop().create_task(prepare())
+        self._deferred[pending] = asyncio.get_running_loop().create_task(prerequisite)
+        self._deferred[pending].add_done_callback(resume)
 
     def _send(self, admitted: dict[int, P], caller: Caller, timeout: Timeout, on_answers: OnAnswers[P]) -> None:
         """Hands admitted commands, keyed by call number, to the replica."""
