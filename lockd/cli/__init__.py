@@ -4,6 +4,13 @@ Only the module of the command that was typed is imported. Commands import the d
 they run, so that help and shell completion start quickly.
 """
 
-from lockd.cli.root import main
+from typing import TYPE_CHECKING
+
+from lockd.cli.imports import import_quickly
+
+if TYPE_CHECKING:
+    from lockd.cli.root import main
+else:
+    main = import_quickly("lockd.cli.root").main
 
 __all__ = ["main"]

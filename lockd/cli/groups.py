@@ -1,10 +1,10 @@
 """Provides the click group that `lockd` and its groups of subcommands use."""
 
 from collections.abc import Iterator, Mapping, MutableMapping
-from importlib import import_module
 
 import click
 
+from lockd.cli.imports import import_quickly
 from lockd.cli.usage_errors import UnknownCommand
 
 
@@ -35,7 +35,7 @@ class LazyCommands(MutableMapping[str, click.Command]):
         entry = self._entries[name]
         if isinstance(entry, click.Command):
             return entry
-        command: click.Command = getattr(import_module(f"lockd.cli.commands.{entry}"), f"{name}_command")
+        command: click.Command = getattr(import_quickly(f"lockd.cli.commands.{entry}"), f"{name}_command")
         return command
 
     def __setitem__(self, name: str, command: click.Command) -> None:

@@ -151,3 +151,9 @@ def test_compare(tmp_path):
     assert text.count("lockd, one client for all tasks") >= 3, text
     assert "the nodes keep no locks" in text
     assert list(state.iterdir()) == []
+
+
+def test_startup(tmp_path):
+    table = rows(printed("startup.py", "--rounds", "1", "--folder", str(tmp_path)))
+    assert table["python -c 'import grpc'"][1] == "1.00"
+    assert all(float(cell) > 0 for cell in table["lockd run x -- true"])

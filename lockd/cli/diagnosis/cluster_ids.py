@@ -4,7 +4,6 @@ Each run of a command is a new client. If only one cluster answers in one run an
 can notice that by itself. So the ID that was last seen is stored for each set of endpoints, like ssh's known hosts.
 """
 
-import hashlib
 import logging
 import os
 from collections.abc import Iterator, Sequence
@@ -68,6 +67,8 @@ def _state_file(endpoints: Sequence[str]) -> Path | None:
 
     if len(set(endpoints)) == 1 and is_loopback(endpoints[0]):
         return None
+    import hashlib
+
     folder = os.environ.get("XDG_STATE_HOME", "")
     if not os.path.isabs(folder):
         folder = os.path.expanduser("~/.local/state")

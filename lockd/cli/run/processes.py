@@ -3,7 +3,7 @@
 import os
 from collections import defaultdict
 from collections.abc import Iterator, Sequence, Set
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from lockd.escape import escaped
 
@@ -12,8 +12,7 @@ _STOPPED = "Tt"
 _DEAD = "ZXx"
 
 
-@dataclass(frozen=True, slots=True)
-class Process:
+class Process(NamedTuple):
     """A snapshot of one process. A negative `pid` represents a whole process group whose members are unknown."""
 
     pid: int

@@ -4,10 +4,8 @@ Each setting comes from the first source that has it. Related settings stay toge
 of them in later sources, and so does `cert` or `key`. This module reads no file except client.toml.
 """
 
-import difflib
 import os
 import stat
-import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -171,7 +169,6 @@ def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
             text = files.text(file.read())
-        content = tomllib.loads(text)
     except (FileNotFoundError, NotADirectoryError) as error:
         if not named:
             return _Layer({}, names)
@@ -182,12 +179,19 @@ def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
         raise InvalidArgument(f"{path}: {error.strerror}; set {CONFIG} to use another file") from error
     except OSError as error:
         raise InvalidArgument(f"{path}: {error.strerror}") from error
+    except files.BadFile as error:
+        raise InvalidArgument(f"{path}: {error}") from None
+    return _Layer(_checked_content(_parsed(text, path), path, mode, names), names)
+
+
+def _parsed(text: str, path: Path) -> dict[str, Any]:
+    import tomllib  # Most programs have no client.toml, and start faster without this.
+
+    try:
+        return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         # The decoder's message may quote the offending text, which could be an access token.
         raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.paste_hint(text)}") from None
-    except files.BadFile as error:
-        raise InvalidArgument(f"{path}: {error}") from None
-    return _Layer(_checked_content(content, path, mode, names), names)
 
 
 def _exists(path: Path) -> bool:
@@ -214,6 +218,8 @@ def _place(error: Exception) -> str:
 def _checked_content(content: dict[str, Any], path: Path, mode: int, names: Mapping[str, str]) -> dict[str, Any]:
     for name in content:
         if name not in _FIELDS:
+            import difflib
+
             near = difflib.get_close_matches(name, _FIELDS, n=1)
             hint = f"did you mean {near[0]}?" if near else f"the settings are {', '.join(_FIELDS)}"
             raise InvalidArgument(f"{path}: unknown setting {name}; {hint}")
