@@ -2,81 +2,119 @@
 
 import math
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from lockd.cli import exits
 from lockd.cli.filters import user_at_host
-from lockd.cli.output.hints import WHY, break_line, unlock_line, with_options
-from lockd.cli.output.locks import SHARED, as_json, describe_blockers, info_json, is_free
+from lockd.cli.output.hints import WHY, break_line, is_given, thaw_line, unlock_line, with_options
+from lockd.cli.output.locks import as_json, describe_blockers, describe_slots, info_json, is_free, is_freeze
 from lockd.cli.output.terminal import is_terminal
 from lockd.cli.output.text import duration, since
 from lockd.cli.output.wait_status import showing_wait_status
+from lockd.cli.params import TOKEN
+from lockd.cli.wants import HOLDERS_MAX, MODE_PARAMETERS, Want, describe_too_few_slots, parse_wants
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import CycleLink, Holder, Lock, LockdClient, LockInfo
-
-HOLDERS_MAX = 1000
-"""A node returns at most this many holders of one lock."""
 
 _DEADLOCK_ADVICE = (
     "Pass all names to one `lockd run`, or nest them in the same order everywhere.\n"
     "If the enclosing run does not wait for this one, pass --independent."
 )
 
+take_over_option = click.option(
+    "--take-over",
+    "ticket",
+    type=TOKEN,
+    metavar="TICKET",
+    help="Instead of acquiring NAME, take over the locks that this ticket or fencing token holds. It never waits.",
+)
 
-@dataclass(slots=True)
+
+def wanted_locks(names: tuple[str, ...], ticket: int | None, modes: Mapping[str, Any]) -> tuple[Want, ...]:
+    """Returns the locks that the command line names. There are none with --take-over, where the ticket decides."""
+    if ticket is None:
+        return parse_wants(names, **modes)
+    others = ["NAME"] if names else [f"--{each.replace('_', '-')}" for each in MODE_PARAMETERS if is_given(each)]
+    if others:
+        raise click.UsageError(f"--take-over and {others[0]} cannot be combined: the ticket says which locks are held")
+    if is_given("wait"):
+        raise click.UsageError("--take-over and --wait cannot be combined: a take-over never waits")
+    return ()
+
+
 class Attempt:
-    """One attempt of `lockd lock` or `lockd run` to acquire locks, with its outcome and the messages that report it.
+    """One attempt to acquire locks or to take them over, with its outcome and the messages that report it.
 
     `token` is 0 until the attempt succeeds. After a failure, `blockers` holds the locks that were not free, or None if
     they could not be fetched. `deadlock` has the lines that explain why the wait was refused, if it was.
     """
 
-    names: tuple[str, ...]
-    mode: str
-    ttl: float
-    wait: float
-    token: int = 0
-    remaining: float = 0.0
-    blockers: "tuple[LockInfo, ...] | None" = None
-    deadlock: tuple[str, ...] = ()
+    def __init__(self, wants: tuple[Want, ...], ticket: int | None, ttl: float, wait: float) -> None:
+        self.wants, self.ticket, self.ttl = wants, ticket, ttl
+        self.wait = 0.0 if ticket else wait
+        self.token = 0
+        self.remaining = 0.0
+        self.held_slots: Mapping[str, tuple[int, ...]] = {}
+        self.blockers: tuple[LockInfo, ...] | None = None
+        self.deadlock: tuple[str, ...] = ()
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(want.name for want in self.wants)
+
+    def new_lock(self, client: "LockdClient", **options: Any) -> "Lock":
+        """Creates the lock object for `acquire()`. The options are those of the client's `lock_all()`."""
+        if self.ticket:
+            return client.take_over(self.ticket, self.ttl, **options)
+        return client.lock_all([want.for_client() for want in self.wants], self.ttl, **options)
 
     def acquire(self, client: "LockdClient", lock: "Lock") -> None:
         """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
-        from lockd_client import DeadlockError, LockdError
+        from lockd_client import DeadlockError, LockdError, LockLost, TooFewSlots
 
         timeout = -1 if self.wait in (0, math.inf) else self.wait
         shows_status = self.wait > 0 and is_terminal(sys.stderr)
         try:
-            with showing_wait_status(client, lock, self.names) if shows_status else nullcontext():
+            with showing_wait_status(client, self.wants, lock.agent) if shows_status else nullcontext():
                 acquired = lock.acquire(blocking=self.wait > 0, timeout=timeout)
         except DeadlockError as error:
             self.deadlock = _describe_cycle(error.cycle)
             return
+        except TooFewSlots:
+            exits.fail(describe_too_few_slots(client, self.wants), exits.DATA)
+        except LockLost:  # Only a take-over raises this.
+            return
         if acquired:
-            self.token = lock.token
+            self.token, self.held_slots = lock.token, lock.held_slots
             self.remaining = lock.remaining() if self.ttl else 0.0
+            self.wants = self.wants or tuple(Want(name, shared) for name, shared in lock.names)
             return
         try:
-            infos = [client.get(name) for name in self.names]
+            infos = [want.fetch(client) for want in self.wants]
         except LockdError:
             return  # The attempt has failed either way; only the details are missing.
         self.blockers = tuple(info for info in infos if not is_free(info))
 
     def conflicting_holders(self, client: "LockdClient") -> "list[Holder]":
         """Fetches the holders that must release their locks before this attempt can succeed."""
-        holders = [holder for name in self.names for holder in client.get(name, limit=HOLDERS_MAX).holders]
-        return [holder for holder in holders if self.mode != SHARED or holder.mode != SHARED]
+        return [
+            holder
+            for want in self.wants
+            for holder in want.fetch(client, HOLDERS_MAX).holders
+            if want.conflicts_with(holder)
+        ]
 
     def refuse_if_blocked_by(self, outer_runs: "Sequence[Holder]") -> None:
         """Records a deadlock if there are enclosing runs among the conflicting holders."""
         self.deadlock = tuple(
-            f"{escaped(each.name)} is held by the enclosing `lockd run` ({escaped(each.owner)})" for each in outer_runs
+            f"{escaped(each.tree or each.name)} is held by the enclosing `lockd run` ({escaped(each.owner)})"
+            for each in outer_runs
         )
 
     def show(self, output: str) -> None:
@@ -88,12 +126,17 @@ class Attempt:
     def refusal(self) -> str:
         """Returns the message that says why the locks were not acquired."""
         what = self._joined_names
+        if self.ticket:
+            return f"ticket {self.ticket} holds no lock: it was already used, has expired, or never existed"
         if self.deadlock:
             lines = [f"waiting for {what} would cause a deadlock:", *(f"  {line}" for line in self.deadlock)]
             return "\n".join([*lines, _DEADLOCK_ADVICE])
         if self.blockers == ():
+            if any(want.tree for want in self.wants):
+                return f"{what} was not acquired, but no holder blocks it now. Earlier waiters or a lock delay may"
             return f"{what} was held by someone else, but is free now; try again"
-        lines = [line for info in self.blockers or () for line in describe_blockers(info)]
+        trees = {want.name for want in self.wants if want.tree}
+        lines = [line for info in self.blockers or () for line in describe_blockers(info, is_tree=info.name in trees)]
         return "\n".join(lines) or f"{what} was not acquired"
 
     def unprinted_token_message(self) -> str:
@@ -106,7 +149,8 @@ class Attempt:
     def confirmation(self) -> str:
         """Returns the message that confirms a new hold on a terminal, with the command that releases it."""
         until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until you unlock it"
-        return f"You hold {self._joined_names} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
+        held = ", ".join(self._describe_held(want) for want in self.wants)
+        return f"You hold {held} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
 
     def hint_after_failure(self) -> str:
         """Returns a hint after a failed attempt: how to release the user's own earlier hold, or how to wait."""
@@ -114,21 +158,29 @@ class Attempt:
         yours = [hold for info in self.blockers or () for hold in info.holders if hold.owner == own]
         if yours:
             return "\n".join(release_hint(yours[0], "unlock"))
-        return "" if self.wait else f"To wait for it:\n{with_options('--wait', 'forever')}"
+        return "" if self.wait or self.ticket else f"To wait for it:\n{with_options('--wait', 'forever')}"
 
     @property
     def _joined_names(self) -> str:
         return escaped(", ".join(self.names))
 
+    def _describe_held(self, want: Want) -> str:
+        name = escaped(want.name)
+        if want.name in self.held_slots:
+            return f"{describe_slots(self.held_slots[want.name])} of {name}"
+        return f"the tree {name}" if want.tree else name
+
     def _json(self) -> dict[str, object]:
+        refused = "NOT_HELD" if self.ticket else "TIMED_OUT" if self.wait else "HELD_BY_OTHER"
         return {
             "names": self.names,
-            "mode": self.mode,
+            "mode": self.wants[0].mode if self.wants else "",
             "acquired": self.token > 0,
-            "outcome": "GRANTED" if self.token else "TIMED_OUT" if self.wait else "HELD_BY_OTHER",
+            "outcome": "GRANTED" if self.token else refused,
             "token": self.token,
             "ttl": self.ttl,
             "lease_remaining": self.remaining,
+            "held_slots": dict(self.held_slots),
             "in_the_way": [info_json(info) for info in self.blockers or ()],
         }
 
@@ -145,10 +197,8 @@ def _describe_cycle(cycle: "Sequence[CycleLink]") -> tuple[str, ...]:
 
 
 def release_hint(holder: "Holder", command: str, reason: str = "") -> list[str]:
-    """Returns lines that suggest `unlock` for the user's own hold, and `break` otherwise."""
+    """Returns lines that suggest `unlock` or `thaw` for the user's own hold, and `break` otherwise."""
+    name = holder.tree or holder.name
     if command == "unlock" and holder.owner == user_at_host():
-        return ["To release it:", unlock_line(holder.name, holder.token)]
-    return [
-        "To break it:",
-        break_line(holder.name, holder.token, reason or WHY),
-    ]
+        return ["To release it:", thaw_line(name) if is_freeze(holder) else unlock_line(name, holder.token)]
+    return ["To break it:", break_line(name, holder.token, reason or WHY)]

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 
 from lockd.cli import exits
 from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
+from lockd.cli.imports import import_quickly
 from lockd.cli.output.hints import arguments_of, explain_range, see
-from lockd.diagnosis.health import no_quorum, shorten_grpc_error
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import LockdClient
+    from lockd_client import LockdClient, LockdError
 
 
 TIMEOUT_S = 10.0
@@ -59,7 +59,23 @@ class Cluster:
 def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
     """Yields a client for the cluster. If the block raises a client error, the command exits with a matching code."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
+    import_quickly("lockd_client.client")
     import lockd_client as client
+
+    try:
+        with client_warnings_shown(), cluster.client(timeout) as connection:
+            try:
+                yield connection
+            finally:
+                warn_if_cluster_changed(connection)
+    except client.LockdError as error:
+        _fail(error)
+
+
+def _fail(error: "LockdError") -> NoReturn:
+    """Exits with the message and the exit code for an error of the client."""
+    import lockd_client as client
+    from lockd.diagnosis.health import no_quorum, shorten_grpc_error
 
     unknown = "not authenticated; pass an access token (LOCKD_TOKEN, --token-file) or a certificate (--cert)"
     denied = f"permission denied; {PERMISSION_HINT}"
@@ -68,6 +84,7 @@ def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
             exits.DATA,
             f"the events from that revision on are no longer kept; {see('list')}, then watch without --from",
         ),
+        client.HoldBusy: (exits.ANSWER_IS_NO, "refused, and nothing was changed"),
         client.InvalidArgument: (exits.DATA, "refused, and nothing was changed"),
         client.LimitReached: (exits.UNAVAILABLE, "refused, and nothing was changed: a limit was reached"),
         client.OutcomeUnknown: (exits.TEMPFAIL, f"the outcome is unknown; {see('list')} before you retry"),
@@ -78,31 +95,25 @@ def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
         ),
         client.Unauthenticated: (exits.NOPERM, f"refused, and nothing was changed: {unknown}"),
         client.Unavailable: (exits.UNAVAILABLE, f"nothing was changed; {see('status')}"),
+        client.Unsupported: (exits.UNAVAILABLE, "nothing was changed, because a node is too old for this"),
     }
-    try:
-        with client_warnings_shown(), cluster.client(timeout) as connection:
-            try:
-                yield connection
-            finally:
-                warn_if_cluster_changed(connection)
-    except client.ClusterMismatch as error:
+    if isinstance(error, client.ClusterMismatch):
         what = f"Nothing was changed: {see('doctor')}, and remove or repair the endpoints that do not belong"
         exits.fail(f"{escaped(shorten_grpc_error(error.last_error))}\n{what}", exits.UNAVAILABLE)
-    except client.LockdError as error:
-        code, what = outcomes.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
-        tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""
-        if isinstance(error, client.Unavailable) and error.reason != "NO_LEADER":
-            what = f"no node answered, and {what}"
-        message = f"{what}{tried}: {escaped(shorten_grpc_error(error.last_error))}"
-        if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.
-            message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
-        if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):
-            why = no_quorum(error.reachable, error.members)
-            changed = f"Nothing was changed: {see('status')}" if code == exits.UNAVAILABLE else message
-            message = f"{why}\n{changed}" if why else message
-        if isinstance(error, client.InvalidArgument):
-            message = _invalid_argument_message(error.last_error)
-        exits.fail(message, code)
+    code, what = outcomes.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
+    tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""
+    if isinstance(error, client.Unavailable) and error.reason != "NO_LEADER":
+        what = f"no node answered, and {what}"
+    message = f"{what}{tried}: {escaped(shorten_grpc_error(error.last_error))}"
+    if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.
+        message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
+    if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):
+        why = no_quorum(error.reachable, error.members)
+        changed = f"Nothing was changed: {see('status')}" if code == exits.UNAVAILABLE else message
+        message = f"{why}\n{changed}" if why else message
+    if isinstance(error, client.InvalidArgument):
+        message = _invalid_argument_message(error.last_error)
+    exits.fail(message, code)
 
 
 def _invalid_argument_message(rejection: str) -> str:
@@ -111,7 +122,7 @@ def _invalid_argument_message(rejection: str) -> str:
     problem = rejection.partition(": INVALID_ARGUMENT: ")[2] or rejection
     problem = re.sub(r"^wants\[(\d+)\]\.name", lambda match: f"lock {int(match[1]) + 1}'s name", problem)
     problem = re.sub(r"^wants has", "the command has", problem)
-    problem = re.sub(r"^(?=(owner|reason) )", "--", problem)
+    problem = re.sub(r"^(?=(owner|reason|heir) )", "--", problem)
     explained = explain_range(arguments_of(context), rejection, command_name=context.command_path.partition(" ")[2])
     return explained or f"refused, and nothing was changed: {escaped(problem)}"
 

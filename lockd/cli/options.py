@@ -73,8 +73,6 @@ node_options = combined(
     click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="The node's data directory."),
 )
 
-shared_option = click.option("-s", "--shared", is_flag=True, help="Acquire the lock in shared mode.")
-
 lock_delay_option = click.option(
     "--lock-delay",
     type=DURATION,

@@ -1,7 +1,8 @@
-"""Defines the click parameter types for lock names, fencing tokens, durations and text."""
+"""Defines the click parameter types for lock names, fencing tokens, durations, signals and text."""
 
 import math
 import re
+import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ from lockd.cli.completion import candidates
 from lockd.escape import escaped
 
 TOKEN_MAX = 2**53 - 1
+SIZE_MAX = 4096
 SECONDS_MAX = 1e9  # Much longer durations would overflow the protocol's fields.
 FOREVER = ("forever", "-1")
 
@@ -21,8 +23,10 @@ _TERM = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?({'|'.join(_UNITS_S)}) ?")
 if TYPE_CHECKING:
     TextType = click.ParamType[str]
     NumberType = click.ParamType[float]
+    SlotOfType = click.ParamType[tuple[str, int | None]]
+    SignalType = click.ParamType[signal.Signals]
 else:
-    TextType = NumberType = click.ParamType  # ParamType is not generic before click 8.5.
+    TextType = NumberType = SlotOfType = SignalType = click.ParamType  # ParamType is not generic before click 8.5.
 
 
 def parse_units(text: str) -> float | None:
@@ -65,6 +69,56 @@ class Name(Text):
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
         return candidates.names(ctx, param, incomplete)
+
+
+class Prefix(Name):
+    """Parses the prefix of a tree lock, which cannot be empty."""
+
+    name = "prefix"
+    error_suffix = ". A prefix must be 1 to 512 bytes of UTF-8 without control characters."
+
+
+class Reason(Text):
+    """Parses a reason that must not be blank."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        if not value.strip():
+            exits.fail(f"{_label(param, ctx)} is empty; tell the others why you need this", exits.DATA)
+        return super().convert(value, param, ctx)
+
+
+class SlotOf(SlotOfType):
+    """Parses `NAME` or `NAME=N` into a semaphore's name and its number of slots. The last `=` separates the two."""
+
+    name = "semaphore"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, int | None]:
+        name, equals, slots = value.rpartition("=")
+        if not equals:
+            return NAME.convert(value, param, ctx), None
+        if not re.fullmatch("[0-9]{1,4}", slots) or not 1 <= int(slots) <= SIZE_MAX:
+            self.fail(f"the number of slots in {value!r} must be between 1 and {SIZE_MAX}, as in copy=4", param, ctx)
+        return NAME.convert(name, param, ctx), int(slots)
+
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
+        return candidates.semaphores(ctx, param, incomplete)
+
+
+class Signal(SignalType):
+    """Parses a signal as kill(1) does: by its name, with or without `SIG`, or by its number."""
+
+    name = "signal"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> signal.Signals:
+        try:
+            if value.isdecimal():
+                return signal.Signals(int(value))
+            return signal.Signals[f"SIG{value.upper().removeprefix('SIG')}"]
+        except (KeyError, ValueError):
+            self.fail(f"{value!r} is not a signal, such as TERM, USR1 or 15", param, ctx)
+
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
+        return candidates.signals(ctx, param, incomplete)
 
 
 class Token(click.IntRange):
@@ -118,7 +172,12 @@ class Wait(Duration):
 
 
 NAME = Name()
+PREFIX = Prefix()
 TEXT = Text()
+REASON = Reason()
+SLOT_OF = SlotOf()
+SIGNAL = Signal()
+SIZE = click.IntRange(1, SIZE_MAX)
 DURATION = Duration()
 WAIT = Wait()
 TOKEN = Token(min=1, max=TOKEN_MAX)

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterable, Sequence
-from difflib import get_close_matches
 
 import click
 
@@ -22,6 +21,10 @@ _COMMAND_SYNONYMS = {
     "steal": "break",
     "kill": "break",
     "exec": "run",
+    "upgrade": "convert",
+    "downgrade": "convert",
+    "unfreeze": "thaw",
+    "semaphore": "slots",
     "start": "serve",
     "server": "serve",
     "daemon": "serve",
@@ -33,7 +36,7 @@ _COMMAND_SYNONYMS = {
 }
 """Maps the names that other tools use for a command to the name of ours."""
 
-_OPTION_SYNONYMS = {"--force": "--yes", "-f": "--yes", "--lease": "--ttl"}
+_OPTION_SYNONYMS = {"--force": "--yes", "-f": "--yes", "--lease": "--ttl", "--prefix": "--tree"}
 """Maps options that users try from habit to the option of ours that does the same."""
 
 _INTEGER = re.compile("is not a valid integer( range)?")  # These three patterns match click's own messages.
@@ -73,7 +76,7 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
         case click.NoSuchOption():
             options = [name for param in command.params for name in (*param.opts, *param.secondary_opts)]
             plain = {name.lstrip("-"): name for name in options}
-            near = [plain[name] for name in get_close_matches(error.option_name.lstrip("-"), plain, n=1)]
+            near = [plain[name] for name in _closest(error.option_name.lstrip("-"), plain)]
             if (synonym := _OPTION_SYNONYMS.get(error.option_name, "")) in options:
                 near = [synonym]
             elif name == "wait" and error.option_name in ("--wait", "-w"):
@@ -118,7 +121,14 @@ def _similar_commands(name: str, group: click.Command) -> list[str]:
     known = list(group.commands) if isinstance(group, click.Group) else []
     other = _COMMAND_SYNONYMS.get(name.lower())
     options = [option for param in group.params for option in param.opts]
-    return [other] if other in (*known, *options) else get_close_matches(name.lower(), known, n=1)
+    return [other] if other in (*known, *options) else _closest(name.lower(), known)
+
+
+def _closest(word: str, known: Iterable[str]) -> list[str]:
+    """Returns the known word that is most similar, or nothing if none is close."""
+    from difflib import get_close_matches
+
+    return get_close_matches(word, known, n=1)
 
 
 def _did_you_mean(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:

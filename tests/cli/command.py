@@ -9,12 +9,14 @@ from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+from unittest.mock import patch
 
 from click.testing import CliRunner, Result
 
 import lockd
 import lockd_client
 from lockd.cli import main
+from lockd.cli.run import watchdog
 from tests.cli.stacks import MAIN, Stacks, who_has
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
@@ -27,7 +29,9 @@ WITHIN_S = 30.0
 def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | None = None) -> Result:
     """Runs `lockd` in this process against a node. `env` adds to the environment, and may override LOCKD_ENDPOINTS."""
     endpoint = node.endpoint if isinstance(node, FakeNode) else node or NOWHERE
-    result = CliRunner(env={"LOCKD_ENDPOINTS": endpoint, **(env or {})}).invoke(main, arguments)
+    # The watchdog of `lockd run` needs a process without gRPC's threads, so only subprocesses get one.
+    with patch.object(watchdog, "is_supported", return_value=False):
+        result = CliRunner(env={"LOCKD_ENDPOINTS": endpoint, **(env or {})}).invoke(main, arguments)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result
 

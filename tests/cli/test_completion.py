@@ -41,7 +41,7 @@ def answered(node: FakeNode | str, *words: str) -> list[str]:
         (("unlock", "plain", "--token", ""), ["3"]),
         (("break", "plain", "--token="), ["--token=3"]),
         (("list", "--owner", "ann"), ["ann@web1", "ann@web2"]),
-        (("list", "--mode", ""), ["exclusive", "shared"]),
+        (("list", "--mode", ""), ["exclusive", "shared", "slots", "tree"]),
         (("list", "--waiters", "pl"), ["plain"]),
         (("status", "--cacert", ""), ["\x01file"]),
         (("token", "create", "x", "--role", "a"), ["admin"]),

@@ -111,6 +111,7 @@ def test_every_command_that_answers_has_json() -> None:
     ]
     assert without == [
         "run",
+        "slots",
         "serve",
         "certs",
         "member",

@@ -234,3 +234,14 @@ def test_a_worker_in_python_leads_again_after_a_loss(lockd_server: InProcessLock
 @pytest.mark.parametrize("script", ci_commands().values(), ids=ci_commands())
 def test_the_shells_of_ci_take_the_commands(script: str) -> None:
     assert subprocess.run(["sh", "-n", "-c", script], check=False).returncode == 0
+
+
+@pytest.mark.slow
+def test_each_job_gets_its_own_gpu(hosts: Hosts) -> None:
+    hosts.program("train", WORK.replace("$*", "$CUDA_VISIBLE_DEVICES"))
+    (command,) = blocks("One GPU for each job", "sh")
+    with hosts.starts(command) as first, hosts.starts(command) as second:
+        eventually(lambda: len(hosts.log()) == 2, WITHIN_S)
+        assert sorted(hosts.log()) == ["begins train 0", "begins train 1"]
+        hosts.finish()
+        assert (first.end()[0], second.end()[0]) == (0, 0)

@@ -46,7 +46,8 @@ def processes(end: Path) -> tuple[psutil.Process, psutil.Process]:
     said = Path(f"{end}.of")
     eventually(said.exists, WITHIN_S)
     command, parent = (psutil.Process(int(pid)) for pid in said.read_text().split())
-    return command, parent.parent() if sys.platform == "linux" else parent  # On Linux, the parent is the watchdog.
+    # On Linux, the command's parent is the watchdog.
+    return command, psutil.Process(parent.ppid()) if sys.platform == "linux" else parent
 
 
 def is_stopped(process: psutil.Process) -> bool:

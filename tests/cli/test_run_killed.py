@@ -61,6 +61,6 @@ def test_if_the_watchdog_is_killed_the_command_dies_and_the_lock_is_released(
     sh: Shell, lockd_client: LockdClient
 ) -> None:
     process = sh.start(f"exec lockd run a -- {WORK} command")
-    worker(sh, "command").parent().kill()
+    os.kill(worker(sh, "command").ppid(), signal.SIGKILL)
     assert finish(process) == (128 + signal.SIGKILL, "", "")
     assert not lockd_client.is_locked("a")

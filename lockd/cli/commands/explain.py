@@ -10,16 +10,19 @@ from lockd.cli.options import (
     cluster_options,
     output_option,
 )
-from lockd.cli.output.hints import break_line, note_wildcard, unlock_line
+from lockd.cli.output.hints import break_line, command_line, note_wildcard, thaw_line, unlock_line
 from lockd.cli.output.locks import (
     HOLDERS_SHOWN,
+    all_json,
     as_json,
     describe_blockers,
-    describe_holder,
-    describe_lease,
+    describe_hold,
+    describe_usage,
     info_json,
     is_free,
+    is_freeze,
 )
+from lockd.cli.output.tables import mode_of
 from lockd.cli.output.terminal import print_stderr, print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
@@ -39,7 +42,8 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
     """Show why the lock NAME is not free, and what would free it.
 
     The output lists the holders with their leases and reasons, and the waiters. If a holder is itself waiting for
-    another lock, that lock is explained too.
+    another lock, that lock is explained too. The output also has the usage of a semaphore, the tree locks that cover
+    NAME, the holders that such a tree lock is waiting for, and who has asked for the lock.
 
     \b
     Example:
@@ -54,15 +58,24 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
             {"holder": asdict(each.holder), "waits": asdict(each.waits), "lock": info_json(each.lock)}
             for each in found.chain
         ]
-        click.echo(as_json({"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole}))
+        content = {"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole, "slots": found.slots}
+        passing = [asdict(each) for each in found.passing]
+        click.echo(as_json(content | {"beneath": all_json(found.beneath), "passing": passing}))
     elif is_free(found.lock):
-        print_stderr(f"{escaped(name)} is free: it has no holder and no waiters")
+        usage = describe_usage(found.lock)
+        print_stderr(f"{escaped(name)} is free: it has no holder and no waiters{f' ({usage})' if usage else ''}")
     else:
         print_wrapped(*_lines(found))
 
 
 def _lines(found: "Explanation") -> list[str]:
     lines = _describe_lock(found.lock)
+    for passing in found.passing:
+        passed = ", ".join(escaped(waiter.owner) for waiter in passing.passed[:WAITERS_SHOWN])
+        more = f" and {len(passing.passed) - WAITERS_SHOWN} more" if len(passing.passed) > WAITERS_SHOWN else ""
+        lines.append(f"{escaped(passing.waiter.owner)} goes ahead of {passed}{more}, to avoid a deadlock")
+    if found.beneath:
+        lines += ["", *_describe_beneath(found)]
     for each in found.chain:
         lines += ["", _describe_waiting_holder(each), *_describe_lock(each.lock)]
     if not found.is_whole:
@@ -71,14 +84,22 @@ def _lines(found: "Explanation") -> list[str]:
 
 
 def _describe_lock(lock: "LockInfo") -> list[str]:
-    lines = []
-    for holder in lock.holders[:HOLDERS_SHOWN]:
-        lines += [describe_holder(holder), f"  {describe_lease(holder)}"]
-    lines += describe_blockers(lock)[min(len(lock.holders), HOLDERS_SHOWN) :]
+    lines = describe_blockers(lock, with_leases=True)
     for waiter in lock.waiters[:WAITERS_SHOWN]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
-        position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
+        mode = f"{mode_of(waiter)} {escaped(waiter.tree)}".rstrip()
+        position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {mode}"
         lines.append(f"{position}, waiting for {duration(waiter.waited)}{why}")
+    return lines
+
+
+def _describe_beneath(found: "Explanation") -> list[str]:
+    """Returns lines about the holders of other names that keep a tree lock over this one waiting."""
+    trees = list(dict.fromkeys(waiter.tree for waiter in found.lock.waiters if waiter.tree))
+    lines = [f"The tree lock on {escaped(', '.join(trees))} is waiting for these holders beneath it:"]
+    lines += [line for holder in found.beneath[:HOLDERS_SHOWN] for line in describe_hold(holder)]
+    if len(found.beneath) > HOLDERS_SHOWN:
+        lines.append(f"There are more: {command_line('list', min(trees, key=len))}")
     return lines
 
 
@@ -86,16 +107,20 @@ def _describe_waiting_holder(each: "WaitingHolder") -> str:
     """Returns the line that introduces a holder who is itself waiting for another lock."""
     waits = each.waits
     who, what = escaped(each.holder.owner), escaped(waits.name)
-    return f"{who}, who holds {escaped(each.holder.name)}, has been waiting {duration(waits.waited)} for {what}:"
+    held = escaped(each.holder.tree or each.holder.name)
+    return f"{who}, who holds {held}, has been waiting {duration(waits.waited)} for {what}:"
 
 
 def _remedies(found: "Explanation") -> list[str]:
     """Returns one line for each event or command that would free a lock in the chain."""
     lines: list[str] = []
-    for lock in (found.lock, *(each.lock for each in found.chain)):
-        for holder in lock.holders[:HOLDERS_SHOWN]:
+    for holders in (found.lock.holders, found.beneath, *(each.lock.holders for each in found.chain)):
+        for holder in holders[:HOLDERS_SHOWN]:
             pending_waits = [each for each in found.chain if _is_same(each.holder, holder)]
             lines += _remedy(holder, pending_waits)
+    if found.lock.size and any(waiter.take for waiter in found.lock.waiters) and found.slots == found.lock.size:
+        larger = f"{command_line('slots set', found.lock.name)} SIZE"
+        lines.append(f"{escaped(found.lock.name)}: an admin raises its size: {larger}")
     if not lines:
         delayed = found.lock.delayed_until_ms > 0
         lines.append("the end of its lock delay" if delayed else "nothing is blocking it: the first waiter is next")
@@ -108,14 +133,20 @@ def _is_same(one: "Holder", other: "Holder") -> bool:
 
 
 def _remedy(holder: "Holder", pending_waits: "list[WaitingHolder]") -> list[str]:
-    name, who = escaped(holder.name), escaped(holder.owner)
+    held = holder.tree or holder.name
+    name, who = escaped(held), escaped(holder.owner)
+    if is_freeze(holder):
+        return [
+            f"{name}: {who} thaws it: {thaw_line(held)}",
+            f"{name}: an admin thaws it: {thaw_line(held, '--force')}",
+        ]
     if pending_waits:
         what = ", ".join(escaped(each.waits.name) for each in pending_waits)
         return [f"{name}: {who} continues once it gets {what}"]
     lines = [f"{name}: {who} releases it"]
     if not holder.session_id:
-        lines[0] += f": {unlock_line(holder.name, holder.token)}"
+        lines[0] += f": {unlock_line(held, holder.token)}"
     if holder.ttl:
         lines.append(f"{name}: its lease expires in {duration(holder.lease_remaining)} unless {who} renews it")
-    lines.append(f"{name}: an admin breaks it: {break_line(holder.name, holder.token)}")
+    lines.append(f"{name}: an admin breaks it: {break_line(held, holder.token)}")
     return lines

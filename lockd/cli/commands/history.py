@@ -18,7 +18,7 @@ from lockd.cli.options import (
 )
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import SHORTENED, note_wildcard, with_options
-from lockd.cli.output.locks import SHARED, as_json
+from lockd.cli.output.locks import SHARED, as_json, describe_asker, describe_mode
 from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration, local_time
 from lockd.cli.params import NAME, NumberType, parse_units
@@ -27,9 +27,9 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import History, HistoryEntry, LockdClient
 
-_HEADINGS = ("NAME", "START", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON")
-_FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON")
-_SPARE = ("IDENTITY", "REASON", "MODE")
+_HEADINGS = ("NAME", "START", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON", "ASKED BY")
+_FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON", "ASKED BY")
+_SPARE = ("IDENTITY", "REASON", "ASKED BY", "MODE")
 
 _TIMES = ("%H:%M", "%H:%M:%S")
 _DATES = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
@@ -95,7 +95,7 @@ def history_command(
     timeout: float,
 ) -> None:
     """Show who held the lock NAME, when and for how long, how long they waited for it, and how each hold ended.
-    Requests that waited without getting the lock are included.
+    Requests that waited without getting the lock are included. A tree lock is found under its prefix.
 
     The newest entries come first. With --prefix, or without NAME, they are grouped by lock name.
 
@@ -158,7 +158,7 @@ def _content(found: "History") -> dict[str, object]:
 
 
 def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
-    shared = any(each.mode == SHARED for each in entries)
+    has_modes = any(each.mode == SHARED or each.tree for each in entries)
     rows = [
         (
             escaped(each.name) if names else "",
@@ -166,11 +166,12 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
             duration(each.lasted) if each.token else "",
             duration(each.waited if each.token else each.lasted) if each.waited or not each.token else "",
             str(each.token or ""),
-            each.mode.lower() if shared else "",
+            describe_mode(each.mode, is_tree=bool(each.tree), held_slots=each.held_slots) if has_modes else "",
             escaped(each.owner),
             escaped(each.identity),
             _describe_end(each),
             escaped(each.reason),
+            describe_asker(each.asked) if each.asked else "",
         )
         for each in entries
     ]
@@ -183,6 +184,8 @@ def _describe_end(each: "HistoryEntry") -> str:
         return "still held"
     if not each.token:
         return f"not granted: {escaped(each.why)}"
+    if each.replaced_by:
+        return f"{escaped(each.why) or 'replaced'}, now token {each.replaced_by}"
     word = str(each.end).lower()
     if each.by or each.by_identity:
         word += f" by {escaped(each.by or each.by_identity)}"

@@ -1,19 +1,18 @@
 """Implements `lockd lock`, `lockd unlock` and `lockd break`."""
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from lockd.cli import exits
-from lockd.cli.attempt import HOLDERS_MAX, Attempt, release_hint
+from lockd.cli.attempt import Attempt, release_hint, take_over_option, wanted_locks
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import (
     cluster_options,
     lock_delay_option,
     output_option,
-    shared_option,
     yes_option,
 )
 from lockd.cli.output.hints import (
@@ -26,15 +25,17 @@ from lockd.cli.output.hints import (
 from lockd.cli.output.locks import all_json, as_json, describe_holder
 from lockd.cli.output.terminal import confirm, is_terminal, print_stderr
 from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
+from lockd.cli.wants import HOLDERS_MAX, mode_options
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, LockdClient, LockInfo, UnlockAnswer
+    from lockd_client import Holder, Lock, LockdClient, LockInfo, UnlockAnswer
 
 
 @click.command("lock", short_help="Acquire one or more locks and leave them held.")
-@click.argument("names", metavar="NAME...", nargs=-1, required=True, type=NAME)
-@shared_option
+@click.argument("names", metavar="NAME...", nargs=-1, type=NAME)
+@mode_options
+@take_over_option
 @click.option(
     "-w",
     "--wait",
@@ -52,43 +53,52 @@ if TYPE_CHECKING:
 @lock_delay_option
 @click.option("--reason", type=TEXT, default="", help="Why you need the lock. Others can see this.")
 @click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host.")
+@click.option("--heir", type=TEXT, metavar="IDENTITY", help="Let this other identity take the lock over. Needs --ttl.")
 @output_option
 @cluster_options
 def lock_command(
     names: tuple[str, ...],
-    shared: bool,
+    ticket: int | None,
     wait: float,
     no_wait: bool,
     ttl: float,
     lock_delay: float,
     reason: str,
     owner: str | None,
+    heir: str | None,
     output: str,
     cluster: Cluster,
     timeout: float,
+    **modes: Any,
 ) -> None:
     """Acquire the lock NAME, leave it held, and print its fencing token, which `lockd unlock` needs.
 
     Several names are acquired atomically, with one token. If someone else holds a lock, the exit code is 1, and stderr
     shows the holder.
 
-    The lock is not renewed, so it expires after --ttl. To hold a lock while a program runs, use `lockd run`.
+    The lock is not renewed, so it expires after --ttl. To hold a lock while a program runs, use `lockd run`. The
+    token is also a ticket, with which `lockd run --take-over` continues the hold.
 
     \b
     Examples:
       token=$(lockd lock nightly-report --ttl 5m --reason "night run")
       lockd lock db/main --wait 60 --reason "migration 17"
       lockd lock disk/1 disk/2 --shared --wait forever
+      lockd lock gpu --slots 8 --take 2 --ttl 1h -o json
     """
+    wants = wanted_locks(names, ticket, modes)
+    if (ticket or heir) and not ttl:
+        raise click.UsageError(f"{'--take-over' if ticket else '--heir'} requires --ttl")
     if no_wait and wait:
         raise click.UsageError("--no-wait and --wait cannot be combined")
-    attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, wait)
+    attempt = Attempt(wants, ticket, ttl, wait)
     try:
         with connected(cluster, timeout) as client:
-            wanted = [(name, shared) for name in names]
             owner = user_at_host() if owner is None else owner
-            lock = client.lock_all(wanted, ttl, auto_renew=False, owner=owner, reason=reason, lock_delay=lock_delay)
+            lock = attempt.new_lock(client, auto_renew=False, owner=owner, reason=reason, lock_delay=lock_delay)
             attempt.acquire(client, lock)
+            if heir and attempt.token:
+                attempt.token = _name_heir(lock, ttl, heir)
         attempt.show(output)
     except (OSError, KeyboardInterrupt):
         if attempt.token:
@@ -102,6 +112,17 @@ def lock_command(
         exits.fail(f"{attempt.refusal()}\n{more}".rstrip(), exits.ANSWER_IS_NO)
     if is_interactive:
         print_stderr(attempt.confirmation())
+
+
+def _name_heir(lock: "Lock", ttl: float, heir: str) -> int:
+    """Returns a ticket for the lock that `heir` may use. If the node rejects the heir, the lock is released."""
+    from lockd_client import InvalidArgument
+
+    try:
+        return lock.detach(ttl, heir)
+    except InvalidArgument:
+        lock.release()
+        raise
 
 
 @click.command("unlock", short_help="Release a lock that `lockd lock` acquired.")
@@ -179,7 +200,7 @@ def break_command(
         if not reason.strip() or (reason == WHY and may_ask):
             reason = click.prompt("Reason for breaking it (others will see this)", err=True)
         if not yes:
-            what = f"all {hold.names} locks" if hold.names > 1 else "the lock"
+            what = f"all {hold.names} locks" if hold.names > 1 else "the whole tree lock" if hold.tree else "the lock"
             confirm(f"Break {what} of {escaped(hold.owner)}?")
         answer = client.break_hold(token, reason=reason, owner=user_at_host() if owner is None else owner)
     _show_freed(name, token, answer, output)

@@ -29,14 +29,14 @@ from lockd.cli.params import NAME, TEXT, WAIT
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, LockdClient, LockdError, LockInfo, Waiter
+    from lockd_client import Event, Holder, LockdClient, LockdError, LockInfo, Waiter
 
 SHOWN_MAX = 1000
 """`info` shows up to this many holders and this many waiters, which is the most that a node returns."""
 NODE_TIMEOUT_MIN_S = 1.0
 """`wait` gives a node at least this long to respond, even if --timeout is shorter."""
 
-_NON_FREEING_EVENTS = ("GRANTED", "WAITING")
+_NON_FREEING_EVENTS = ("GRANTED", "WAITING", "ASKED")
 """Events of these kinds cannot make a lock free."""
 
 
@@ -49,7 +49,11 @@ _NON_FREEING_EVENTS = ("GRANTED", "WAITING")
     shell_complete=candidates.owners,
     help="Show only the locks of this user (ann), user on a host (ann@web1), process (ann@web1:812) or host (@web1).",
 )
-@click.option("--mode", type=click.Choice(["exclusive", "shared"]), help="Show only locks in this mode.")
+@click.option(
+    "--mode",
+    type=click.Choice(["exclusive", "shared", "slots", "tree"]),
+    help="Show only locks in this mode, only semaphores, or only tree locks.",
+)
 @click.option("--waiters", is_flag=True, help="Also show waiters, in queue order.")
 @output_option
 @cluster_options
@@ -63,7 +67,7 @@ def list_command(
     timeout: float,
 ) -> None:
     """List all held locks, or those whose names begin with PREFIX. PREFIX is plain text, not a pattern: use ci/, not
-    'ci/*'.
+    'ci/*'. Tree locks that cover PREFIX are listed too.
 
     An access token that is restricted to prefixes shows only the locks under them. On a terminal, long values are
     shortened to fit. Piped output is complete.
@@ -76,16 +80,14 @@ def list_command(
     with connected(cluster, timeout) as client:
         from lockd_client import Mode
 
-        only = Mode(mode.upper()) if mode else None
+        only = {"exclusive": Mode.EXCLUSIVE, "shared": Mode.SHARED, "slots": Mode.SHARED}.get(mode or "")
         exact = owner if is_full_label(owner) else ""  # The node can filter only by a full label.
         held: tuple[Holder, ...] = ()
         waiting: tuple[Waiter, ...] = ()
         for each in visible_prefixes_with_note(client, prefix):
-            held += tuple(hold for hold in client.list(each, exact, mode=only) if owner_matches(hold.owner, owner))
+            held += tuple(hold for hold in client.list(each, exact, mode=only) if _matches(hold, owner, mode))
             if waiters:
-                waiting += tuple(
-                    one for one in client.waiters(each, exact, mode=only) if owner_matches(one.owner, owner)
-                )
+                waiting += tuple(one for one in client.waiters(each, exact, mode=only) if _matches(one, owner, mode))
     if output == "json":
         content = {"holders": all_json(held)}
         click.echo(as_json(content | {"waiters": all_json(waiting)} if waiters else content))
@@ -101,12 +103,19 @@ def list_command(
         note_wildcard(prefix, "list")
 
 
+def _matches(each: "Holder | Waiter", owner: str, mode: str | None) -> bool:
+    """Applies the parts of --owner and --mode that the node cannot. It reports slots as shared."""
+    is_semaphore = bool(getattr(each, "held_slots", None) or getattr(each, "take", None))
+    has_mode = {"shared": not is_semaphore, "slots": is_semaphore, "tree": bool(each.tree)}.get(mode or "", True)
+    return has_mode and owner_matches(each.owner, owner)
+
+
 @click.command("info", short_help="Show the holders and waiters of one lock.")
 @click.argument("name", type=NAME)
 @output_option
 @cluster_options
 def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
-    """Show the holders of the lock NAME, and its waiters in queue order.
+    """Show the holders of the lock NAME, and its waiters in queue order. Tree locks that cover NAME are included.
 
     AGE is how long each has held the lock or waited for it.
 
@@ -189,6 +198,10 @@ def _wait_until_free(client: "LockdClient", name: str, end: float, report: "Call
         return info
 
 
+def _concerns(event: "Event", name: str) -> bool:
+    return any(name == of for of, _ in event.wants) or name.startswith(event.trees)
+
+
 class _LockEvents:
     """Watches for events that may have freed a lock, starting at a revision.
 
@@ -205,7 +218,7 @@ class _LockEvents:
 
         try:
             for event in client.watch(name, revision):
-                if event.kind not in _NON_FREEING_EVENTS and any(name == of for of, _ in event.wants):
+                if event.kind not in _NON_FREEING_EVENTS and _concerns(event, name):
                     self._queue.put(None)
         except LockdError as error:  # This includes the client being closed.
             self._queue.put(error)

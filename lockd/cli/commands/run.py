@@ -3,33 +3,35 @@
 import math
 import os
 import shutil
+import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from lockd.cli import exits
-from lockd.cli.attempt import Attempt
+from lockd.cli.attempt import Attempt, take_over_option, wanted_locks
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
 from lockd.cli.options import (
     cluster_options,
     lock_delay_option,
-    shared_option,
 )
 from lockd.cli.output import hints
 from lockd.cli.output.terminal import log_time, print_stderr
 from lockd.cli.output.text import duration
-from lockd.cli.params import DURATION, NAME, TEXT, WAIT
+from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
 from lockd.cli.run.child import NOT_FOUND, Child
 from lockd.cli.run.loss_reason import describe_loss
 from lockd.cli.run.minimum_hold import MinimumHold
 from lockd.cli.run.nesting import Nesting
+from lockd.cli.run.notices import Notices
 from lockd.cli.run.signals import Signals
 from lockd.cli.run.supervisor import Supervisor, Termination
+from lockd.cli.wants import mode_options
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -68,8 +70,9 @@ class _WithCommand(click.Command):
 
 
 @click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
-@click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, required=True, type=NAME)
-@shared_option
+@click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, type=NAME)
+@mode_options
+@take_over_option
 @click.option(
     "-w",
     "--wait",
@@ -103,6 +106,12 @@ class _WithCommand(click.Command):
     "it leaves, except daemons.",
 )
 @click.option(
+    "--when-wanted",
+    type=SIGNAL,
+    help="Send this signal to COMMAND, once, when it blocks a waiter or someone asks for the lock with `lockd ask`.",
+)
+@click.option("--when-asked", type=SIGNAL, help="Send this signal to COMMAND, once, when someone asks for the lock.")
+@click.option(
     "--independent",
     is_flag=True,
     help="Inside another `lockd run`, do not assume that it waits for this one. Use this if a wait is wrongly refused "
@@ -125,13 +134,15 @@ class _WithCommand(click.Command):
 @cluster_options
 def run_command(
     names: tuple[str, ...],
-    shared: bool,
+    ticket: int | None,
     wait: float,
     no_wait: bool,
     conflict_code: int,
     quiet: bool,
     at_least: float,
     close: bool,
+    when_wanted: signal.Signals | None,
+    when_asked: signal.Signals | None,
     independent: bool,
     ttl: float | None,
     grace: float | None,
@@ -140,12 +151,13 @@ def run_command(
     owner: str | None,
     cluster: Cluster,
     timeout: float,
+    **modes: Any,
 ) -> int:
     """Acquire the lock NAME, run COMMAND, and release the lock when COMMAND exits. The exit code is that of COMMAND, or
     128 + N if signal N killed it.
 
     Several names are acquired atomically. COMMAND gets stdin, the terminal and signals. Its environment has the lock
-    name in LOCKD_NAME and the fencing token in LOCKD_FENCE.
+    name in LOCKD_NAME, the fencing token in LOCKD_FENCE, and a semaphore's slot numbers in LOCKD_SLOTS, such as 0,3.
 
     If the lock cannot be renewed, COMMAND and its children get SIGTERM, and then SIGKILL before anyone else can acquire
     the lock. The exit code is then 75.
@@ -155,12 +167,17 @@ def run_command(
       lockd run nightly-report -- make report
       lockd run --wait 5m db/main -- pg_dump main -f main.sql
       lockd run --at-least 50 cron/mail -- send-mail
+      lockd run gpu --slots 8 --take 2 -- sh -c 'train --gpus $LOCKD_SLOTS'
+      lockd run db/target --slot-of copy=4 -- rsync -a dump/ db2:dump/
+      lockd run reindex --when-wanted TERM -- reindex
+      lockd run --take-over "$ticket" -- ./finish.sh
     """
     ctx = click.get_current_context()
     command: list[str] = ctx.meta.get(_COMMAND, [])
     if not command:
         assert isinstance(ctx.command, _WithCommand)
         raise click.UsageError(ctx.command.missing_dashes_message(ctx))
+    wants = wanted_locks(names, ticket, modes)
     arguments = hints.arguments_of(ctx)
     if no_wait and not math.isinf(wait):
         raise click.UsageError("--no-wait and --wait cannot be combined")
@@ -176,24 +193,24 @@ def run_command(
     child = Child(command)
     signals = Signals(child)
     nesting = Nesting(independent=independent, may_keep_hold=at_least > 0)
-    attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, 0.0 if no_wait else wait)
+    attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait)
     try:
         with signals, connected(cluster, timeout) as client:
-            lock = client.lock_all(
-                [(name, shared) for name in names],
-                ttl,
+            lock = attempt.new_lock(
+                client,
                 owner=owner,
                 reason=_reason(command, at_least) if reason is None else reason,
                 lock_delay=lock_delay,
             )
             nesting.apply_to(lock)
-            supervisor = Supervisor(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
+            what, notices = escaped(os.path.basename(command[0])), Notices(lock, when_wanted, when_asked)
+            supervisor = Supervisor(child, lock, what, given, signals, not close, notices)
             minimum = MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
                 if attempt.wait and nesting.has_other_agents_around:
                     attempt.refuse_if_blocked_by(nesting.outer_holders(attempt.conflicting_holders(client)))
                 if not attempt.deadlock:
-                    with _explaining_timeout(names, timeout, quiet=quiet):
+                    with _explaining_timeout(attempt.names, timeout, quiet=quiet):
                         attempt.acquire(client, lock)
                 warn_if_cluster_changed(client)
                 if not attempt.token:
@@ -203,6 +220,7 @@ def run_command(
                     exits.fail(attempt.refusal(), conflict_code)
                 minimum.begin(ttl)
                 lock.on_lost(signals.wake)
+                notices.listen(signals.wake)
                 with signals.job_control():
                     child.start(_environment(lock) | nesting.environment(lock.token, waits_for_background=not close))
                     termination = supervisor.watch()
@@ -217,8 +235,12 @@ def run_command(
 
 
 def _environment(lock: "Lock") -> dict[str, str]:
-    """Returns the variables that tell the command what it holds."""
-    return {"LOCKD_NAME": "\n".join(name for name, _ in lock.names), "LOCKD_FENCE": str(lock.token)}
+    """Returns the variables that tell the command what it holds. Each lock or semaphore has one line."""
+    names, held = [name for name, _ in lock.names], lock.held_slots
+    variables = {"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)}
+    if held:  # Otherwise the command inherits the slots of an enclosing run.
+        variables["LOCKD_SLOTS"] = "\n".join(",".join(map(str, held[name])) for name in names if name in held)
+    return variables
 
 
 def _reason(command: list[str], at_least: float) -> str:

@@ -18,7 +18,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.hints import command_line, note_wildcard
-from lockd.cli.output.locks import SHARED, as_json
+from lockd.cli.output.locks import as_json, describe_mode
 from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import local_time
 from lockd.cli.params import TEXT
@@ -107,8 +107,12 @@ def _formatter_with_local_time(status: "Status") -> "Callable[[Event], str]":
 
 def _format(event: "Event", moment: str) -> str:
     kind = event.kind.lower().replace("_", " ")
-    names = ", ".join(escaped(name) + (" (shared)" if mode == SHARED else "") for name, mode in event.wants)
+    names = ", ".join(_describe_want(event, name, mode) for name, mode in event.wants)
     who = [f"token {event.token}"] if event.token else []
+    if event.replaces:
+        who.append(f"replaces {event.replaces}")
+    if event.replaced_by:
+        who.append(f"replaced by {event.replaced_by}")
     if event.owner:
         who.append(escaped(event.owner))
     if event.by or event.by_identity:
@@ -117,7 +121,14 @@ def _format(event: "Event", moment: str) -> str:
     return (f"{line}: {escaped(event.reason)}" if event.reason else line).rstrip()
 
 
+def _describe_want(event: "Event", name: str, mode: str) -> str:
+    """Returns the name of a lock, with its mode unless it is a plain exclusive lock."""
+    held_slots, take = event.held_slots.get(name, ()), event.take.get(name, 0)
+    kind = describe_mode(mode, is_tree=name in event.trees, held_slots=held_slots, take=take)
+    return escaped(name) if kind == "exclusive" else f"{escaped(name)} ({kind})"
+
+
 def _breaker(event: "Event") -> str:
-    """Describes who broke a hold, by their own label and by their authenticated identity."""
+    """Describes who broke a hold or asked for it, by their own label and by their authenticated identity."""
     known = ", ".join(escaped(each) for each in (event.by_identity, event.by_credential) if each)
     return f"by {escaped(event.by)} ({known})" if event.by and known else f"by {escaped(event.by) or known}"

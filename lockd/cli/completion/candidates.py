@@ -14,8 +14,8 @@ from click.shell_completion import CompletionItem
 
 from lockd.cli.connect import Cluster
 from lockd.cli.filters import visible_prefixes
-from lockd.cli.output.locks import describe_holder
-from lockd.cli.output.text import duration
+from lockd.cli.output.locks import describe_holder, is_freeze
+from lockd.cli.output.text import counted, duration
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -28,13 +28,15 @@ T = TypeVar("T")
 TIMEOUT_S = 1.0
 """The timeout for fetching candidates is short, because the user is waiting after pressing Tab."""
 CANDIDATES_MAX = 200
+_SIGNALS = ("TERM", "INT", "HUP", "QUIT", "USR1", "USR2", "KILL")
 
 
 def names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
     """Completes the names of held locks, and describes each by its holder."""
     found: dict[str, Holder] = {}
     for holder in _held(ctx, incomplete):
-        found.setdefault(holder.name, holder)
+        if holder.name.startswith(incomplete):  # The list also has the tree locks above the prefix.
+            found.setdefault(holder.name, holder)
     return [
         CompletionItem(name, help=f"{escaped(holder.owner)}, {duration(holder.age)}") for name, holder in found.items()
     ]
@@ -42,13 +44,35 @@ def names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Item
 
 def tokens(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
     """Completes the fencing tokens of the holders of the lock that the command line names."""
-    name = ctx.params.get("name")
+    name = ctx.params.get("name") or next(iter(ctx.params.get("names") or ()), None)
     held = [holder for holder in _held(ctx, str(name)) if holder.name == name] if name else []
     return [
         CompletionItem(str(holder.token), help=describe_holder(holder))
         for holder in held
         if str(holder.token).startswith(incomplete)
     ]
+
+
+def semaphores(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Completes the names of semaphores that have a size or a holder."""
+    found = {holder.name: "in use" for holder in _held(ctx, incomplete) if holder.held_slots}
+    sizes = _query(ctx, lambda client: [s for p in visible_prefixes(client, incomplete) for s in client.list_sizes(p)])
+    found |= {each.name: f"{each.held} of {counted(each.size, 'slot')} held" for each in sizes[:CANDIDATES_MAX]}
+    return [CompletionItem(name, help=help) for name, help in sorted(found.items())]
+
+
+def freezes(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Completes the frozen prefixes, and describes each by its owner and reason."""
+    return [
+        CompletionItem(holder.tree, help=escaped(f"{holder.owner}: {holder.reason}"))
+        for holder in _held(ctx, incomplete)
+        if is_freeze(holder) and holder.tree.startswith(incomplete)
+    ]
+
+
+def signals(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Completes the names of the signals that programs commonly handle."""
+    return [CompletionItem(name) for name in _SIGNALS if name.startswith(incomplete)]
 
 
 def owners(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":

@@ -1,7 +1,7 @@
 """Describes locks, their holders and their waiters, as sentences and as JSON."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -10,7 +10,7 @@ from lockd.cli.output.text import counted, duration, since
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, LockInfo, Waiter
+    from lockd_client import Asked, Holder, LockInfo, Waiter
 
 HOLDERS_SHOWN = 5
 """A message lists at most this many holders of one lock."""
@@ -27,7 +27,6 @@ SHARED = "SHARED"
 
 def describe_holder(holder: "Holder") -> str:
     """Returns a line that says who holds a lock, for how long, until when and why."""
-    shared = " shared" if holder.mode == SHARED else ""
     age = duration(holder.age) + (f" (since {since(holder.age)})" if holder.age >= MINUTE_S else "")
     parts = [f"token {holder.token}", _describe_expiry(holder)]
     if holder.identity:
@@ -36,7 +35,58 @@ def describe_holder(holder: "Holder") -> str:
         parts.append(f"one of {holder.names} locks")
     if holder.reason:
         parts.append(f"reason: {escaped(holder.reason)}")
-    return f"{escaped(holder.name)} is held{shared} by {escaped(holder.owner)} for {age}: {', '.join(parts)}"
+    return f"{_describe_held(holder)} by {escaped(holder.owner)} for {age}: {', '.join(parts)}"
+
+
+def _describe_held(holder: "Holder") -> str:
+    """Returns the start of a sentence about what a holder holds, such as `db/main is held shared`."""
+    name = escaped(holder.name)
+    if holder.held_slots:
+        return f"{describe_slots(holder.held_slots)} of {name} {'are' if len(holder.held_slots) > 1 else 'is'} held"
+    state = "frozen" if is_freeze(holder) else "held shared" if holder.mode == SHARED else "held"
+    if not holder.tree:
+        return f"{name} is {state}"
+    tree = f"the tree {escaped(holder.tree)}"
+    return f"{tree} is {state}" if holder.name == holder.tree else f"{name} is in {tree}, which is {state}"
+
+
+def describe_hold(holder: "Holder") -> list[str]:
+    """Returns the line of `describe_holder()`, and another if someone has asked the holder to release the lock."""
+    asked = holder.asked
+    more = [f"  asked for {duration(asked.age)} ago by {describe_asker(asked)}"] if asked else []
+    return [describe_holder(holder), *more]
+
+
+def describe_asker(asked: "Asked") -> str:
+    """Says who asked for a lock and why, as in `ann@web1 (deploy at 14:00)`."""
+    details = [f"identity {asked.by_identity}" if asked.by_identity else "", asked.reason]
+    known = ", ".join(filter(None, details))
+    return escaped(f"{asked.by or 'someone'} ({known})" if known else asked.by or "someone")
+
+
+def describe_slots(numbers: Sequence[int]) -> str:
+    """Formats slot numbers, as in `slot 2`, `slots 0,3` or `slots 0-5,7`."""
+    runs: list[list[int]] = []
+    for number in sorted(numbers):
+        if runs and runs[-1][-1] == number - 1:
+            runs[-1].append(number)
+        else:
+            runs.append([number])
+    listed = ",".join(f"{run[0]}-{run[-1]}" if len(run) > 2 else ",".join(map(str, run)) for run in runs)
+    return f"slot{'s' if len(numbers) > 1 else ''} {listed}"
+
+
+def describe_mode(mode: str, *, is_tree: bool = False, held_slots: Sequence[int] = (), take: int = 0) -> str:
+    """Names a mode, as in `shared`, `exclusive tree`, `slots 0,3` for a holder, or `2 slots` for a waiter."""
+    if held_slots:
+        return describe_slots(held_slots)
+    return counted(take, "slot") if take else f"{mode.lower()}{' tree' if is_tree else ''}"
+
+
+def is_freeze(holder: "Holder") -> bool:
+    """Returns whether a hold is a freeze, which is a single exclusive tree lock with a reason and no lease."""
+    has_lease = holder.ttl or holder.session_id
+    return bool(holder.tree and holder.mode != SHARED and holder.names == 1 and holder.reason and not has_lease)
 
 
 def _describe_expiry(holder: "Holder") -> str:
@@ -56,12 +106,31 @@ def describe_lease(holder: "Holder") -> str:
     return f"TTL {duration(holder.ttl)}, renewed {duration(since)} ago"
 
 
-def describe_blockers(info: "LockInfo") -> list[str]:
-    """Returns lines that describe a lock's holders, lock delay and number of waiters. A free lock has none."""
-    lines = [describe_holder(holder) for holder in info.holders[:HOLDERS_SHOWN]]
-    more = info.holders_count - len(lines)
+def describe_usage(info: "LockInfo") -> str:
+    """Summarises a semaphore, as in `6 of 8 slots held, 2 reserved`. Returns an empty string for any other lock."""
+    from lockd_client._rpc.explain import usable_slots
+
+    slots = usable_slots(info)
+    if not slots and not info.slots_held:
+        return ""
+    held = f"{info.slots_held} of {counted(slots, 'slot')}" if slots else counted(info.slots_held, "slot")
+    return f"{held} held" + (f", {info.slots_reserved} reserved" if info.slots_reserved else "")
+
+
+def describe_blockers(info: "LockInfo", *, is_tree: bool = False, with_leases: bool = False) -> list[str]:
+    """Returns lines that describe a lock's holders, lock delay and number of waiters. A free lock has none.
+
+    `is_tree` means that the holders include those of other names that begin with this one.
+    """
+    usage = "" if is_free(info) else describe_usage(info)
+    lines = [f"{escaped(info.name)} has {usage}"] if usage else []
+    for holder in info.holders[:HOLDERS_SHOWN]:
+        first, *rest = describe_hold(holder)
+        lines += [first, *([f"  {describe_lease(holder)}"] if with_leases else []), *rest]
+    more = info.holders_count - len(info.holders[:HOLDERS_SHOWN])
     if more > 0:
-        lines.append(f"{escaped(info.name)} is held by {more} more: {command_line('info', info.name)}")
+        command = command_line("list" if is_tree else "info", info.name)
+        lines.append(f"{escaped(info.name)} is held by {more} more: {command}")
     if info.delayed_until_ms:
         lines.append(f"{escaped(info.name)} is blocked by a lock delay for another {duration(delay_remaining(info))}")
     if info.waiters_count:
@@ -82,11 +151,16 @@ def is_free(info: "LockInfo") -> bool:
 def summarise_lock(info: "LockInfo") -> str:
     """Returns a one-line summary of a lock, such as `db/main: held, 2 waiters`."""
     parts = []
-    if info.holders_count:
+    usage = describe_usage(info)
+    if info.slots_held:
+        parts.append(usage)
+    elif info.holders_count:
         shared = info.holders[0].mode == SHARED
         parts.append(f"held shared by {info.holders_count}" if shared else "held")
     else:
         parts.append("free" if is_free(info) else "not held")
+    if usage and not info.slots_held:
+        parts.append(usage)
     parts.append(counted(info.waiters_count, "waiter") if info.waiters_count else "no waiters")
     if info.delayed_until_ms:
         parts.append(f"lock delay for another {duration(delay_remaining(info))}")

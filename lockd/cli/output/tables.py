@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from lockd.cli.output import terminal
-from lockd.cli.output.locks import SHARED
+from lockd.cli.output.locks import SHARED, describe_asker, describe_mode
 from lockd.cli.output.text import aligned, duration
 from lockd.escape import escaped
 
@@ -12,10 +12,25 @@ if TYPE_CHECKING:
     from lockd_client import Holder, Waiter
 
 
-_LISTED = ("NAME", "POSITION", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON")
-_HELD = ("TOKEN", "MODE", "OWNER", "IDENTITY", "AGE", "REMAINING", "SESSION", "COUNT", "LOCKS", "REASON", "METADATA")
-_WAITING = ("POSITION", "MODE", "OWNER", "IDENTITY", "AGE", "TIMEOUT IN", "SESSION", "REASON", "METADATA")
-_FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "METADATA")  # Clients choose these values, so they may be long.
+_LISTED = ("NAME", "POSITION", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON", "ASKED BY")
+_HELD = (
+    "TOKEN",
+    "MODE",
+    "TREE",
+    "OWNER",
+    "IDENTITY",
+    "AGE",
+    "REMAINING",
+    "SESSION",
+    "COUNT",
+    "LOCKS",
+    "REASON",
+    "ASKED BY",
+    "METADATA",
+)
+_WAITING = ("POSITION", "MODE", "TREE", "OWNER", "IDENTITY", "AGE", "TIMEOUT IN", "SESSION", "REASON", "METADATA")
+_FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "ASKED BY", "METADATA")
+"""Clients choose the values of these columns, so they may be long."""
 
 INDENT = "  "
 """The indentation of a table that stands under a title."""
@@ -23,20 +38,21 @@ INDENT = "  "
 
 def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
     """Returns the table of `lockd list`, sorted by name, with each lock's holders and then its waiters in order."""
-    shared = _any_shared(holders) or _any_shared(waiters)
+    has_modes = _needs_mode(holders) or _needs_mode(waiters)
     rows = [
         (
             (each.name, 0, each.token),
             (
                 escaped(each.name),
                 "holder" if waiters else "",
-                _mode(each, shared),
+                mode_of(each) if has_modes else "",
                 str(each.token),
                 escaped(each.owner),
                 escaped(each.identity),
                 duration(each.age),
                 _remaining(each),
                 escaped(each.reason),
+                _asker(each),
             ),
         )
         for each in holders
@@ -46,13 +62,14 @@ def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -
             (
                 escaped(each.name),
                 str(each.position + 1),
-                _mode(each, shared),
+                mode_of(each) if has_modes else "",
                 "",
                 escaped(each.owner),
                 escaped(each.identity),
                 duration(each.waited),
                 "",
                 escaped(each.reason),
+                "",
             ),
         )
         for each in waiters
@@ -64,11 +81,12 @@ def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -
 
 def holders_table(holders: "Sequence[Holder]") -> list[str]:
     """Returns the table of holders for `lockd info`. No value in it is ever shortened."""
-    shared = _any_shared(holders)
+    has_modes = _needs_mode(holders)
     rows = [
         (
             str(each.token),
-            _mode(each, shared),
+            mode_of(each) if has_modes else "",
+            escaped(each.tree),
             escaped(each.owner),
             escaped(each.identity),
             duration(each.age),
@@ -77,6 +95,7 @@ def holders_table(holders: "Sequence[Holder]") -> list[str]:
             str(each.count) if each.count > 1 else "",
             str(each.names) if each.names > 1 else "",
             escaped(each.reason),
+            _asker(each),
             _metadata(each),
         )
         for each in holders
@@ -89,7 +108,8 @@ def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
     rows = [
         (
             str(each.position + 1),
-            each.mode.lower(),
+            mode_of(each),
+            escaped(each.tree),
             escaped(each.owner),
             escaped(each.identity),
             duration(each.waited),
@@ -115,12 +135,19 @@ def _fitted(
     return [f"{indent}{line}".rstrip() for line in lines]
 
 
-def _any_shared(entries: "Sequence[Holder | Waiter]") -> bool:
-    return any(each.mode == SHARED for each in entries)
+def _needs_mode(entries: "Sequence[Holder | Waiter]") -> bool:
+    """Returns whether any entry is more than a plain exclusive lock."""
+    return any(each.mode == SHARED or each.tree for each in entries)
 
 
-def _mode(each: "Holder | Waiter", is_shown: bool) -> str:
-    return each.mode.lower() if is_shown else ""
+def mode_of(each: "Holder | Waiter") -> str:
+    """Returns the mode of a holder or a waiter, for a table or a list."""
+    held_slots, take = getattr(each, "held_slots", ()), getattr(each, "take", 0)
+    return describe_mode(each.mode, is_tree=bool(each.tree), held_slots=held_slots, take=take)
+
+
+def _asker(holder: "Holder") -> str:
+    return describe_asker(holder.asked) if holder.asked else ""
 
 
 def _remaining(holder: "Holder") -> str:

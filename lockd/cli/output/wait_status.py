@@ -5,13 +5,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.locks import delay_remaining, is_free
+from lockd.cli.output.locks import delay_remaining, describe_usage, is_free, is_freeze
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import counted, duration, since
+from lockd.cli.wants import Want
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, Lock, LockdClient, LockInfo
+    from lockd_client import Holder, LockdClient, LockInfo
 
 FIRST_POLL_S = 0.3
 """The delay before the first status line. A shorter wait prints nothing."""
@@ -20,15 +21,17 @@ HOLDERS_SHOWN = 2
 
 
 @contextmanager
-def showing_wait_status(client: "LockdClient", lock: "Lock", names: Sequence[str]) -> Iterator[None]:
-    """Prints the status of the wait on stderr while the block waits in `lock.acquire()`, and whenever it changes."""
+def showing_wait_status(client: "LockdClient", wants: Sequence[Want], agent: str | None = None) -> Iterator[None]:
+    """Prints the status of the wait on stderr while the block waits for locks, and whenever it changes.
+
+    If the request's `agent` is given, the status includes its position in the queue.
+    """
     done = threading.Event()
-    agent = lock.agent  # The label belongs to the calling thread.
 
     def report() -> None:
         last, pause = None, FIRST_POLL_S
         while not done.wait(pause):
-            now, line = _poll(client, agent, names)
+            now, line = _poll(client, agent, wants)
             if now != last and not done.is_set():
                 print_stderr(line)
             last, pause = now, POLL_S
@@ -40,12 +43,12 @@ def showing_wait_status(client: "LockdClient", lock: "Lock", names: Sequence[str
         done.set()
 
 
-def _poll(client: "LockdClient", agent: str, names: Sequence[str]) -> tuple[object, str]:
+def _poll(client: "LockdClient", agent: str | None, wants: Sequence[Want]) -> tuple[object, str]:
     """Returns a value that differs whenever a new status line is due, and that line."""
     from lockd_client import LockdError
 
     try:
-        infos = [client.get(name) for name in names]
+        infos = [want.fetch(client) for want in wants]
     except LockdError as error:
         return type(error), f"still waiting, but the cluster is not responding: {escaped(error.last_error)}"
     blocked = [info for info in infos if not is_free(info)]
@@ -78,15 +81,21 @@ def _state(info: "LockInfo", position: int | None) -> object:
 
 def _line(info: "LockInfo") -> str:
     name = escaped(info.name)
+    if info.slots_held:
+        return f"waiting for {name}, which has {describe_usage(info)}"
     if info.holders:
         more = info.holders_count - HOLDERS_SHOWN
-        held = ", ".join(map(_holder, info.holders[:HOLDERS_SHOWN])) + (f", and {more} more" if more > 0 else "")
-        return f"waiting for {name}, which is held by {held}"
+        shown = [_holder(each, info.name) for each in info.holders[:HOLDERS_SHOWN]]
+        held = ", ".join(shown) + (f", and {more} more" if more > 0 else "")
+        return f"waiting for {name}, which is {'frozen' if is_freeze(info.holders[0]) else 'held'} by {held}"
     if info.delayed_until_ms:
         return f"waiting for {name}, which is blocked by a lock delay for another {duration(delay_remaining(info))}"
     return f"waiting for {name}"
 
 
-def _holder(holder: "Holder") -> str:
+def _holder(holder: "Holder", name: str) -> str:
+    """Describes a holder that blocks the lock `name`, possibly through a tree lock or a name beneath it."""
+    held = holder.tree or holder.name
+    through = f" through {escaped(held)}" if held != name else ""
     why = f" ({escaped(holder.reason)})" if holder.reason else ""
-    return f"{escaped(holder.owner)} since {since(holder.age)}{why}"
+    return f"{escaped(holder.owner)}{through} since {since(holder.age)}{why}"

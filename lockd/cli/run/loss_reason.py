@@ -59,6 +59,8 @@ def _describe_event(event: "Event", ago: float) -> str:
     when = f" at {time_of_day(-ago)}, {duration(ago)} ago" if ago >= 1 else ""
     if event.kind == "EXPIRED":
         return f"lost{when}: it was not renewed in time"
+    if event.replaced_by:
+        return f"taken over or converted{when} by someone with its token; the new token is {event.replaced_by}"
     who = f" by {escaped(event.by)}" if event.by else ""
     if event.by_identity:
         who += f" (identity {escaped(event.by_identity)})"

@@ -115,18 +115,22 @@ class Signals:
         self.pending_stop = 0
         os.kill(0, signal.SIGCONT)
 
+    def send(self, number: int) -> None:
+        """Sends a signal to the command. A terminating signal also reaches processes that have left its group."""
+        if self._child.code is not None and number in _TERMINATING:
+            self.ended_by = number
+        if not self.is_over:
+            forward = self._child.signal_all if number in (*_TERMINATING, signal.SIGKILL) else self._child.signal
+            forward(number)
+            if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
+                self._child.signal(signal.SIGTERM)
+
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if not self._child.is_started:
             if number in _TERMINATING:
                 raise KeyboardInterrupt
             return
-        if self._child.code is not None and number in _TERMINATING:
-            self.ended_by = number
-        if not self.is_over:
-            forward = self._child.signal_all if number in _TERMINATING else self._child.signal
-            forward(number)
-            if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
-                self._child.signal(signal.SIGTERM)
+        self.send(number)
 
     def _on_stop(self, number: int, _frame: FrameType | None) -> None:
         self.pending_stop = number

@@ -7,11 +7,12 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from lockd.cli.output.terminal import is_terminal, log_time, print_stderr, time_of_day
 from lockd.cli.output.text import duration
 from lockd.cli.run.child import BY_SIGNAL, Child
+from lockd.cli.run.notices import Notices
 from lockd.cli.run.processes import Process
 from lockd.cli.run.signals import Signals
 from lockd.escape import escaped
@@ -32,8 +33,7 @@ LEFTOVER_WAIT_S = 0.3
 """Background processes that exit within this time after the command are not reported."""
 
 
-@dataclass(frozen=True, slots=True)
-class Termination:
+class Termination(NamedTuple):
     """Records why and when the supervisor terminated the command or its background processes.
 
     `what` names the processes, and `at` is the formatted time. `is_lost` means that the lock was already lost, not
@@ -71,6 +71,7 @@ class Supervisor:
     grace: float
     signals: Signals
     waits_for_background: bool
+    notices: Notices
     _ended: float = field(default=0.0, init=False)  # The monotonic time at which the command exited.
     _has_reported: bool = field(default=False, init=False)  # Whether its background processes were reported.
 
@@ -89,6 +90,11 @@ class Supervisor:
                 return termination
             if self.signals.pending_stop:
                 self._handle_stop(self.signals.pending_stop)
+            for number, why in self.notices.due().items():
+                print_stderr(
+                    f"lockd: {log_time()}: {self.names()} {why}: sending {number.name} to {self._running_name()}"
+                )
+                self.signals.send(number)
             left = self.lock.remaining()
             if left <= 0:
                 is_killed = self.child.end(signal.SIGKILL)

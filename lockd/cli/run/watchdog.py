@@ -102,8 +102,9 @@ def _guard(parent: int, write_fd: int, run_child: Callable[[int], NoReturn]) -> 
     with contextlib.suppress(OSError):  # The child has already done this, or has exited.
         os.setpgid(command, command)
     # Readers of the command's output must not wait for this process to close it.
-    os.closerange(0, write_fd)
-    os.closerange(write_fd + 1, os.sysconf("SC_OPEN_MAX"))
+    for fd in set(map(int, os.listdir("/proc/self/fd"))) - {write_fd}:
+        with contextlib.suppress(OSError):  # One of them was the listing's own.
+            os.close(fd)
     with contextlib.suppress(BrokenPipeError, ProcessLookupError):  # The parent has died.
         os.write(write_fd, _REPORT.pack(command, 0))
         _set_title(f"watchdog {parent}")

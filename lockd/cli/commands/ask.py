@@ -1,0 +1,69 @@
+"""Implements `lockd ask`, which asks holders to release their locks."""
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Cluster, connected
+from lockd.cli.filters import user_at_host
+from lockd.cli.options import cluster_options, output_option
+from lockd.cli.output.hints import note_wildcard
+from lockd.cli.output.locks import all_json, as_json, describe_hold
+from lockd.cli.output.terminal import print_wrapped
+from lockd.cli.params import NAME, REASON, TEXT, TOKEN
+from lockd.cli.wants import HOLDERS_MAX
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Holder, LockdClient
+
+
+@click.command("ask", short_help="Ask the holders of a lock to release it.")
+@click.argument("name", type=NAME)
+@click.option("--reason", type=REASON, required=True, help="Why you need the lock. The holders see this.")
+@click.option("--tree", is_flag=True, help="Ask the holders of every name that begins with NAME.")
+@click.option("--token", type=TOKEN, metavar="TOKEN", help="Ask only the holder with this fencing token.")
+@click.option("--owner", type=TEXT, help="Who asks. Default: user@host.")
+@output_option
+@cluster_options
+def ask_command(
+    name: str,
+    reason: str,
+    tree: bool,
+    token: int | None,
+    owner: str | None,
+    output: str,
+    cluster: Cluster,
+    timeout: float,
+) -> None:
+    """Ask the holders of the lock NAME to release it, and list them. If there are none, the exit code is 1.
+
+    This forces nothing, and does not wait. A holder reacts only if it listens, as `lockd run --when-asked` does. A
+    holder that was asked before keeps the first request.
+
+    \b
+    Examples:
+      lockd ask reindex --reason "deploy at 14:00"
+      lockd ask db/staging/ --tree --reason "disk swap"
+    """
+    with connected(cluster, timeout) as client:
+        found = client.list(name) if tree else client.get(name, limit=HOLDERS_MAX).holders
+        holders = [holder for holder in found if token in (None, holder.token)]
+        asked = _ask(client, holders, reason, user_at_host() if owner is None else owner)
+    if output == "json":
+        click.echo(as_json({"name": name, "holders": all_json(asked)}))
+    elif asked:
+        print_wrapped(*(line for holder in asked for line in describe_hold(holder)))
+    if not asked:
+        note_wildcard(name, "list")
+        what = f"any name that begins with {escaped(name)}" if tree else escaped(name)
+        exits.fail(f"token {token} does not hold {what}" if token else f"nobody holds {what}", exits.ANSWER_IS_NO)
+
+
+def _ask(client: "LockdClient", holders: "list[Holder]", reason: str, owner: str) -> "list[Holder]":
+    """Asks each hold once, even if it has several locks. Returns the holders that had not released them by then."""
+    tokens = dict.fromkeys(holder.token for holder in holders)
+    asks = {token: client.ask_hold(token, reason=reason, owner=owner) for token in tokens}
+    return [replace(holder, asked=asks[holder.token]) for holder in holders if asks[holder.token]]

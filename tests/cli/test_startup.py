@@ -1,0 +1,70 @@
+"""Tests that commands import only what they need, so that they start quickly. bench/startup.py measures the time."""
+
+import os
+import subprocess
+import sys
+
+from lockd.cli import main
+from lockd.cli.root import COMMANDS
+from tests.cli.command import FOLDERS, WITHIN_S
+from tests.client.fake_node import FakeNode
+
+PROGRAM = """
+import atexit, gc, sys
+atexit.register(lambda: print(gc.isenabled(), *sys.modules))
+from lockd.cli import main
+main()
+"""
+
+UNUSED_BY_RUN = (
+    "cryptography",
+    "difflib",
+    "lockd.cli.backup",
+    "lockd.cli.workflow_client",
+    "lockd.config",
+    "lockd.daemon",
+    "lockd.machine",
+    "lockd.raft",
+    "lockd.server",
+    "lockd.workflows",
+    "lockd_client._async",
+    "lockd_client.aio_client",
+    "msgspec",
+    "plyvel",
+    "pysyncobj",
+    "structlog",
+    "tomllib",
+    "uvloop",
+    "yaml",
+)
+
+
+def imported_by(node: FakeNode, *arguments: str) -> set[str]:
+    environment = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": "/usr/bin:/bin"}
+    environment["HOME"] = os.devnull  # There is no client.toml.
+    command = [sys.executable, "-c", PROGRAM, *arguments]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=WITHIN_S)
+    collects_garbage, *modules = done.stdout.splitlines()[-1].split()
+    assert collects_garbage == "True"
+    return set(modules)
+
+
+def commands_among(modules: set[str]) -> set[str]:
+    return {name.rpartition(".")[2] for name in modules if name.startswith("lockd.cli.commands.")}
+
+
+def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
+    modules = imported_by(node, "run", "x", "--", "true")
+    assert "lockd_client.client" in modules
+    assert commands_among(modules) == {"run"}
+    assert modules.isdisjoint(UNUSED_BY_RUN), modules.intersection(UNUSED_BY_RUN)
+
+
+def test_help_imports_every_command_but_not_the_client(node: FakeNode) -> None:
+    modules = imported_by(node, "--help")
+    assert commands_among(modules) >= set(COMMANDS.values())
+    assert modules.isdisjoint({"grpc", "google", "plyvel", "pysyncobj", "structlog", "yaml"})
+
+
+def test_each_command_is_listed_under_its_own_name() -> None:
+    assert [command.name for command in main.commands.values()] == list(COMMANDS)
