@@ -27,5 +27,5 @@ def lockd_client(lockd_server: "InProcessLockd") -> "LockdClient":
 
 @pytest.fixture
 def lockd_async_client(lockd_server: "InProcessLockd") -> "AsyncLockdClient":
-    """Provides an asyncio client of lockd_server. It is bound to the event loop of its first call."""
+    """Provides an asyncio client of lockd_server, which is closed together with the server."""
     return lockd_server.async_client()

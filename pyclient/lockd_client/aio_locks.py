@@ -13,11 +13,11 @@ from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._async.hold_watch import start_watch
 from lockd_client._async.transport import AioTransport
 from lockd_client._core.engine import Engine
-from lockd_client._core.hold_changes import state_class
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_items import in_mode, lock_items
 from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
+from lockd_client._core.minimum_hold import state_class
 from lockd_client._core.session_state import SessionState
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit

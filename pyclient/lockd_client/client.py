@@ -2,9 +2,8 @@
 
 """Defines the blocking client, which is the entry point for all calls to a cluster."""
 
-import math
+import logging
 import os
-import random
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial, wraps
@@ -12,45 +11,43 @@ from pathlib import Path
 from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
-from lockd_client import history, locks, reports
+from lockd_client import locks
 from lockd_client._config.credentials import Credentials
-from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core import freezes
 from lockd_client._core.elections import VALUE, concerns, leader_in
-from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.hold_changes import checked_ticket, convert_token
 from lockd_client._core.lock_items import checked_slots, checked_tree, lock_items
 from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
-from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
+from lockd_client._core.options import (
+    ElectionOptions,
+    LockOptions,
+    RunOnceOptions,
+    check_decorated,
+    checked_result,
+    name_of,
+    run_once_ttl,
+)
 from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import ManagedSessions
-from lockd_client._core.watch_cursor import WatchCursor
-from lockd_client._rpc import asks, calls, explain, methods
+from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.arguments import check_type, seconds
 from lockd_client._runtime.agents import ThreadAgents
 from lockd_client._sync.admin import _Administration
+from lockd_client._sync.queries import _Queries
 from lockd_client._sync.transport import Transport
-from lockd_client._sync.watch import stream_events
 from lockd_client.clock import now
-from lockd_client.errors import Compacted, InvalidArgument
+from lockd_client.errors import Compacted, InvalidArgument, LockTimeout
 from lockd_client.values import (
     Asked,
-    Event,
-    Explanation,
     Holder,
     Leader,
     LockAnswer,
-    LockInfo,
-    Mode,
     RenewAnswer,
     RequestId,
     Slots,
-    Status,
-    TokenCheck,
     Tree,
     UnlockAnswer,
-    Waiter,
 )
 
 P = ParamSpec("P")
@@ -60,7 +57,7 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-class LockdClient(_Administration):
+class LockdClient(_Queries, _Administration):
     """The blocking client, which connects to a lockd cluster.
 
     The client connects on its first call. It prefers the leader, fails over between nodes, and does not use HTTP
@@ -194,6 +191,7 @@ class LockdClient(_Administration):
         reentrant: bool = False,
         progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
+        at_least: float | timedelta = 0,
     ) -> locks.Lock:
         """Create a lock object. Acquire it with `with`, or by calling its `acquire()` method.
 
@@ -215,6 +213,8 @@ class LockdClient(_Administration):
                 garbage-collected, it is released one TTL later.
             progress_within: Stop renewing the lock if its `progress()` method is not called for this many seconds.
             session: Hold the lock in this session. The session's lease applies, and `ttl` is ignored.
+            at_least: Keep the lock held for at least this many seconds, even if it is released sooner or this process
+                dies. An early release does not wait. Such a hold is left out of deadlock detection. See `run_once()`.
 
         Raises:
             InvalidArgument: An argument is invalid.
@@ -228,6 +228,8 @@ class LockdClient(_Administration):
             lock_delay=lock_delay,
             reentrant=reentrant,
         )
+        if at_least != 0:
+            wants.hold_at_least(at_least, has_session=session is not None)
         return self._lock(wants, wait, auto_renew, progress_within, session)
 
     def lock_all(
@@ -243,6 +245,7 @@ class LockdClient(_Administration):
         lock_delay: float | timedelta = 0,
         progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
+        at_least: float | timedelta = 0,
     ) -> locks.Lock:
         """Create a lock object for a set of locks that are granted together, with one fencing token.
 
@@ -259,6 +262,7 @@ class LockdClient(_Administration):
             lock_delay: How many seconds others must wait after the hold expires or is broken.
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the locks in this session.
+            at_least: Keep the locks held for at least this many seconds.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -271,6 +275,8 @@ class LockdClient(_Administration):
             metadata=metadata,
             lock_delay=lock_delay,
         )
+        if at_least != 0:
+            wants.hold_at_least(at_least, has_session=session is not None)
         return self._lock(wants, wait, auto_renew, progress_within, session)
 
     def semaphore(
@@ -395,6 +401,53 @@ class LockdClient(_Administration):
                     return checked_result(function, function(*arguments, **keywords), is_async=False)
 
             return locked
+
+        return decorate
+
+    def run_once(
+        self,
+        name: str | Callable[..., str],
+        *,
+        at_least: float | timedelta,
+        ttl: float | timedelta | None = None,
+        **options: Unpack[RunOnceOptions],
+    ) -> Callable[[Callable[P, T]], Callable[P, T | None]]:
+        """Return a decorator for a function that is scheduled on several hosts, and should run on only one of them.
+
+        The decorated function returns None without running if the lock is held, which means that another call is
+        running or started less than `at_least` ago. A call that raises an exception counts as a run too.
+
+        Args:
+            name: The name of the lock, or a function that computes it from the arguments of the call.
+            at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
+                than the differences between the hosts' schedules, and shorter than the interval between runs.
+            ttl: How many seconds the lock lasts without renewal. The default is `at_least`, but from 10 to 30.
+            **options: `owner`, `reason`, `metadata` or `lock_delay`, as for `lock()`.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the function would run after the lock is released.
+        """
+        lease = run_once_ttl(seconds(at_least, "at_least")) if ttl is None else ttl
+        new_lock = partial(self.lock, ttl=lease, wait=0, at_least=at_least, **options)
+        new_lock("" if callable(name) else name)
+
+        def decorate(function: Callable[P, T]) -> Callable[P, T | None]:
+            check_decorated(function, is_async=False, decorator="run_once")
+
+            @wraps(function)
+            def once(*arguments: P.args, **keywords: P.kwargs) -> T | None:
+                has_started = False
+                try:
+                    with new_lock(name_of(name, arguments, keywords)):
+                        has_started = True
+                        return checked_result(function, function(*arguments, **keywords), is_async=False)
+                except LockTimeout as held:
+                    if has_started:
+                        raise
+                    logging.getLogger("lockd_client").info("Skipping a scheduled call: %s", held)
+                    return None
+
+            return once
 
         return decorate
 
@@ -628,139 +681,6 @@ class LockdClient(_Administration):
             RequestTooOld: The cluster no longer remembers `request`.
         """
         self._transport.ask(cancel(request))
-
-    def is_locked(self, name: str) -> bool:
-        """Return whether anyone holds the lock.
-
-        Args:
-            name: The name of the lock.
-        """
-        return self._transport.ask(calls.is_locked(name))
-
-    def holders(self, name: str) -> tuple[Holder, ...]:
-        """Return the current holders of the lock.
-
-        Args:
-            name: The name of the lock.
-        """
-        return self._transport.ask(calls.holders(name))
-
-    def get(self, name: str, *, limit: int = 100) -> LockInfo:
-        """Return the holders and waiters of a lock.
-
-        Args:
-            name: The name of the lock.
-            limit: The maximum number of holders, and of waiters, to return (1 to 1000).
-        """
-        return self._transport.ask(calls.get(name, limit))
-
-    def explain(self, name: str) -> Explanation:
-        """Return why a lock is not free, including the locks that its holders are waiting for.
-
-        This searches the waits of the whole cluster, so use it for diagnosis and not in a hot path.
-
-        Args:
-            name: The name of the lock.
-        """
-        return self._transport.run(explain.explain(name))
-
-    def history(
-        self, name: str = "", *, prefix: str = "", limit: int = 100, since: float = 0, until: float = math.inf
-    ) -> history.History:
-        """Return the recent holds of a lock, with their owners, times and the reasons why they ended.
-
-        Args:
-            name: The name of the lock.
-            prefix: Include all locks whose names begin with this, instead of one named lock.
-            limit: The maximum number of entries to return.
-            since: Omit entries that ended before this Unix time.
-            until: Omit entries that began after this Unix time.
-        """
-        return self._transport.run(history.read(name, prefix, limit, since, until))
-
-    def report(self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10) -> reports.Report:
-        """Return a report on which locks were waited for during a period, and who was in the way.
-
-        Args:
-            prefix: Include only locks whose names begin with this.
-            since: The start of the period, as a Unix time. By default, it is 24 hours before the end.
-            until: The end of the period, as a Unix time. By default, it is now.
-            limit: The maximum length of each list in the report, up to 100.
-        """
-        return self._transport.ask(reports.report(prefix, since, until, limit))
-
-    def check_token(self, name: str, token: int) -> TokenCheck:
-        """Return an answer that is true if the lock is currently held with this fencing token.
-
-        Args:
-            name: The name of the lock.
-            token: The fencing token to check.
-        """
-        return self._transport.ask(calls.check_token(name, token))
-
-    def list(self, prefix: str = "", owner: str = "", *, mode: Mode | None = None) -> Iterator[Holder]:
-        """Yield the current holds, sorted by name.
-
-        Holds are fetched in pages as you iterate. Each page is consistent, but locks can change between pages.
-
-        Args:
-            prefix: Include only locks whose names begin with this.
-            owner: Include only this owner. By default, all owners are included.
-            mode: Include only this mode. By default, both modes are included.
-        """
-        after = ""
-        while True:
-            page = self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=False))
-            yield from page.holders
-            if not page.next:
-                return
-            after = page.next
-
-    def waiters(self, prefix: str = "", owner: str = "", *, mode: Mode | None = None) -> Iterator[Waiter]:
-        """Yield the current waiters. The waiters for each lock are in queue order.
-
-        Args:
-            prefix: Include only locks whose names begin with this.
-            owner: Include only this owner. By default, all owners are included.
-            mode: Include only this mode. By default, both modes are included.
-        """
-        after = ""
-        while True:
-            page = self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=True))
-            yield from page.waiters
-            if not page.next:
-                return
-            after = page.next
-
-    def status(self, endpoint: str | None = None) -> Status:
-        """Return one node's view of itself and the cluster.
-
-        Args:
-            endpoint: The node to ask, without retries. By default, the client asks the node it is connected to.
-        """
-        if endpoint is not None:
-            endpoint = parse_endpoint(endpoint)
-            self._credentials.check(endpoint)
-        return self._transport.ask(calls.status(endpoint or ""))
-
-    def watch(self, prefix: str = "", from_revision: int = 0) -> Iterator[Event]:
-        """Yield lock events as they happen, indefinitely.
-
-        If a connection or a node fails, the watch resumes on another node without gaps or duplicates. It fails if no
-        node can be reached within the client's timeout.
-
-        Args:
-            prefix: Include only locks whose names begin with this.
-            from_revision: The revision of the first event to yield. With 0, the watch starts now.
-
-        Raises:
-            Compacted: The node no longer has the events from that revision.
-        """
-        cursor = WatchCursor(
-            prefix, from_revision, EndpointPicker(self._endpoints, random.random), self._timeout, now()
-        )
-        cursor.request()
-        return stream_events(self._transport, cursor)
 
     def close(self) -> None:
         """Stop renewing locks and close the connections. It is safe to call this twice.

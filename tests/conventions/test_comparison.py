@@ -92,7 +92,7 @@ EVIDENCE = {
     ],
     "asyncio": [
         "tests/client/test_async.py::test_a_lock_is_held_inside_and_free_after",
-        "tests/client/test_async.py::test_a_client_belongs_to_one_loop",
+        "tests/client/test_async_loops.py::test_loops_in_several_threads_take_turns",
         "tests/client/test_greenlets.py::test_everything_works_and_other_greenlets_run_meanwhile",
     ],
     "Shows who holds a lock": [

@@ -14,7 +14,7 @@ CLASSES = ("LockdClient", "Lock", "Session", "AsyncLockdClient", "AsyncLock", "A
 METHODS = {
     f"{name}.{attribute}": member
     for name in CLASSES
-    for attribute, member in vars(getattr(lockd_client, name)).items()
+    for attribute, member in inspect.getmembers(getattr(lockd_client, name))
     if inspect.isfunction(member) and (not attribute.startswith("_") or (attribute == "__init__" and "Client" in name))
 }
 RESULTS = [name for name in lockd_client.__all__ if is_dataclass(getattr(values, name, None))]

@@ -309,8 +309,7 @@ class AioTransport:
             try:
                 callback()
             except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals
-                context = {"message": "an on_lost callback failed", "exception": error}
-                asyncio.get_running_loop().call_exception_handler(context)
+                _report(error)
 
     # ---- closing
 
@@ -393,6 +392,10 @@ class AioTransport:
         self._stop_watchdog()
         if self.threads is not None:
             self.threads.linger(SHUTDOWN_S)
+
+
+def _report(error: Exception) -> None:
+    asyncio.get_running_loop().call_exception_handler({"message": "an on_lost callback failed", "exception": error})
 
 
 async def _read_in_threads(responses: Iterator[Any]) -> AsyncIterator[Any]:

@@ -8,7 +8,7 @@ from typing import Any
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.lock_items import HeldSlots, Items, kept_slots, pair_of, want_message
-from lockd_client._core.lock_state import Grant, LockSpec, LockState, detailed_grant, lock_answer, refusal_error
+from lockd_client._core.lock_state import Grant, LockState, detailed_grant, lock_answer, refusal_error
 from lockd_client._core.replacement import LOST, UNCHANGED, Replacement, Settlement, settlement_of
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import calls, methods, translate
@@ -168,10 +168,6 @@ def convert_token(token: int, items: Items, request: RequestId | None) -> Flow[L
     message.wants.extend(map(want_message, items))
     decode = partial(lock_answer, True)
     return if_supported(Call(methods.CONVERT, message, decode, Repeat.SAFE, needs_id=True, request=request))
-
-
-def state_class(wants: LockSpec) -> type[ChangeableLockState]:
-    return TicketState if wants.ticket else ChangeableLockState
 
 
 def _take_over_request(lock: lockd_pb2.LockRequest) -> lockd_pb2.TakeOverRequest:

@@ -67,6 +67,7 @@ class LockSpec:
     """
 
     has_slots = False
+    at_least = 0.0
 
     def __init__(
         self,
@@ -107,6 +108,12 @@ class LockSpec:
     def names(self) -> tuple[tuple[str, bool], ...]:
         """The `(name, shared)` pair of each item."""
         return tuple(map(pair_of, self.items))
+
+    def hold_at_least(self, duration: float | timedelta, *, has_session: bool) -> None:
+        """Sets the minimum time of a hold, which needs a lease of its own."""
+        self.at_least = seconds(duration, "at_least")
+        if self.at_least and (has_session or self.reentrant or not self.ttl):
+            raise InvalidArgument("at_least requires a ttl, and no session or reentrant")
 
     def _set_wants(self, wants: list[lockd_pb2.Want]) -> None:
         template = self._template

@@ -1,4 +1,4 @@
-"""Supports `synchronized()` and `elect()`, which create lock objects on the caller's behalf."""
+"""Supports `synchronized()`, `run_once()` and `elect()`, which create lock objects on the caller's behalf."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -28,6 +28,21 @@ class LockOptions(ElectionOptions, total=False):
     tree: bool
     metadata: dict[str, str] | None
     reentrant: bool
+    at_least: float | timedelta
+
+
+class RunOnceOptions(TypedDict, total=False):
+    """The keyword arguments of `lock()` that `run_once()` accepts."""
+
+    owner: str | None
+    reason: str
+    metadata: dict[str, str] | None
+    lock_delay: float | timedelta
+
+
+def run_once_ttl(at_least: float) -> float:
+    """Returns the default TTL of `run_once()`. As in `lockd run`, a short minimum time lowers it, down to 10 s."""
+    return min(30.0, max(10.0, at_least))
 
 
 def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
@@ -35,15 +50,15 @@ def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords
     return name(*arguments, **keywords) if callable(name) else name
 
 
-def check_decorated(function: Callable[..., object], *, is_async: bool) -> None:
+def check_decorated(function: Callable[..., object], *, is_async: bool, decorator: str = "synchronized") -> None:
     """Raises InvalidArgument if a function cannot be decorated, because its body would run outside the lock."""
     what = getattr(function, "__qualname__", repr(function))
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise InvalidArgument(f"{what} is a generator, which runs after the lock is released: take the lock inside it")
     if iscoroutinefunction(function) and not is_async:
-        raise InvalidArgument(f"{what} is a coroutine function: use AsyncLockdClient's synchronized")
+        raise InvalidArgument(f"{what} is a coroutine function: use AsyncLockdClient's {decorator}")
     if is_async and not iscoroutinefunction(function):
-        raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's synchronized")
+        raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's {decorator}")
 
 
 def checked_result(function: Callable[..., object], result: T, *, is_async: bool) -> T:

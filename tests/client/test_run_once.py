@@ -1,0 +1,119 @@
+"""Tests `at_least` and `run_once()` against an in-process node."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from lockd.testing import InProcessLockd
+from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
+
+
+@pytest.mark.parametrize(
+    "at_least", [5, 50, timedelta(seconds=50)], ids=["shorter than the TTL", "longer", "timedelta"]
+)
+def test_a_lock_that_is_released_early_is_free_after_the_minimum_time(
+    lockd_server: InProcessLockd, lockd_client: LockdClient, at_least: Any
+) -> None:
+    with lockd_client.lock("a", ttl=30, at_least=at_least) as lock:
+        lockd_server.advance(2)
+    assert not lock.owned
+    lockd_server.advance((5 if at_least == 5 else 50) - 3)
+    assert lockd_server.holders("a")
+    lockd_server.advance(2)
+    assert not lockd_server.holders("a")
+
+
+def test_longer_work_keeps_the_lock_and_releases_it_at_once(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
+    with lockd_client.lock_all(["a", "b"], ttl=10, at_least=20) as lock:
+        lockd_server.advance(45)
+        lock.check()
+    assert not lockd_server.holders("b")
+
+
+def test_the_minimum_time_outlasts_the_client(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+    lockd_client.lock("a", ttl=10, at_least=50).acquire()
+    lockd_client.close()
+    lockd_server.advance(49)
+    assert lockd_server.holders("a")
+    lockd_server.advance(3)
+    assert not lockd_server.holders("a")
+
+
+def test_waiting_for_ones_own_earlier_hold_is_no_deadlock(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
+    with lockd_client.lock("a", at_least=50):
+        pass
+    with ThreadPoolExecutor(1) as clock:
+        clock.submit(lockd_server.until_waiting, "a")
+        clock.submit(lockd_server.advance, 51)
+        with lockd_client.lock("a") as lock:
+            assert lock.owned
+
+
+def test_an_early_release_reports_a_broken_lock(lockd_client: LockdClient) -> None:
+    with pytest.raises(LockLost), lockd_client.lock("a", at_least=50) as lock:
+        lockd_client.break_hold(lock.token, reason="test")
+
+
+def test_a_minimum_that_the_cluster_rejects_is_named_and_leaves_nothing_held(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
+    with pytest.raises(InvalidArgument, match="^at_least .*86400 s"):
+        lockd_client.lock("a", at_least=timedelta(days=2)).acquire()
+    lockd_server.advance(0)
+    assert not lockd_server.holders("a")
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"at_least": -1}, "at_least must be at least 0 seconds"),
+        ({"at_least": "5m"}, "at_least must be a number of seconds or a timedelta"),
+        ({"at_least": 5, "ttl": 0}, "at_least requires a ttl"),
+        ({"at_least": 5, "reentrant": True}, "at_least requires a ttl, and no session or reentrant"),
+    ],
+)
+def test_invalid_arguments(options: dict[str, Any], text: str) -> None:
+    with LockdClient("127.0.0.1:1") as client, pytest.raises(InvalidArgument, match=text):
+        client.lock("a", **options)
+
+
+def test_one_host_runs_each_scheduled_call(lockd_server: InProcessLockd) -> None:
+    def report(team: str) -> str:
+        return team
+
+    hosts = [lockd_server.client().run_once(lambda team: f"report/{team}", at_least=50)(report) for _ in range(2)]
+    assert [host("a") for host in hosts] == ["a", None]
+    assert hosts[1]("b") == "b"
+    lockd_server.advance(40)
+    assert [host("a") for host in hosts] == [None, None]
+    lockd_server.advance(20)
+    assert [host("a") for host in reversed(hosts)] == ["a", None]
+
+
+def test_a_failure_is_raised_and_counts_as_a_run(lockd_client: LockdClient) -> None:
+    @lockd_client.run_once("report", at_least=50)
+    def report() -> None:
+        raise LockTimeout("another lock")
+
+    with pytest.raises(LockTimeout, match="another lock"):
+        report()
+    assert report() is None
+
+
+def test_a_coroutine_function_runs_once_across_event_loops(lockd_server: InProcessLockd) -> None:
+    @lockd_server.async_client().run_once("report", at_least=5)
+    async def report() -> bool:
+        return True
+
+    assert [asyncio.run(report()) for _ in range(2)] == [True, None]
+    lockd_server.advance(6)
+    assert asyncio.run(report())
+    with pytest.raises(InvalidArgument, match="use AsyncLockdClient's run_once"):
+        lockd_server.client().run_once("report", at_least=5)(report)
