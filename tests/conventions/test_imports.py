@@ -100,7 +100,7 @@ def test_generated_code_loads(module):
     importlib.import_module(module)
 
 
-EXTRAS = {"fasteners", "kazoo", "redis", "sqlalchemy", "tooz", "yaml"}  # of lockd-client
+EXTRAS = {"celery", "django", "fasteners", "kazoo", "redis", "sqlalchemy", "tooz", "yaml"}  # of lockd-client
 IN_PLACE_OF_OTHERS = {"distributed_lock", "ensembl", "fence", "redis_lock", "tooz_driver"}
 
 

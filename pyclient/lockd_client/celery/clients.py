@@ -1,0 +1,40 @@
+"""Creates a Celery application's client from its settings."""
+
+import inspect
+import weakref
+from typing import Any
+
+from lockd_client import InvalidArgument, LimitReached, LockdClient, OutcomeUnknown, Unavailable
+
+DEFAULT_PREFIX = "celery/"
+
+TEMPORARY = (Unavailable, OutcomeUnknown, LimitReached)
+"""The errors after which the same call may succeed later."""
+
+_clients: weakref.WeakKeyDictionary[Any, LockdClient] = weakref.WeakKeyDictionary()
+
+
+def get_client(app: Any) -> LockdClient:
+    """Return the client that the tasks of a Celery application share.
+
+    Args:
+        app: The application. Its setting `lockd_options` has the keyword arguments of `LockdClient`.
+
+    Raises:
+        InvalidArgument: The setting is invalid.
+    """
+    client = _clients.get(app)
+    if client is None:
+        options, known = app.conf.get("lockd_options") or {}, inspect.signature(LockdClient).parameters
+        if not isinstance(options, dict):
+            raise InvalidArgument('lockd_options must be a dict, as in {"endpoints": ["db1:2080"]}')
+        for key in options:
+            if key not in known:
+                raise InvalidArgument(f"lockd_options has the unknown key {key!r}; the keys are {', '.join(known)}")
+        client = _clients.setdefault(app, LockdClient(**options))  # A client that loses this race has not connected.
+    return client
+
+
+def prefix(app: Any) -> str:
+    """Returns the prefix of the lock names that this package chooses."""
+    return str(app.conf.get("lockd_prefix", DEFAULT_PREFIX))

@@ -1,0 +1,15 @@
+"""Defines the Django application that provides the locking `migrate` command."""
+
+from django.apps import AppConfig
+
+from lockd_client.django.clients import read_settings
+
+
+class LockdConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
+    """The application's configuration, which reports a mistake in `settings.LOCKD` at startup."""
+
+    name = "lockd_client.django"
+    label = "lockd"
+
+    def ready(self) -> None:
+        read_settings()

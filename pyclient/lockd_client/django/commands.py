@@ -1,0 +1,111 @@
+"""Lets a management command run on only one host at a time."""
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from django.core.management.base import CommandError
+
+from lockd_client import Lock, LockdError, LockLost, LockTimeout, OutcomeUnknown, Unavailable
+from lockd_client._rpc.arguments import time_limit
+from lockd_client.django.clients import get_client, prefix
+
+if TYPE_CHECKING:
+    from django.core.management.base import BaseCommand as _Base
+else:
+    _Base = object
+
+EXIT_UNAVAILABLE, EXIT_LOST = 69, 75
+"""These exit codes are the same as those of `lockd run`."""
+
+
+class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
+    """A mixin for a management command that holds a lock while it runs. List it before `BaseCommand`.
+
+    It adds the option `--lock-wait SECONDS`. The command exits with 1 if the lock is held by another, with 69 if no
+    node responds, and with 75 if the lock was lost.
+    """
+
+    lock_name = ""
+    """The name of the lock. The default is `command/NAME` after the `PREFIX` of `settings.LOCKD`."""
+    lock_ttl: float | timedelta = 30
+    """How many seconds the lock lasts without renewal."""
+    lock_wait: float | timedelta | None = 0
+    """How many seconds to wait for the lock. None waits indefinitely."""
+    lock_at_least: float | timedelta = 0
+    """The minimum number of seconds to keep the lock, so that a host whose clock is behind skips the command."""
+    skip_if_locked = False
+    """Whether to succeed without running, instead of failing, if the lock is not acquired."""
+    lock: Lock | None = None
+    """The lock, while the command runs."""
+
+    def get_lock_name(self, *args: Any, **options: Any) -> str | None:
+        """Return the name of the lock for these arguments of `handle()`, or None to run without a lock."""
+        return self.lock_name or f"{prefix()}command/{type(self).__module__.rpartition('.')[2]}"
+
+    def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> Any:
+        parser = super().create_parser(prog_name, subcommand, **kwargs)
+        parser.add_argument(
+            "--lock-wait", type=float, metavar="SECONDS", help="How long to wait while another process holds the lock."
+        )
+        return parser
+
+    def execute(self, *args: Any, **options: Any) -> Any:
+        name = self.get_lock_name(*args, **options)
+        if name is None:
+            return super().execute(*args, **options)
+        try:
+            lock = self._acquire(name, options)
+        except LockTimeout as error:
+            if not self.skip_if_locked:
+                raise CommandError(str(error)) from error
+            self._report(f"Skipped. {error}", options, verbosity=2)
+            return None
+        except LockdError as error:
+            code = EXIT_UNAVAILABLE if isinstance(error, Unavailable | OutcomeUnknown) else 1
+            raise CommandError(f"Could not acquire the lock {name!r}: {error}", returncode=code) from error
+        self.lock = lock
+        try:
+            try:
+                result = super().execute(*args, **options)
+            except BaseException as error:
+                lock.__exit__(type(error), error, error.__traceback__)
+                raise
+            try:
+                lock.release()
+            except (Unavailable, OutcomeUnknown) as error:
+                self._report(f"The lock {name!r} was not released, and will expire: {error}", options)
+        except LockLost as error:
+            raise CommandError(str(error), returncode=EXIT_LOST) from error
+        finally:
+            self.lock = None
+        return result
+
+    def _acquire(self, name: str, options: dict[str, Any]) -> Lock:
+        """Acquires the lock, and says who holds it before waiting."""
+        given = options.get("lock_wait")
+        wait = time_limit(self.lock_wait, "lock_wait") if given is None else time_limit(given, "--lock-wait")
+        reason = f"manage.py {type(self).__module__.rpartition('.')[2]}"
+
+        def acquire(wait: float) -> Lock:
+            return (
+                get_client()
+                .lock(name, self.lock_ttl, wait=wait, reason=reason, at_least=self.lock_at_least)
+                .__enter__()
+            )
+
+        try:
+            return acquire(0)
+        except LockTimeout as error:
+            if not wait:
+                raise
+            holder = f", which {error.holder.owner} holds" if error.holder else ""
+            self._report(f"Waiting for the lock {name!r}{holder}.", options)
+        return acquire(wait)
+
+    def _report(self, message: str, options: dict[str, Any], verbosity: int = 1) -> None:
+        if options.get("verbosity", 1) >= verbosity:
+            stream = options.get("stderr")  # BaseCommand.execute() has not applied this option yet.
+            if stream is None:
+                self.stderr.write(message, style_func=str)
+            else:
+                stream.write(f"{message}\n")

@@ -1,0 +1,1 @@
+"""Holds the management commands that replace those of Django."""

@@ -1,0 +1,119 @@
+"""Holds locks until a database transaction has ended."""
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any, Unpack
+
+from django.db import transaction
+
+from lockd_client import Lock, LockdError, LockLost
+from lockd_client._core.options import LockOptions
+from lockd_client.django.clients import get_client
+
+_log = logging.getLogger("lockd_client.django")
+
+
+@contextmanager
+def atomic_lock(
+    name: str, ttl: float | timedelta = 30, *, using: str | None = None, **options: Unpack[LockOptions]
+) -> Iterator[Lock]:
+    """Acquire a lock, run the block in `transaction.atomic()`, and release the lock when the transaction has ended.
+
+    Inside another atomic block, such as that of `ATOMIC_REQUESTS`, the lock stays held until the outermost block has
+    committed or rolled back. One transaction can take the same lock several times. This also works as a decorator.
+
+    Args:
+        name: The name of the lock.
+        ttl: How many seconds the lock lasts without renewal.
+        using: The alias of the database.
+        **options: Keyword arguments of `LockdClient.lock()`, such as `wait`.
+
+    Raises:
+        LockTimeout: The lock was not acquired within `wait`, and the block did not run.
+        LockLost: The lock was lost before the commit, and the transaction was rolled back.
+    """
+    connection = transaction.get_connection(using)
+    locks = _TransactionLocks.of(connection)
+    key = (name, options.get("shared", False))
+    if key not in locks.held:
+        locks.held[key] = get_client().lock(name, ttl, **options).__enter__()
+    lock = locks.held[key]
+    locks.open_blocks += 1
+    try:
+        lock.check()
+        with transaction.atomic(using):
+            yield lock
+            lock.check()
+    finally:
+        locks.open_blocks -= 1
+        locks.release_if_ended()
+
+
+class _TransactionLocks:
+    """The locks that are held for the current transaction of one database connection.
+
+    Django has no hook for a rollback, or for the moment before a commit. So this wraps the methods of the connection
+    object that end a transaction.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        self.held: dict[tuple[str, bool], Lock] = {}
+        self.open_blocks = 0
+        self._connection = connection
+        self._commit, self._rollback = connection.commit, connection.rollback
+        connection.commit, connection.rollback = self._checked_commit, _followed_by(self._rollback, self._release)
+        connection.close = _followed_by(connection.close, self.release_if_ended)
+        connection.savepoint_commit = _followed_by(connection.savepoint_commit, self.release_if_ended)
+
+    @classmethod
+    def of(cls, connection: Any) -> "_TransactionLocks":
+        if not hasattr(connection, "_lockd_locks"):
+            connection._lockd_locks = cls(connection)
+        locks: _TransactionLocks = connection._lockd_locks
+        return locks
+
+    def release_if_ended(self) -> None:
+        """Releases the locks if no block uses them and the connection has no transaction that could commit."""
+        connection = self._connection
+        if self.open_blocks or not self.held:
+            return
+        if connection.connection is None or connection.closed_in_transaction:
+            self._release()
+        elif connection.in_atomic_block:
+            # TestCase wraps each test in a transaction that never commits. Django's durable blocks ignore it too.
+            if all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+                self._release()
+        elif connection.autocommit:
+            self._release()
+
+    def _checked_commit(self) -> None:
+        self._connection.validate_no_atomic_block()
+        try:
+            for lock in self.held.values():
+                lock.check()
+        except LockLost:
+            self._connection.rollback()
+            raise
+        self._commit()  # If this fails, the locks are released by the rollback that follows.
+        self._release()
+
+    def _release(self) -> None:
+        """Releases the locks. A failure is only logged, because an exception would suggest that nothing committed."""
+        while self.held:
+            (name, _), lock = self.held.popitem()
+            try:
+                lock.release()
+            except LockdError as error:
+                _log.warning("Could not release the lock %r at the end of its transaction: %s", name, error)
+
+
+def _followed_by(method: Callable[..., None], then: Callable[[], None]) -> Callable[..., None]:
+    """Wraps a method of a connection, so that `then` is called after it has succeeded."""
+
+    def wrapper(*arguments: Any) -> None:
+        method(*arguments)
+        then()
+
+    return wrapper

@@ -1,0 +1,299 @@
+"""Tests lockd_client.celery in this process, by passing messages from an in-memory broker to Celery's own tracer."""
+
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from celery import Celery, group
+from celery.app import trace
+from celery.exceptions import Reject
+from celery.worker.request import Request
+from kombu.exceptions import OperationalError
+
+from lockd.testing import InProcessLockd
+from lockd_client import InvalidArgument, LockdClient, LockLost, Unavailable
+from lockd_client._core.lock_state import LockState
+from lockd_client.celery import LockedTask, SingleScheduler, UniqueTask, get_client
+
+
+class Broker:
+    """An application with an in-memory queue, whose messages a test delivers one at a time."""
+
+    def __init__(self, endpoint: str) -> None:
+        self.app = Celery(broker="memory://", backend="cache+memory://", set_as_current=False, fixups=[])
+        self.app.conf.update(lockd_options={"endpoints": endpoint}, task_default_queue=uuid.uuid4().hex)
+        self.connection = self.app.connection_for_read()
+
+    def task(self, base: type, **options: Any) -> Any:
+        def decorate(function: Any) -> Any:
+            function.__name__ = "job"  # Celery cannot make a task of a function named <lambda>.
+            return self.app.task(base=base, bind=True, shared=False, lazy=False, name="job", **options)(function)
+
+        return decorate
+
+    def take(self) -> list[Any]:
+        """Removes and returns the queued messages."""
+        channel = self.connection.default_channel
+        return list(iter(lambda: channel.basic_get(self.app.conf.task_default_queue, no_ack=True), None))
+
+    def deliver(self, message: Any) -> Any:
+        """Runs a message as a worker does, and returns its AsyncResult."""
+        request = Request(message, app=self.app)
+        request.execute()
+        return self.app.AsyncResult(request.id)
+
+    def deliver_all(self) -> list[str]:
+        return [self.deliver(message).state for message in self.take()]
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[InProcessLockd]:
+    trace._install_stack_protection()  # as a worker does
+    with InProcessLockd() as server:
+        yield server
+    trace.reset_worker_optimizations()
+
+
+@pytest.fixture
+def other(server: InProcessLockd) -> Iterator[LockdClient]:
+    with server.client() as client:
+        yield client
+
+
+@pytest.fixture
+def broker(server: InProcessLockd, other: LockdClient) -> Iterator[Broker]:
+    broker = Broker(server.endpoint)
+    yield broker
+    get_client(broker.app).close()
+    broker.connection.release()
+    broker.app.close()
+    assert list(other.list()) == []
+
+
+def make_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
+    def acquire(*_: object, **__: object) -> Any:
+        yield from ()
+        raise Unavailable
+
+    monkeypatch.setattr(LockState, "acquire", acquire)
+
+
+def break_publishing(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    def send_task(*_: object, **__: object) -> None:
+        raise OperationalError("the broker is down")
+
+    monkeypatch.setattr(broker.app, "send_task", send_task)
+
+
+# ---- LockedTask
+
+
+def test_a_task_is_postponed_without_using_up_its_retries(broker: Broker, other: LockdClient) -> None:
+    @broker.task(LockedTask, lock_name="prices/{supplier}/{year}", max_retries=0)
+    def job(self: Any, supplier: str, year: int = 2000) -> object:
+        return [self.lock.names[0][0], self.request.retries]
+
+    result = job.delay("acme")
+    with other.lock("prices/acme/2000"):
+        for _ in range(3):
+            assert broker.deliver_all() == ["RETRY"]
+        job.delay(supplier="other")
+        postponed, free = broker.take()
+        assert postponed.headers["eta"]
+        assert broker.deliver(free).state == "SUCCESS"
+    assert broker.deliver(postponed).id == result.id
+    assert (result.result, job.lock) == (["prices/acme/2000", 0], None)
+
+
+def test_slots_limit_the_tasks_and_a_redelivered_message_waits(broker: Broker) -> None:
+    @broker.task(LockedTask, lock_slots=2)
+    def job(self: Any) -> object:
+        slots = list(self.lock.slots)
+        if deliveries:
+            with ThreadPoolExecutor(1) as pool:
+                for message in deliveries.pop(0):
+                    states.append(pool.submit(broker.deliver, message).result().state)
+        return slots
+
+    results, states = [job.delay() for _ in range(3)], list[str]()
+    first, second, third = broker.take()
+    deliveries = [[first, second], [third]]  # While the first runs, and then while the second runs too.
+    broker.deliver(first)
+    assert states == ["RETRY", "RETRY", "SUCCESS"]
+    assert [result.result for result in results[:2]] == [[0], [1]]
+
+
+def test_a_task_is_postponed_while_lockd_is_unreachable(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    broker.task(LockedTask)(lambda self: None).delay()
+    with monkeypatch.context() as patch:
+        make_unreachable(patch)
+        assert broker.deliver_all() == ["RETRY"]
+    assert broker.deliver_all() == ["SUCCESS"]
+
+
+def test_a_message_that_cannot_be_postponed_is_requeued(
+    broker: Broker, other: LockdClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    broker.task(LockedTask)(lambda self: None).delay()
+    break_publishing(broker, monkeypatch)
+    with other.lock("celery/task/job"):
+        raised = Request(broker.take()[0], app=broker.app).execute().exception.exc
+    assert isinstance(raised, Reject)
+    assert raised.requeue
+
+
+def test_a_task_that_lost_its_lock_fails(broker: Broker, server: InProcessLockd) -> None:
+    result = broker.task(LockedTask)(lambda self: server.lose(self.lock)).delay()
+    assert broker.deliver_all() == ["FAILURE"]
+    assert isinstance(result.result, LockLost)
+
+
+@pytest.mark.parametrize("base", [LockedTask, UniqueTask])
+def test_direct_and_eager_calls_take_the_lock(broker: Broker, base: type) -> None:
+    @broker.task(base)
+    def job(self: Any) -> object:
+        if self.request.is_eager and not self.request.retries:
+            raise self.retry()
+        return self.lock.owned
+
+    assert job() is True
+    broker.app.conf.task_always_eager = True
+    assert job.delay().result is True
+
+
+def test_mistakes_are_named(broker: Broker) -> None:
+    job = broker.task(LockedTask, lock_name="prices/{suplier}")(lambda self, supplier: None)
+    with pytest.raises(
+        InvalidArgument, match=r"lock_name 'prices/{suplier}' of job does not fit its arguments \(supplier\)"
+    ):
+        job("acme")
+    app = Celery(set_as_current=False, fixups=[])
+    app.conf.lockd_options = {"endpoint": "a"}
+    with pytest.raises(InvalidArgument, match="lockd_options has the unknown key 'endpoint'"):
+        get_client(app)
+
+
+# ---- UniqueTask
+
+
+def test_equal_calls_are_queued_once_until_the_task_has_ended(broker: Broker) -> None:
+    @broker.task(UniqueTask)
+    def job(self: Any, what: object, fast: bool = False) -> object:
+        return job.delay(what).id
+
+    first = job.delay(({2: "a", 10: "b"},))
+    assert job.delay(what=[{10: "b", 2: "a"}], fast=False).id == first.id
+    second = job.delay("other")
+    assert broker.deliver_all() == ["SUCCESS", "SUCCESS"]
+    assert (first.result, second.result, broker.take()) == (first.id, second.id, [])
+    assert job.delay("other").id != second.id
+    broker.deliver_all()
+
+
+def test_one_more_call_can_be_queued_while_the_task_runs(broker: Broker) -> None:
+    @broker.task(UniqueTask, queue_while_running=True, unique_name="reindex")
+    def job(self: Any, again: bool) -> object:
+        return [job.delay(False).id for _ in range(2 * again)]
+
+    first = job.delay(True)
+    assert broker.deliver_all() == ["SUCCESS"]
+    assert first.result[0] == first.result[1] != first.id
+    assert broker.deliver_all() == ["SUCCESS"]
+
+
+def test_duplicates_stay_out_while_the_task_is_postponed_or_retried(broker: Broker, other: LockdClient) -> None:
+    @broker.task(UniqueTask, unique_name="a", autoretry_for=(KeyError,))
+    def job(self: Any) -> None:
+        if not self.request.retries:
+            raise KeyError
+
+    first = job.delay()
+    with other.lock("a"):
+        assert broker.deliver_all() == ["RETRY"]
+    for state in ("RETRY", "SUCCESS"):
+        assert job.delay().id == first.id
+        assert broker.deliver_all() == [state]
+
+
+def test_a_message_runs_even_if_its_ticket_has_expired_or_was_used(broker: Broker, server: InProcessLockd) -> None:
+    job = broker.task(UniqueTask, unique_name="a", queue_ttl=100)(lambda self: len(server.holders("a/queued")))
+    first = job.delay()
+    server.advance(90)
+    assert job.delay().id == first.id
+    server.advance(15)
+    assert job.delay().id != first.id
+    expired, valid = broker.take()
+    assert [broker.deliver(message).result for message in (expired, valid, valid)] == [1, 1, 1]
+
+
+def test_a_failure_to_publish_leaves_nothing_locked(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    break_publishing(broker, monkeypatch)
+    with pytest.raises(OperationalError):
+        broker.task(UniqueTask)(lambda self: None).delay()
+
+
+def test_an_expired_message_leaves_nothing_locked(broker: Broker) -> None:
+    job = broker.task(UniqueTask)(lambda self: None)
+    job.apply_async(expires=datetime.now(UTC) - timedelta(seconds=1))
+    assert broker.deliver_all() == ["REVOKED"]
+
+
+def test_a_duplicate_is_sent_in_a_workflow_or_without_lockd(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = broker.task(UniqueTask)(lambda self: None)
+    group([job.s(), job.s()], app=broker.app).delay()
+    with monkeypatch.context() as patch:
+        make_unreachable(patch)
+        job.delay()
+    assert broker.deliver_all() == ["SUCCESS"] * 3
+
+
+# ---- beat
+
+
+def test_a_standby_does_not_repeat_what_the_active_beat_sent(
+    broker: Broker, server: InProcessLockd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    time = datetime(2030, 1, 1, tzinfo=UTC)
+    monkeypatch.setattr(Celery, "now", lambda _: time)
+    broker.app.conf.beat_schedule = {"hourly": {"task": "job", "schedule": 3600}}
+    one, two = (SingleScheduler(broker.app, schedule_filename=str(tmp_path / name)) for name in "ab")
+
+    def sent_by(*beats: Any) -> list[int]:
+        counts = []
+        for beat in beats:
+            while not beat.tick():
+                pass
+            counts.append(len(broker.take()))
+        return counts
+
+    time += timedelta(hours=1)
+    assert sent_by(one, two) == [1, 0]
+    server.lose(one._lock)
+    server.expire("celery/beat")
+    assert sent_by(two, one) == [0, 0]
+    time += timedelta(hours=1)
+    assert sent_by(one, two) == [0, 1]
+    two.close()
+    time += timedelta(hours=1)
+    with monkeypatch.context() as patch:
+        make_unreachable(patch)
+        assert sent_by(one) == [0]
+    assert sent_by(one) == [1]
+    one.close()
+
+
+# ---- extras
+
+
+@pytest.mark.parametrize("extra", ["celery", "django"])
+def test_a_missing_extra_names_the_command_that_installs_it(extra: str) -> None:
+    program = f"import sys; sys.modules[{extra!r}] = None; import lockd_client.{extra}"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.stderr.strip().endswith(f"[{extra}]'")
+    assert "pip install 'lockd" in done.stderr

@@ -1,0 +1,201 @@
+"""Runs the Celery guide with real prefork workers and beats, and kills them."""
+
+import contextlib
+import os
+import random
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from lockd_client import LockdClient
+from tests.dropins.peers import redis_server
+from tests.frameworks.guides import IS_FULL_SIZE, WITHIN_S, Project
+from tests.support.eventually import eventually, stretched
+from tests.workflows.rabbitmq import RabbitMQ
+
+pytestmark = [pytest.mark.external, pytest.mark.slow]
+
+TASKS = 200 if IS_FULL_SIZE else 8  # of each of the three kinds
+PROCESS_KILLS, WORKER_KILLS = (30, 6) if IS_FULL_SIZE else (2, 0)
+"""A whole worker is killed only with RabbitMQ, because Redis redelivers its messages minutes later."""
+DRAINED_WITHIN_S = 400.0
+
+SHOP = """
+import time
+from witness import alone
+
+
+def work(name, what):
+    with alone(name, what):
+        time.sleep(0.1)
+
+
+def write_prices(supplier, url, fence):
+    work(supplier, url)
+
+
+def render(document, renderer):
+    work(f"renderer-{renderer}", document)
+
+
+def reindex(product):
+    work(product, product)
+"""
+
+SENDER = """
+import sys, tasks
+
+for number in range(int(sys.argv[1])):
+    tasks.import_prices.delay(f"supplier-{number % 3}", f"url-{number}")
+    tasks.render.delay(f"document-{number}")
+    assert tasks.reindex.delay(f"product-{number}").id == tasks.reindex.delay(product=f"product-{number}").id
+"""
+
+
+class Processes:
+    """Starts Celery's programs, each in its own process group, and kills them at the end."""
+
+    def __init__(self, project: Project) -> None:
+        self.project = project
+        self.started: list[subprocess.Popen[bytes]] = []
+
+    def start(self, *arguments: str) -> "subprocess.Popen[bytes]":
+        command = [sys.executable, "-m", "celery", "--app", "tasks", *arguments, "--loglevel", "INFO"]
+        with (self.project.folder / f"log-{len(self.started)}").open("wb") as log:
+            process = subprocess.Popen(
+                command,
+                cwd=self.project.folder,
+                env=self.project.environment,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        self.started.append(process)
+        return process
+
+    def worker(self) -> "subprocess.Popen[bytes]":
+        quiet = ("--without-gossip", "--without-mingle", "--without-heartbeat")
+        return self.start("worker", "--pool", "prefork", "--concurrency", "4", "-n", f"w{len(self.started)}", *quiet)
+
+    def beat(self, *arguments: str) -> "subprocess.Popen[bytes]":
+        return self.start("beat", "--schedule", f"schedule-{len(self.started)}", *arguments)
+
+    def log(self, process: "subprocess.Popen[bytes]") -> str:
+        return (self.project.folder / f"log-{self.started.index(process)}").read_text()
+
+    def kill(self, process: "subprocess.Popen[bytes]") -> None:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    if IS_FULL_SIZE:
+        with RabbitMQ(tmp_path_factory.mktemp("rabbitmq")) as rabbitmq:
+            rabbitmq.wait_until_ready()
+            yield rabbitmq.url
+    else:
+        with redis_server() as redis:
+            yield f"redis://127.0.0.1:{redis.port}"
+
+
+@pytest.fixture
+def celery(tmp_path: Path, endpoints: str, broker: str, request: pytest.FixtureRequest) -> Iterator[Processes]:
+    ttl = stretched(2)
+    faster = {
+        "redis://localhost": broker,
+        "Task, bind=True": f"Task, lock_ttl={ttl}, lock_retry_delay={2 if IS_FULL_SIZE else 0.5}, bind=True",
+        "base=UniqueTask": f"base=UniqueTask, lock_ttl={ttl}, lock_retry_delay=0.5",
+        '"schedule": 600': '"schedule": 1',
+    }
+    project = Project(tmp_path, "celery.md", endpoints, {"shop.py": SHOP, "send.py": SENDER}, faster)
+    project.append("tasks.py", f"app.conf.update(lockd_beat_ttl={ttl}, task_default_queue={request.node.name!r})")
+    project.append("tasks.py", "app.conf.worker_enable_remote_control = False")
+    processes = Processes(project)
+    yield processes
+    for process in processes.started:
+        processes.kill(process)
+
+
+def test_killed_workers_cause_no_overlap_and_lose_no_task_or_lock(celery: Processes, observer: LockdClient) -> None:
+    project, seed = celery.project, random.Random(1)
+    project.run("send", str(TASKS))
+    assert len(list(observer.list("shop/task/"))) == TASKS
+    workers = [celery.worker() for _ in range(2 if IS_FULL_SIZE else 1)]
+
+    def have_begun(count: int) -> bool:
+        return len(project.records("begun")) >= count
+
+    kills = ["process"] * PROCESS_KILLS + ["worker"] * WORKER_KILLS
+    seed.shuffle(kills)
+    for kill in kills:
+        count = len(project.records("begun")) + seed.randint(1, TASKS // 8 + 1)
+        eventually(partial(have_begun, count), DRAINED_WITHIN_S)
+        pid = int(project.records("begun")[-1][-1])
+        with contextlib.suppress(ProcessLookupError):
+            (worker,) = [worker for worker in workers if worker.pid == os.getpgid(pid)]
+            if kill == "process":
+                os.kill(pid, signal.SIGKILL)
+            else:
+                celery.kill(worker)
+                workers[workers.index(worker)] = celery.worker()
+
+    expected = {f"{kind}-{number}" for kind in ("url", "document", "product") for number in range(TASKS)}
+    eventually(lambda: {what for _, what in project.records("done")} == expected, DRAINED_WITHIN_S, every_s=0.2)
+    eventually(lambda: not list(observer.list()), WITHIN_S, every_s=0.2)
+    begun, done = project.records("begun"), project.records("done")
+    summary = f"{len(expected)} tasks, {len(kills)} kills, {len(begun) - len(done)} interrupted, {len(done)} completed"
+    print(summary)  # noqa: T201  # `make frameworks` shows it.
+    assert project.records("overlaps") == []
+    assert {name for name, _ in done if name.startswith("renderer")} <= {f"renderer-{slot}" for slot in range(3)}
+    assert len(done) - len(expected) <= PROCESS_KILLS + 4 * WORKER_KILLS  # Only a kill makes a task run again.
+    assert "raised unexpected" not in "".join(map(celery.log, celery.started))
+
+
+def test_one_beat_sends_and_another_takes_over_when_it_is_killed(celery: Processes, observer: LockdClient) -> None:
+    def sent(beat: "subprocess.Popen[bytes]") -> int:
+        return celery.log(beat).count("Sending due task reindex")
+
+    beats = [celery.beat() for _ in range(2)]
+    eventually(lambda: all("beat: Starting" in celery.log(beat) for beat in beats), WITHIN_S)
+    before = sum(map(sent, beats))
+    eventually(lambda: sum(map(sent, beats)) >= before + 3, WITHIN_S)
+    standby, active = sorted(beats, key=sent)
+    assert sent(standby) == 0
+    celery.kill(active)
+    eventually(lambda: sent(standby), WITHIN_S)
+    standby.terminate()
+    assert standby.wait(WITHIN_S) == 0
+    assert not observer.is_locked("shop/beat")
+    for marker in observer.list():  # No worker has taken the queued task.
+        observer.unlock(marker.token)
+
+
+def test_run_once_drops_the_second_beats_copy(celery: Processes, observer: LockdClient) -> None:
+    celery.project.append(
+        "tasks.py",
+        """
+from lockd_client.celery import get_client
+from witness import record
+
+@app.task
+@get_client(app).run_once("report", at_least=600)
+def report():
+    record("reports", "written")
+
+app.conf.beat_scheduler = "celery.beat:Scheduler"
+app.conf.beat_schedule = {"report": {"task": "tasks.report", "schedule": 1}}
+""",
+    )
+    worker, beats = celery.worker(), [celery.beat() for _ in range(2)]
+    eventually(lambda: all("Sending due task report" in celery.log(beat) for beat in beats), WITHIN_S)
+    eventually(lambda: celery.log(worker).count("succeeded") >= 4, WITHIN_S)
+    assert celery.project.records("reports") == [["written"]]
+    observer.unlock(observer.holders("report")[0].token)

@@ -1,0 +1,249 @@
+"""Tests lockd_client.django in this process, with SQLite and an in-process node."""
+
+import io
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import django
+import pytest
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import BaseCommand, CommandError, call_command
+from django.db import IntegrityError, connection, transaction
+from django.test import override_settings
+
+from lockd.testing import InProcessLockd
+from lockd_client import LockdClient, LockLost, LockTimeout
+from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
+from tests.support.cluster import free_port
+
+COMMAND_LOCK = "django/command/test_django"
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessLockd]:
+    if not settings.configured:
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path_factory.mktemp("django") / "db")}
+        settings.configure(INSTALLED_APPS=["lockd_client.django"], DATABASES={"default": database}, LOGGING_CONFIG=None)
+        django.setup()
+    with InProcessLockd() as server:
+        yield server
+
+
+@pytest.fixture(autouse=True)
+def project(server: InProcessLockd) -> Iterator[None]:
+    execute("DROP TABLE IF EXISTS item")
+    execute("CREATE TABLE item (id INTEGER PRIMARY KEY, other INTEGER REFERENCES item DEFERRABLE INITIALLY DEFERRED)")
+    with override_settings(LOCKD={"ENDPOINTS": server.endpoint}):
+        yield
+        assert list(get_client().list()) == []
+    connection.close()
+
+
+@pytest.fixture
+def other(server: InProcessLockd) -> Iterator[LockdClient]:
+    with server.client() as client:
+        yield client
+
+
+def execute(statement: str) -> list[Any]:
+    with connection.cursor() as cursor:
+        return list(cursor.execute(statement).fetchall())
+
+
+def insert() -> None:
+    execute("INSERT INTO item DEFAULT VALUES")
+
+
+def rows() -> int:
+    return len(execute("SELECT * FROM item"))
+
+
+# ---- settings
+
+
+def test_the_clients_are_shared_and_follow_the_settings(server: InProcessLockd) -> None:
+    assert get_client() is get_client()
+    assert get_async_client() is get_async_client()
+    with override_settings(LOCKD={"ENDPOINTS": ["127.0.0.1:1", "127.0.0.1:2"]}):
+        assert get_client().endpoints == get_async_client().endpoints == ("127.0.0.1:1", "127.0.0.1:2")
+    assert get_client().endpoints == (server.endpoint,)
+
+
+@pytest.mark.parametrize(
+    ("setting", "text"),
+    [
+        ("127.0.0.1", "must be a dict"),
+        ({"ENDPOINT": "a"}, "unknown key 'ENDPOINT'; the keys are ENDPOINTS, "),
+        ({"PREFIX": None}, "must be a str"),
+        ({"TIMEOUT": 0}, "settings.LOCKD: timeout must be more than 0"),
+    ],
+)
+def test_a_mistake_in_the_settings_is_named(setting: object, text: str) -> None:
+    with override_settings(LOCKD=setting), pytest.raises(ImproperlyConfigured, match=text):
+        get_client()
+
+
+# ---- transactions
+
+
+def test_the_lock_is_released_between_the_commit_and_its_callbacks(server: InProcessLockd) -> None:
+    seen = []
+    with atomic_lock("a") as lock:
+        insert()
+        transaction.on_commit(lambda: seen.append(server.holders("a")))
+        assert [holder.token for holder in server.holders("a")] == [lock.token]
+    assert (seen, rows()) == ([()], 1)
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_the_lock_lasts_until_the_outer_transaction_ends(server: InProcessLockd, commits: bool) -> None:
+    with transaction.atomic():
+        for _ in range(2):
+            with atomic_lock("a"):
+                insert()
+        assert server.holders("a")
+        transaction.set_rollback(not commits)
+    assert (server.holders("a"), rows()) == ((), 2 if commits else 0)
+
+
+def test_an_exception_rolls_back_and_releases(server: InProcessLockd) -> None:
+    @atomic_lock("a")
+    def fail() -> None:
+        insert()
+        raise ZeroDivisionError
+
+    for _ in range(2):
+        with pytest.raises(ZeroDivisionError):
+            fail()
+    assert (server.holders("a"), rows()) == ((), 0)
+
+
+def test_a_failed_commit_releases(server: InProcessLockd) -> None:
+    with pytest.raises(IntegrityError), transaction.atomic(), atomic_lock("a"):
+        execute("INSERT INTO item VALUES (1, 99)")
+    assert (server.holders("a"), rows()) == ((), 0)
+
+
+def test_a_connection_that_is_closed_keeps_the_lock_until_the_block_ends(server: InProcessLockd) -> None:
+    with transaction.atomic():
+        with atomic_lock("a"):
+            connection.close()
+            assert server.holders("a")
+        assert not server.holders("a")
+
+
+def test_with_autocommit_off_the_lock_lasts_until_the_manual_commit(server: InProcessLockd) -> None:
+    transaction.set_autocommit(False)
+    with atomic_lock("a"):
+        insert()
+    assert server.holders("a")
+    transaction.commit()
+    assert not server.holders("a")
+
+
+@pytest.mark.parametrize("where", ["inside the block", "after the block"])
+def test_a_lost_lock_prevents_the_commit(server: InProcessLockd, where: str) -> None:
+    committed = []
+    with pytest.raises(LockLost), transaction.atomic():
+        transaction.on_commit(lambda: committed.append(True))
+        with atomic_lock("a") as lock:
+            insert()
+            if where == "inside the block":
+                server.lose(lock)
+        server.lose(lock)
+    assert (committed, rows()) == ([], 0)
+    with atomic_lock("a"):
+        insert()
+    assert rows() == 1
+
+
+def test_a_timeout_leaves_the_outer_transaction_usable(other: LockdClient) -> None:
+    with other.lock("a"), transaction.atomic():
+        with pytest.raises(LockTimeout), atomic_lock("a", wait=0):
+            pytest.fail("the block ran")
+        insert()
+    assert rows() == 1
+
+
+# ---- management commands
+
+
+def command(body: Callable[[Any], object] = lambda _: "ran", **attributes: object) -> Any:
+    def handle(self: Any, *_: object, **__: object) -> object:
+        return body(self)
+
+    members = {"handle": handle, "requires_system_checks": [], "__module__": __name__}
+    return type("Command", (LockedCommandMixin, BaseCommand), members | attributes)(stdout=io.StringIO())
+
+
+def test_a_command_holds_its_lock_while_it_runs(server: InProcessLockd) -> None:
+    assert call_command(command(lambda _: server.holders(COMMAND_LOCK)[0].reason)) == "manage.py test_django"
+
+
+def test_a_command_fails_or_is_skipped_while_another_runs(other: LockdClient) -> None:
+    with other.lock(COMMAND_LOCK, owner="ada@host1"):
+        with pytest.raises(CommandError, match="held by ada@host1") as raised:
+            call_command(command())
+        assert raised.value.returncode == 1
+        assert call_command(command(skip_if_locked=True)) is None
+        assert call_command(command(lock_name="another")) == "ran"
+
+
+def test_a_command_says_whom_it_waits_for(server: InProcessLockd, other: LockdClient) -> None:
+    lock, said = other.lock(COMMAND_LOCK, owner="ada@host1"), io.StringIO()
+    lock.acquire()
+
+    def release() -> None:
+        server.until_waiting(COMMAND_LOCK)
+        lock.release()
+
+    releasing = threading.Thread(target=release)
+    releasing.start()
+    assert call_command(command(), "--lock-wait", "60", stderr=said) == "ran"
+    releasing.join()
+    assert said.getvalue() == f"Waiting for the lock '{COMMAND_LOCK}', which ada@host1 holds.\n"
+
+
+def test_a_commands_own_error_is_not_mistaken_for_a_held_lock() -> None:
+    def fail(_: object) -> None:
+        raise LockTimeout("another lock")
+
+    with pytest.raises(LockTimeout, match="another lock"):
+        call_command(command(fail, skip_if_locked=True))
+
+
+def test_a_command_that_lost_its_lock_exits_with_75(server: InProcessLockd) -> None:
+    with pytest.raises(CommandError) as raised:
+        call_command(command(lambda self: server.lose(self.lock)))
+    assert raised.value.returncode == 75
+
+
+def test_migrate_takes_no_lock_if_it_changes_nothing_or_is_told_not_to(other: LockdClient) -> None:
+    with other.lock(f"django/migrate/{connection.settings_dict['NAME']}"):
+        for option in ("--plan", "--check", "--no-lock"):
+            call_command("migrate", option, "--lock-wait=0", verbosity=0, stdout=io.StringIO())
+        with pytest.raises(CommandError, match="is held by"):
+            call_command("migrate", "--lock-wait=0")
+
+
+def test_a_command_exits_with_69_without_a_cluster(server: InProcessLockd) -> None:
+    ended = threading.Event()
+
+    def pass_time() -> None:
+        while not ended.wait(0.01):
+            server.advance(1)
+
+    clock = threading.Thread(target=pass_time)
+    clock.start()
+    try:
+        with (
+            override_settings(LOCKD={"ENDPOINTS": f"127.0.0.1:{free_port()}", "TIMEOUT": 1}),
+            pytest.raises(CommandError, match="Could not acquire the lock") as raised,
+        ):
+            call_command(command(skip_if_locked=True))
+    finally:
+        ended.set()
+        clock.join()
+    assert raised.value.returncode == 69
