@@ -32,7 +32,7 @@ from lockd_client.values import RequestId, Slots
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """What became of a request to replace a hold.
+    """The outcome of a request to replace a hold.
 
     Attributes:
         token: The new fencing token, or 0 if the request was not granted.

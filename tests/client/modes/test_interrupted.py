@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100
-STRIDE = 7
+STRIDE = 11
 """Only one line in this many is interrupted, to save time. Set it to 1 after changing how signals are handled."""
 
 

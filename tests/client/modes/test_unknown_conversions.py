@@ -1,0 +1,240 @@
+"""Tests conversions whose response is late or lost, or whose caller stops waiting."""
+
+import asyncio
+
+import grpc
+import pytest
+
+from lockd_client import (
+    ClientClosed,
+    HoldBusy,
+    Mode,
+    NotOwned,
+    OutcomeUnknown,
+    Slots,
+)
+from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
+from tests.client.modes.faults import WITHIN_S, Faults, renew_now
+from tests.client.modes.test_converting import held
+from tests.support.eventually import async_eventually, eventually
+
+pytestmark = pytest.mark.slow
+
+
+def rejected_renewal(lock, faults):
+    """Renews the lock, and waits until the client has handled the node's rejection."""
+    renew_now(lock)
+    eventually(lambda: faults.responses("renew") and not lock._holding.lease.is_renewing, WITHIN_S)
+    assert faults.responses("renew")[0].outcome == lockd_pb2.NOT_HELD
+
+
+def test_a_rejected_renewal_is_no_loss_while_the_response_is_on_its_way(lockd_server, client, in_thread):
+    faults = Faults(client)
+    with client.lock("a", shared=True) as lock:
+        faults.withholding.add("convert")
+        upgrading = in_thread(lock.upgrade)
+        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        rejected_renewal(lock, faults)
+        assert (lock.owned, lock.names) == (True, (("a", True),))
+        with pytest.raises(HoldBusy, match="Another call"):
+            lock.downgrade()
+        faults.deliver()
+        assert upgrading.result(WITHIN_S)
+        lockd_server.advance(0)
+        assert [response.outcome for response in faults.responses("renew")][1:] == [lockd_pb2.RENEWED]
+
+
+def test_a_rejection_of_the_old_token_that_arrives_after_the_conversion_is_no_loss(lockd_server, client, in_thread):
+    faults = Faults(client)
+    with client.lock("a", shared=True) as lock:
+        faults.withholding.update({"convert", "renew"})
+        upgrading = in_thread(lock.upgrade)
+        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        renew_now(lock)
+        eventually(lambda: faults.responses("renew"), WITHIN_S)
+        faults.deliver("convert")
+        assert upgrading.result(WITHIN_S)
+        faults.deliver()
+        lockd_server.advance(100)
+        assert lock.owned
+
+
+def test_a_real_loss_during_a_conversion_is_noticed_once_that_is_settled(lockd_server, client):
+    faults = Faults(client)
+    lock = client.lock("a", shared=True)
+    lock.acquire()
+    faults.dropping.add("convert")
+    faults.withholding.add("cancel")
+    with pytest.raises(OutcomeUnknown):
+        lock.upgrade()
+    client.break_hold(lock.token, reason="test")
+    rejected_renewal(lock, faults)
+    faults.deliver()
+    lockd_server.advance(0)
+    assert lock.lost.is_set()
+
+
+def test_after_an_unknown_downgrade_the_lock_counts_as_shared_and_learns_its_token(lockd_server, client):
+    faults = Faults(client)
+    with client.lock("a") as lock:
+        faults.failing.add("convert")
+        faults.withholding.add("cancel")
+        with pytest.raises(OutcomeUnknown):
+            lock.downgrade()
+        rejected_renewal(lock, faults)
+        assert (lock.owned, lock.names) == (True, (("a", True),))
+        faults.deliver()
+        lockd_server.advance(100)
+        assert held(lockd_server, "a") == [(lock.token, Mode.SHARED)]
+    assert not client.is_locked("a")
+
+
+def test_a_conversion_that_arrives_after_it_was_given_up_has_no_effect(lockd_server, client):
+    faults = Faults(client)
+    with client.lock("a") as lock:
+        token = lock.token
+        faults.dropping.add("convert")
+        with pytest.raises(OutcomeUnknown):
+            lock.downgrade()
+        lockd_server.advance(0)
+        with grpc.insecure_channel(lockd_server.endpoint, options=[("grpc.enable_http_proxy", 0)]) as channel:
+            late = lockd_pb2_grpc.LockServiceStub(channel).Convert(faults.dropped[0].convert, timeout=WITHIN_S)
+        assert late.outcome == lockd_pb2.CANCELLED
+        assert (lock.token, lock.names, held(lockd_server, "a")) == (token, (("a", False),), [(token, Mode.EXCLUSIVE)])
+
+
+def test_an_unknown_conversion_claims_no_lock_or_slot_that_may_be_gone(lockd_server, client):
+    faults = Faults(client)
+    with client.lock_all(["a", Slots("gpu", slots=4, take=3)]) as lock:
+        for target, names in ([Slots("gpu", slots=4)], (("gpu", True),)), (["b"], ()):
+            faults.failing.add("convert")
+            faults.withholding.add("cancel")
+            with pytest.raises(OutcomeUnknown):
+                lock.convert(target)
+            assert (lock.names, lock.slots, lock.owned) == (names, (), bool(names))
+            if not names:
+                with pytest.raises(OutcomeUnknown):
+                    lock.check()
+            faults.deliver()
+            lockd_server.advance(0)
+            (holder,) = client.list()
+            assert (lock.token, lock.names[0][0], lock.slots) == (holder.token, holder.name, holder.held_slots)
+            lock.check()
+
+
+@pytest.mark.parametrize("fault", ["failing", "dropping"])
+@pytest.mark.parametrize("then", ["release", "upgrade", "detach"])
+def test_the_next_call_first_finds_out_which_token_counts(lockd_server, client, fault, then):
+    faults = Faults(client)
+    with client.lock("a", shared=True, ttl=0) as lock:
+        getattr(faults, fault).add("convert")
+        faults.withholding.add("cancel")
+        with pytest.raises(OutcomeUnknown):
+            lock.upgrade()
+        eventually(lambda: faults.responses("cancel"), WITHIN_S)
+        faults.withholding.clear()  # The response to the background Cancel stays withheld.
+        if then == "upgrade":
+            assert lock.upgrade()
+        elif then == "detach":
+            assert client.unlock(lock.detach(60))
+    assert not client.is_locked("a")
+    faults.deliver()
+    lockd_server.advance(0)
+    assert len(faults.responses("unlock")) == 1
+
+
+@pytest.mark.parametrize("fault", ["failing", "dropping"])
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_a_release_that_cannot_find_out_is_finished_in_the_background(lockd_server, client, fault, reentrant):
+    faults = Faults(client)
+    lock = client.lock("a", shared=True, reentrant=reentrant)
+    lock.acquire()
+    getattr(faults, fault).add("convert")
+    faults.withholding.add("cancel")
+    with pytest.raises(OutcomeUnknown):
+        lock.upgrade()
+    eventually(lambda: faults.responses("cancel"), WITHIN_S)
+    faults.failing.add("cancel")
+    with pytest.raises(OutcomeUnknown):
+        lock.release()
+    assert not lock.owned
+    faults.deliver()
+    lockd_server.advance(0)
+    assert not client.is_locked("a")
+    assert lock.acquire(blocking=False)
+
+
+def test_a_release_during_a_conversion_releases_the_new_token(lockd_server, client, in_thread):
+    faults = Faults(client)
+    with client.lock("a", shared=True, ttl=0) as lock:
+        faults.withholding.add("convert")
+        upgrading = in_thread(lock.upgrade)
+        eventually(lambda: faults.responses("convert"), WITHIN_S)
+    faults.deliver()
+    with pytest.raises(NotOwned):
+        upgrading.result(WITHIN_S)
+    lockd_server.advance(0)
+    assert (lock.token, client.is_locked("a")) == (0, False)
+
+
+def test_the_lock_is_lost_if_its_token_cannot_be_found_out(lockd_server, client):
+    faults = Faults(client)
+    lock = client.lock("a")
+    lock.acquire()
+    faults.failing.update({"convert", "cancel"})
+    with pytest.raises(OutcomeUnknown):
+        lock.downgrade()
+    assert lock.lost.wait(WITHIN_S)
+
+
+def test_closing_the_client_during_a_conversion_loses_the_lock(client, in_thread):
+    faults = Faults(client)
+    lock = client.lock("a")
+    lock.acquire()
+    faults.withholding.add("convert")
+    downgrading = in_thread(lock.downgrade)
+    eventually(lambda: faults.responses("convert"), WITHIN_S)
+    client.close()
+    with pytest.raises(ClientClosed):
+        downgrading.result(WITHIN_S)
+    assert not lock.owned
+
+
+@pytest.mark.parametrize("partition_s", [15, 45])
+def test_a_partition_during_a_conversion_costs_the_lock_only_after_its_ttl(
+    lockd_server, client, in_thread, partition_s
+):
+    faults = Faults(client)
+    lock = client.lock("a", shared=True, ttl=40)
+    lock.acquire()
+    faults.withholding.add("convert")
+    upgrading = in_thread(lock.upgrade)
+    eventually(lambda: faults.responses("convert"), WITHIN_S)
+    lockd_server.partition(client)
+    lockd_server.advance(partition_s)
+    with pytest.raises(OutcomeUnknown):
+        upgrading.result(WITHIN_S)
+    lockd_server.heal(client)
+    lockd_server.advance(100)
+    assert lock.owned == (partition_s < 40)
+    assert held(lockd_server, "a") == [(lock.token, Mode.EXCLUSIVE)] * lock.owned
+
+
+@pytest.mark.parametrize("has_response", [False, True])
+def test_a_cancelled_task_keeps_its_lock_under_the_new_token(lockd_server, lockd_async_client, has_response):
+    async def test():
+        faults = Faults(lockd_async_client)
+        async with lockd_async_client.lock("a", shared=True) as lock:
+            faults.withholding.add("convert")
+            upgrading = asyncio.create_task(lock.upgrade())
+            await async_eventually(lambda: faults.responses("convert"), WITHIN_S)
+            upgrading.cancel()
+            if has_response:  # It arrives before the task runs again.
+                faults.deliver()
+            with pytest.raises(asyncio.CancelledError):
+                await upgrading
+            await lockd_server.advance_async(100)
+            assert (held(lockd_server, "a"), lock.names) == ([(lock.token, Mode.EXCLUSIVE)], (("a", False),))
+        assert not await lockd_async_client.is_locked("a")
+
+    asyncio.run(test())
