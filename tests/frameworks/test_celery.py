@@ -20,6 +20,7 @@ from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, Unavailable
 from lockd_client._core.lock_state import LockState
 from lockd_client.celery import LockedTask, SingleScheduler, UniqueTask, get_client
+from tests.support.cluster import running
 
 
 class Broker:
@@ -251,6 +252,26 @@ def test_a_duplicate_is_sent_in_a_workflow_or_without_lockd(broker: Broker, monk
         make_unreachable(patch)
         job.delay()
     assert broker.deliver_all() == ["SUCCESS"] * 3
+
+
+@pytest.mark.slow
+def test_a_worker_with_another_access_token_takes_over(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tokens = [{"name": name, "role": "lock"} for name in ("web", "workers")]
+    with running(tmp_path, 1, tls="none", auth={"tokens": [{"name": "admin", "role": "admin"}, *tokens]}) as cluster:
+        web, worker = Broker(cluster.endpoints()[0]), Broker(cluster.endpoints()[0])
+        worker.app.conf.task_default_queue = web.app.conf.task_default_queue
+        jobs = []
+        for broker, token in ((web, "web"), (worker, "workers")):
+            broker.app.conf.lockd_options |= cluster.secured.credentials(token)
+            jobs.append(broker.task(UniqueTask, unique_name="a", worker_identity="workers")(lambda self: None))
+        with get_client(web.app) as client, get_client(worker.app):
+            first = jobs[0].delay()
+            with client.lock("a"):
+                assert worker.deliver_all() == ["RETRY"]
+            assert jobs[0].delay().id == first.id
+            assert worker.deliver_all() == ["SUCCESS"]
+            assert list(client.list()) == []
+    assert [record.getMessage() for record in caplog.records if record.name == "lockd_client.celery"] == []
 
 
 # ---- beat

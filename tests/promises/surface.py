@@ -170,6 +170,7 @@ def _function(name: str, function: Callable[..., Any]) -> Iterator[str]:
     kinds = [each.kind for each in signature.parameters.values()]
     parameters = [_parameter(each) for each in signature.parameters.values()]
     if inspect.Parameter.KEYWORD_ONLY in kinds and inspect.Parameter.VAR_POSITIONAL not in kinds:
+        parameters[-1] = parameters[-1].removeprefix("*, ")  # Unpacked options bring a star of their own.
         parameters.insert(kinds.index(inspect.Parameter.KEYWORD_ONLY), "*")
     word = "async def" if inspect.iscoroutinefunction(plain) else "def"
     result = _annotation(signature.return_annotation)

@@ -138,7 +138,9 @@ def test_a_changed_distribution_is_seen():
     changed["lockd-client"] |= {"extras": [], "plugins": [], "python": ">=3.12"}  # type: ignore[operator]
     assert [each.split(":")[0] for each in distributions.broken(today, changed)] == [
         "lockd no longer brings the command lockd",
+        "lockd-client[celery] is gone",
         "lockd-client[distributed-lock] is gone",
+        "lockd-client[django] is gone",
         "lockd-client[fence] is gone",
         "lockd-client[redis] is gone",
         "lockd-client[tooz] is gone",
