@@ -139,6 +139,7 @@ class LoopConnections:
             pass  # the reader gets the cause
 
     def _written(self, stream: _Stream, writer: asyncio.Task[None]) -> None:
+        stream.writer = None  # A reference cycle through its traceback would keep the connection open.
         if writer.cancelled():
             stream.call.cancel()
 
