@@ -58,9 +58,9 @@ LINGER_S = 1.0
 class AsyncLockdClient(_Queries, _Administration):
     """The client for asyncio, which connects to a lockd cluster.
 
-    The client connects on its first call. It prefers the leader, fails over between nodes, and does not use HTTP
-    proxies. Close it when you are done, or use it as a context manager. A call that is interrupted or cancelled is
-    abandoned, so a lock that it was waiting for is not acquired.
+    The client connects on its first call. It moves to the leader while it is busy, fails over between nodes, and does
+    not use HTTP proxies. Close it when you are done, or use it as a context manager. A call that is interrupted or
+    cancelled is abandoned, so a lock that it was waiting for is not acquired.
 
     If the endpoints lead to more than one cluster, the client logs a warning and uses only one of them, or raises
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.

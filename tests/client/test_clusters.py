@@ -229,6 +229,7 @@ def test_another_cluster_is_not_used_while_ours_may_still_exist(nodes: list[Any]
 def test_a_leader_address_that_leads_to_another_cluster_is_not_followed():
     world = World(node(A, leader_id=2, leader_address="z:1"))
     world.nodes["z:1"] = node(B)
+    world.be_busy()
     assert [world.locks_at() for _ in range(3)] == ["a"] * 3
 
 

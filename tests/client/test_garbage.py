@@ -4,6 +4,7 @@ The finalizer of a call takes a lock. In the last collection at exit, gRPC's thr
 held that lock. The process would then hang.
 """
 
+import asyncio
 import gc
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -11,10 +12,10 @@ from contextlib import suppress
 import grpc
 import pytest
 
-from lockd_client import LockdClient, LockdError
+from lockd_client import AsyncLockdClient, LockdClient, LockdError
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import async_eventually, eventually
 
 WITHIN_S = 10.0
 
@@ -62,3 +63,22 @@ def test_no_call_that_failed_is_left(uncollected: None) -> None:
         with LockdClient(port=1, timeout=0.3) as nowhere, suppress(LockdError):
             nowhere.is_locked("a")
         eventually(lambda: calls() <= before, WITHIN_S)
+
+
+def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
+    """Its connection stays open for as long as the call object exists."""
+
+    def streams() -> set[int]:
+        return {id(each) for each in gc.get_objects() if isinstance(each, grpc.aio.StreamStreamCall)}
+
+    async def main() -> None:
+        before = streams()
+        async with AsyncLockdClient(port=node.port) as client:
+            await client.is_locked("a")
+            assert streams() - before
+            with client._transport.locked_engine() as engine:
+                engine.disconnect(0.0)
+            await async_eventually(lambda: streams() <= before, WITHIN_S)
+
+    with FakeNode() as node:
+        asyncio.run(main())

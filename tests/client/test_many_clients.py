@@ -20,6 +20,7 @@ from lockd_client._core.silence import PROBE_AFTER_S
 from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.values import State
+from tests.client.secured import TOKEN
 from tests.client.test_engine import QUEUED, WANTS, lock
 
 VOTERS = ("a:1", "b:1", "c:1")
@@ -35,8 +36,8 @@ class Client:
     `response_s` has each node's response time, and `log_s` is the extra time that calls other than Status take.
     """
 
-    def __init__(self, seed: int = 0, endpoints: tuple[str, ...] = VOTERS) -> None:
-        credentials = Credentials(Settings(endpoints=endpoints))
+    def __init__(self, seed: int = 0, endpoints: tuple[str, ...] = VOTERS, token: str | None = None) -> None:
+        credentials = Credentials(Settings(endpoints=("localhost:1",), token=token))
         self.engine = Engine(endpoints, credentials, timeout=10, rng=random.Random(seed).random)
         self.time, self.leader, self.term, self.log_s = 100.0, "a:1", 1, 0.0
         self.response_s = dict.fromkeys(NODES, 0.001)
@@ -227,6 +228,17 @@ def test_only_a_busy_client_moves_to_the_leader_and_it_leaves_again_when_it_is_i
     assert client.node == "a:1"
     client.run(12)
     assert client.node == "c:1"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_move_sends_an_access_token_to_another_host_in_clear_text(seed: int) -> None:
+    client = Client(seed, token=TOKEN)
+    client.leader = "c:1"
+    client.hold()
+    client.run(11)
+    for _ in range(2 * BUSY_CALLS):
+        client.call()
+    assert len(client.opened) == 1
 
 
 # ---- retries
