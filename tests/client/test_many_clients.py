@@ -4,7 +4,9 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,6 +19,7 @@ from lockd_client._core.operation import CONNECT_S, Link, Operation, ignore_resu
 from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
 from lockd_client._core.retry import ATTEMPT_S, Failure
 from lockd_client._core.silence import PROBE_AFTER_S
+from lockd_client._core.wanted import NameWatch, WantedMonitor
 from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.values import State
@@ -133,6 +136,7 @@ class Client:
         answers: dict[Any, Any] = {
             "status": self._status(link.endpoint),
             "is_locked": pb.IsLockedResponse(),
+            "check_token": pb.CheckTokenResponse(is_current=True),
             "lock": QUEUED,
             "renew": pb.RenewResponse(outcome=pb.RENEWED, lease_remaining_ms=sent.renew.ttl_ms),
         }
@@ -239,6 +243,21 @@ def test_no_move_sends_an_access_token_to_another_host_in_clear_text(seed: int) 
     for _ in range(2 * BUSY_CALLS):
         client.call()
     assert len(client.opened) == 1
+
+
+def test_a_holder_that_follows_whether_its_lock_is_wanted_still_counts_as_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    seed = next(seed for seed, client in enumerate(idle_clients(12)) if client.node == "c:1")
+    client, driver = Client(seed), Mock()
+    monkeypatch.setattr("lockd_client._core.wanted.now", lambda: client.time)
+    driver.locked_engine.return_value = nullcontext(client.engine)
+    client.hold()
+    monitor = WantedMonitor(driver, client.engine, event=Mock(), run_watch=Mock(), on_ended=Mock())
+    monitor.follow(7, (("a", False),), client.time)
+    for _ in range(2 * BUSY_CALLS):
+        monitor.check()
+        client.run(0.1)
+    assert client.node == "c:1"
+    assert NameWatch(monitor, ("a", False)).cursor().picker.endpoint == "c:1"
 
 
 # ---- retries

@@ -91,6 +91,7 @@ class WantedMonitor:
     def follow(self, token: int, items: Items, issued: float) -> None:
         """Starts to follow a hold, or switches to the hold that has replaced it."""
         self._token, self._call = token, calls.check_token(pair_of(items[0])[0], token).issued_at(issued)
+        self._call.is_scheduled = True
         self._is_checking = False
         self._watch(items[:WATCHES_MAX])
         self.engine.hold_checks.add(self.check)
@@ -183,6 +184,7 @@ class NameWatch:
         """Returns a cursor that starts now, and that passes its events to the monitor instead of yielding them."""
         with self._monitor.driver.locked_engine() as engine:
             picker = EndpointPicker(engine.links.picker.endpoints, engine.links.picker.rng)
+            picker.sort(engine.links.placement.rank)  # Watches spread over the nodes, as idle clients do.
             return _MonitorCursor(self, picker, engine.timeout)
 
     def check(self) -> None:

@@ -63,7 +63,7 @@ class Call(Generic[T]):
         issued: When the client requested the token or session that the call refers to. See `issued_at()`.
         undo: With `OnAbandon.CANCEL`, a function that undoes the call instead of the engine. It is given the finished
             Operation, and must acknowledge the request id if the outcome is unknown.
-        is_scheduled: Whether this is an automatic renewal, which nobody waits for and which may use its whole timeout.
+        is_scheduled: Whether the client makes this call periodically by itself, like a renewal. Nobody waits for it.
     """
 
     method: Method[Any, Any]
