@@ -71,6 +71,8 @@ def test_owners_match_as_on_the_command_line() -> None:
         assert await names(node, owner="ada@host1") == ["db/main"]
         assert await names(node, owner="@host1") == ["ci/a", "db/main"]
         assert await names(node, owner="late") == await names(node, only_awaited=True) == ["ci/b/1"]
+        (awaited,) = (await node.call("Search", only_awaited=True)).rows
+        assert (awaited.holder.owner, awaited.holders_count, awaited.waiters_count) == ("ada@host2:3", 1, 2)
         await node.call("OpenSession", ttl_ms=60_000, owner="ada@host1:4711")
         for part, count in (("ada", 1), ("@host1", 1), ("ad", 0)):
             assert len((await node.call("ListSessions", owner_part=part)).sessions) == count

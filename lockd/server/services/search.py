@@ -127,7 +127,8 @@ async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tup
     """Returns a row for each lock within or tree above these prefixes, if a holder or waiter passes the filters."""
     owner, session, modes = message.owner, message.session_id, _MODES[message.mode]
     rows: dict[str, _Row] = {}
-    requests: list[Hold | Waiter] = [*state.holds.values(), *state.waiters.values()]
+    holds = await _awaited_holds(state) if message.only_awaited else state.holds.values()
+    requests: list[Hold | Waiter] = [*holds, *state.waiters.values()]
     async for chunk in _chunks(requests):
         for request in chunk:
             is_wanted = session in (0, request.session) and owner_matches(request.owner, owner)
@@ -149,6 +150,19 @@ async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tup
     async for part in _chunks(rows.values()):
         found += (row for row in part if row.matches and (row.waiters or not message.only_awaited))
     return found
+
+
+async def _awaited_holds(state: State) -> list[Hold]:
+    """Returns the holds of the locks that have waiters, without visiting the others, which are usually far more."""
+    names: set[str] = set()
+    holds: dict[int, Hold] = {}
+    async for chunk in _chunks(state.waiters.values()):
+        for name in {want.name for waiter in chunk for want in waiter.wants} - names:
+            names.add(name)
+            holds |= {
+                token: state.holds[token] for lock in (state.lock(name), state.tree(name)) for token in lock.holders
+            }
+    return list(holds.values())
 
 
 def _is_above(tree: str, prefixes: tuple[str, ...]) -> bool:

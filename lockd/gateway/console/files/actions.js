@@ -86,10 +86,11 @@ export function release(holder, done) {
     "p",
     {},
     said(holder.owner || "Someone"),
-    " holds this lock. Release it only if the protected work has finished. The next waiter gets it immediately.",
+    holder.tree ? " holds every name that begins with this prefix." : " holds this lock.",
+    " Release it only if the protected work has finished. The next waiter gets it immediately.",
   );
   dialog(["Release ", nameOf(holder), "?"], text, "Release", async () => {
-    const answer = await ask("POST", "unlock", { body: { token: holder.token } });
+    const answer = await ask("POST", "unlock", { body: { token: holder.token, name: holder.tree ? "" : holder.name } });
     report(answer, holder, "was released");
     done();
   });
@@ -115,7 +116,7 @@ export function breakHold(holder, done) {
     "Break the lock",
     async (given) => {
       localStorage.setItem(NAME, given.owner);
-      const body = { token: holder.token, force: true, ...given };
+      const body = { token: holder.token, name: holder.tree ? "" : holder.name, force: true, ...given };
       report(await ask("POST", "unlock", { body }), holder, "was broken");
       done();
     },

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { briefMoment, count, day, fromUntil, timeOfDay } from "./times.js";
 
-const HEIGHT = 150;
+const HEIGHT = matchMedia("(max-width: 42rem)").matches ? 105 : 150;
 const COMPACT = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 3 });
 const AVERAGE = new Intl.NumberFormat(undefined, {
   maximumFractionDigits: 1,

@@ -37,6 +37,7 @@ export function tell(text, kind = "done") {
 
 const TICK_MS = 1000;
 const STATUS_EVERY_MS = 2000;
+const SLOWEST_MS = 30_000;
 
 const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt}.
 let statusOnItsWay = null;
@@ -76,7 +77,7 @@ export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
       if (!signal.aborted && !document.hidden) {
         const pause = state.problem && state.problem.status !== 400 ? Math.min(everyMs, STATUS_EVERY_MS) : everyMs;
         // A slow node is polled less often.
-        timer = setTimeout(poll, Math.max(pause, 10 * (performance.now() - began)));
+        timer = setTimeout(poll, Math.max(pause, Math.min(10 * (performance.now() - began), SLOWEST_MS)));
       }
     }
     drawState();

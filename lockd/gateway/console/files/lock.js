@@ -40,7 +40,8 @@ function show(lock) {
   put(byId("todo"), todo(lock));
   byId("slots-part").hidden = !semaphore;
   put(byId("slots"), semaphore && [slotMap(lock, semaphore), sizeLine(lock)]);
-  const root = lock.holders.length && rootOf(lock).holder.token;
+  const { holder } = rootOf(lock);
+  const root = holder && isOnlyObstacle(lock, holder) && holder.token;
   const cards = lock.holders.map((each) => holderCard(each, { readAtMs: lock.clockMs, isRoot: each.token === root }));
   put(byId("holders"), cards);
   put(byId("holders-more"), more(lock.holdersCount, lock.holders.length, "holders"));
@@ -187,23 +188,45 @@ function todo(lock) {
       : "";
   }
   const { holder, readAtMs } = rootOf(lock);
-  const it = () => (holder.tree ? nameOf(holder) : holder.name === name ? "it" : lockLink(holder.name));
-  const left = duration(leftOf(holder, readAtMs));
+  const heading = h("h2", {}, lock.waitersCount ? "What to do" : "If you need it");
+  if (!isOnlyObstacle(lock, holder)) {
+    return [heading, h("p", { class: "hint" }, "Ask one of the holders below to release it, or wait for them.")];
+  }
+  const steps = isFreeze(holder) ? thawSteps(holder) : releaseSteps(holder, readAtMs);
   return [
-    h("h2", {}, lock.waitersCount ? "What to do" : "If you need it"),
+    heading,
     h(
       "ol",
       {},
-      holder.asked
-        ? h("li", {}, who(holder), " was asked to release ", it(), " ", askedText(holder.asked), ".")
-        : h("li", {}, "Ask ", who(holder), " to release ", it(), because(holder), "."),
-      isFreeze(holder) && h("li", {}, "A freeze ends with ", h("code", {}, "lockd thaw"), ", or with Release below."),
-      Number(holder.ttlMs)
-        ? h("li", {}, "Or wait: ", it(), ` expires in ${left} unless its holder renews it.`)
-        : h("li", {}, "This lock never expires, so waiting will not help if its holder has crashed."),
-      h("li", {}, "Or make sure that the holder has stopped, and break ", it(), "."),
+      steps.map((step) => h("li", {}, step)),
     ),
     buttons(holder),
+  ];
+}
+
+/** Returns whether the summary should single out this holder. It does not for one of a lock's several holders. */
+const isOnlyObstacle = (lock, holder) =>
+  lock.holdersCount === 1 || isFreeze(holder) || !lock.holders.some((each) => each.token === holder.token);
+
+const askStep = (holder, what) =>
+  holder.asked
+    ? [who(holder), " was asked to ", what, " ", askedText(holder.asked), "."]
+    : ["Ask ", who(holder), " to ", what, because(holder), "."];
+
+const thawSteps = (holder) => [
+  askStep(holder, ["thaw ", nameOf(holder)]),
+  ["A freeze never expires. If it is no longer needed, end it with ", h("code", {}, "lockd thaw"), " or Release."],
+];
+
+function releaseSteps(holder, readAtMs) {
+  const it = () =>
+    holder.tree ? ["the tree lock on ", nameOf(holder)] : holder.name === name ? "it" : lockLink(holder.name);
+  return [
+    askStep(holder, ["release ", it()]),
+    Number(holder.ttlMs)
+      ? ["Or wait: ", it(), ` expires in ${duration(leftOf(holder, readAtMs))} unless its holder renews it.`]
+      : "This lock never expires, so waiting will not help if its holder has crashed.",
+    ["Or make sure that the holder has stopped, and break ", it(), "."],
   ];
 }
 
@@ -238,7 +261,9 @@ function holderCard(holder, { readAtMs, isRoot }) {
       said(holder.owner || "an unnamed owner"),
       holder.asked && [" ", h("span", { class: "badge waits" }, "asked to release")],
     ),
-    Number(holder.ttlMs) ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs)) : h("p", {}, "Never expires"),
+    Number(holder.ttlMs)
+      ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs))
+      : h("p", { class: "ending" }, "Never expires"),
     h(
       "dl",
       {},

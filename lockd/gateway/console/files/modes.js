@@ -15,8 +15,8 @@ export function modeOf(each) {
   return `${each.mode.toLowerCase()}${each.tree ? " tree" : ""}`;
 }
 
-/** Returns what a holder holds: the lock's name, or the prefix of a tree lock followed by an ellipsis. */
-export const nameOf = (holder) => (holder.tree ? [said(holder.tree), "…"] : said(holder.name));
+/** Returns what a holder holds: the lock's name, or the prefix of a tree lock. */
+export const nameOf = (holder) => said(holder.tree || holder.name);
 
 /** Formats slot numbers with their runs shortened, such as "0–3, 6". */
 export function slotRanges(slots) {

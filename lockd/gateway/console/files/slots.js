@@ -13,7 +13,7 @@ export function semaphoreOf(lock) {
 }
 
 /** Returns a cell for each slot with its holder. After a size was lowered, this includes held slots beyond it. */
-export function slotMap(lock, { total, held }) {
+export function slotMap(lock, { total, held, reserved }) {
   const holders = new Map(lock.holders.flatMap((holder) => holder.heldSlots.map((slot) => [slot, holder])));
   const length = Math.max(total, ...[...holders.keys()].map((slot) => slot + 1));
   if (length > CELLS_MAX || holders.size < held) {
@@ -21,10 +21,12 @@ export function slotMap(lock, { total, held }) {
     return h("p", {}, holders.size ? `${which} ${slotRanges([...holders.keys()])}.` : "No slot is held.");
   }
   const slots = Array.from({ length }, (_, slot) => slot).filter((slot) => slot < total || holders.has(slot));
+  // The node reports only how many slots are reserved, so they can be marked only if all free ones are.
+  const free = reserved > 0 && reserved === slots.length - held ? "reserved" : "free";
   const cells = slots.map((slot) => {
     const owner = holders.has(slot) && (holders.get(slot).owner || "an unnamed owner");
     const number = h("b", {}, `Slot ${slot}`, slot >= total && " (beyond the size)");
-    return h("li", { class: owner ? "held" : "free" }, number, " ", owner ? said(owner, { title: owner }) : "free");
+    return h("li", { class: owner ? "held" : "free" }, number, " ", owner ? said(owner, { title: owner }) : free);
   });
   return h("ul", { class: "slots" }, cells);
 }

@@ -44,10 +44,9 @@ async function load(signal) {
   const { by, owner, find, prefix, name } = wanted();
   const query = {
     ...period.query(),
-    ...(name ? { name } : { prefix }),
+    ...(name ? { name } : { prefix, nameContains: find }),
     groupBy: by ? "BY_OWNER" : "BY_LOCK",
     ownerContains: owner,
-    nameContains: find,
     limit: ROWS,
     offset: (pageNumber() - 1) * ROWS,
     columns: Math.max(50, Math.round(chart.width() / PIXELS_PER_COLUMN)),
@@ -84,6 +83,7 @@ function show({ coverage, rows, totalRows, mergedSpans, byOwner }) {
     wanted().name &&
       h("span", { class: "chip" }, "Only ", said(wanted().name), " ", button("Show all locks", showAll, "quiet")),
   );
+  for (const id of ["prefix", "find"]) byId(id).parentElement.hidden = Boolean(wanted().name);
   showPages(Math.ceil(totalRows / ROWS));
   restoreSelection();
 }

@@ -13,7 +13,7 @@ const THICK_LANES_MAX = 3; // With more lanes of one kind, one of several rows d
 const LANES_MAX = 24;
 const PADDING_PX = 7;
 const TEXT_MIN_PX = 44;
-const TICK_MIN_PX = 90;
+const TICK_MIN_PX = 75;
 
 const [SECOND, MINUTE, HOUR] = [1000, 60_000, 3_600_000];
 const STEPS = [

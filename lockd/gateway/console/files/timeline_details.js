@@ -56,6 +56,7 @@ export function detailsPanel({ closed, zoom, blamed }) {
     panel.hidden = false;
     blamed([]);
     if (span.end) describe(span);
+    else put(byId("details-title"), who(span), " waited for ", lockLink(span.name));
     byId("blockers-part").hidden = !isWait(span);
     if (!isWait(span)) return;
     put(byId("blockers"), hint("Looking it up…"));
