@@ -115,6 +115,8 @@ def _is_in(part: str, known: str) -> bool:
     if part in (known, "Any") or known in ("Any", "object"):
         return True
     (head, _, inside), (known_head, _, known_inside) = part.partition("["), known.partition("[")
+    if head == known_head == "Iterable" and inside and known_inside:  # Iterable is covariant.
+        return not _more(known_inside[:-1], inside[:-1])
     return (head, known_head) in WIDER and (not inside or inside == known_inside)
 
 

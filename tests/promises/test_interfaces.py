@@ -47,6 +47,8 @@ def test_a_superseded_release_has_the_protocols_of_its_successor(commit: str, su
         ("def f(self, a: int = 1): ...", "def f(self, a: int = 2): ...", "m.C.f() has another default for a"),
         ("def f(self, a: int, b: int): ...", "def f(self, b: int, a: int): ...", "m.C.f() takes a at another place"),
         ("def f(self, a: str | int): ...", "def f(self, a: str): ...", "m.C.f() no longer takes int as a"),
+        ("def f(self, a: Iterable[str | int]): ...", "def f(self, a: Iterable[str]): ...", "m.C.f() no longer takes"),
+        ("def f(self) -> Iterable[str]: ...", "def f(self) -> Iterable[str | int]: ...", "m.C.f() may now return"),
         ("def f(self) -> str: ...", "def f(self) -> str | None: ...", "m.C.f() may now return None"),
         ("def f(self) -> str: ...", "async def f(self) -> str: ...", "m.C.f() is a coroutine function now"),
         ("f = 'x'", "f = 'y'", "m.C.f was 'x' and is 'y'"),
@@ -59,6 +61,11 @@ def test_a_changed_python_name_is_seen(released: str, today: str, sentence: str)
     assert any(found.startswith(sentence) for found in python_api.broken(old, new))
     assert "m.C is no longer a ValueError" in "".join(python_api.broken(old, old.replace("ValueError", "Exception")))
     assert list(python_api.broken(old, "")) == ["m is gone: programs that import it fail"]
+
+
+def test_accepting_more_kinds_of_items_breaks_nobody():
+    old, new = (f"# module m\ndef f(a: Iterable[{items}]): ...\n" for items in ("str", "str | tuple[str, bool]"))
+    assert list(python_api.broken(old, new)) == []
 
 
 def test_what_takes_more_and_says_less_breaks_nobody():
