@@ -185,15 +185,19 @@ def test_guards_of_files_and_of_requests_need_the_standard_library_alone():
 
 @pytest.mark.parametrize("name", ["gpu", "g" * 512])
 def test_each_slot_has_its_own_mark_beside_that_of_the_name(marks, name):
-    marks.check(name, 50)
-    for slot, token in ((0, 9), (1, 5), (4095, 1), (0, 9)):
+    marks.check(name, 2)
+    for slot, token in ((0, 9), (1, 5), (4095, 3), (0, 9)):
         marks.check(name, token, slot=slot)
     marks.check(name[:-1] + "x", 1, slot=0)
     for shared in (False, True):
         with pytest.raises(StaleToken, match="slot 1: token 4, the highest seen is 5") as raised:
             marks.check(name, 4, shared=shared, slot=1)
     assert pickle.loads(pickle.dumps(raised.value)).slot == 1  # The test has just pickled it.
-    assert passes(marks, name, 49) == 50
+    assert passes(marks, name, 1) == 2
+    marks.check(name, 50)
+    for slot in (0, 7):
+        with pytest.raises(StaleToken, match="token 49, the highest seen is 50"):
+            marks.check(name, 49, slot=slot)
 
 
 @pytest.mark.parametrize("slot", [-1, 4096, True, "0", (0,)])

@@ -20,6 +20,13 @@ def test_the_writers_of_different_slots_do_not_wait_for_each_other(tmp_path):
     assert sorted(path.name for path in tmp_path.glob("*-0*")) == ["data.fence-slot-0", "data.fence-slot-0-lock"]
 
 
+def test_the_writer_of_a_slot_and_the_writer_of_the_whole_file_wait_for_each_other(tmp_path):
+    fence = FileFence(tmp_path / "data")
+    for first, second in ((0, None), (None, 0)):
+        with fence.write(5, slot=first), pytest.raises(FenceBusy):
+            fence.check(6, slot=second, wait=0)
+
+
 def test_the_header_has_an_entry_for_each_slot():
     fences = (Fence("gpu", 7, slot=0), Fence("gpu", 7, slot=3), Fence("db", 7))
     assert header(*fences) == {HEADER: "gpu 7 slot=0, gpu 7 slot=3, db 7"}
@@ -68,3 +75,4 @@ def test_a_slot_permits_writing_only_if_the_service_accepts_slots(service):
     assert [put(value)[0] for value in ("gpu 9 slot=0", "gpu 5 slot=1")] == [200, 200]
     status, problem = put("gpu 8 slot=1, gpu 8 slot=0")
     assert (status, problem["slot"], problem["highest"]) == (409, 0, 9)
+    assert [put(value)[0] for value in ("gpu 12", "gpu 9 slot=0")] == [200, 409]

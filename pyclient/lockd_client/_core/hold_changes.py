@@ -15,7 +15,7 @@ from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds, wrong_type
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client._rpc.old_nodes import if_supported
-from lockd_client.errors import ClientClosed, HoldBusy, InvalidArgument, LockLost, NotOwned
+from lockd_client.errors import CallFailed, ClientClosed, HoldBusy, InvalidArgument, LockLost, NotOwned
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import LockAnswer, Outcome, RequestId, Slots
 
@@ -54,7 +54,7 @@ class ChangeableLockState(LockState):
     def downgrade(self, change: Callable[[Items], Items]) -> Flow[None]:
         """Converts the hold to a part of what it covers, which no other hold can prevent."""
         if not (yield from self.convert(change)):
-            raise refusal_error(Outcome.HELD_BY_OTHER, self.items)
+            raise CallFailed("The node rejected the downgrade because of another hold. The lock is unchanged.")
 
     def detach(self, ttl: float | timedelta, heir: str | None, tickets: list[Call[Any]]) -> Flow[int]:
         """Moves the hold to a lease that nobody renews, and returns its token, which is the ticket.

@@ -19,7 +19,7 @@ import hashlib
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from pathlib import Path
 
@@ -55,11 +55,11 @@ class FileFence:
         `wait` limits how many seconds to wait for other users, and None waits indefinitely. Raises StaleToken if a
         higher token has been seen, FenceBusy if the wait ends, or DamagedMark if the mark is unreadable.
 
-        For a semaphore, pass the number of a held `slot`. Each slot has its own mark, and keeps out only the other
-        users of the same slot.
+        For a semaphore, pass the number of a held `slot`. Each slot has its own mark, and the users of different
+        slots do not wait for each other. For the file as a whole, they count as readers.
         """
         checked_token(token)
-        with self._locked(fcntl.LOCK_EX, wait, slot) as mark:
+        with self._mark(fcntl.LOCK_EX, token, wait, slot) as mark:
             highest = mark.highest()
             check_not_stale(highest, self._name, token, slot)
             if token > highest:
@@ -73,7 +73,7 @@ class FileFence:
         The token does not raise the mark. The arguments and errors are those of `write()`.
         """
         checked_token(token)
-        with self._locked(fcntl.LOCK_SH, wait, slot) as mark:
+        with self._mark(fcntl.LOCK_SH, token, wait, slot) as mark:
             check_not_stale(mark.highest(), self._name, token, slot)
             yield self.path
 
@@ -87,9 +87,21 @@ class FileFence:
             return
 
     @contextmanager
+    def _mark(self, mode: int, token: int, wait: float | timedelta | None, slot: int | None) -> Iterator[MarkFile]:
+        """Locks and yields a mark. For a slot, it first checks the token against the file's mark, as a reader does."""
+        with ExitStack() as stack:
+            if checked_slot(slot) is not None:
+                began = time.monotonic()
+                whole = stack.enter_context(self._locked(fcntl.LOCK_SH, wait, None))
+                check_not_stale(whole.highest(), self._name, token, slot)
+                if wait is not None:
+                    wait = max(0.0, round(time_left(wait, "wait") - (time.monotonic() - began), 3))
+            yield stack.enter_context(self._locked(mode, wait, slot))
+
+    @contextmanager
     def _locked(self, mode: int, wait: float | timedelta | None, slot: int | None) -> Iterator[MarkFile]:
         """Takes the file lock that protects a mark, and yields that mark."""
-        mark = f"{self.path.name}.fence" if checked_slot(slot) is None else f"{self.path.name}.fence-slot-{slot}"
+        mark = f"{self.path.name}.fence" if slot is None else f"{self.path.name}.fence-slot-{slot}"
         access = os.O_RDWR if mode == fcntl.LOCK_EX else os.O_RDONLY  # NFS needs a writable descriptor
         descriptor = os.open(
             self.path.with_name(mark + "-lock"), access | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666

@@ -26,7 +26,10 @@ class SlotMarks(Marks, Protocol):
     """A store that also keeps a mark for each slot of a semaphore. Middleware with `slots=True` requires one."""
 
     def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
-        """Do what `Marks.check()` does, with the mark of `slot` if one is given."""
+        """Do what `Marks.check()` does, with the mark of `slot` if one is given.
+
+        The token of a slot must not be below the mark of the name either, but does not change it.
+        """
 
 
 class MemoryMarks:
@@ -45,6 +48,8 @@ class MemoryMarks:
         key = mark_key(name, slot)
         checked_token(token)
         with self._mutex:
+            if slot is not None:  # A later exclusive holder has superseded all slots.
+                check_not_stale(self._highest.get(name, 0), name, token, slot)
             check_not_stale(self._highest.get(key, 0), name, token, slot)
             if shared:
                 return

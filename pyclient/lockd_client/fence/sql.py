@@ -79,7 +79,8 @@ class SqlFence:
         `connection` may also be an ORM session. With asyncio, use `await connection.run_sync(fence.check, name,
         token)`. A `shared` token is only compared with the transaction's view of the table. It locks nothing and leaves
         no mark. For a semaphore, pass the number of a held `slot`. Each slot has its own row, so the holders of
-        different slots neither reject nor wait for each other.
+        different slots neither reject nor wait for each other. The token is also compared with the name's mark, as a
+        shared token is.
 
         Raises StaleToken if a higher token has been seen. The caller must then roll the transaction back.
         """
@@ -92,11 +93,17 @@ class SqlFence:
             raise InvalidArgument(f"the database is {dialect}; the fence supports {', '.join(_DIALECTS)}")
         key = mark.encode() if dialect in _MYSQL else mark
         if shared:
-            highest = connection.scalar(select(self.table.c.token).where(self.table.c.name == key)) or 0
+            highest = self._read(connection, key)
         else:
             _refuse_autocommit(connection, dialect)
             highest = self._raised(connection, dialect, key, token)
+        if slot is not None:  # A later exclusive holder has superseded all slots.
+            highest = max(highest, self._read(connection, name.encode() if dialect in _MYSQL else name))
         check_not_stale(highest, name, token, slot)
+
+    def _read(self, connection: Connection, key: str | bytes) -> int:
+        """Returns a mark, or 0 if there is none, without locking its row."""
+        return connection.scalar(select(self.table.c.token).where(self.table.c.name == key)) or 0
 
     def _raised(self, connection: Connection, dialect: str, key: str | bytes, token: int) -> int:
         """Increases the stored mark to at least `token`, locks its row, and returns the resulting mark."""
