@@ -75,7 +75,7 @@ def node(into: Path, endpoint: str) -> Client:
     _need(shutil.which("node") and shutil.which("npm"), "Node and npm")
     if not (folder / "node_modules" / "@grpc").exists():
         _run("npm", "ci", "--no-audit", "--no-fund", folder=folder)
-    archive = _run("npm", "pack", "--offline", "--pack-destination", into, folder=folder).split()[-1]
+    archive = _run("npm", "pack", "--offline", folder, folder=into).split()[-1]
     installed = into / "node_modules" / "lockd-client"
     installed.mkdir(parents=True)
     _run("tar", "--extract", "--strip-components=1", "--file", into / archive, folder=installed)

@@ -186,6 +186,7 @@ def test_an_interrupted_wait_leaves_the_queue(program: Program, cluster: Cluster
 
 
 def test_the_code_in_the_readme_runs_with_tls_and_a_token(client: Client, secured: Cluster) -> None:
+    """The examples for Node and Ruby also show that an open client does not keep a program from exiting."""
     credentials = {"LOCKD_CACERT": str(secured.secured.authority.ca), "LOCKD_TOKEN": secured.secured.secret("admin")}
     done = subprocess.run(client.example, env=os.environ | credentials, capture_output=True, text=True, timeout=300)
     expected = r"writing the report with fencing token \d+\ntraining on GPUs \[ ?0,? 1 ?\]\n"
@@ -219,6 +220,27 @@ def test_an_unusable_ca_file_is_rejected_at_once(program: Program, tmp_path: Pat
 
 
 # ---- semaphores
+
+
+def test_a_semaphore_grants_its_slots_and_no_more(program: Program, cluster: Cluster, name: str) -> None:
+    with cluster.client() as python, python.semaphore(name, slots=3) as first:
+        token_of(program.ask(f"lock {name} 30 0 3 2"))
+        assert (first.slots, program.ask(f"slots {name}")) == ((0,), "1 2")
+        assert program.ask(f"lock {name} 30 0 3 1") == "LockTimeout"
+        assert program.ask(f"release {name}") == "released"
+        program.tell(f"lock {name} 30 for-ever 3 3")
+        eventually(lambda: list(python.waiters(name)), WITHIN_S)
+    token_of(program.says())
+    assert program.ask(f"slots {name}") == "0 1 2"
+
+
+def test_a_semaphore_needs_a_size_that_is_large_enough(program: Program, cluster: Cluster, name: str) -> None:
+    assert program.ask(f"lock {name} 30 for-ever 2 3") == "Refused TOO_FEW_SLOTS"
+    assert program.ask(f"lock {name} 30 for-ever 0 1") == "Refused TOO_FEW_SLOTS"
+    with cluster.client() as python:
+        python.set_size(name, 2)
+    token_of(program.ask(f"lock {name} 30 0 0 2"))
+    assert program.ask(f"slots {name}") == "0 1"
 
 
 def test_bad_arguments_are_rejected_before_anything_is_sent(program: Program, fake: FakeNode) -> None:

@@ -118,20 +118,20 @@ module Lockd
         raise Refused.new("#{name} has fewer slots than the request takes, or has no size", 'TOO_FEW_SLOTS')
       end
 
-      raise LockTimeout, "#{name} is held by #{answer.holders.map(&:owner).join(', ')}"
+      owners = answer.holders.map(&:owner).reject(&:empty?).join(', ')
+      raise LockTimeout, "#{name} is held by #{owners.empty? ? 'others' : owners}"
     end
 
     # Cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
     def undo(request)
       cancel = V1::CancelRequest.new(request: request)
-      Lockd.background { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } }
-    rescue ThreadError
-      nil # The process is exiting, which ends the stream and thereby the wait.
+      quietly { Lockd.background { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } } }
     end
 
+    # Ignores the client's errors, and the ThreadError that a call raises while the process is exiting.
     def quietly
       yield
-    rescue Error
+    rescue Error, ThreadError
       nil
     end
   end

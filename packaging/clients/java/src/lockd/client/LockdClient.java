@@ -176,8 +176,11 @@ public final class LockdClient implements AutoCloseable {
             throw new LockdException(name + " has fewer slots than the request takes, or has no size", "TOO_FEW_SLOTS");
         }
         if (!response.getAcquired()) {
-            String owners = response.getHoldersList().stream().map(Holder::getOwner).collect(Collectors.joining(", "));
-            throw new LockdException.Timeout(name + " is held by " + owners);
+            String owners = response.getHoldersList().stream()
+                    .map(Holder::getOwner)
+                    .filter(owner -> !owner.isEmpty())
+                    .collect(Collectors.joining(", "));
+            throw new LockdException.Timeout(name + " is held by " + (owners.isEmpty() ? "others" : owners));
         }
         Lock lock = new Lock(this, name, message.getTtlMs(), response, answer.sent);
         boolean isHeld = false;
