@@ -14,7 +14,7 @@ from lockd.machine.commands import Key, Mode, Slots, Want
 from lockd.machine.constants import SLOTS_MAX
 from lockd.machine.index.locks import NO_LOCK, Lock, Locks
 from lockd.machine.index.slots import Queue, below, highest, lowest_numbers
-from lockd.machine.tables import LATEST, Hold
+from lockd.machine.tables import LATEST, Hold, Waiter
 from lockd.machine.wants import CONFLICTS
 
 _ALL_SLOTS = below(SLOTS_MAX)
@@ -27,15 +27,37 @@ def is_blocked(
 
     The hold with the fencing token `own` does not count, because the request would replace it.
     """
-    for want in wants:
-        for lock in locks.occupying(want):
-            if lock.delays or len(lock.holders) > (own in lock.holders):
-                return True
+    if _is_occupied(locks, wants, own):
+        return True
     for want in wants:
         for lock in locks.awaited(want):
             if lock.first_conflict(want.mode) < horizon:
                 return True
     return any(lacks_slots(locks, entry, horizon) for entry in slots)
+
+
+def is_waiter_blocked(locks: Locks, waiter: Waiter, first_conflicts: dict[Want, int]) -> bool:
+    """Does the same as is_blocked() during one pass over the queues, in which waiters only leave by being granted.
+
+    `first_conflicts` remembers the arrival number of the first waiter that conflicts with each want, so that the queues
+    beneath a tree are scanned once in a pass. If that waiter has been granted since, it still conflicts.
+    """
+    if _is_occupied(locks, waiter.wants, 0):
+        return True
+    for want in waiter.wants:
+        if want not in first_conflicts:
+            first_conflicts[want] = min([lock.first_conflict(want.mode) for lock in locks.awaited(want)])
+        if first_conflicts[want] < waiter.horizon:
+            return True
+    return any(lacks_slots(locks, entry, waiter.horizon) for entry in waiter.slots)
+
+
+def _is_occupied(locks: Locks, wants: tuple[Want, ...], own: int) -> bool:
+    for want in wants:
+        for lock in locks.occupying(want):
+            if lock.delays or len(lock.holders) > (own in lock.holders):
+                return True
+    return False
 
 
 def candidates(locks: Locks, lock: Lock) -> Iterator[Key]:

@@ -1,7 +1,7 @@
 """Detects deadlocks, so that a request whose wait would close a cycle of agents can be refused.
 
-This search applies while every waiter is for plain locks, and a cycle is therefore proof of a deadlock. wait_graph.py
-handles the other cases.
+This search applies as long as it meets only waiters for plain locks, among which a cycle is proof of a deadlock.
+wait_graph.py handles the other cases.
 
 An agent waits for everyone who blocks one of its requests: the incompatible holders of a lock, and the incompatible
 waiters ahead of it in the queue. The search follows the queue only up to and including the nearest waiter that has an
@@ -25,6 +25,10 @@ class SearchTooLong(Exception):
     """Deadlock detection exceeded CYCLE_SEARCH_MAX steps, so it is unknown whether there is a cycle."""
 
 
+class NotPlain(Exception):
+    """The search met a queue through which the request may be waiting for slots or for a tree."""
+
+
 class Budget:
     """Counts the steps of a search."""
 
@@ -41,7 +45,7 @@ class Budget:
 def find_cycle(state: State, request: Waiter) -> tuple[Link, ...]:
     """Returns the deadlock cycle that a new request would close by waiting, or an empty tuple if there is none.
 
-    The first link is the request's own. Raises SearchTooLong if the search exceeds its limit.
+    The first link is the request's own. Raises SearchTooLong if the search exceeds its limit, or NotPlain.
     """
     return _Search(state, Agent(request.key.caller, request.session, request.agent)).run(request)
 
@@ -89,6 +93,8 @@ class _Search:
     def _blockers(self, want: Want, key: Key | None) -> Iterator[Hold | Waiter]:
         """Yields the holds and waiters that block the waiter with this key, or a new waiter if `key` is None."""
         lock = self._state.lock(want.name)
+        if want.name not in self._queues and self._may_lead_to_special_waiter(want):
+            raise NotPlain
         for held in self._state.locks.enclosing(want):
             if held.mode in CONFLICTS[want.mode]:
                 yield from map(self._state.holds.__getitem__, held.holders)
@@ -100,6 +106,13 @@ class _Search:
                 yield self._state.waiters[ahead]
             if is_exclusive and self._state.waiters[ahead].agent:
                 return
+
+    def _may_lead_to_special_waiter(self, want: Want) -> bool:
+        """Returns whether the queues of a want have a waiter that this search would not follow correctly."""
+        state = self._state
+        special = state.locks.special_waiters
+        keys = (key for lock in state.locks.enclosing(want) for key in lock.queue) if special else ()
+        return any(key in special or len(state.waiters[key].wants) > 1 or not state.waiters[key].agent for key in keys)
 
     def _queue(self, name: str) -> tuple[list[Key], dict[Key, int]]:
         if name not in self._queues:

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from lockd.machine import blocking, wait_graph
-from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, QuotaResource, Release, Renew, Withdraw
+from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
 from lockd.machine.dedup import is_answered, look_up, record_conflict, record_outcome, replay, replay_final
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
@@ -29,7 +29,7 @@ from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_ttl, check_wants
-from lockd.machine.wants import PLAIN_MODES, covers
+from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
 
@@ -193,11 +193,22 @@ def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
 
 
 def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
-    """Returns the agent's hold on a lock name, or else its hold on the tree with that prefix."""
-    for lock in state.lock(name), state.tree(name):
-        if tokens := lock.holders.keys() & state.of_agent(agent).holds.keys():
-            return state.holds[min(tokens)]
+    """Returns the agent's hold on a lock name, or else on the innermost tree that can be released by that name."""
+    for lock in state.lock(name), *reversed(state.trees_above(name)):
+        for token in sorted(lock.holders.keys() & state.of_agent(agent).holds.keys()):
+            if _is_released_by(state.holds[token], name):
+                return state.holds[token]
     return None
+
+
+def _is_released_by(hold: Hold, name: str) -> bool:
+    """Returns whether a Release may identify the hold by this name.
+
+    A name beneath a tree undoes only a re-entrant acquisition, so that a stray release cannot end a freeze.
+    """
+    return any(
+        want.name == name or (hold.count > 1 and contains(want, Want(name, Mode.EXCLUSIVE))) for want in hold.wants
+    )
 
 
 def _release_once(txn: Transaction, hold: Hold, *, reason: str = "") -> int:
@@ -239,7 +250,7 @@ def _hold_to_release(state: State, command: Release) -> Hold | None:
     if command.session:
         return _hold_of(state, Agent(caller, command.session, command.agent), command.name)
     hold = state.holds.get(command.token)
-    if hold is None or (command.name and all(name != command.name for name, _ in hold.wants)):
+    if hold is None or (command.name and not _is_released_by(hold, command.name)):
         return None
     return hold if command.force or hold.key.caller == caller else None
 

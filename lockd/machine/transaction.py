@@ -226,15 +226,18 @@ class Transaction:
         while self.dirty:
             state, locks = self.state, self.state.locks
             dirty, self.dirty = self.dirty, {}
-            awaited = {lock for want in dirty for lock in locks.awaited(want)}
+            awaited = {lock for want in dirty if not self._is_still_taken(want) for lock in locks.awaited(want)}
             candidates = {lock.queue[key]: key for lock in awaited for key in blocking.candidates(locks, lock)}
+            first_conflicts: dict[Want, int] = {}
             for arrival in sorted(candidates):
                 waiter = state.waiters[candidates[arrival]]
-                if self._is_alive(waiter) and not self._is_blocked(waiter):
+                locks = state.locks  # this indexes the previous grant, which may block the waiter
+                if self._is_alive(waiter) and not blocking.is_waiter_blocked(locks, waiter, first_conflicts):
                     self._grant_waiter(waiter)
 
-    def _is_blocked(self, waiter: Waiter) -> bool:
-        return blocking.is_blocked(self.state.locks, waiter.wants, waiter.slots, waiter.horizon)
+    def _is_still_taken(self, want: Want) -> bool:
+        """Returns whether a want is for a tree whose remaining holds block everything that the want blocked."""
+        return want.mode in TREE_MODES and self.state.tree(want.name).mode in (want.mode, Mode.EXCLUSIVE_TREE)
 
     def _is_alive(self, waiter: Waiter) -> bool:
         return not waiter.session or not self.state.leases[waiter.session].ending
@@ -281,11 +284,13 @@ def _locks_on(state: State, names: tuple[str, ...]) -> Iterator[tuple[str, Lock]
 
 
 def _locks_in(state: State, prefixes: tuple[str, ...]) -> Iterator[tuple[str, Lock]]:
-    """Yields the trees above each prefix, and the first locks that are held beneath it, each with the name to show."""
+    """Yields the trees above each prefix, and the first locks in use beneath it, each with the name to show."""
     for prefix in prefixes:
         above = state.trees_above(prefix)
         yield from ((prefix, tree) for tree in above)
-        beneath = (lock for lock in state.locks.occupying(Want(prefix, Mode.EXCLUSIVE_TREE)) if lock not in above)
+        tree, locks = Want(prefix, Mode.EXCLUSIVE_TREE), state.locks
+        only_awaited = (lock for lock in locks.awaited(tree) if lock.mode is None)
+        beneath = (lock for lock in chain(locks.occupying(tree), only_awaited) if lock not in above)
         yield from ((lock.name, lock) for lock in islice(beneath, HOLDERS_REPORTED_MAX))
 
 

@@ -10,13 +10,15 @@ their further locks and finish. Two plain requests never pass each other.
 """
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from msgspec.structs import replace
 
 from lockd.machine import blocking
 from lockd.machine.commands import Agent, Key, Want
-from lockd.machine.deadlock import Budget, SearchTooLong, find_cycle
+from lockd.machine.deadlock import Budget, NotPlain, SearchTooLong, find_cycle
 from lockd.machine.index.locks import Locks
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Link, Waiter
@@ -47,10 +49,11 @@ def examine(state: State, request: Waiter, *, may_wait: bool, converts: Hold | N
     if not converts and not (agent and state.of_agent(agent).holds):
         return verdict
     try:
-        if converts or state.locks.special_waiters or not is_plain(request.wants):
-            _examine(state, request, verdict, may_wait=may_wait, converts=converts)
-        elif may_wait:
-            verdict.cycle = find_cycle(state, request)
+        if not converts and is_plain(request.wants) and (may_wait or not state.locks.special_waiters):
+            with suppress(NotPlain):
+                verdict.cycle = find_cycle(state, request) if may_wait else ()
+                return verdict
+        _examine(state, request, verdict, may_wait=may_wait, converts=converts)
     except SearchTooLong:
         verdict.is_unchecked = True
     return verdict
@@ -72,7 +75,7 @@ def _examine(state: State, request: Waiter, verdict: Verdict, *, may_wait: bool,
     if not any(any(locks.awaited(each)) or any(overlap(each, want) for want in request.wants) for each in held):
         return  # nobody waits for this agent, so its wait cannot close a cycle
     graph = WaitGraph(state, [request], Budget(), converts)
-    if graph.has_holds(request):
+    if graph.waits_for_itself(request):
         graph.let_pass(request.key, verdict.passes, others=may_wait)
         if may_wait:
             verdict.cycle = graph.cycle(request.key)
@@ -128,9 +131,9 @@ class WaitGraph:
     def is_stuck(self, key: Key) -> bool:
         return key in self._waiters
 
-    def has_holds(self, waiter: Waiter) -> bool:
-        """Returns whether a waiter is stuck, and its party has a hold that anybody in the graph may be waiting for."""
-        return self.is_stuck(waiter.key) and bool(self._parties[self._party_of(waiter)].holds)
+    def waits_for_itself(self, waiter: Waiter) -> bool:
+        """Returns whether a waiter is stuck, and waits directly or through others for a hold of its own party."""
+        return self._has_holds(waiter) and self._reaches_hold(waiter, self._party_of(waiter), {})
 
     def let_pass(self, key: Key, passes: dict[Key, int], *, others: bool) -> None:
         """Lets waiters pass, one at a time, while that can help this one. Each new horizon is added to `passes`."""
@@ -205,9 +208,7 @@ class WaitGraph:
         """Yields the holds that may block a want. For a tree, it checks the agents that wait, and not its locks."""
         state = self._state
         if want.mode in TREE_MODES:
-            agents = dict.fromkeys(waiter.agent_id for waiter in (*self._starts, *state.waiters.values()))
-            tokens = [token for agent in agents if agent for token in state.of_agent(agent).holds]
-            tokens += [self._converts.token] if self._converts else []
+            tokens = self._tokens_of_waiting_agents
         else:
             tokens = [token for lock in state.locks.enclosing(want) for token in lock.holders]
         self._budget.spend(len(tokens))
@@ -215,6 +216,13 @@ class WaitGraph:
             hold = state.holds[token]
             if any(conflict(want, held) or (hold.slots and held == want) for held in hold.wants):
                 yield hold
+
+    @cached_property
+    def _tokens_of_waiting_agents(self) -> list[int]:
+        state = self._state
+        agents = dict.fromkeys(waiter.agent_id for waiter in (*self._starts, *state.waiters.values()))
+        tokens = [token for agent in agents if agent for token in state.of_agent(agent).holds]
+        return [*tokens, self._converts.token] if self._converts else tokens
 
     def _ahead(self, locks: Locks, want: Want, horizon: int, *, with_slots: bool) -> Iterator[Key]:
         """Yields the waiters before the horizon that conflict with a want, and optionally those for the same slots."""
@@ -273,18 +281,25 @@ class WaitGraph:
                 if passed.arrival >= waiter.horizon or (self._is_plain(waiter) and self._is_plain(passed)):
                     continue
                 # The searches share `visited`, because whatever a failed one reached cannot lead to the party.
-                if any(type(row) is Hold and self._party_of(row) == party for *_, row in self._search(passed, visited)):
+                if self._reaches_hold(passed, party, visited):
                     return waiter, passed
         return None
 
+    def _reaches_hold(self, start: Waiter, party: PartyId, visited: _Visited) -> bool:
+        return any(type(row) is Hold and self._party_of(row) == party for *_, row in self._search(start, visited))
+
     def _possible_passers(self, start: Waiter, *, others: bool) -> Iterator[Waiter]:
         """Yields `start` and then the waiters that it waits for, in arrival order, if their parties have holds."""
-        if self.has_holds(start):
+        if self._has_holds(start):
             yield start
         if others:
             reached = {self._party_of(row) for *_, row in self._search(start, {})}
             waiters = [waiter for id in reached for waiter in self._parties[id].waiters.values()]
-            yield from filter(self.has_holds, sorted(waiters, key=lambda waiter: waiter.arrival))
+            yield from filter(self._has_holds, sorted(waiters, key=lambda waiter: waiter.arrival))
+
+    def _has_holds(self, waiter: Waiter) -> bool:
+        """Returns whether a waiter is stuck, and its party has a hold that anybody in the graph may be waiting for."""
+        return self.is_stuck(waiter.key) and bool(self._parties[self._party_of(waiter)].holds)
 
     def _is_plain(self, waiter: Waiter) -> bool:
         return is_plain(waiter.wants) and not self._own_token(waiter)

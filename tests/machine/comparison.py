@@ -372,6 +372,7 @@ class Comparison:
         request, how = self.request(b"unlock"), self.pick(["token", "agent", "name", "force"])
         hold = self.pick([*self.model.holds.values()]) if self.model.holds else None
         token, name = (hold.token, hold.wants[0].name) if hold else (99, "a")
+        name += self.pick(["", "b"]) if name.endswith("/") else ""
         if how == "agent":
             session, agent = (hold.session, hold.agent) if hold else (1, "t1")
             return c.Release(call=call, request=request, session=session, name=name, agent=agent)

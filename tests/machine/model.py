@@ -23,10 +23,9 @@ from tests.machine.model_rules import (
     is_plain,
     is_within,
     numbers,
-    overlap,
     slots_entry,
 )
-from tests.machine.model_state import Limits, names_and_trees, names_of
+from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first
 
 
 class Model(ModelQuotas):
@@ -314,11 +313,9 @@ class Model(ModelQuotas):
     def after_passing(self, request: t.Waiter, *, may_wait: bool, own: t.Hold | None = None) -> World:
         """Returns the rows as they would be if a request joined the queues and holders passed where that helps."""
         world = self.world(request, own)
-        held = [want for hold in world.holds_of(request) for want in hold.wants]
         if world.is_blocked(request):
             world.pass_blocked_tree(request)
-            is_awaited = any(overlap(one, want) for one in held for waiter in world.waiters for want in waiter.wants)
-            if is_awaited and world.is_blocked(world.waiters[-1]):
+            if world.waits_for_hold(world.waiters[-1], world.knot(), request):
                 world.untangle(request.key, others=may_wait)
         return world
 
@@ -365,6 +362,8 @@ class Model(ModelQuotas):
     def release(self, ask: c.Release) -> o.Outcome:
         def is_meant(hold: t.Hold) -> bool:
             named = ask.name in names_of(hold.wants)
+            if not ask.by_name and hold.count > 1:
+                named |= any(is_within(c.Want(ask.name, X), want) for want in hold.wants)
             own = ask.force or hold.key.caller == ask.request.key.caller
             if ask.by_name:
                 is_tree = any(name == ask.name and mode in TREES for name, mode in hold.wants)
@@ -374,7 +373,10 @@ class Model(ModelQuotas):
             return hold.token == ask.token and own and (named or not ask.name)
 
         meant = [hold for hold in self.holds.values() if is_meant(hold)]
-        meant.sort(key=lambda hold: any(name == ask.name and mode in TREES for name, mode in hold.wants))
+        meant.sort(
+            key=lambda hold: max(outermost_first(want) for want in hold.wants if on(ask.name)(want) or not ask.name),
+            reverse=True,
+        )
         if meant:
             how = (o.EventKind.BROKEN, ask.reason, ask) if ask.force else (o.EventKind.RELEASED, "", None)
             count = self.let_go(meant[0], *how)

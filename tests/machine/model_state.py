@@ -282,16 +282,19 @@ class ModelState:
             for position, (waiter, want) in enumerate([place for place in places if matches(place[1])])
         ]
 
-    def held_beneath(self, prefix: str) -> list[c.Want]:
-        """Returns the first locks that are held beneath a tree: names before trees, and shared ones last."""
-        found = {want for want in self.taken() if want.name.startswith(prefix) and not above(prefix)(want)}
-        ordered = sorted(found, key=lambda want: (want.mode in TREES, kind(want) is c.Mode.SHARED, want.name))
+    def in_use_beneath(self, prefix: str) -> list[c.Want]:
+        """Returns the first locks beneath a tree: held before awaited, names before trees, and shared ones last."""
+        beneath = [want for want in self.in_use() if want.name.startswith(prefix) and not above(prefix)(want)]
+        taken = set(beneath) & set(self.taken())
+        ordered = sorted(taken, key=lambda want: (want.mode in TREES, kind(want) is c.Mode.SHARED, want.name))
+        for want in sorted(beneath, key=lambda want: (want.mode in TREES, want.name)):
+            ordered += [] if any(map(same_lock(want), ordered)) else [want]
         return ordered[: self.limits.holders_shown]
 
     def conflict(self, names: tuple[str, ...], trees: tuple[str, ...] = (), *, own: int = 0) -> o.Conflict:
         parts = [(name, on(name)) for name in names]
         for prefix in trees:
-            parts += [(prefix, above(prefix)), *[(lock.name, same_lock(lock)) for lock in self.held_beneath(prefix)]]
+            parts += [(prefix, above(prefix)), *[(lock.name, same_lock(lock)) for lock in self.in_use_beneath(prefix)]]
         holders = [holder for part in parts for holder in self.holders(*part) if holder.token != own]
         waiters = sum(len(self.waiting(*part)) for part in parts)
         delays = [delay for delay in self.delays.values() for _, matches in parts if matches(c.Want(*delay.key[:2]))]

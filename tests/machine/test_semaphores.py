@@ -147,6 +147,17 @@ def test_a_long_queue_does_not_exhaust_the_search_for_an_agent_that_nobody_waits
     assert machine.run(lock(slots("gpu", of=1), agent="p", wait_ms=-1)) == Queued(20, unchecked=False)
 
 
+def test_an_unrelated_semaphore_does_not_hide_a_deadlock_of_plain_locks(machine, monkeypatch):
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 100)
+    machine.hold(slots("gpu", of=1))
+    machine.wait(slots("gpu", of=1))
+    machine.hold("a", agent="p")
+    machine.hold("b", agent="q")
+    machine.wait("a", agent="q")
+    machine.entry(*[lock("b", agent=f"other {number}", wait_ms=-1) for number in range(20)])
+    assert isinstance(machine.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
+
+
 def test_a_search_that_reaches_its_limit_lets_the_request_wait(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10)
     machine.hold(slots("gpu", of=1), agent="p")

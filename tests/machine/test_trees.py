@@ -3,7 +3,7 @@
 import pytest
 
 from lockd.machine import commands as c
-from lockd.machine.outcomes import Deadlock, HeldByOther, OverQuota, Queued
+from lockd.machine.outcomes import Deadlock, HeldByOther, NotHeld, OverQuota, Queued
 from tests.machine.driver import (
     again,
     break_lock,
@@ -88,6 +88,14 @@ def test_an_agent_that_wants_the_tree_above_its_own_lock_is_in_a_deadlock(machin
     assert [link.name for link in outcome.cycle] == ["db/"]
 
 
+def test_a_tree_is_not_granted_in_the_same_entry_as_a_name_beneath_it(machine):
+    blocker = machine.hold(tree("db/"))
+    first, second = machine.wait("db/1"), machine.wait(tree("db/"))
+    machine.run(unlock(blocker))
+    assert granted(machine.last_answer(first))
+    assert machine.waits(second)
+
+
 def test_a_tree_waits_for_an_earlier_waiter_beneath_it(machine):
     blocker = machine.hold("a")
     earlier, later = machine.wait("a", "db/1"), machine.wait(tree("db/"))
@@ -136,7 +144,16 @@ def test_an_agent_re_enters_whatever_its_tree_covers(machine):
     session = machine.session()
     token = machine.hold(tree("db/"), session=session, agent="p")
     assert machine.hold("db/1", session=session, agent="p", reentrant=True) == token
-    assert machine.run(unlock_in(session, "db/", "p")).count == 1
+    assert machine.run(unlock_in(session, "db/1", "p")).count == 1
+    assert isinstance(machine.run(unlock_in(session, "db/1", "p")), NotHeld)
+    assert isinstance(machine.run(unlock(token, name="db/1")), NotHeld)
+    assert machine.run(unlock_in(session, "db/", "p")).count == 0
+
+
+def test_a_tree_that_only_waiters_block_is_told_of_them(machine):
+    machine.hold("a")
+    machine.wait("a", "db/1")
+    assert machine.run(lock(tree("db/"))).conflict.waiters == 1
 
 
 def test_a_tree_and_any_number_of_slots_each_count_as_one_name_of_a_quota(machine):

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from lockd.machine import apply as applying
 from lockd.machine import blocking, dedup, locking
 from lockd.machine import commands as c
+from lockd.machine.index.locks import Locks
 from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import Record, Waiter
@@ -114,10 +115,10 @@ def a_request_jumps_the_queue() -> Off:
 def a_waiting_set_is_overtaken() -> Off:
     """A waiting set has no place in the queues of free names, so later requests pass it."""
 
-    def alone(self: Transaction, waiter: Waiter) -> bool:
-        return blocking.is_blocked(self.state.locks, waiter.wants, waiter.slots, horizon=0)
+    def alone(locks: Locks, waiter: Waiter, _first_conflicts: object) -> bool:
+        return blocking.is_blocked(locks, waiter.wants, waiter.slots, horizon=0)
 
-    with patch.object(Transaction, "_is_blocked", alone):
+    with patch.object(blocking, "is_waiter_blocked", alone):
         yield
 
 
