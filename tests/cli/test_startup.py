@@ -29,6 +29,8 @@ UNUSED_BY_RUN = (
     "lockd.workflows",
     "lockd_client._async",
     "lockd_client.aio_client",
+    "lockd_client.history",
+    "lockd_client.reports",
     "msgspec",
     "plyvel",
     "pysyncobj",

@@ -3,8 +3,8 @@
 import math
 import random
 from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
 
-from lockd_client import history, reports
 from lockd_client._async.transport import AioTransport
 from lockd_client._async.watch import stream_events
 from lockd_client._config.credentials import Credentials
@@ -23,6 +23,10 @@ from lockd_client.values import (
     TokenCheck,
     Waiter,
 )
+
+if TYPE_CHECKING:  # These are imported on first use, so that programs which only take locks start faster.
+    from lockd_client.history import History
+    from lockd_client.reports import Report
 
 
 class _Queries:
@@ -70,7 +74,7 @@ class _Queries:
 
     async def history(
         self, name: str = "", *, prefix: str = "", limit: int = 100, since: float = 0, until: float = math.inf
-    ) -> history.History:
+    ) -> "History":
         """Return the recent holds of a lock, with their owners, times and the reasons why they ended.
 
         Args:
@@ -80,11 +84,11 @@ class _Queries:
             since: Omit entries that ended before this Unix time.
             until: Omit entries that began after this Unix time.
         """
+        from lockd_client import history
+
         return await self._transport.run(history.read(name, prefix, limit, since, until))
 
-    async def report(
-        self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10
-    ) -> reports.Report:
+    async def report(self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10) -> "Report":
         """Return a report on which locks were waited for during a period, and who was in the way.
 
         Args:
@@ -93,6 +97,8 @@ class _Queries:
             until: The end of the period, as a Unix time. By default, it is now.
             limit: The maximum length of each list in the report, up to 100.
         """
+        from lockd_client import reports
+
         return await self._transport.ask(reports.report(prefix, since, until, limit))
 
     async def check_token(self, name: str, token: int) -> TokenCheck:

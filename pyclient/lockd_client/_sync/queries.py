@@ -5,8 +5,8 @@
 import math
 import random
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from lockd_client import history, reports
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._core.endpoint_picker import EndpointPicker
@@ -25,6 +25,10 @@ from lockd_client.values import (
     TokenCheck,
     Waiter,
 )
+
+if TYPE_CHECKING:  # These are imported on first use, so that programs which only take locks start faster.
+    from lockd_client.history import History
+    from lockd_client.reports import Report
 
 
 class _Queries:
@@ -72,7 +76,7 @@ class _Queries:
 
     def history(
         self, name: str = "", *, prefix: str = "", limit: int = 100, since: float = 0, until: float = math.inf
-    ) -> history.History:
+    ) -> "History":
         """Return the recent holds of a lock, with their owners, times and the reasons why they ended.
 
         Args:
@@ -82,9 +86,11 @@ class _Queries:
             since: Omit entries that ended before this Unix time.
             until: Omit entries that began after this Unix time.
         """
+        from lockd_client import history
+
         return self._transport.run(history.read(name, prefix, limit, since, until))
 
-    def report(self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10) -> reports.Report:
+    def report(self, prefix: str = "", *, since: float = 0, until: float = math.inf, limit: int = 10) -> "Report":
         """Return a report on which locks were waited for during a period, and who was in the way.
 
         Args:
@@ -93,6 +99,8 @@ class _Queries:
             until: The end of the period, as a Unix time. By default, it is now.
             limit: The maximum length of each list in the report, up to 100.
         """
+        from lockd_client import reports
+
         return self._transport.ask(reports.report(prefix, since, until, limit))
 
     def check_token(self, name: str, token: int) -> TokenCheck:
