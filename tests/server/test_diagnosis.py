@@ -8,11 +8,25 @@ from typing import Any
 import pytest
 
 from lockd.server.services import diagnosis
+from lockd.server.services.status import ClusterService
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, AUTH, CI, bearer
 from tests.support.node import Node, running
 
 GIB = 1024**3
+
+
+@pytest.fixture
+def connected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the node report that it is connected to its peer, although its attempts to dial keep failing."""
+    shared_status = ClusterService.shared_status
+
+    def with_connected_peer(service: ClusterService) -> pb.StatusResponse:
+        status = shared_status(service)
+        status.peers[0].connected = True
+        return status
+
+    monkeypatch.setattr(ClusterService, "shared_status", with_connected_peer)
 
 
 def beside_a_peer(scenario: Callable[[Node], Awaitable[None]]) -> None:
@@ -37,7 +51,6 @@ def hear(node: Node, **fields: Any) -> None:
     """Delivers a status of node 2, which is like this node's own except for the given fields."""
     status = pb.StatusResponse.FromString(node.replica.monitor.own_health())
     status.MergeFrom(pb.StatusResponse(node_id=2, **fields))
-    node.replica.connected.add(2)
     node.replica.monitor.note_health(2, status.SerializeToString())
 
 
@@ -51,6 +64,7 @@ def test_a_missing_peer_is_named_even_without_a_leader() -> None:
     beside_a_peer(scenario)
 
 
+@pytest.mark.usefixtures("connected")
 def test_the_disk_certificate_and_clock_of_a_peer_are_checked() -> None:
     async def scenario(node: Node) -> None:
         now_ms = int(time.time() * 1000)
@@ -65,6 +79,7 @@ def test_the_disk_certificate_and_clock_of_a_peer_are_checked() -> None:
     beside_a_peer(scenario)
 
 
+@pytest.mark.usefixtures("connected")
 def test_a_delayed_message_is_not_taken_for_a_wrong_clock() -> None:
     async def scenario(node: Node) -> None:
         hear(node)
@@ -74,6 +89,7 @@ def test_a_delayed_message_is_not_taken_for_a_wrong_clock() -> None:
     beside_a_peer(scenario)
 
 
+@pytest.mark.usefixtures("connected")
 def test_a_restricted_caller_gets_no_totals_of_a_peer() -> None:
     async def scenario(node: Node) -> None:
         hear(node, held_locks=7, refused={"waiters_per_name_max": 3})
@@ -84,6 +100,7 @@ def test_a_restricted_caller_gets_no_totals_of_a_peer() -> None:
     beside_a_peer(scenario)
 
 
+@pytest.mark.usefixtures("connected")
 def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(node: Node) -> None:
         for unusable in (b"", b"\xff"):

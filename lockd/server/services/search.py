@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from heapq import nlargest, nsmallest
+from itertools import islice
 from typing import TypeVar
 
 from msgspec import Struct
@@ -108,12 +109,12 @@ def _cursor(after: str, key: Callable[[_Row], SortKey]) -> SortKey | None:
 
 
 async def _chunks(rows: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Yields a copy of the rows in chunks, and lets other calls run in between."""
-    copy = list(rows)
-    for start in range(0, len(copy), ROWS_PER_CHUNK):
-        if start:
+    """Yields the rows in chunks, and lets other calls run in between. Pass a copy of anything that they may change."""
+    left = iter(rows)
+    while chunk := list(islice(left, ROWS_PER_CHUNK)):
+        yield chunk
+        if len(chunk) == ROWS_PER_CHUNK:
             await asyncio.sleep(0)
-        yield copy[start : start + ROWS_PER_CHUNK]
 
 
 def _visible_parts(prefix: str, allowed: tuple[str, ...]) -> tuple[str, ...]:
@@ -129,23 +130,22 @@ async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tup
     rows: dict[str, _Row] = {}
     holds = await _awaited_holds(state) if message.only_awaited else state.holds.values()
     requests: list[Hold | Waiter] = [*holds, *state.waiters.values()]
-    async for chunk in _chunks(requests):
-        for request in chunk:
+    async for chunk in _chunks((request, want) for request in requests for want in request.wants):
+        for request, want in chunk:
+            name, mode = want
+            if not (name.startswith(prefixes) or (mode in TREE_MODES and _is_above(name, prefixes))):
+                continue
+            row = rows.get(name) or rows.setdefault(name, _Row(name))
             is_wanted = session in (0, request.session) and owner_matches(request.owner, owner)
-            for want in request.wants:
-                name, mode = want
-                if not (name.startswith(prefixes) or (mode in TREE_MODES and _is_above(name, prefixes))):
-                    continue
-                row = rows.get(name) or rows.setdefault(name, _Row(name))
-                matches = is_wanted and translate.mode_number(mode) in modes
-                if isinstance(request, Hold):
-                    row.holders += 1
-                    if row.hold is None or (matches, row.hold.token) > (row.matches, request.token):
-                        row.hold, row.want = request, want
-                else:
-                    row.waiters += 1
-                    row.awaited_since_ms = min(row.awaited_since_ms, request.since_ms)
-                row.matches |= matches
+            matches = is_wanted and translate.mode_number(mode) in modes
+            if isinstance(request, Hold):
+                row.holders += 1
+                if row.hold is None or (matches, row.hold.token) > (row.matches, request.token):
+                    row.hold, row.want = request, want
+            else:
+                row.waiters += 1
+                row.awaited_since_ms = min(row.awaited_since_ms, request.since_ms)
+            row.matches |= matches
     found: list[_Row] = []
     async for part in _chunks(rows.values()):
         found += (row for row in part if row.matches and (row.waiters or not message.only_awaited))
@@ -156,7 +156,7 @@ async def _awaited_holds(state: State) -> list[Hold]:
     """Returns the holds of the locks that have waiters, without visiting the others, which are usually far more."""
     names: set[str] = set()
     holds: dict[int, Hold] = {}
-    async for chunk in _chunks(state.waiters.values()):
+    async for chunk in _chunks(list(state.waiters.values())):
         for name in {want.name for waiter in chunk for want in waiter.wants} - names:
             names.add(name)
             holds |= {
