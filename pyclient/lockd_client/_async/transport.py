@@ -88,23 +88,22 @@ class AioTransport:
         try:
             call = next(flow)
             while True:
+                operation = None
                 try:
                     answered = loop.create_future()
-                    with self as engine:
+                    with self as engine:  # Deferred signal handlers may raise at the end of this block.
                         operation = engine.submit(call, partial(self._notify, answered), now())
                         self._pending_calls[flow] = operation
-                    try:
-                        await answered
-                    except BaseException:
-                        with self as engine:
-                            engine.abandon(operation, now())
-                        raise
+                    await answered
                     result = operation.result
                     if not isinstance(result, Answer):
                         assert result is not None
                         raise result
                     answer = call.decode(result.message, result.sent)
                 except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it
+                    if operation is not None and error is not operation.result:
+                        with self as engine:
+                            engine.abandon(operation, now())
                     call = flow.throw(error)
                 else:
                     call = flow.send(answer)
@@ -128,6 +127,8 @@ class AioTransport:
         return self
 
     def __enter__(self) -> Engine:
+        if self.threads is not None:  # Taking the mutex first would let a signal handler leave it locked.
+            return self.threads.__enter__()
         self._mutex.acquire()
         if self.threads is None:
             return self._engine

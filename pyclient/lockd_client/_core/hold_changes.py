@@ -9,17 +9,20 @@ from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.lock_items import HeldSlots, Items, kept_slots, pair_of, want_message
 from lockd_client._core.lock_state import Grant, LockState, detailed_grant, lock_answer, refusal_error
-from lockd_client._core.replacement import LOST, UNCHANGED, Replacement, Settlement, settlement_of
+from lockd_client._core.replacement import Replacement, Settlement, settlement_of
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds, wrong_type
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client._rpc.old_nodes import if_supported
-from lockd_client.errors import CallFailed, ClientClosed, HoldBusy, InvalidArgument, LockLost, NotOwned
+from lockd_client.errors import CallFailed, HoldBusy, InvalidArgument, LockLost, NotOwned
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import LockAnswer, Outcome, RequestId, Slots
 
 TOKEN_MAX = 2**53 - 1
+
+Prepare = Callable[[], tuple[lockd_pb2.ConvertRequest | lockd_pb2.TakeOverRequest, Items | None]]
+"""A function that returns a request without its token, and the items that it asks for if it is a conversion."""
 
 
 def checked_ticket(ticket: int) -> int:
@@ -36,20 +39,18 @@ class ChangeableLockState(LockState):
 
     def convert(self, change: Callable[[Items], Items]) -> Flow[bool]:
         """Converts the hold to `change(items)`. Returns False, with the hold unchanged, if another is in the way."""
-        yield from self._await_replacement()
-        with self.driver.locked_engine() as engine:
-            lease = self._require_replaceable()
+
+        def prepare() -> tuple[lockd_pb2.ConvertRequest, Items]:
             target = change(self.items)
             if self.wants.reentrant and not _differ_only_in_mode(self.items, target):
                 raise InvalidArgument("a re-entrant lock can only be upgraded or downgraded")
-            message = lockd_pb2.ConvertRequest(token=self.token, wants=map(want_message, target))
-            call = Call(methods.CONVERT, message, _response, Repeat.SAFE, needs_id=True)
-            replacement = self._begin(engine, lease, call, target)
-        response = yield from self._send(replacement)
+            return lockd_pb2.ConvertRequest(wants=map(want_message, target)), target
+
+        response, replacement = yield from self._replace(prepare)
         self._require_held()
         if response.acquired or response.outcome == lockd_pb2.HELD_BY_OTHER:
             return response.acquired
-        raise refusal_error(translate.OUTCOMES.get(response.outcome, Outcome.UNSPECIFIED), target)
+        raise refusal_error(translate.OUTCOMES.get(response.outcome, Outcome.UNSPECIFIED), replacement.target or ())
 
     def downgrade(self, change: Callable[[Items], Items]) -> Flow[None]:
         """Converts the hold to a part of what it covers, which no other hold can prevent."""
@@ -64,24 +65,11 @@ class ChangeableLockState(LockState):
         message = _take_over_request(self.wants.message())
         message.ttl_ms = milliseconds(seconds(ttl, "ttl", allow_zero=False))
         message.heir = build(lockd_pb2.TakeOverRequest, heir=heir).heir
-        yield from self._await_replacement()
-        with self.driver.locked_engine() as engine:
-            lease = self._require_replaceable()
-            message.token = self.token
-            call = Call(methods.TAKE_OVER, message, _response, Repeat.SAFE, needs_id=True)
-            replacement = self._begin(engine, lease, call, None)
-        try:
-            response = yield from self._send(replacement)
-        except BaseException:
-            with self.driver.locked_engine() as engine:
-                if replacement.is_abandoned and self.replacement is replacement:  # It releases the hold.
-                    self._mark_ended(lease)
-                    self._detach(engine)
-            raise
+        response, replacement = yield from self._replace(lambda: (message, None))
         if not response.acquired:
             self._require_held()
             raise refusal_error(translate.OUTCOMES.get(response.outcome, Outcome.UNSPECIFIED), self.items)
-        tickets.append(calls.unlock(response.token).issued_at(lease.opened))
+        tickets.append(calls.unlock(response.token).issued_at(replacement.call.issued))
         return response.token
 
     def _require_replaceable(self) -> Lease:
@@ -92,27 +80,34 @@ class ChangeableLockState(LockState):
             raise refusal_error(Outcome.HOLD_BUSY, self.items)
         return lease
 
-    def _begin(self, engine: Engine, lease: Lease, call: Call[Any], target: Items | None) -> Replacement:
-        on_settled = partial(self._on_settled, engine, lease, target)
-        self.replacement = Replacement(
-            engine, lease, self.token, call, target=target, on_settled=on_settled, on_slots=self._on_slots
-        )
-        return self.replacement
-
-    def _send(self, replacement: Replacement) -> Flow[lockd_pb2.LockResponse]:
-        """Sends the request and applies its outcome. If that is unknown, the replacement finds it out later."""
+    def _replace(self, prepare: Prepare) -> Flow[tuple[lockd_pb2.LockResponse, Replacement]]:
+        """Sends the request that `prepare` builds, and applies its outcome or leaves that to the Replacement."""
+        yield from self._await_replacement()
+        replacement = None
         try:
-            response: lockd_pb2.LockResponse = yield from if_supported(replacement.call)
-        except BaseException as error:
+            with self.driver.locked_engine() as engine:
+                lease = self._require_replaceable()
+                message, target = prepare()
+                message.token = self.token
+                on_settled = partial(self._on_settled, engine, lease, target)
+                replacement = self.replacement = Replacement(
+                    engine, lease, self.token, message, target=target, on_settled=on_settled, on_slots=self._on_slots
+                )
+                replacement.begin()
+            response = yield from if_supported(replacement.call)
             with self.driver.locked_engine():
-                if not replacement.is_abandoned:
-                    replacement.settle(LOST if isinstance(error, ClientClosed) else UNCHANGED)
+                replacement.settle(settlement_of(response))
+        except BaseException as error:
+            if replacement is not None:
+                with self.driver.locked_engine() as engine:
+                    replacement.on_error(error)
+                    if replacement.is_released and self.replacement is replacement:  # A hand-over was abandoned.
+                        self._mark_ended(lease)
+                        self._detach(engine)
             raise
-        with self.driver.locked_engine():
-            replacement.settle(settlement_of(response))
-            if replacement.is_released:
-                raise NotOwned("It was released during this call.")
-        return response
+        if replacement.is_released:
+            raise NotOwned("It was released during this call.")
+        return response, replacement
 
     def _on_settled(self, engine: Engine, lease: Lease, target: Items | None, outcome: Settlement) -> None:
         if outcome.is_lost:
@@ -181,10 +176,6 @@ def _take_over_request(lock: lockd_pb2.LockRequest) -> lockd_pb2.TakeOverRequest
         metadata=lock.metadata,
         lock_delay_ms=lock.lock_delay_ms,
     )
-
-
-def _response(message: lockd_pb2.LockResponse, _sent: float) -> lockd_pb2.LockResponse:
-    return message
 
 
 def _differ_only_in_mode(before: Items, after: Items) -> bool:

@@ -21,11 +21,12 @@ from lockd_client._core.leases import Lease
 from lockd_client._core.lock_items import HeldSlots, Items, slots_in
 from lockd_client._core.operation import Answer, Operation
 from lockd_client._core.request_ids import cancel
+from lockd_client._core.retry import Repeat
 from lockd_client._core.session_state import Driver
-from lockd_client._rpc import calls
+from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client.clock import now
-from lockd_client.errors import RequestTooOld
+from lockd_client.errors import ClientClosed, RequestTooOld
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId, Slots
 
@@ -67,13 +68,23 @@ class Replacement:
         engine: Engine,
         lease: Lease,
         token: int,
-        call: Call[Any],
+        message: lockd_pb2.ConvertRequest | lockd_pb2.TakeOverRequest,
         *,
         target: Items | None,
         on_settled: Callable[[Settlement], None],
         on_slots: Callable[[int, HeldSlots], None],
     ) -> None:
-        self.call = replace(call, on_abandon=OnAbandon.CANCEL, undo=self._abandon).issued_at(lease.opened)
+        self.call = Call(
+            method=methods.TAKE_OVER if target is None else methods.CONVERT,
+            message=message,
+            decode=self._decode,
+            repeat=Repeat.SAFE,
+            needs_id=True,
+            on_abandon=OnAbandon.CANCEL,
+            issued=lease.opened,
+            undo=self._abandon,
+        )
+        self._response: lockd_pb2.LockResponse | None = None
         self.target = target
         self.is_abandoned = False  # The caller did not get the response.
         self.is_released = False  # The hold is to be released, under whichever token counts.
@@ -81,8 +92,11 @@ class Replacement:
         self._on_settled, self._on_slots = on_settled, on_slots
         self._request: RequestId | None = None  # This is set once the request is being cancelled.
         self._is_settled = False
-        if not lease.session_id:
-            lease.is_replacing = True
+
+    def begin(self) -> None:
+        """Tells the lease that the request is about to be sent."""
+        if not self._lease.session_id:
+            self._lease.is_replacing = True
 
     def settle(self, outcome: Settlement) -> None:
         """Applies the outcome. Only the first call has an effect."""
@@ -99,6 +113,16 @@ class Replacement:
         else:
             self._on_settled(outcome)
 
+    def on_error(self, error: BaseException) -> None:
+        """Handles an exception in the caller's flow, which a signal handler can raise at any point."""
+        if self.is_abandoned or self._is_settled:
+            return
+        if self._response is not None:
+            self._mark_abandoned()
+            self.settle(settlement_of(self._response))
+        else:  # The engine would have abandoned a request that may have taken effect, unless it was closed.
+            self.settle(LOST if isinstance(error, ClientClosed) else UNCHANGED)
+
     def find_outcome(self, driver: Driver) -> Flow[None]:
         """Settles an abandoned request now. This does nothing if its caller is still waiting for the response."""
         if self._request is None:
@@ -111,11 +135,18 @@ class Replacement:
         with driver.locked_engine():
             self.settle(Settlement(token))
 
-    def _abandon(self, operation: Operation) -> None:
-        """Takes charge of a request whose caller will not see a response."""
+    def _decode(self, response: lockd_pb2.LockResponse, _sent: float) -> lockd_pb2.LockResponse:
+        self._response = response
+        return response
+
+    def _mark_abandoned(self) -> None:
         self.is_abandoned = True
         if self.target is None:  # Nobody will ever have the ticket.
             self.is_released = True
+
+    def _abandon(self, operation: Operation) -> None:
+        """Takes charge of a request whose caller will not see a response."""
+        self._mark_abandoned()
         if isinstance(operation.result, Answer):
             self.settle(settlement_of(operation.result.message))
         elif operation.request is not None:

@@ -1,5 +1,6 @@
 """Interrupts conversions, hand-overs and freezes with a signal handler that raises, at one line after another."""
 
+import asyncio
 import contextlib
 from collections.abc import Callable
 
@@ -7,7 +8,9 @@ import pytest
 
 import lockd_client
 from lockd_client import Lock, Mode
-from tests.support.interrupting import Interrupted, Tracing, handling
+from lockd_client._core.engine import Engine
+from lockd_client._core.replacement import Replacement
+from tests.support.interrupting import Interrupted, Tracing, handling, interrupt
 
 pytestmark = pytest.mark.slow
 
@@ -80,3 +83,33 @@ def test_an_interrupted_freeze_leaves_nothing_frozen(lockd_server, client):
         assert (client.thaw("db/") is not None) == bool(token), tracing.where
 
     interrupt_line_by_line(attempt)
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"), [(Replacement, "begin"), (Engine, "submit"), (Replacement, "_decode"), (Replacement, "settle")]
+)
+def test_an_interrupted_asyncio_downgrade_never_claims_more_than_it_holds(
+    lockd_server, lockd_async_client, client, monkeypatch, owner, step
+):
+    """A client that has moved to threads defers signal handlers, and runs them between the steps of a call."""
+    lockd_async_client._transport.move_to_threads()
+    original = getattr(owner, step)
+
+    def interrupt_afterwards(*arguments):
+        monkeypatch.setattr(owner, step, original)
+        result = original(*arguments)
+        interrupt()
+        return result
+
+    async def test() -> None:
+        async with lockd_async_client.lock("a") as lock:
+            monkeypatch.setattr(owner, step, interrupt_afterwards)
+            with handling(), pytest.raises(Interrupted):
+                await lock.downgrade()
+            await lockd_server.advance_async(0)
+            (holder,) = client.holders("a")
+            assert (lock.token, lock.names) == (holder.token, (("a", holder.mode is Mode.SHARED),))
+            await lock.downgrade()
+        assert not client.is_locked("a")
+
+    asyncio.run(test())
