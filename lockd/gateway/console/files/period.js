@@ -81,8 +81,8 @@ export function gapsIn({ complete, fromUnixMs, completeSinceUnixMs, keptSinceUni
   if (complete) return "";
   const [from, whole, kept] = [fromUnixMs, completeSinceUnixMs, keptSinceUnixMs].map(Number);
   const parts = [];
-  if (kept > from) parts.push(`Nothing is kept from before ${briefMoment(kept)}.`);
-  if (whole > Math.max(from, kept)) parts.push(`Before ${briefMoment(whole)} it was thinned to a sample.`);
+  if (kept > from) parts.push(`Nothing that ended before ${briefMoment(kept)} is kept.`);
+  if (whole > Math.max(from, kept)) parts.push(`Until ${briefMoment(whole)}, the history was thinned to a sample.`);
   return [...parts, "Holds and waits are missing, so the figures are lower bounds."].join(" ");
 }
 
