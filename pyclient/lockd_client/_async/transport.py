@@ -127,8 +127,9 @@ class AioTransport:
         return self
 
     def __enter__(self) -> Engine:
-        if self.threads is not None:  # Taking the mutex first would let a signal handler leave it locked.
-            return self.threads.__enter__()
+        threads = self.threads
+        if threads is not None:  # Taking the mutex first would let a signal handler leave it locked.
+            return threads.__enter__()
         self._mutex.acquire()
         if self.threads is None:
             return self._engine
