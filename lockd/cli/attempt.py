@@ -2,7 +2,7 @@
 
 import math
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
@@ -101,20 +101,15 @@ class Attempt:
             return  # The attempt has failed either way; only the details are missing.
         self.blockers = tuple(info for info in infos if not is_free(info))
 
-    def conflicting_holders(self, client: "LockdClient") -> "list[Holder]":
-        """Fetches the holders that must release their locks before this attempt can succeed."""
-        return [
-            holder
-            for want in self.wants
-            for holder in want.fetch(client, HOLDERS_MAX).holders
-            if want.conflicts_with(holder)
-        ]
-
-    def refuse_if_blocked_by(self, outer_runs: "Sequence[Holder]") -> None:
-        """Records a deadlock if there are enclosing runs among the conflicting holders."""
+    def check_enclosing_runs(self, client: "LockdClient", outer: "Callable[[Sequence[Holder]], list[Holder]]") -> None:
+        """Records a deadlock if the enclosing runs alone block this attempt. `outer` picks them from the holders."""
+        blockers: list[Holder] = []
+        for want in self.wants:
+            info = want.fetch(client, HOLDERS_MAX)
+            blockers += want.blocked_by(outer(info.holders), info.size)
         self.deadlock = tuple(
             f"{escaped(each.tree or each.name)} is held by the enclosing `lockd run` ({escaped(each.owner)})"
-            for each in outer_runs
+            for each in blockers
         )
 
     def show(self, output: str) -> None:

@@ -73,6 +73,13 @@ class Want(NamedTuple):
             return not (self.take and holder.held_slots)
         return not (self.shared and holder.mode == SHARED)
 
+    def blocked_by(self, holders: "list[Holder]", size: int) -> "list[Holder]":
+        """Returns the holders that block this lock even if nobody else holds it. `size` is the admin's, or 0."""
+        limit = min(filter(None, (self.slots, size)), default=0)
+        held = sum(slot < limit for holder in holders for slot in holder.held_slots)
+        lacks_slots = limit - held < self.take <= limit
+        return [holder for holder in holders if lacks_slots or self.conflicts_with(holder)]
+
     def fetch(self, client: "LockdClient", limit: int = 100) -> "LockInfo":
         """Fetches the state of the lock. For a tree lock, `holders` includes the conflicting holders beneath it."""
         info = client.get(self.name, limit=limit)

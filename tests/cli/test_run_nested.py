@@ -94,3 +94,12 @@ def test_a_run_that_nothing_waits_for_may_queue_for_the_same_lock(
     lockd_client.unlock(info.holders[0].token)
     (sh.folder / "go").touch()
     assert finish(process)[1] == "next\n"
+
+
+@pytest.mark.slow
+def test_a_run_with_its_own_agent_is_refused_the_slots_of_an_enclosing_run(sh: Shell) -> None:
+    nested = "lockd run gpu --slots 2 --at-least 1 --ttl 2 --wait forever"  # With --at-least, it is its own agent.
+    jobs = f"{nested} --take 2 -- echo both; {nested} -- printenv LOCKD_SLOTS"
+    code, stdout, stderr = sh.run(f"lockd run gpu --slots 2 --owner ann -- sh -c '{jobs}'")
+    assert (code, stdout) == (0, "1\n")
+    assert stderr.count("gpu is held by the enclosing `lockd run` (ann)") == 1

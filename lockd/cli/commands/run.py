@@ -208,7 +208,7 @@ def run_command(
             minimum = MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
                 if attempt.wait and nesting.has_other_agents_around:
-                    attempt.refuse_if_blocked_by(nesting.outer_holders(attempt.conflicting_holders(client)))
+                    attempt.check_enclosing_runs(client, nesting.outer_holders)
                 if not attempt.deadlock:
                     with _explaining_timeout(attempt.names, timeout, quiet=quiet):
                         attempt.acquire(client, lock)
