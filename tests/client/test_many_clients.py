@@ -156,7 +156,7 @@ class Client:
         ]
         return pb.StatusResponse(
             node_id=NODES.index(node) + 1,
-            leader_id=NODES.index(self.leader) + 1,
+            leader_id=NODES.index(self.leader) + 1 if self.leader else 0,
             leader_address=self.leader,
             term=self.term,
             members=[*members, pb.Member(node_id=9, address="waiting:1", part=pb.WAITS, connected=True)],
@@ -346,6 +346,16 @@ def test_a_caller_leaves_a_silent_leader_once_another_node_knows_the_next(electi
     client.elect("c:1", after=election_s)
     assert election_s < client.call() < within_s
     assert (set(client.probed), client.replaced) == ({"b:1"}, ["a:1"])
+
+
+def test_so_does_a_caller_that_connected_during_an_earlier_election() -> None:
+    client = Client()
+    client.leader, client.log_s = "", 0.2
+    client.elect("a:1", after=0.1)
+    client.call()
+    client.response_s["a:1"] = SILENT
+    client.elect("c:1", after=0.7)
+    assert client.call() < 1.1
 
 
 def test_probes_pass_over_a_node_that_is_down_too() -> None:

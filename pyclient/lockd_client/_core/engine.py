@@ -205,9 +205,10 @@ class Engine(ClusterSurvey):
                 self._answered(operation, message, time)
             else:
                 self._finish(operation, Answer(message, operation.sent), time)
-        leader = response.leader_address
-        if leader and leader != link.endpoint:
-            self.links.prefer(link, leader, time)
+        if leader := response.leader_address:
+            link.leaderless = 0
+            if leader != link.endpoint:
+                self.links.prefer(link, leader, time)
         if link.state is LinkState.DRAINING:
             self.links.close_if_idle(link)
 
