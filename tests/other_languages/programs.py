@@ -11,6 +11,7 @@ error is printed by its name, or as `Refused REASON`. The program also prints `l
     spin NAME                              Checks the lock in a busy loop until it is lost.
     block NAME WAY                         Holds the lock in a block, leaves the block in this way, and prints `left`.
     many PREFIX COUNT                      Takes and releases this many locks concurrently, and prints `done`.
+    truncated PREFIX                       Takes and releases a lock whose name ends in half a character; prints `done`.
     wait NAME                              Starts to wait for the lock in the background.
     interrupt                              Interrupts that wait, and prints `interrupted`.
 """

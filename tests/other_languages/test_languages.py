@@ -182,6 +182,18 @@ def test_an_interrupted_wait_leaves_the_queue(program: Program, cluster: Cluster
         eventually(lambda: not list(python.waiters(name)), WITHIN_S)
 
 
+def test_a_cancellation_that_reaches_no_node_does_not_keep_the_process_running(command: list[str]) -> None:
+    with FakeNode() as node, Program(command, [node.endpoint], timeout=60.0) as program:
+        node.lock(lockd_pb2.LockRequest(name="job", request=lockd_pb2.RequestId(id=b"another")), lambda _: None)
+        program.tell("wait job")
+        eventually(lambda: node.state.waiters, WITHIN_S)
+        node.stop()
+        assert program.ask("interrupt") == "interrupted"
+        assert program.process.stdin is not None
+        program.process.stdin.close()
+        assert program.process.wait(stretched(WITHIN_S)) == 0
+
+
 # ---- TLS and access tokens
 
 
@@ -257,6 +269,11 @@ def test_concurrent_calls_share_one_stream_in_messages_that_any_node_accepts(pro
     kinds = [operation.WhichOneof("what") for message in fake.messages for operation in message.operations]
     assert (kinds.count("lock"), kinds.count("unlock"), len(fake.peers_of_streams)) == (60, 60, 1)
     assert max(message.ByteSize() for message in fake.messages) <= 16 * 1024
+
+
+def test_text_that_ends_in_half_a_character_does_not_break_the_stream(program: Program) -> None:
+    """A node ends a stream on invalid UTF-8, so the client must reject such text or replace the broken character."""
+    assert program.ask("truncated job") in ("done", "Refused INVALID_ARGUMENT")
 
 
 def test_a_wait_continues_under_its_id_when_the_stream_breaks(program: Program, fake: FakeNode) -> None:

@@ -73,6 +73,8 @@ public final class Trial {
                 return block(words[1], words[2]);
             case "many":
                 return many(words[1], Integer.parseInt(words[2]));
+            case "truncated":
+                return many(words[1] + "\ud83d", 1);
             case "wait":
                 waiting = inThread(words[1], new AtomicReference<>());
                 return null;

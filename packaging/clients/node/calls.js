@@ -55,9 +55,10 @@ export class Calls {
 
   /**
    * Resolves to the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
-   * queued for a lock. If `signal` aborts a call that was sent, its outcome is unknown.
+   * queued for a lock. If `signal` aborts a call that was sent, its outcome is unknown. A background call lets the
+   * process exit while it waits to reconnect.
    */
-  async call(kind, message, { wait = 0, timeout = this.#timeout, signal } = {}) {
+  async call(kind, message, { wait = 0, timeout = this.#timeout, signal, isBackground = false } = {}) {
     let end = now() + timeout
     let attempt = 0
     let isInDoubt = false
@@ -66,7 +67,7 @@ export class Calls {
       for (let allowed = ATTEMPT; ; allowed += ATTEMPT) {
         let address
         try {
-          const stream = await this.#connect(end, signal)
+          const stream = await this.#connect(end, signal, isBackground)
           const patience = clamp((end - now()) / 2, MIN_PAUSE, allowed)
           address = this.#endpoints[0]
           await stream.ready(patience)
@@ -115,7 +116,7 @@ export class Calls {
    * It doubles each time, but is at most a quarter of the time that is left until `end`. All calls share the pause, so
    * the rate of new connections does not grow with the number of locks.
    */
-  async #connect(end, signal) {
+  async #connect(end, signal, isBackground) {
     for (;;) {
       if (this.isClosed) throw new Failure('the client is closed')
       if (signal?.aborted) throw new Failure('the call was aborted')
@@ -135,7 +136,8 @@ export class Calls {
         return this.#open()
       }
       if (now() >= end) return this.#stream
-      await sleep(1000 * Math.min(left, MIN_PAUSE)) // Short steps notice a closed client or an aborted call.
+      // Sleeping in short steps lets this notice a closed client or an aborted call.
+      await sleep(1000 * Math.min(left, MIN_PAUSE), undefined, { ref: !isBackground })
     }
   }
 

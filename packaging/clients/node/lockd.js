@@ -9,7 +9,7 @@ import { extend, Lock } from './lock.js'
 export * from './errors.js'
 export { Lock }
 
-const TRIES = 3 // A request that does not wait is sent this often if it is withdrawn or expires on its way.
+const TRIES = 3 // A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
 const UNDO_WITHIN = 300 // seconds
 const MAX_SLOTS = 4096
 const MAX_TEXT = 8192 // Nodes usually have lower limits for each field.
@@ -42,12 +42,14 @@ export class LockdClient {
         if (error.reason !== 'WITHDRAWN') throw error
       })
       if (granted) {
-        const lock = new Lock(this.#calls, name, ttl, granted, () => this.#locks.delete(lock))
+        const lock = new Lock(this.#calls, fields.name, ttl, granted, () => this.#locks.delete(lock))
         this.#locks.add(lock)
         if (this.#calls.isClosed) lock.abandon()
         return lock
       }
-      if (tries >= TRIES && now() >= end) throw new LockdError(`${name} was lost on its way, ${tries} times`)
+      if (tries >= TRIES && now() >= end) {
+        throw new LockdError(`${name}: ${tries} requests were withdrawn, or expired before the response arrived`)
+      }
     }
   }
 
@@ -102,11 +104,11 @@ export class LockdClient {
 
   /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
   #undo(request) {
-    this.#calls.call('cancel', { request }, { timeout: UNDO_WITHIN }).catch(() => {})
+    this.#calls.call('cancel', { request }, { timeout: UNDO_WITHIN, isBackground: true }).catch(() => {})
   }
 }
 
-/** Checks the options and turns them into fields of a request. An oversized one would end the stream of all calls. */
+/** Checks the options and turns them into fields of a request. An oversized request would end the shared stream. */
 function lockFields(name, ttl, { shared = false, owner = '', reason = '', slots = 0, take = 0 }) {
   if (!(ttl >= 0.001 && ttl < Infinity)) throw new RangeError(`ttl is ${ttl}; it must be a positive number of seconds`)
   if (Buffer.byteLength(`${name}${owner}${reason}`) > MAX_TEXT) {
@@ -117,5 +119,12 @@ function lockFields(name, ttl, { shared = false, owner = '', reason = '', slots 
   }
   if (shared && (slots || take)) throw new RangeError('shared cannot be combined with slots or take')
   const mode = slots || take ? 'SLOTS' : shared ? 'SHARED' : 'EXCLUSIVE'
-  return { name, owner, reason, mode, slots, take, ttl_ms: Math.round(1000 * ttl) }
+  const texts = { name: wellFormed(name), owner: wellFormed(owner), reason: wellFormed(reason) }
+  return { ...texts, mode, slots, take, ttl_ms: Math.round(1000 * ttl) }
 }
+
+/**
+ * Replaces unpaired surrogates with U+FFFD, as Node's own UTF-8 encoder does. In a short string, protobuf.js would
+ * encode them as invalid UTF-8, and the node would end the stream that all calls share.
+ */
+const wellFormed = (text) => (typeof text === 'string' ? Buffer.from(text).toString() : text)

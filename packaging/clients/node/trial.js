@@ -61,6 +61,7 @@ const commands = {
     await Promise.all(calls)
     return 'done'
   },
+  truncated: (prefix) => client.withLock(`${prefix}\ud83d`, {}, () => 'done'),
   wait(name) {
     waiting = new AbortController()
     client.lock(name, { signal: waiting.signal }).catch(({ name }) => name === 'AbortError' && console.log('interrupted'))

@@ -63,6 +63,8 @@ class Trial
     error ? raise(error) : 'done'
   end
 
+  def truncated(prefix) = @client.lock("#{prefix}\xC3") { 'done' }
+
   def wait(name)
     @waiting = Thread.new { @client.lock(name) { nil } }
     nil

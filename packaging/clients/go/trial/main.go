@@ -76,6 +76,8 @@ func run(verb, name string, rest []string) (string, error) {
 		return "left", block(name, rest[0])
 	case "many":
 		return "done", many(name, number(rest[0]))
+	case "truncated":
+		return "done", many(name+"\xc3", 1)
 	case "wait":
 		var ctx context.Context
 		ctx, interrupt = context.WithCancel(background)

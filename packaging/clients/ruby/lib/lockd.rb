@@ -8,7 +8,7 @@ require 'lockd/lock'
 module Lockd
   # A client is safe for use by many threads.
   class Client
-    TRIES = 3 # A request that does not wait is sent this often if it is withdrawn or expires on its way.
+    TRIES = 3 # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
     UNDO_WITHIN = 300 # seconds
     MAX_SLOTS = 4096
     MAX_TEXT = 8192 # Nodes usually have lower limits for each field.
@@ -66,11 +66,14 @@ module Lockd
       GRPC::Core::ChannelCredentials.new(pem)
     end
 
-    # Checks the options of a lock. An oversized request would end the stream that all calls share.
+    # Checks the options of a lock. An oversized or malformed request would end the stream that all calls share.
     def check(ttl, shared, slots:, take:, **texts)
       raise ArgumentError, "ttl is #{ttl}; it must be a positive number of seconds" unless ttl >= 0.001
       if texts.values.sum { |text| text.to_s.bytesize } > MAX_TEXT
         raise ArgumentError, "the name, owner and reason must not exceed #{MAX_TEXT} bytes in total"
+      end
+      texts.each do |field, text|
+        raise ArgumentError, "#{field} is not valid #{text.to_s.encoding}" unless text.to_s.valid_encoding?
       end
       unless [slots, take].all? { |count| count.is_a?(Integer) && count.between?(0, MAX_SLOTS) }
         raise ArgumentError, "slots and take must be integers from 0 to #{MAX_SLOTS}"
@@ -86,7 +89,9 @@ module Lockd
                                       request: request, **fields)
         held = ask(message, ttl, left)
         return held if held
-        raise LockLost, "#{message.name} was lost on its way, #{tries} times" if tries >= TRIES && Lockd.now >= last
+        next if tries < TRIES || Lockd.now < last
+
+        raise LockLost, "#{message.name}: #{tries} requests were withdrawn, or expired before the response arrived"
       end
     end
 

@@ -30,7 +30,7 @@ import lockd.v1.Lockd.RequestId;
 
 /** A thread-safe client for lockd, a Raft-replicated lock service. It renews locks in the background. */
 public final class LockdClient implements AutoCloseable {
-    /** A request that does not wait is sent this often if it is withdrawn or expires on its way. */
+    /** A request that does not wait gets this many tries if it is withdrawn or granted too late to use. */
     private static final int TRIES = 3;
     private static final long UNDO_WITHIN = 300_000;
     private static final int MAX_SLOTS = 4096;
