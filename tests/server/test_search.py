@@ -110,10 +110,38 @@ def test_groups_end_at_the_next_separator() -> None:
 def test_bad_requests_name_the_field() -> None:
     async def scenario(node: Node) -> None:
         bad: list[dict[str, Any]] = [{"order": 9}, {"mode": 9}, {"limit": 1001}, {"prefix": "x" * 513}]
+        bad += [{"owner": "x" * 257}]
         bad += [{"after": text} for text in ("x", "1", '[1, "by age"]', '["", 1]', "[" * 100_000)]
         for fields in bad:
             with pytest.raises(Refusal, match=f"INVALID_ARGUMENT.*{next(iter(fields))}"):
                 await node.call("Search", **fields)
+        with pytest.raises(Refusal, match=r"INVALID_ARGUMENT.*owner_part"):
+            await node.call("ListSessions", owner_part="x" * 257)
+
+    with_locks(scenario)
+
+
+def test_searches_run_one_at_a_time_and_only_a_few_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "SEARCHES_MAX", 3)
+    started: list[object] = []
+    resume = asyncio.Event()
+
+    async def paused(*arguments: object) -> list[object]:
+        started.append(arguments)
+        await resume.wait()
+        return []
+
+    monkeypatch.setattr(search, "_matching_locks", paused)
+
+    async def scenario(node: Node) -> None:
+        calls = [asyncio.ensure_future(node.call("Search")) for _ in range(4)]
+        (refused,), admitted = await asyncio.wait(calls, timeout=30, return_when=asyncio.FIRST_COMPLETED)
+        assert "LIMIT_REACHED: searches: 3 of 3 are in use" in str(refused.exception())
+        assert len(started) == 1
+        resume.set()
+        await asyncio.gather(*admitted)
+        await node.call("Search")
+        assert len(started) == 4
 
     with_locks(scenario)
 

@@ -68,6 +68,7 @@ class Overview:
         admission, limit = self._admission, paging.page_size(message.limit)
         policy, state = admission.policy, admission.replica.state
         policy.check_valid(caller.credential)
+        validation.check_text("owner_part", message.owner_part, admission.limits.owner_bytes, "owner_bytes")
         is_restricted = policy.is_restricted(caller.credential)
         found = [
             lease

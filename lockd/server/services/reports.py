@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.limits.slots import FairSlots
+from lockd.access.limits.slots import SHARE, FairSlots
 from lockd.access.validation import check_name, check_text, invalid
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports import steps
@@ -20,8 +20,11 @@ from lockd.server.reports.steps import Steps
 from lockd.server.reports.timeline import Layout, timeline
 from lockd_client.proto import lockd_pb2 as pb
 
-CALLS_MAX = 8
-"""A node admits at most this many of these calls. It computes one at a time, and the others wait for their turn."""
+CALLS_MAX = SHARE + 1
+"""A node admits at most this many of these calls. It computes one at a time, and the others wait for their turn.
+
+With fewer slots, FairSlots would let one caller take them all.
+"""
 
 DAY_MS = 24 * 3_600_000
 PERIOD_MAX_MS = 31 * DAY_MS

@@ -18,6 +18,7 @@ from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
+from lockd.access.limits.slots import FairSlots
 from lockd.machine.commands import Want
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Waiter
@@ -28,6 +29,9 @@ from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
 
 ROWS_PER_CHUNK = 2_000
+
+SEARCHES_MAX = 32
+"""A node admits at most this many searches. It runs one at a time, because each builds a row for every lock."""
 
 T = TypeVar("T")
 SortKey = tuple[int | str, str]
@@ -46,7 +50,7 @@ class _Row(Struct, gc=False):
     matches: bool = False
     hold: Hold | None = None
     want: Want | None = None
-    """The want by which `hold` belongs to this row."""
+    """The lock of `hold` that this row stands for, since a hold may have several."""
     awaited_since_ms: int = _NEVER_MS
 
 
@@ -64,15 +68,26 @@ _MODES: Mapping[int, tuple[int, ...]] = {
 
 
 class SearchService:
+    """Serves Search. It raises Refused if the request is invalid, or if too many searches are waiting."""
+
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
+        self._slots = FairSlots("searches", SEARCHES_MAX)
+        self._turn = asyncio.Lock()
 
     async def Search(self, message: pb.SearchRequest, caller: Caller) -> pb.SearchResponse:  # noqa: N802 - gRPC's name
         """Returns a page of the matching locks that the caller may see."""
+        with self._slots.slot(caller.key):
+            async with self._turn:
+                return await self._search(message, caller)
+
+    async def _search(self, message: pb.SearchRequest, caller: Caller) -> pb.SearchResponse:
+        """Runs a search. The caller is authorized only now, because its token may have been revoked while it waited."""
         admission, limit = self._admission, paging.page_size(message.limit)
         state = admission.replica.state
         admission.policy.check_valid(caller.credential)
         validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
+        validation.check_text("owner", message.owner, admission.limits.owner_bytes, "owner_bytes")
         for field, value, known in (("order", message.order, _ORDERS), ("mode", message.mode, _MODES)):
             if value not in known:
                 raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {value}; it must be 0 to {len(known) - 1}")

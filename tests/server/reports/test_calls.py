@@ -279,9 +279,9 @@ def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_p
             return False
 
     async def scenario(node: Node) -> None:
-        calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX + 1)]
+        calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX)]
         (refused,), waiting = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
-        assert "LIMIT_REACHED: reports: 8 of 8 are in use" in str(refused.exception())
+        assert "LIMIT_REACHED: reports: this caller has 8 of 9, and the rest is reserved" in str(refused.exception())
         await async_eventually(lambda: running, WITHIN_S)
         assert (await node.lock("a")).outcome == pb.GRANTED
         assert len(running) == 1
