@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 NO_CONTACT = "has no contact with"
 """These words mark the error with which a node describes a peer that it cannot reach."""
 
+FIXED_LIMITS = frozenset(("backups", "history_readers", "reports", "searches"))
+"""These limits on concurrent calls have no setting in cluster.yml."""
+
 CLOCKS_APART_S = 2.0
 LAG_ENTRIES = 1_000
 SLOW_WRITE_S, LONG_WRITE_S = 0.05, 1.0
@@ -227,12 +230,14 @@ def limits(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Fin
     for status in statuses:
         for limit, count in sorted(status.refused.items()):
             if not limit.isupper():
+                advice = f"If it needs more, raise limits.{escaped(limit)} in cluster.yml."
+                if limit in FIXED_LIMITS:
+                    advice = "The limit cannot be raised, so it must make fewer of these calls at a time."
                 yield Finding(
                     "limits",
                     f"node {status.node_id} refused {counted(count, 'call')} since it started, because of "
                     f"{escaped(limit)}",
-                    f"Find the client that hit the limit. If it needs more, raise limits.{escaped(limit)} in "
-                    "cluster.yml.",
+                    f"Find the client that hit the limit. {advice}",
                 )
         if status.state_bytes_max and status.state_bytes > STATE_WARNING_RATIO * status.state_bytes_max:
             used, most = amount(status.state_bytes), amount(status.state_bytes_max)

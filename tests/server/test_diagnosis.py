@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from lockd.diagnosis.findings import limits
 from lockd.server.services import diagnosis
 from lockd.server.services.status import ClusterService
+from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, AUTH, CI, bearer
 from tests.support.node import Node, running
@@ -113,3 +115,11 @@ def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) 
         assert "no contact with node 2" in await problems(node)
 
     beside_a_peer(scenario)
+
+
+def test_only_a_limit_with_a_setting_is_advised_to_be_raised() -> None:
+    status = status_of(pb.StatusResponse(node_id=1, refused={"reports": 1, "searches": 1, "streams_max": 1}))
+    reports, searches, streams = (finding.do for finding in limits([status]))
+    assert reports == searches
+    assert "cannot be raised" in reports
+    assert "raise limits.streams_max in cluster.yml" in streams
