@@ -66,7 +66,8 @@ class AsyncLockdClient(_Queries, _Administration):
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
     A client can be a module-level variable. Threads, event loops and forked children can all share it. After a fork,
-    the parent keeps its locks, and the child sees them as lost.
+    the parent keeps its locks, and the child sees them as lost. gRPC does not work in a child that is forked while an
+    event loop is using it, as a `ProcessPoolExecutor` may do.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 

@@ -108,6 +108,17 @@ def test_a_task_that_gives_up_on_a_shared_object_lets_the_next_one_in(client: As
     asyncio.run(main())
 
 
+def test_a_second_loop_may_arrive_before_the_first_has_connected(node: FakeNode, client: AsyncLockdClient) -> None:
+    async def main() -> None:
+        client._transport._use_loop(asyncio.get_running_loop())
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(asyncio.run, client.status()).result()
+        await asyncio.sleep(0)
+        assert len(asyncio.all_tasks()) == 1  # This loop has not opened a stream of its own.
+
+    asyncio.run(main())
+
+
 def test_a_waiter_on_the_first_loop_survives_the_arrival_of_a_second(node: FakeNode, client: AsyncLockdClient) -> None:
     async def main() -> None:
         token = (await client.try_lock("a", ttl=0)).token
@@ -136,7 +147,12 @@ def test_renewals_continue_while_the_loop_is_blocked(
 
 
 @pytest.mark.slow
-def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(node: FakeNode, client: AsyncLockdClient) -> None:
+@pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
+def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(
+    node: FakeNode, client: AsyncLockdClient, streams: bool
+) -> None:
+    node.streams = streams
+
     async def main() -> None:
         async with client.lock("a", ttl=stretched(2)) as lock:
             node.before.append(node.hang)
@@ -170,6 +186,54 @@ def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdCli
     asyncio.run(lock.acquire())
     assert called.wait(WITHIN_S)
     assert asyncio.run(lock.lost.wait())
+
+
+def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient) -> None:
+    lock, called = client.lock("a", ttl=stretched(0.3), auto_renew=False), threading.Event()
+
+    async def set_up() -> None:
+        lock.on_lost(called.set)
+
+    async def main() -> None:
+        await lock.acquire()
+        await async_eventually(called.is_set, WITHIN_S)
+
+    with asyncio.Runner() as stopped:
+        stopped.run(set_up())
+        asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_a_task_on_a_closed_loop_stops_waiting_and_holding(node: FakeNode) -> None:
+    out = run(
+        """
+        import asyncio, gc, time
+        from lockd_client import AsyncLockdClient
+        client = AsyncLockdClient()
+        token = asyncio.run(client.try_lock("b", ttl=0)).token
+
+        async def forgotten():
+            async with client.lock("a", ttl=2), client.lock("b", ttl=0):
+                pass
+
+        async def until_waiting():
+            while not any(each.is_parked for each in list(client._transport._engine.unfinished)):
+                await asyncio.sleep(0.01)
+
+        loop = asyncio.new_event_loop()
+        loop.create_task(forgotten())
+        loop.run_until_complete(until_waiting())
+        loop.close()
+        engine = client._transport._engine
+        while engine.leases or engine.unfinished:  # The lease of "a" ends once the task has been collected.
+            gc.collect()
+            time.sleep(0.2)
+        asyncio.run(client.unlock(token))
+        print(asyncio.run(client.is_locked("b")))
+        """,
+        node,
+    )
+    assert out.split() == ["False"]
 
 
 def test_a_worker_thread_can_report_progress(node: FakeNode, client: AsyncLockdClient) -> None:

@@ -67,8 +67,8 @@ async def in_thread(function: Callable[[], T]) -> T:
 def on_loop(callback: Callable[..., object], find_loop: Callable[[], asyncio.AbstractEventLoop | None]) -> Any:
     """Wraps a callback so that it runs on the loop that is running now.
 
-    If there is none, or it has been closed by then, the callback runs on the loop that `find_loop` returns. If that is
-    closed too, it runs in the calling thread.
+    If there is none, or it is not running by then, the callback runs on the loop that `find_loop` returns. If that is
+    not running either, the callback waits for one of the two, or runs in the calling thread if both are closed.
     """
     return partial(_call_on_loop, callback, asyncio._get_running_loop(), find_loop)
 
@@ -79,7 +79,7 @@ def _call_on_loop(
     find_loop: Callable[[], asyncio.AbstractEventLoop | None],
     *arguments: object,
 ) -> None:
-    for loop in filter(None, (preferred, find_loop())):
+    for loop in sorted(filter(None, (preferred, find_loop())), key=lambda loop: not loop.is_running()):
         if loop is asyncio._get_running_loop():
             break
         try:

@@ -35,7 +35,8 @@ from lockd_client._core.engine import Engine
 from lockd_client._core.operation import Answer, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc.calls import Call, single_call
-from lockd_client._rpc.channels import PooledChannel
+from lockd_client._rpc.channels import PooledChannel, closed
+from lockd_client._rpc.methods import RENEWALS
 from lockd_client._runtime import greenlets
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
@@ -45,6 +46,8 @@ SHUTDOWN_S = 1.0
 """The time that calls in progress get to finish when the event loop or the process ends."""
 
 T = TypeVar("T")
+PendingCalls = dict[object, tuple[Operation, asyncio.AbstractEventLoop]]
+"""The call of each flow, with the loop of its task, until that task has read the result."""
 
 
 class AioTransport:
@@ -71,7 +74,7 @@ class AioTransport:
         self._callbacks_due: list[Callable[[], object]] = []
         self.on_move: set[Callable[[], object]] = set()
         """The callbacks to run in the background thread once the engine has moved. The engine's lock protects this."""
-        self._pending_calls: dict[object, Operation] = {}  # by flow, until it has read the result
+        self._pending_calls: PendingCalls = {}
         self._progress = any_loop.Event()  # set on every change during shutdown
 
     # ---- calls
@@ -93,7 +96,7 @@ class AioTransport:
                     answered = loop.create_future()
                     with self as engine:  # Deferred signal handlers may raise at the end of this block.
                         operation = engine.submit(call, partial(self._notify, answered), now())
-                        self._pending_calls[flow] = operation
+                        self._pending_calls[flow] = operation, loop
                     await answered
                     result = operation.result
                     if not isinstance(result, Answer):
@@ -101,7 +104,7 @@ class AioTransport:
                         raise result
                     answer = call.decode(result.message, result.sent)
                 except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it
-                    if operation is not None and error is not operation.result:
+                    if operation is not None and error is not operation.result and flow in self._pending_calls:
                         with self as engine:
                             engine.abandon(operation, now())
                     call = flow.throw(error)
@@ -133,7 +136,7 @@ class AioTransport:
         self._mutex.acquire()
         if self.threads is None:
             return self._engine
-        self._mutex.release()
+        self._mutex.release()  # type: ignore[unreachable]  # Another thread has moved the engine in the meantime.
         return self.threads.__enter__()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -160,7 +163,7 @@ class AioTransport:
     @property
     def is_idle(self) -> bool:
         """Whether every result has been read by its task and no callback is pending."""
-        has_result = any(operation.result is not None for operation in list(self._pending_calls.values()))
+        has_result = any(operation.result is not None for operation, _ in list(self._pending_calls.values()))
         return not (has_result or self._callbacks_due)
 
     def schedule_callback(self, callback: Callable[[], object]) -> None:
@@ -241,13 +244,18 @@ class AioTransport:
                 return self.threads
             self._stop_watchdog()
             threads = Transport(self._endpoints, self._credentials, self._engine.timeout, self._engine)
+            threads.before_due = partial(_abandon_calls_of_closed_loops, self._pending_calls)
             # A finalizer may run while the engine is locked, so it closes the transport in a new thread.
             weakref.finalize(self, _thread.start_new_thread, threads.close, ()).atexit = False
             with threads.locked_engine() as engine:
                 self.threads = threads
                 engine.pause()  # so that the actions taken here concern only the old connections
                 engine.disconnect(now())
-                last_actions = engine.take_actions()
+                for operation in list(engine.unfinished):
+                    if operation.key and operation.call.method in RENEWALS:  # A unary call would stay on the loop.
+                        endpoint = operation.link.endpoint if operation.link else ""
+                        engine.returned(operation.key, closed(endpoint, sent=True), now())
+                last_actions = list(engine.take_actions())  # The engine goes on using a list that was empty.
                 engine.resume(now())
                 engine.due(now())
                 while self._callbacks_due:
@@ -266,6 +274,8 @@ class AioTransport:
             self._engine.reset_after_fork()
         _INHERITED.append((self._connections, self._shutdown_generator))
         self._begin()
+        if self.threads is not None:
+            self.threads.before_due = partial(_abandon_calls_of_closed_loops, self._pending_calls)
 
     def _stop_watchdog(self) -> None:
         with self._mutex:
@@ -394,6 +404,13 @@ class AioTransport:
         self._stop_watchdog()
         if self.threads is not None:
             self.threads.linger(SHUTDOWN_S)
+
+
+def _abandon_calls_of_closed_loops(pending: PendingCalls, engine: Engine) -> None:
+    """Abandons the calls of tasks that will never run again, so that those tasks and their locks can be collected."""
+    for flow, (operation, loop) in list(pending.items()):
+        if loop.is_closed() and pending.pop(flow, None) is not None:
+            engine.abandon(operation, now())
 
 
 def _report(error: Exception) -> None:

@@ -65,6 +65,9 @@ class _Stream:
 class Transport(Forkable):
     """Performs the engine's network actions, and reports the results back to the engine. It is thread-safe."""
 
+    before_due: Callable[[Engine], None] | None = None
+    """If set, the background thread calls this with the locked engine whenever a timer is due."""
+
     def __init__(
         self, endpoints: Sequence[str], credentials: Credentials, timeout: float, engine: Engine | None = None
     ) -> None:
@@ -322,6 +325,8 @@ class Transport(Forkable):
                 self._sleep()
                 if self._engine.is_closed and not self._callbacks_due:
                     return
+                if self.before_due is not None:
+                    self.before_due(self._engine)
                 self._engine.due(now())
                 todo = self._take_todo()
                 callbacks, self._callbacks_due = self._callbacks_due, []
