@@ -10,14 +10,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from celery import Celery, group
+from celery import Celery, chain, group
 from celery.app import trace
-from celery.exceptions import Reject
+from celery.exceptions import Reject, SoftTimeLimitExceeded
 from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
 from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, Unavailable
+from lockd_client._core.hold_changes import TicketState
 from lockd_client._core.lock_state import LockState
 from lockd_client.celery import LockedTask, SingleScheduler, UniqueTask, get_client
 from tests.support.cluster import running
@@ -77,12 +78,12 @@ def broker(server: InProcessLockd, other: LockdClient) -> Iterator[Broker]:
     assert list(other.list()) == []
 
 
-def make_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
+def make_unreachable(monkeypatch: pytest.MonkeyPatch, state: type = LockState, error: type = Unavailable) -> None:
     def acquire(*_: object, **__: object) -> Any:
         yield from ()
-        raise Unavailable
+        raise error
 
-    monkeypatch.setattr(LockState, "acquire", acquire)
+    monkeypatch.setattr(state, "acquire", acquire)
 
 
 def break_publishing(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -231,6 +232,33 @@ def test_a_message_runs_even_if_its_ticket_has_expired_or_was_used(broker: Broke
     assert job.delay().id != first.id
     expired, valid = broker.take()
     assert [broker.deliver(message).result for message in (expired, valid, valid)] == [1, 1, 1]
+
+
+def test_equal_calls_exclude_each_other_in_a_semaphore(broker: Broker, other: LockdClient) -> None:
+    broker.task(UniqueTask, unique_name="a", lock_slots=3)(lambda self: None).delay()
+    with other.lock("a"):
+        assert broker.deliver_all() == ["RETRY"]
+    assert broker.deliver_all() == ["SUCCESS"]
+
+
+def test_the_last_task_of_a_chain_is_sent_even_if_it_is_a_duplicate(broker: Broker) -> None:
+    job = broker.task(UniqueTask)(lambda self, what: what)
+    last = chain(job.si(1), job.si(2), app=broker.app).delay()
+    job.delay(2)
+    assert broker.deliver_all() + broker.deliver_all() == ["SUCCESS"] * 3
+    assert last.result == 2
+
+
+@pytest.mark.parametrize("state", [LockState, TicketState])
+@pytest.mark.parametrize("error", [Unavailable, SoftTimeLimitExceeded])
+def test_a_failure_before_the_task_has_started_postpones_it(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch, state: type, error: type
+) -> None:
+    broker.task(UniqueTask)(lambda self: None).delay()
+    with monkeypatch.context() as patch:
+        make_unreachable(patch, state, error)
+        assert broker.deliver_all() == ["RETRY"]
+    assert broker.deliver_all() == ["SUCCESS"]
 
 
 def test_a_failure_to_publish_leaves_nothing_locked(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 import io
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any
 
 import django
@@ -14,7 +15,7 @@ from django.db import IntegrityError, connection, transaction
 from django.test import override_settings
 
 from lockd.testing import InProcessLockd
-from lockd_client import LockdClient, LockLost, LockTimeout
+from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
 from tests.support.cluster import free_port
 
@@ -120,6 +121,18 @@ def test_an_exception_rolls_back_and_releases(server: InProcessLockd) -> None:
     assert (server.holders("a"), rows()) == ((), 0)
 
 
+def test_a_function_that_would_run_without_the_lock_is_refused() -> None:
+    async def coroutine() -> None: ...
+
+    def generator() -> Iterator[None]:
+        yield
+
+    with pytest.raises(InvalidArgument, match="is a coroutine function"):
+        atomic_lock("a")(coroutine)
+    with pytest.raises(InvalidArgument, match="is a generator"):
+        atomic_lock("a")(generator)
+
+
 def test_a_failed_commit_releases(server: InProcessLockd) -> None:
     with pytest.raises(IntegrityError), transaction.atomic(), atomic_lock("a"):
         execute("INSERT INTO item VALUES (1, 99)")
@@ -218,6 +231,17 @@ def test_a_command_that_lost_its_lock_exits_with_75(server: InProcessLockd) -> N
     with pytest.raises(CommandError) as raised:
         call_command(command(lambda self: server.lose(self.lock)))
     assert raised.value.returncode == 75
+
+
+def test_a_command_whose_lease_outlasts_its_minimum_time_releases_before_it_returns(server: InProcessLockd) -> None:
+    has_run = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(call_command, command(lambda _: has_run.set(), lock_at_least=5))
+        assert has_run.wait(60)
+        assert not wait([running], timeout=0.2).done
+        server.advance(6)
+        running.result(60)
+    assert not server.holders(COMMAND_LOCK)
 
 
 def test_migrate_takes_no_lock_if_it_changes_nothing_or_is_told_not_to(other: LockdClient) -> None:

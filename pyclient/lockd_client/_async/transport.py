@@ -136,7 +136,7 @@ class AioTransport:
         self._mutex.acquire()
         if self.threads is None:
             return self._engine
-        self._mutex.release()  # type: ignore[unreachable]  # Another thread has moved the engine in the meantime.
+        self._mutex.release()
         return self.threads.__enter__()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

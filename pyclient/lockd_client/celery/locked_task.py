@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple, NoReturn
 
 from celery import Task
-from celery.exceptions import Reject, Retry
+from celery.exceptions import Reject, Retry, SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
 from lockd_client import InvalidArgument, Lock, LockTimeout, Slots
@@ -74,8 +74,7 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         request = self.request
         is_nested = self.lock is not None  # Then the request is that of the outer call.
         is_message = not (request.called_directly or request.is_eager or is_nested)
-        name = self.get_lock_name(args, kwargs)
-        wanted: list[str | Slots] = [name if self.lock_slots is None else Slots(name, slots=self.lock_slots)]
+        wanted = self._locks_for(args, kwargs)
         if is_message and self.lock_slots is not None:  # Otherwise a redelivered message could take a second slot.
             wanted.append(f"{prefix(self.app)}running/{request.id}")
         lock = get_client(self.app).lock_all(
@@ -83,7 +82,7 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         )
         try:
             lock.__enter__()
-        except (LockTimeout, *TEMPORARY) as error:
+        except (LockTimeout, SoftTimeLimitExceeded, *TEMPORARY) as error:
             if not is_message:
                 raise
             self._postpone(error)
@@ -97,6 +96,10 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
                 return super().__call__(*args, **kwargs)
         finally:
             _running.reset(token)
+
+    def _locks_for(self, args: Args, kwargs: Kwargs) -> list[str | Slots]:
+        name = self.get_lock_name(args, kwargs)
+        return [name if self.lock_slots is None else Slots(name, slots=self.lock_slots)]
 
     def _run_message(self, args: Args, kwargs: Kwargs) -> Any:
         """Runs the task for a message from the broker, while its lock is held."""

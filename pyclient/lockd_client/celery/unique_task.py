@@ -15,9 +15,10 @@ from datetime import timedelta
 from typing import Any
 
 from celery import signals, uuid
+from celery.exceptions import SoftTimeLimitExceeded
 from kombu.utils import json as kombu_json
 
-from lockd_client import Lock, LockdError, LockLost, LockTimeout
+from lockd_client import Lock, LockdError, LockLost, LockTimeout, Slots
 from lockd_client.celery.clients import TEMPORARY, get_client, prefix
 from lockd_client.celery.locked_task import Args, Kwargs, LockedTask
 
@@ -26,7 +27,7 @@ TICKET = "lockd_ticket"
 TASK_ID = "task_id"
 """The key in the marker's metadata that tells duplicates which task they have joined."""
 DIGEST_BYTES = 16
-_WORKFLOW_OPTIONS = ("chain", "chord", "group_id", "link")
+_WORKFLOW_OPTIONS = ("chain", "chord", "group_id", "link", "parent_id")
 
 _log = logging.getLogger("lockd_client.celery")
 _marker: ContextVar[tuple[str, Lock] | None] = ContextVar("lockd_marker", default=None)
@@ -37,7 +38,7 @@ class UniqueTask(LockedTask):
     """A `LockedTask` that is not queued again while an equal call is queued or running.
 
     For a duplicate, `delay()` and `apply_async()` send nothing, and return the `AsyncResult` of the earlier call. A
-    task that is part of a chain, group or chord is always sent, because the workflow needs its result.
+    task that is part of a workflow, or is given a `task_id`, is always sent, because its own result is needed.
     """
 
     unique_name = ""
@@ -74,6 +75,11 @@ class UniqueTask(LockedTask):
             return super().get_lock_name(args, kwargs)
         return self.get_unique_name(args, kwargs)
 
+    def _locks_for(self, args: Args, kwargs: Kwargs) -> list[str | Slots]:
+        """Adds the unique name, so that equal calls exclude each other whatever other lock the task takes."""
+        locks, name = super()._locks_for(args, kwargs), self.get_unique_name(args, kwargs)
+        return locks if name == self.get_lock_name(args, kwargs) else [*locks, name]
+
     # ---- in the sender
 
     def apply_async(self, args: Any = None, kwargs: Any = None, task_id: str | None = None, **options: Any) -> Any:
@@ -85,13 +91,14 @@ class UniqueTask(LockedTask):
         if task_id is not None and task_id == self.request.id:  # The task retries, or waits for its lock.
             ticket = self._ticket_for_retry(task_id, ticket)
         else:
+            is_awaited = task_id is not None or any(options.get(each) is not None for each in _WORKFLOW_OPTIONS)
             task_id, ticket = task_id or uuid(), 0
             try:
                 with self._new_marker(tuple(args or ()), kwargs or {}, task_id) as marker:
                     ticket = marker.detach(self.lock_ttl, heir=self.worker_identity)
             except LockTimeout as error:
                 earlier = error.holder.metadata.get(TASK_ID) if error.holder else None
-                if earlier and not any(options.get(option) for option in _WORKFLOW_OPTIONS):
+                if earlier and not is_awaited:
                     return self.AsyncResult(earlier)
             except (LockLost, *TEMPORARY) as error:
                 _log.warning("Queueing %s[%s] without checking for a duplicate: %s", self.name, task_id, error)
@@ -123,12 +130,19 @@ class UniqueTask(LockedTask):
 
     def _run_message(self, args: Args, kwargs: Kwargs) -> Any:
         task_id, ticket = self.request.id, _ticket_of(self.request)
-        if self.queue_while_running:
-            self._discard(ticket)
-            return super()._run_message(args, kwargs)
         marker = None
-        with _optional("take over", self.name), suppress(LockTimeout):
-            marker = self._take_over(ticket, task_id) or self._new_marker(args, kwargs, task_id).__enter__()
+        with _optional("take over", self.name):
+            try:
+                marker = self._take_over(ticket, task_id)
+            except (SoftTimeLimitExceeded, *TEMPORARY) as error:
+                self._postpone(error)  # Running now would leave the ticket held, and later calls would be dropped.
+        if self.queue_while_running:
+            if marker is not None:
+                with _optional("release", self.name):
+                    marker.release()
+            return super()._run_message(args, kwargs)
+        with _optional("acquire", self.name), suppress(LockTimeout):
+            marker = marker or self._new_marker(args, kwargs, task_id).__enter__()
         token = _marker.set(None if marker is None else (task_id, marker))
         try:
             return super()._run_message(args, kwargs)

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError
 
-from lockd_client import Lock, LockdError, LockLost, LockTimeout, OutcomeUnknown, Unavailable
-from lockd_client._rpc.arguments import time_limit
+from lockd_client import Lock, LockdError, LockLost, LockTimeout, OutcomeUnknown, Unavailable, now
+from lockd_client._rpc.arguments import seconds, time_limit
 from lockd_client.django.clients import get_client, prefix
 
 if TYPE_CHECKING:
@@ -63,10 +63,15 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
         except LockdError as error:
             code = EXIT_UNAVAILABLE if isinstance(error, Unavailable | OutcomeUnknown) else 1
             raise CommandError(f"Could not acquire the lock {name!r}: {error}", returncode=code) from error
-        self.lock = lock
+        self.lock, until = lock, now() + seconds(self.lock_at_least, "lock_at_least")
         try:
             try:
-                result = super().execute(*args, **options)
+                try:
+                    result = super().execute(*args, **options)
+                except Exception:
+                    _wait_out(lock, until)
+                    raise
+                _wait_out(lock, until)
             except BaseException as error:
                 lock.__exit__(type(error), error, error.__traceback__)
                 raise
@@ -109,3 +114,13 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
                 self.stderr.write(message, style_func=str)
             else:
                 stream.write(f"{message}\n")
+
+
+def _wait_out(lock: Lock, until: float) -> None:
+    """Waits for the end of the minimum time if the lease lasts longer, as `lockd run` does.
+
+    The process is about to exit, so the lock would otherwise stay held until it expires, and could skip the next run.
+    """
+    if 0 < until - now() < lock.remaining():
+        while (left := until - now()) > 0 and not lock.lost.wait(min(left, 0.1)):
+            pass

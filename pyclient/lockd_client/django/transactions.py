@@ -2,23 +2,27 @@
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
-from typing import Any, Unpack
+from functools import partial, wraps
+from inspect import iscoroutinefunction
+from typing import Any, ParamSpec, TypeVar, Unpack
 
 from django.db import transaction
 
-from lockd_client import Lock, LockdError, LockLost
-from lockd_client._core.options import LockOptions
+from lockd_client import InvalidArgument, Lock, LockdError, LockLost
+from lockd_client._core.options import LockOptions, check_decorated, checked_result
 from lockd_client.django.clients import get_client
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 _log = logging.getLogger("lockd_client.django")
 
 
-@contextmanager
 def atomic_lock(
     name: str, ttl: float | timedelta = 30, *, using: str | None = None, **options: Unpack[LockOptions]
-) -> Iterator[Lock]:
+) -> "AtomicLock":
     """Acquire a lock, run the block in `transaction.atomic()`, and release the lock when the transaction has ended.
 
     Inside another atomic block, such as that of `ATOMIC_REQUESTS`, the lock stays held until the outermost block has
@@ -34,6 +38,40 @@ def atomic_lock(
         LockTimeout: The lock was not acquired within `wait`, and the block did not run.
         LockLost: The lock was lost before the commit, and the transaction was rolled back.
     """
+    return AtomicLock(partial(_atomic_lock, name, ttl, using, options))
+
+
+class AtomicLock:
+    """The result of `atomic_lock()`, which is a context manager for one block, or a decorator."""
+
+    def __init__(self, new_block: Callable[[], AbstractContextManager[Lock]]) -> None:
+        self._new_block = new_block
+        self._block = new_block()
+
+    def __enter__(self) -> Lock:
+        return self._block.__enter__()
+
+    def __exit__(self, *error: Any) -> None:
+        self._block.__exit__(*error)
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        if iscoroutinefunction(function):
+            raise InvalidArgument(
+                f"{function.__qualname__} is a coroutine function, in which Django has no transactions: decorate a "
+                "blocking function, and call it with sync_to_async()"
+            )
+        check_decorated(function, is_async=False)
+
+        @wraps(function)
+        def locked(*arguments: P.args, **keywords: P.kwargs) -> T:
+            with self._new_block():
+                return checked_result(function, function(*arguments, **keywords), is_async=False)
+
+        return locked
+
+
+@contextmanager
+def _atomic_lock(name: str, ttl: float | timedelta, using: str | None, options: LockOptions) -> Iterator[Lock]:
     connection = transaction.get_connection(using)
     locks = _TransactionLocks.of(connection)
     key = (name, options.get("shared", False))
