@@ -15,6 +15,7 @@ from lockd_client._config.settings import Settings
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.links import KeepOnly, Open, Replace, UnaryCall
+from lockd_client._core.lock_state import lock
 from lockd_client._core.operation import CONNECT_S, Link, Operation, ignore_result
 from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
 from lockd_client._core.retry import ATTEMPT_S, Failure
@@ -24,7 +25,7 @@ from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.values import State
 from tests.client.secured import TOKEN
-from tests.client.test_engine import QUEUED, WANTS, lock
+from tests.client.test_engine import QUEUED, WANTS
 
 VOTERS = ("a:1", "b:1", "c:1")
 LEARNER = "d:1"

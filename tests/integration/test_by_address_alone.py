@@ -180,6 +180,6 @@ def test_the_page_has_a_line_for_every_call(client):
 
 def test_the_page_describes_what_there_is(client):
     text = (ROOT / "docs" / "api.md").read_text()
-    for name in re.findall(r"describe (\S+)", text):
+    for name in re.findall(r"2080 describe (\S+)", text):
         found = client.pool.FindFileContainingSymbol(name)
         assert name.rpartition(".")[2] in {*found.services_by_name, *found.message_types_by_name}

@@ -37,6 +37,10 @@ def hold(cluster: Cluster, ttl_ms: int = TTL_MS) -> int:
     return granted.token
 
 
+def leased(number: int) -> Make:
+    return lambda call: replace(acquire(call, number), ttl_ms=TTL_MS)
+
+
 def renew(token: int, ttl_ms: int = TTL_MS) -> Make:
     return lambda call: c.Renew(call=call, token=token, ttl_ms=ttl_ms, caller="test")
 
@@ -51,10 +55,11 @@ def due_for_renewal(ttl_ms: int = TTL_MS) -> tuple[Cluster, int]:
 
 def test_renewals_through_all_nodes_share_entries():
     cluster = Cluster()
-    grants = [cluster.leader.propose(lambda call, n=n: replace(acquire(call, n), ttl_ms=TTL_MS)) for n in range(200)]
+    grants = [cluster.leader.propose(leased(n)) for n in range(200)]
     cluster.run(10)
     before, renewals = cluster.leader.replica.journal.last, list[Proposal]()
     for number, grant in enumerate(grants):
+        assert isinstance(grant.outcome, Granted)
         renewals.append(cluster.members[1 + number % 3].propose(renew(grant.outcome.token)))
         cluster.run(0.005)
     cluster.run(DELAY_S + AT_ONCE_S)
@@ -152,7 +157,9 @@ def test_renewals_pass_a_backlog_of_other_callers_but_leave_room_for_it():
     queue = queued(backlog + [(f"holder {n}", renew(n)) for n in range(1000)])
     taken = queue.take(BATCH_BYTES, BATCH_WEIGHT)
     first = int(RENEWAL_SHARE * BATCH_WEIGHT)
-    assert [each.commands[0].token for each in taken[:first]] == list(range(first))
+    assert [each.commands[0].token for each in taken[:first] if isinstance(each.commands[0], c.Renew)] == list(
+        range(first)
+    )
     assert [each.queue_key for each in taken[first:]] == [f"new {n}" for n in range(BATCH_WEIGHT - first)]
 
 

@@ -69,6 +69,9 @@ def test_every_operation_is_answered_under_its_id():
             pb.Operation(id=11, renew=pb.RenewRequest(token=99, ttl_ms=5_000)),
             unlock(12, 99),
             pb.Operation(id=13, close_session=pb.CloseSessionRequest(session_id=session)),
+            pb.Operation(id=14, convert=pb.ConvertRequest(token=99, wants=[pb.Want(name="a")])),
+            pb.Operation(id=15, take_over=pb.TakeOverRequest(token=99, ttl_ms=5_000)),
+            pb.Operation(id=16, ask=pb.AskRequest(token=99)),
         ]
         async with node.stream(*operations) as talk:
             results = await talk.results(len(operations))

@@ -19,7 +19,8 @@ def raise_if_unsupported(error: LockdError) -> None:
     """Raises Unsupported if that is what `error` means."""
     is_unknown_call = isinstance(error, CallFailed) and error.reason in ("OLDER_NODES", "UNIMPLEMENTED")
     if is_unknown_call or (isinstance(error, InvalidArgument) and _UNKNOWN_TO_NODE.search(error.last_error)):
-        raise Unsupported(error.last_error, endpoints=error.endpoints) from None
+        reason = error.reason if is_unknown_call else ""
+        raise Unsupported(error.last_error, reason=reason, endpoints=error.endpoints) from None
 
 
 def if_supported(call: Call[T]) -> Flow[T]:

@@ -64,7 +64,8 @@ def test_asking(lockd_server, client, other, capsys):
     exec(callbacks, {"client": client, "stop": stop, "work_until": be_asked})
     assert stop.wait(WITHIN_S)
     output = capsys.readouterr().out
-    assert (output.count("asked "), output.count("needs the lock: deploy at 14:00")) == (2, 1)
+    asks = [line for line in output.splitlines() if line.startswith("asked ")]  # the node's audit log is printed too
+    assert (len(asks), output.count("needs the lock: deploy at 14:00")) == (2, 1)
 
 
 def test_converting(client):
