@@ -265,9 +265,9 @@ def cancel(txn: Transaction, command: Cancel) -> Outcome:
         txn.expire_record(record)
     elif record.outcome == "Queued":
         txn.end_wait(state.waiters[command.key], Cancelled(), "cancelled")
+    elif record.outcome == "Granted" and record.count:
+        return replay(txn, record)  # a Convert or TakeOver cannot be undone, and the old token is gone either way
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
-        if hold.replaces and hold.key == command.key:
-            return granted(state, hold)  # a Convert or TakeOver cannot be undone
         txn.expire_record(replace(record, outcome="Cancelled"))
         _release_once(txn, hold, reason="cancelled")
     return Cancelled()

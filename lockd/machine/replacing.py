@@ -118,4 +118,4 @@ def _live_hold(state: State, token: int) -> Hold | None:
 
 def _replace(txn: Transaction, request: Request, old: Hold, new: Hold, reason: str) -> Outcome:
     hold = txn.replace_hold(old, replace(new, key=request.key, call=None, by_name=False), reason)
-    return record_outcome(txn, request, granted(txn.state, hold), token=hold.token)
+    return record_outcome(txn, request, granted(txn.state, hold), token=hold.token, count=1)

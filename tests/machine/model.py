@@ -393,8 +393,8 @@ class Model(ModelQuotas):
             return self.answer(ask.call, o.Refusal.ANSWERED)
         record = self.records.get(ask.key)
         hold = self.holds.get(record.token) if record and record.outcome == "Granted" else None
-        if hold and hold.replaces and hold.key == ask.key:
-            return self.answer(ask.call, self.granted(hold))
+        if record and record.outcome == "Granted" and record.count:
+            return self.answer(ask.call, self.repeated(record))
         if record is None or hold:
             self.note(ask.key, "Cancelled")
         if hold:
@@ -502,7 +502,7 @@ class Model(ModelQuotas):
         self.holds[token] = hold
         self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=self.now)
         self.amend_event(replaces=old.token)
-        self.note(hold.key, "Granted", token=token)
+        self.note(hold.key, "Granted", token=token, count=1)
         return self.granted(hold)
 
     def SetSize(self, ask: c.SetSize) -> None:

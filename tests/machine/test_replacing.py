@@ -92,7 +92,7 @@ class TestBothCommands:
         assert isinstance(machine.run(unlock(old)), NotHeld)
         assert machine.tokens("a") == [outcome.token] == [old + 1]
         machine.run(unlock(outcome.token))
-        assert machine.run(again(command)) == Lost(outcome.token)
+        assert machine.run(again(command)) == machine.run(cancel(command)) == Lost(outcome.token)
 
     def test_the_lock_is_never_free_in_between(self, machine, replace_hold):
         old = machine.hold("a")

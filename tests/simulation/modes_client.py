@@ -98,13 +98,13 @@ class ModesClient(SimClient):
         self._referee.believes(meanwhile)
         answer = await self._send_or_cancel("Convert", ask)
         self._referee.given_up(meanwhile)
-        new = self._belief((), answer.message, old.lease) if answer else old
-        self._referee.counts["conversions" if answer else "refused conversions"] += 1
+        new = self._belief((), answer.message, old.lease) if answer and answer.message.acquired else old
+        self._referee.counts["refused conversions" if new is old else "conversions"] += 1
         self._referee.believes(new)
         return new
 
     async def _send_or_cancel(self, method: str, ask: pb.ConvertRequest | pb.TakeOverRequest) -> Answer | None:
-        """Sends a Convert or TakeOver, and returns its answer if it was granted. An impatient client cancels it."""
+        """Sends a Convert or TakeOver, and returns its answer if it took effect. An impatient client cancels it."""
         self._tell(ask.request)
         answer: Answer | Refused | None = await self._attempt(method, ask, self._rng.choice((0.0, 0.02, 1.0)))
         if not isinstance(answer, Answer):
@@ -119,13 +119,14 @@ class ModesClient(SimClient):
             await self._ask("Cancel", pb.CancelRequest(request=ask.request))
             answer = await self._ask(method, ask)
         self._is_answered(ask.request)
-        return answer if isinstance(answer, Answer) and answer.message.outcome == pb.GRANTED else None
+        return answer if isinstance(answer, Answer) and answer.message.outcome in (pb.GRANTED, pb.LOST) else None
 
     async def _hand_over(self, belief: Belief) -> bool:
         """Stops using a lock and queues its ticket. Returns False if the lock was not detached."""
         self._referee.given_up(belief)
         ask = pb.TakeOverRequest(token=belief.token, ttl_ms=TICKET_TTL_MS, owner="ticket", request=self._request())
-        if answer := await self._send_or_cancel("TakeOver", ask):
+        answer = await self._send_or_cancel("TakeOver", ask)
+        if answer and answer.message.acquired:
             self._tickets += [answer.message.token] * 2
         return answer is not None
 
@@ -143,7 +144,7 @@ class ModesClient(SimClient):
         )
         answer = await self._send_or_cancel("TakeOver", ask)
         self._referee.counts["tickets taken" if answer else "tickets refused"] += 1
-        if answer and not answer.message.granted:
+        if answer and answer.message.acquired and not answer.message.granted:
             raise Violation(f"{self.name} took over token {ask.token}, and was not told its locks")
         return self._believe(like, answer) if answer else None
 

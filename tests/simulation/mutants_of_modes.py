@@ -65,8 +65,8 @@ def a_cancel_undoes_a_replacement() -> Off:
 
     def undoing(txn: Transaction, ask: c.Cancel) -> Outcome:
         record = txn.state.records.get(ask.key)
-        if record and record.outcome == "Granted" and (hold := txn.state.holds.get(record.token)):
-            txn.state.put_hold(replace(hold, replaces=0))
+        if record and record.outcome == "Granted":
+            txn.state.put_record(replace(record, count=0))
         return locking.cancel(txn, ask)
 
     with patch_handler(c.Cancel, undoing):

@@ -334,6 +334,8 @@ def cancel_response(outcome: o.Outcome, clock_ms: int) -> Fields:
             return {"outcome": pb.CANCELLED, "clock_ms": clock_ms}
         case o.Granted(token):
             return {"outcome": pb.GRANTED, "token": token, "clock_ms": clock_ms}
+        case o.Lost(token):
+            return {"outcome": pb.LOST, "token": token, "clock_ms": clock_ms}
     raise AssertionError(f"a Cancel cannot end as {outcome}")
 
 

@@ -56,6 +56,10 @@ def settlement_of(response: lockd_pb2.LockResponse) -> Settlement:
     return LOST if response.outcome in (lockd_pb2.NOT_HELD, lockd_pb2.LOST) else UNCHANGED
 
 
+def _after_cancel(response: lockd_pb2.CancelResponse) -> Settlement:
+    return LOST if response.outcome == lockd_pb2.LOST else Settlement(response.token)
+
+
 class Replacement:
     """One request that replaces the hold with `token`.
 
@@ -129,11 +133,11 @@ class Replacement:
             return
         call = replace(cancel(self._request), on_abandon=OnAbandon.DROP)
         try:
-            token = yield call.issued_at(self._lease.opened)
+            outcome = _after_cancel((yield call.issued_at(self._lease.opened)))
         except RequestTooOld:
-            token = 0
+            outcome = UNCHANGED
         with driver.locked_engine():
-            self.settle(Settlement(token))
+            self.settle(outcome)
 
     def _decode(self, response: lockd_pb2.LockResponse, _sent: float) -> lockd_pb2.LockResponse:
         self._response = response
@@ -154,13 +158,14 @@ class Replacement:
             self._submit(cancel(self._request, math.inf).issued_at(self._lease.opened), self._cancelled)
 
     def _cancelled(self, operation: Operation) -> None:
-        result, request, token = operation.result, self._request, 0
+        result, request = operation.result, self._request
         assert request is not None
         if isinstance(result, Answer):
-            token = operation.call.decode(result.message, result.sent)
-        # The cluster remembers a granted request for as long as its hold lasts, so TOO_OLD means that there is none.
-        self.settle(Settlement(token) if isinstance(result, Answer | RequestTooOld) else LOST)
-        if token and not self.is_released and any(isinstance(item, Slots) for item in self.target or ()):
+            outcome = _after_cancel(result.message)
+        else:  # The cluster remembers a granted request while its hold lasts, so TOO_OLD means that there is none.
+            outcome = UNCHANGED if isinstance(result, RequestTooOld) else LOST
+        self.settle(outcome)
+        if outcome.token and not self.is_released and any(isinstance(item, Slots) for item in self.target or ()):
             # Only the response to the request itself lists the slot numbers.
             again = replace(self.call, request=request, timeout=math.inf, on_abandon=OnAbandon.DROP, undo=None)
             self._submit(again, self._resent)

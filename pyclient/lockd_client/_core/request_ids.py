@@ -38,19 +38,14 @@ def write_id(
             wire.answered.add(first=first, last=last)
 
 
-def cancel(request: RequestId, timeout: float | None = None) -> Call[int]:
-    """Returns the call that undoes the request with this id.
-
-    Its result is 0, or the new fencing token of a Convert or TakeOver that was granted and cannot be undone.
-    """
+def cancel(request: RequestId, timeout: float | None = None) -> Call[lockd_pb2.CancelResponse]:
+    """Returns the call that undoes the request with this id."""
     message = lockd_pb2.CancelRequest()
     try:
         write_id(message, request)
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidArgument(f"request must be a valid RequestId, not {request!r}") from error
-    return Call(
-        CANCEL, message, lambda answer, _: answer.token, Repeat.SAFE, timeout=timeout, on_abandon=OnAbandon.FINISH
-    )
+    return Call(CANCEL, message, lambda answer, _: answer, Repeat.SAFE, timeout=timeout, on_abandon=OnAbandon.FINISH)
 
 
 class RequestIds:

@@ -188,7 +188,8 @@ class LockServiceServicer(object):
     def Cancel(self, request, context):
         """Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
         that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or
-        TakeOver that was granted cannot be undone, so the outcome is then GRANTED, with the new fencing token.
+        TakeOver that was granted cannot be undone, so the outcome is then GRANTED with the new fencing token, or LOST if
+        the new hold has since ended.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -74,6 +74,25 @@ def test_a_real_loss_during_a_conversion_is_noticed_once_that_is_settled(lockd_s
     assert lock.lost.is_set()
 
 
+def test_an_unknown_conversion_whose_new_hold_has_ended_is_a_loss(lockd_server, client, other):
+    faults = Faults(client)
+    lock = client.lock("a", shared=True, ttl=0)
+    lock.acquire()
+    faults.failing.add("convert")
+    receive = faults._receive
+
+    def break_first(link, response, time):
+        if any(result.HasField("convert") for result in response.results):
+            other.break_hold(response.results[0].convert.token, reason="test")
+        receive(link, response, time)
+
+    with client._transport.locked_engine() as engine:
+        vars(engine).update(received=break_first)
+    with pytest.raises(OutcomeUnknown):
+        lock.upgrade()
+    assert lock.lost.wait(WITHIN_S)
+
+
 def test_after_an_unknown_downgrade_the_lock_counts_as_shared_and_learns_its_token(lockd_server, client):
     faults = Faults(client)
     with client.lock("a") as lock:
