@@ -1,7 +1,10 @@
 """Decides whether anything blocks a request, which slots it gets, and which waiters to try when a lock changes.
 
-A request waits only for the waiters that arrived before its *horizon*. That is LATEST for a new request, and a waiter's
-own arrival number unless it passes others (wait_graph.py).
+A request queues only behind the waiters that arrived before its *horizon*, which is an arrival number. A new request's
+horizon is LATEST. A waiter's horizon is its own arrival number, or an earlier one if it passes others (wait_graph.py).
+
+A *want* is one name and mode in a request. A request for slots may use only the slot numbers below its *bound*, which
+is the lesser of its own limit and the size that an admin has set.
 
 Each waiter for slots reserves the highest free slots that it could use, in arrival order, and later requests may take
 the rest. A large request therefore collects slots as they are released, and never starves.
@@ -37,7 +40,7 @@ def is_blocked(
 
 
 def is_waiter_blocked(locks: Locks, waiter: Waiter, first_conflicts: dict[Want, int]) -> bool:
-    """Does the same as is_blocked() during one pass over the queues, in which waiters only leave by being granted.
+    """Returns whether a waiter is blocked, for a pass over the queues in which only grants remove waiters.
 
     `first_conflicts` remembers the arrival number of the first waiter that conflicts with each want, so that the queues
     beneath a tree are scanned once in a pass. If that waiter has been granted since, it still conflicts.
@@ -132,8 +135,8 @@ def _available(locks: Locks, slots: Slots, horizon: int) -> int:
 def _unreserved(locks: Locks, lock: Lock) -> int:
     """Returns the set of free slots that no waiter has reserved.
 
-    The order of the waiters decides who reserves which slot, but not which slots are reserved. So the waiters that gave
-    the same limit can count as one, and the queue is not scanned.
+    The order of the waiters decides who reserves which slot, but not which slots are reserved. Waiters with the same
+    limit can therefore be treated as one request, which avoids scanning the queue.
     """
     free = _ALL_SLOTS & ~lock.semaphore.taken
     for limit, take in lock.semaphore.demand.items():
@@ -165,7 +168,7 @@ def _reservations(locks: Locks, lock: Lock, horizon: int) -> Iterator[tuple[Key,
 
 
 def _is_slot_wanted(locks: Locks, lock: Lock, number: int) -> bool:
-    """Returns whether any waiter lacks slots, while it or a waiter ahead of it could use the slot with this number."""
+    """Returns whether some waiter lacks slots, and that waiter or one ahead of it could use this slot number."""
     if number >= widest_bound(locks, lock, LATEST):
         return False
     free, widest = _ALL_SLOTS & ~lock.semaphore.taken, 0

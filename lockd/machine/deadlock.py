@@ -1,6 +1,6 @@
 """Detects deadlocks, so that a request whose wait would close a cycle of agents can be refused.
 
-This search applies as long as it meets only waiters for plain locks, among which a cycle is proof of a deadlock.
+This search handles only waiters for plain locks (neither slots nor trees), where any cycle proves a deadlock.
 wait_graph.py handles the other cases.
 
 An agent waits for everyone who blocks one of its requests: the incompatible holders of a lock, and the incompatible

@@ -149,7 +149,7 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
 
 
 def _is_free(state: State, command: Acquire) -> bool:
-    """Returns whether nothing blocks a new request. For unused plain names, it leaves the lazy index alone."""
+    """Returns whether nothing blocks a new request. It avoids building the lazy index for unused plain names."""
     for name, mode in command.wants:
         if mode not in PLAIN_MODES or state.lock(name) is not NO_LOCK or (state.trees and state.trees_above(name)):
             return not blocking.is_blocked(state.locks, command.wants, command.slots)
@@ -204,7 +204,7 @@ def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
 def _is_released_by(hold: Hold, name: str) -> bool:
     """Returns whether a Release may identify the hold by this name.
 
-    A name beneath a tree undoes only a re-entrant acquisition, so that a stray release cannot end a freeze.
+    Releasing a name beneath a tree can only undo a re-entrant acquisition, so it cannot end a freeze by accident.
     """
     return any(
         want.name == name or (hold.count > 1 and contains(want, Want(name, Mode.EXCLUSIVE))) for want in hold.wants

@@ -1,7 +1,8 @@
 """Applies Convert and TakeOver, which end a hold and grant its successor in one step, with a new fencing token.
 
 Neither command waits, and neither is undone once it is granted: releasing the new hold would take away a lock that the
-caller still believes it has. So the new hold names no call that a node could withdraw, and Cancel reports the grant.
+caller still believes it has. The new hold therefore records no call that a node could withdraw, and Cancel reports
+the grant instead of undoing it.
 """
 
 from msgspec.structs import replace

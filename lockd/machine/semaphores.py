@@ -17,7 +17,7 @@ from lockd.machine.wants import slots_of
 def check_bounds(state: State, slots: tuple[Slots, ...], held: tuple[Slots, ...] = ()) -> TooFewSlots | None:
     """Returns TooFewSlots if a request could not get its slots even if no other caller had any.
 
-    For a Convert, `held` lists the slots of its hold. It keeps them even if they are above its bound.
+    For a Convert, `held` lists the slots that the hold already has. It may keep them even if they are above its bound.
     """
     for entry in slots:
         bound, kept = state.locks.bound(entry), slots_of(held, entry.name)
@@ -38,7 +38,7 @@ def validate_set_size(command: SetSize) -> str:
 
 
 def set_size(txn: Transaction, command: SetSize) -> Outcome:
-    """Sets or removes a size. Holders keep their slots, and the waiters that can no longer be served leave."""
+    """Sets or removes a size. Holders keep their slots, and waiters that can no longer be served are refused."""
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
@@ -60,7 +60,7 @@ def set_size(txn: Transaction, command: SetSize) -> Outcome:
 
 
 def _end_deadlocks(txn: Transaction, name: str) -> None:
-    """Resolves the deadlocks that a lower size causes, by passing or else by refusing the latest waiter first."""
+    """Resolves the deadlocks that a lower size causes, by reordering waiters or else refusing them, newest first."""
     state, budget = txn.state, Budget()
     keys = list(state.lock(name).semaphore.requests)
     try:

@@ -47,7 +47,7 @@ class Transaction:
         self._events: list[Event] = []
         self._ended: list[Ended] = []
         self.dirty: dict[Want, None] = {}
-        """The wants that have stopped blocking since the last grant_waiters(). Waiters that overlap them are tried."""
+        """The wants that have stopped blocking since grant_waiters() last ran. It rechecks overlapping waiters."""
         scalars = state.scalars
         self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
         """These counters are written back to the state by finish()."""
@@ -284,7 +284,7 @@ def _locks_on(state: State, names: tuple[str, ...]) -> Iterator[tuple[str, Lock]
 
 
 def _locks_in(state: State, prefixes: tuple[str, ...]) -> Iterator[tuple[str, Lock]]:
-    """Yields the trees above each prefix, and the first locks in use beneath it, each with the name to show."""
+    """Yields the trees above each prefix and the first locks in use beneath it, each with the name to report."""
     for prefix in prefixes:
         above = state.trees_above(prefix)
         yield from ((prefix, tree) for tree in above)

@@ -1,12 +1,13 @@
-"""Finds deadlocks that involve slots, trees or conversions, and resolves those that passing a waiter can resolve.
+"""Finds deadlocks that involve slots, trees or conversions, and resolves them by reordering waiters if possible.
 
 With slots, a cycle does not prove a deadlock, because a holder outside the cycle may release a slot. So the search
 copies the holds and waiters that a request waits for into an index of its own, and removes every agent that could
 finish. The agents that remain are stuck.
 
-A stuck waiter *passes* a waiter ahead of it that is itself waiting, directly or not, for a hold of the first one's
-agent. From then on it ignores that waiter and all later ones. This is how the holders beneath a waiting freeze get
-their further locks and finish. Two plain requests never pass each other.
+A stuck waiter A *passes* an earlier waiter B if B is waiting, directly or indirectly, for a hold of A's agent. From
+then on, A ignores B and all later waiters. This lets the holders beneath a waiting freeze acquire further locks and
+finish. A request is *plain* if it is not for slots or a tree and is not a Convert. Two plain requests never pass each
+other.
 """
 
 from collections.abc import Iterable, Iterator
@@ -109,13 +110,13 @@ _Visited = dict[object, int]
 
 
 class WaitGraph:
-    """Holds the stuck parties among those that some waiters wait for, directly or through others.
+    """Tracks which parties are stuck, among the starting waiters and everyone they wait for, directly or indirectly.
 
     All methods raise SearchTooLong when the budget runs out.
     """
 
     def __init__(self, state: State, starts: Iterable[Waiter], budget: Budget, converts: Hold | None = None) -> None:
-        """Builds the graph. `starts` are queued waiters, or one new request, whose hold is `converts` for a Convert."""
+        """Builds the graph from queued waiters, or from one new request. For a Convert, `converts` is its hold."""
         self._state, self._budget, self._converts = state, budget, converts
         self._starts = list(starts)
         self._parties: dict[PartyId, _Party] = {}
@@ -136,7 +137,7 @@ class WaitGraph:
         return self._has_holds(waiter) and self._reaches_hold(waiter, self._party_of(waiter), {})
 
     def let_pass(self, key: Key, passes: dict[Key, int], *, others: bool) -> None:
-        """Lets waiters pass, one at a time, while that can help this one. Each new horizon is added to `passes`."""
+        """Reorders waiters one at a time, for as long as that can unblock `key`. Adds each new horizon to `passes`."""
         while self.is_stuck(key) and (found := self._next_pass(self._waiters[key], others=others)):
             waiter = replace(found[0], passes=found[1].arrival)
             passes[waiter.key] = waiter.passes
@@ -205,7 +206,7 @@ class WaitGraph:
                         add(state.waiters[key])
 
     def _holds_on(self, want: Want) -> Iterator[Hold]:
-        """Yields the holds that may block a want. For a tree, it checks the agents that wait, and not its locks."""
+        """Yields the holds that may block a want. For a tree, it scans the holds of waiting agents, not every lock."""
         state = self._state
         if want.mode in TREE_MODES:
             tokens = self._tokens_of_waiting_agents
@@ -343,7 +344,7 @@ class WaitGraph:
 
 
 def _visit(visited: _Visited, what: object, horizon: int) -> bool:
-    """Notes that a search follows a want up to a horizon. Returns False if it has already done so."""
+    """Records that the search has followed a want up to this horizon. Returns False if it had already done so."""
     if visited.get(what, 0) >= horizon:
         return False
     visited[what] = horizon

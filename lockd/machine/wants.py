@@ -12,7 +12,7 @@ CONFLICTS: dict[Mode, frozenset[Mode]] = {
     **dict.fromkeys(SHARED_MODES, frozenset(Mode) - SHARED_MODES),
     Mode.SLOTS: frozenset(Mode) - {Mode.SLOTS},
 }
-"""This table lists the modes with which each mode conflicts. Slots do not conflict with slots, but are counted."""
+"""This table lists the modes with which each mode conflicts. blocking.py decides between requests for slots."""
 
 
 def is_plain(wants: tuple[Want, ...]) -> bool:
@@ -21,7 +21,7 @@ def is_plain(wants: tuple[Want, ...]) -> bool:
 
 
 def contains(outer: Want, inner: Want) -> bool:
-    """Returns whether every lock name that `inner` stands for is also one of `outer`."""
+    """Returns whether `outer` includes every lock name that `inner` stands for."""
     if outer.mode in TREE_MODES:
         return inner.name.startswith(outer.name)
     return inner.name == outer.name and inner.mode not in TREE_MODES

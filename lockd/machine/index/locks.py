@@ -58,7 +58,7 @@ class Lock:
         return next(mode for mode, queue in self.queues.items() if key in queue)
 
     def own_semaphore(self) -> Semaphore:
-        """Returns the lock's semaphore in order to change it, and creates it if necessary."""
+        """Returns a semaphore that is safe to modify, creating one if the lock still has the shared empty value."""
         if self.semaphore is _NO_SEMAPHORE:
             self.semaphore = Semaphore()
         return self.semaphore
@@ -77,7 +77,7 @@ class LockTable:
     def __init__(self) -> None:
         self.by_name: dict[str, Lock] = {}
         self.written = SortedNames()
-        """The locks with holds or delays that are exclusive or have slots."""
+        """The locks whose holds or delays are exclusive or for slots."""
         self.read = SortedNames()
         """The locks with shared holds or delays."""
         self.awaited = SortedNames()
@@ -197,7 +197,7 @@ class Locks:
         return self.trees if mode in TREE_MODES else self.names
 
     def bound(self, slots: Slots) -> int:
-        """Returns how many of a semaphore's slots a request may use, or 0 if neither it nor an admin gave a number."""
+        """Returns how many of a semaphore's slots a request may use, or 0 if there is neither a limit nor a size."""
         size = self.sizes.get(slots.name)
         return min(slots.limit or size.size, size.size) if size else slots.limit
 

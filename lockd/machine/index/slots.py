@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from lockd.machine.commands import Key, Slots
 
 Queue = OrderedDict[Key, int]
-"""A queue has the arrival number of each waiter, by request key in arrival order."""
+"""A queue maps the request key of each waiter to its arrival number, in arrival order."""
 
 
 class Semaphore:
@@ -22,9 +22,9 @@ class Semaphore:
         self.requests: dict[Key, Slots] = {}
         """The slots that each waiter is waiting for."""
         self.queues: dict[int, Queue] = {}
-        """The waiters that gave each `limit`."""
+        """The waiters, grouped by the `limit` in their requests."""
         self.demand: Counter[int] = Counter()
-        """The total number of slots that waiters want, for each `limit` that they gave."""
+        """The total number of slots that the waiters in each of those groups want."""
 
     def add_request(self, key: Key, arrival: int, slots: Slots) -> None:
         self.requests[key] = slots
