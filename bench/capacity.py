@@ -37,7 +37,7 @@ from bench.loops import in_rounds, own_names  # noqa: E402
 from bench.services import EtcdService, Lockd, LockdSingleCalls  # noqa: E402
 from tests.support.cluster import Cluster, running  # noqa: E402
 
-STARTS_PER_S = 200
+STARTS_PER_S = 100
 """At most this many clients start per second."""
 TASKS = (1, 16, 64)
 
@@ -100,13 +100,13 @@ def idle(folder: Path, options: Options) -> str:
         empty_bytes, (first_term, _, _) = {name: memory(group) for name, group in pids.items()}, progress(cluster)
         farms = [
             stack.enter_context(running_farm(Plan(holder, endpoints, clients, ttl_s, start_s(clients, ttl_s))))
-            for holder, endpoints in ((lockd_holder, cluster.endpoints()), (etcd_holder, etcd.endpoints()))
+            for holder, endpoints in ((etcd_holder, etcd.endpoints()), (lockd_holder, cluster.endpoints()))
         ]
-        time.sleep(ttl_s / 3)  # Every client renews once, and lockd's clients choose their nodes.
+        time.sleep(2 * ttl_s / 3)  # Within two renewals, lockd's clients have settled on their nodes.
         _, first_index, _ = progress(cluster)
         rounds = [cpu_shares(pids, ttl_s / 3) for _ in range(options.rounds)]
         term, index, _ = progress(cluster)
-        kept = [str(clients - farm.conditions()["lost"]) for farm in farms]
+        kept = [str(clients - farm.conditions()["lost"]) for farm in reversed(farms)]
         per_client = [f"{(memory(pids[name]) - empty_bytes[name]) / clients / 1024:.0f} KiB" for name in pids]
 
         def row(
@@ -165,7 +165,8 @@ def failover(folder: Path, options: Options) -> str:
         running(folder / "lockd") as cluster,
         running_farm(Plan(lockd_holder, cluster.endpoints(), clients, ttl_s, start_s(clients, ttl_s))) as farm,
     ):
-        columns = [observed(cluster, farm, ttl_s / 3 + 1)]
+        time.sleep(ttl_s / 3)  # The last clients move to their nodes.
+        columns = [observed(cluster, farm, ttl_s / 3)]
         with killed(cluster, cluster.wait_for_leader()):
             columns.append(observed(cluster, farm, ttl_s + 2))
         with cluster.paused(cluster.wait_until_healthy()):

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
+from unittest.mock import patch
 
 import uvloop
 
@@ -94,7 +95,10 @@ def _work(plan: Plan, numbers: range, pipe: Connection) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     gc.disable()  # Collecting the objects of thousands of clients at once would stall them all.
-    uvloop.run(_serve(plan, numbers, pipe))
+    # Each client would start a thread that watches the event loop. That suits a client in a process of its own, but
+    # thousands of such threads would compete for one interpreter lock. The nodes see no difference.
+    with patch("lockd_client._async.watchdog.Watchdog.wake", lambda _: None):
+        uvloop.run(_serve(plan, numbers, pipe))
 
 
 async def _serve(plan: Plan, numbers: range, pipe: Connection) -> None:

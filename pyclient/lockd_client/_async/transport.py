@@ -312,7 +312,8 @@ class AioTransport:
         finally:
             with self as engine:
                 self._wakes_at = math.inf
-                engine.due(now())
+                if engine.alarm <= (time := now()):  # The timer also fires every SLEEP_MAX_S while leases are held.
+                    engine.due(time)
 
     def _run_callbacks(self) -> None:
         with self._mutex:

@@ -28,6 +28,8 @@ OPTIONS = (
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.client_idle_timeout_ms", 10_000),  # an unused channel disconnects, and stops reconnecting to a dead node
     ("grpc.max_receive_message_length", ANSWER_BYTES_MAX),
+    ("grpc.http2.bdp_probe", 0),  # otherwise gRPC follows each renewal with a ping, to estimate the bandwidth
+    ("grpc.http2.lookahead_bytes", 4 * 1024 * 1024),  # a fixed flow control window instead of an estimated one
     ("grpc.keepalive_time_ms", 5000),  # ping a busy connection after this much silence
     ("grpc.http2.ping_timeout_ms", 5000),  # and close it if the ping is not answered in this time
     ("grpc.keepalive_timeout_ms", 5000),  # has no effect without the option above (default 60 s)
