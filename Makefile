@@ -121,7 +121,7 @@ compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md
 	@$(BIN)/python bench/compare.py $(ARGS)
 
 .PHONY: bench-capacity
-bench-capacity: $(STAMP)  ## measure thousands of idle clients and a frozen leader, about five minutes; ARGS: --part, --clients
+bench-capacity: $(STAMP)  ## measure thousands of idle clients and a frozen leader, about six minutes; ARGS: --part, --clients
 	@$(BIN)/python bench/capacity.py $(ARGS)
 
 .PHONY: bench-many

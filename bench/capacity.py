@@ -2,8 +2,8 @@
 
 Each client has its own connection and renews one lock. Three nodes and all clients run on this machine, on loopback.
 
-idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (75 s)
-failover  the locks that are kept when the leader is killed, and when the next leader is frozen (100 s)
+idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (110 s)
+failover  the locks that are kept when the leader is killed, and when the next leader is frozen (130 s)
 silence   how long one busy client goes without a lock when the leader is frozen, beside etcd (45 s)
 single    the throughput of single gRPC calls and of a stream, beside etcd (45 s)
 """
