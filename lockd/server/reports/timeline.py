@@ -1,6 +1,8 @@
 """Arranges the spans of a period in rows, and merges those that are too short or too many to draw."""
 
+from bisect import insort
 from dataclasses import dataclass
+from operator import itemgetter
 
 from msgspec import Struct
 
@@ -157,14 +159,10 @@ def _merge(spans: list[Span], period: Period, column_ms: int, bars: int) -> Step
     they begin, and neighbouring columns are joined until the groups fit.
     """
     from_ms, until_ms = period
-    long: list[Span] = []
-    for batch in batches(spans):
-        long += [span for span in batch if span.ended_ms - span.began_ms >= column_ms]
-        yield
-    room = bars if len(spans) <= bars else bars // 2
-    single = yield from smallest(long, room, lambda span: -period.time_of(span))
+    single = yield from _longest(spans, period, column_ms, bars if len(spans) <= bars else bars // 2)
     kept = set(single)
     cells: dict[int, _Cell] = {}
+    released = pb.EVENT_RELEASED
     for batch in batches(spans):
         for span in batch:
             if span in kept:
@@ -175,16 +173,34 @@ def _merge(spans: list[Span], period: Period, column_ms: int, bars: int) -> Step
             cell = cells.get(column)
             if cell is None:
                 cell = cells[column] = _Cell(span, began_ms, ended_ms)
-            cell.began_ms = began_ms if began_ms < cell.began_ms else cell.began_ms
-            cell.ended_ms = ended_ms if ended_ms > cell.ended_ms else cell.ended_ms
+            if began_ms < cell.began_ms:
+                cell.began_ms = began_ms
+            if ended_ms > cell.ended_ms:
+                cell.ended_ms = ended_ms
             cell.count += 1
             cell.total_ms += ended_ms - began_ms
-            cell.failures += span.end != pb.EVENT_RELEASED and ended_ms < until_ms and span.failed
+            if span.end != released and ended_ms < until_ms and span.failed:
+                cell.failures += 1
+        # Joining after each batch gives the same groups as joining at the end, and creates far fewer cells.
+        while len(cells) > bars - len(single):
+            cells = yield from _join_neighbours(cells)
+            column_ms *= 2
         yield
-    while len(cells) > bars - len(single):
-        cells = yield from _join_neighbours(cells)
     single += [cell.first for cell in cells.values() if cell.count == 1]
     return single, [cell for cell in cells.values() if cell.count > 1]
+
+
+def _longest(spans: list[Span], period: Period, least_ms: int, count: int) -> Steps[list[Span]]:
+    """Returns up to `count` spans that last at least `least_ms`, in descending order of their time in the period."""
+    best: list[tuple[int, Span]] = []
+    for batch in batches(spans if count else ()):
+        for span in [span for span in batch if span.ended_ms - span.began_ms >= least_ms]:
+            insort(best, (-period.time_of(span), span), key=itemgetter(0))
+        if len(best) >= count:
+            del best[count:]
+            least_ms = max(least_ms, period.time_of(best[-1][1]) + 1)  # A shorter span cannot displace any of these.
+        yield
+    return [span for _, span in best]
 
 
 def _join_neighbours(cells: dict[int, _Cell]) -> Steps[dict[int, _Cell]]:
