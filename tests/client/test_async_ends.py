@@ -46,9 +46,17 @@ def run(request: pytest.FixtureRequest, node: FakeNode) -> Callable[[Body], None
         assert not asyncio.all_tasks(loop)
         del kept, loop
         gc.collect()
-        assert not said
+        assert not [context for context in said if not is_for_an_earlier_loop(context)]
 
     return run
+
+
+def is_for_an_earlier_loop(context: dict[str, Any]) -> bool:
+    """Returns whether grpc.aio reported the late end of a call that an earlier test cancelled on its own loop.
+
+    That happens only while something else keeps grpc.aio's polling thread alive, such as a node of lockd.testing.
+    """
+    return "PollerCompletionQueue" in context["message"] and str(context.get("exception")) == "Event loop is closed"
 
 
 def cancel_others(*spared: asyncio.Task[Any] | None) -> None:

@@ -17,6 +17,9 @@ CALL_S = 60.0
 PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness"}
 """The fields that depend on the time of the call, and are therefore left out of comparisons."""
 
+ADDED = {"arrival"}
+"""The response fields that the tested releases did not report, and which are therefore left out too."""
+
 
 class Wire:
     """A gRPC connection to one node. A cluster with TLS needs `ca` and `token`. A failed call raises grpc.RpcError."""
@@ -67,7 +70,7 @@ def plain(message: Message) -> dict[str, Any]:
 
 def _lasting(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _lasting(each) for key, each in value.items() if key not in PASSING}
+        return {key: _lasting(each) for key, each in value.items() if key not in PASSING | ADDED}
     return [_lasting(each) for each in value] if isinstance(value, list) else value
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
+import click
 import pytest
 
 from tests.simulation.mutants import Mutants
@@ -25,6 +26,7 @@ def is_detected() -> Iterator[object]:
                 if failure := pool.submit(simulate, seed, mutants[name][1], name).result().failure:
                     # These errors mean that the mutant's patches no longer fit the code.
                     assert not any(error in failure for error in ("AttributeError", "TypeError")), failure
+                    click.echo(f"{name}: first exposed by seed {seed}")  # `pytest -rP` shows this, for FIRST_SEEDS
                     return True
             return False
 

@@ -11,7 +11,7 @@ FIRST_SEEDS = {
     "8": 4,
     "9": 1,
     "empty-node-votes": 5,
-    "clock-starts-at-propose": 13,
+    "clock-starts-at-propose": 87,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

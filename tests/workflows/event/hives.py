@@ -18,7 +18,9 @@ NO_REAL = "ENSEMBL_DATA names no folder with files of Ensembl's services"
 SLEEP = "import json, os, sys, time; open(json.load(sys.stdin)['file'], 'w').write(str(os.getpid())); time.sleep(1000)"
 COUNT = """
 cd $(cat | sed 's/.*"folder": "\\([^"]*\\)".*/\\1/')
-touch $EVENT_GENOME.runs; sleep 0.3; ls *.runs | wc -l; rm $EVENT_GENOME.runs
+touch $EVENT_GENOME.runs
+for turn in $(seq 200); do [ -e met ] || [ $(ls *.runs | wc -l) -gt 1 ] && break; sleep 0.1; done
+touch met; sleep 0.3; ls *.runs | wc -l; rm $EVENT_GENOME.runs
 """
 ANALYSES = ("dump_dna", "dump_peptide", "part", "merge")
 
