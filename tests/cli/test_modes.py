@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from lockd.cli.commands import watch
 from lockd.cli.output.locks import describe_slots
@@ -45,8 +46,9 @@ class Cli:
 
 
 @pytest.fixture
-def cli(lockd_server: InProcessLockd) -> Cli:
-    return Cli(lockd_server.endpoint)
+def cli(lockd_server: InProcessLockd) -> Iterator[Cli]:
+    with capture_logs():  # After some other tests, the node would log to standard output, which the commands share.
+        yield Cli(lockd_server.endpoint)
 
 
 Queue = Callable[[str, Callable[[LockdClient], object]], None]
