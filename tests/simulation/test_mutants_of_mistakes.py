@@ -6,15 +6,15 @@ from tests.simulation.mutants import MUTANTS
 from tests.simulation.run import simulate
 
 FIRST_SEEDS = {
-    "cluster-id-ignored": 2,
-    "missing-id-trusted": 7,
+    "cluster-id-ignored": 7,
+    "missing-id-trusted": 9,
     "outnumbered-node-serves": 7,
     "vote-before-check": 2,
     "rollback-ignored": 2,
-    "config-drops-majority": 27,
+    "config-drops-majority": 37,
     "config-drops-two": 33,
     "no-pre-vote": 6,
-    "digests-ignored": 4,
+    "digests-ignored": 10,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

@@ -10,7 +10,7 @@ FIRST_SEEDS = {
     "5": 4,
     "8": 4,
     "9": 1,
-    "empty-node-votes": 5,
+    "empty-node-votes": 35,
     "clock-starts-at-propose": 87,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
