@@ -23,7 +23,7 @@ ROW_BYTES = 300
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """Says which rows a timeline has, and how finely they are drawn. The two filters must be case-folded."""
+    """Says which rows a timeline has, and how finely they are drawn. The substring filters must be case-folded."""
 
     by_owner: bool
     name_contains: str
@@ -31,6 +31,8 @@ class Layout:
     offset: int
     limit: int
     columns: int
+    owner: str | None = None
+    """The exact owner label to include, which may be empty. None includes all owners."""
 
 
 class _Lane(Struct, gc=False):
@@ -97,8 +99,9 @@ def _lanes(selection: Selection, spans: list[Span], layout: Layout) -> Steps[dic
     time_of = selection.period.time_of
     claims: Claims = ()
     names: set[str] = set()
+    owner = layout.owner
     for batch in batches(spans):
-        for span in batch:
+        for span in batch if owner is None else [span for span in batch if span.labels.owner == owner]:
             if span.claims is not claims:
                 claims = span.claims
                 names = {claim.name for claim in claims if layout.name_contains in claim.name.casefold()}

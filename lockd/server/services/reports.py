@@ -78,6 +78,9 @@ class ReportService:
         limits = self._admission.limits
         check_text("name_contains", message.name_contains, limits.name_bytes, "name_bytes")
         check_text("owner_contains", message.owner_contains, limits.owner_bytes, "owner_bytes")
+        check_text("owner", message.owner, limits.owner_bytes, "owner_bytes")
+        if message.owner and message.without_owner:
+            raise invalid("without_owner", "cannot be combined with owner; give one of them")
         if message.group_by not in (pb.BY_LOCK, pb.BY_OWNER):
             raise invalid("group_by", f"is {message.group_by}; it must be BY_LOCK or BY_OWNER")
         if message.offset > OFFSET_MAX:
@@ -86,6 +89,7 @@ class ReportService:
             by_owner=message.group_by == pb.BY_OWNER,
             name_contains=message.name_contains.casefold(),
             owner_contains=message.owner_contains.casefold(),
+            owner="" if message.without_owner else message.owner or None,
             offset=message.offset,
             limit=_bounded("limit", message.limit, default=50, most=200),
             columns=_bounded("columns", message.columns, default=1_000, most=4_000),

@@ -1010,7 +1010,7 @@ class Span(_message.Message):
     def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., tree: bool = ..., other_names: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ...) -> None: ...
 
 class TimelineRequest(_message.Message):
-    __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "group_by", "name", "name_contains", "owner_contains", "limit", "offset", "columns")
+    __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "group_by", "name", "name_contains", "owner_contains", "limit", "offset", "columns", "owner", "without_owner")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1022,6 +1022,8 @@ class TimelineRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_OWNER_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     from_unix_ms: int
     until_unix_ms: int
@@ -1033,7 +1035,9 @@ class TimelineRequest(_message.Message):
     limit: int
     offset: int
     columns: int
-    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., group_by: _Optional[_Union[TimelineGrouping, str]] = ..., name: _Optional[str] = ..., name_contains: _Optional[str] = ..., owner_contains: _Optional[str] = ..., limit: _Optional[int] = ..., offset: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
+    owner: str
+    without_owner: bool
+    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., group_by: _Optional[_Union[TimelineGrouping, str]] = ..., name: _Optional[str] = ..., name_contains: _Optional[str] = ..., owner_contains: _Optional[str] = ..., limit: _Optional[int] = ..., offset: _Optional[int] = ..., columns: _Optional[int] = ..., owner: _Optional[str] = ..., without_owner: bool = ...) -> None: ...
 
 class TimelineResponse(_message.Message):
     __slots__ = ("coverage", "rows", "total_rows", "merged_spans")

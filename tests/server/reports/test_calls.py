@@ -101,6 +101,24 @@ def test_the_timeline_filters_pages_and_resolves_merged_spans_on_zooming_in() ->
     on_a_node(scenario, records=night().records())
 
 
+def test_the_owner_filter_of_the_timeline_is_exact() -> None:
+    async def scenario(node: Node) -> None:
+        async def labels(**fields: Any) -> list[str]:
+            return sorted(row.label for row in (await node.call("Timeline", **fields)).rows)
+
+        for name, owner in {"a": "job@host:12", "b": "job@host:123", "c": "JOB@host:12", "d": ""}.items():
+            await node.lock(name, owner=owner)
+        assert (await node.lock("b", owner="job@host:12", wait_ms=5)).outcome == pb.TIMED_OUT
+        assert await labels() == ["a", "b", "c", "d"]
+        assert await labels(owner="job@host:12") == ["a", "b"]
+        assert await labels(owner="job@host:12", group_by=pb.BY_OWNER) == ["job@host:12"]
+        assert await labels(owner="job@host:12", owner_contains="123") == []
+        assert await labels(owner="job") == []
+        assert await labels(without_owner=True) == ["d"]
+
+    on_a_node(scenario)
+
+
 @pytest.mark.parametrize("bar_bytes", [timeline.BAR_BYTES, 20])
 def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
     monkeypatch: pytest.MonkeyPatch, bar_bytes: int
@@ -217,6 +235,8 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("Timeline", {"offset": 10_001}, "offset is 10001; the limit is 10000"),
     ("Timeline", {"columns": 4_001}, "columns is 4001; it must be 1 to 4000, or 0 for 1000"),
     ("Timeline", {"group_by": 7}, "group_by is 7; it must be BY_LOCK or BY_OWNER"),
+    ("Timeline", {"owner": "x" * 257}, "owner has 257 bytes; the limit is 256"),
+    ("Timeline", {"owner": "ann", "without_owner": True}, "without_owner cannot be combined with owner"),
     ("Timeline", {"owner_contains": "x" * 257}, "owner_contains has 257 bytes; the limit is 256"),
     ("Timeline", {"name_contains": "\n"}, "name_contains has the control character U+000A"),
     ("Blockers", {}, "name is empty; it must have 1 to 512 bytes"),

@@ -23,7 +23,8 @@ type LockServiceClient interface {
 	Unlock(ctx context.Context, in *UnlockRequest, opts ...grpc.CallOption) (*UnlockResponse, error)
 	// Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
 	// that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or
-	// TakeOver that was granted cannot be undone, so the outcome is then GRANTED, with the new fencing token.
+	// TakeOver that was granted cannot be undone, so the outcome is then GRANTED with the new fencing token, or LOST if
+	// the new hold has since ended.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// Returns whether a lock is held. The read is linearizable unless you ask for a stale one.
 	IsLocked(ctx context.Context, in *IsLockedRequest, opts ...grpc.CallOption) (*IsLockedResponse, error)
@@ -380,7 +381,8 @@ type LockServiceServer interface {
 	Unlock(context.Context, *UnlockRequest) (*UnlockResponse, error)
 	// Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
 	// that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or
-	// TakeOver that was granted cannot be undone, so the outcome is then GRANTED, with the new fencing token.
+	// TakeOver that was granted cannot be undone, so the outcome is then GRANTED with the new fencing token, or LOST if
+	// the new hold has since ended.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// Returns whether a lock is held. The read is linearizable unless you ask for a stale one.
 	IsLocked(context.Context, *IsLockedRequest) (*IsLockedResponse, error)

@@ -30,7 +30,8 @@ module Lockd
         rpc :Unlock, ::Lockd::V1::UnlockRequest, ::Lockd::V1::UnlockResponse
         # Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
         # that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or
-        # TakeOver that was granted cannot be undone, so the outcome is then GRANTED, with the new fencing token.
+        # TakeOver that was granted cannot be undone, so the outcome is then GRANTED with the new fencing token, or LOST if
+        # the new hold has since ended.
         rpc :Cancel, ::Lockd::V1::CancelRequest, ::Lockd::V1::CancelResponse
         # Returns whether a lock is held. The read is linearizable unless you ask for a stale one.
         rpc :IsLocked, ::Lockd::V1::IsLockedRequest, ::Lockd::V1::IsLockedResponse
