@@ -3,6 +3,7 @@
 import re
 from urllib.parse import parse_qsl, urlsplit
 
+import httpx
 import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
@@ -37,6 +38,7 @@ def test_the_culprit_is_the_first_row_of_the_report(page: Page, night: Night) ->
     page.get_by_role("link", name="Full report").click()
     first = page.get_by_role("table").first.get_by_role("row").nth(1)
     expect(first.get_by_role("rowheader")).to_have_text(CULPRIT)
+    expect(first.locator("th a")).to_have_attribute("href", re.compile("&label=reindex"))
     expect(first).to_contain_text(re.compile(rf"{CULPRIT_LOCK}rebuild the order index40\smin"))
     expect(page.locator("#names th").first).to_have_text(CULPRIT_LOCK)
     timeouts = [each for each in night.requests if each.granted_ms is None]
@@ -48,8 +50,10 @@ def test_the_culprit_is_the_first_row_of_the_report(page: Page, night: Night) ->
 
 def test_the_culprit_is_two_clicks_from_the_name_of_a_delayed_job(page: Page) -> None:
     page.goto("/")
+    page.get_by_label("Held by").fill(DELAYED)  # A whole label leads to exactly that owner.
+    expect(page.locator("#past a")).to_have_attribute("href", re.compile("&label=invoices"))
     page.get_by_label("Held by").fill("invoices")
-    page.get_by_role("link", name="Past holds and waits of invoices").click()
+    page.get_by_role("link", name="Past holds and waits of invoices", exact=True).click()
     page.get_by_role("button", name=f"{DELAYED} waited for {CULPRIT_LOCK}").click()
     expect(details(page).get_by_role("listitem").first).to_contain_text(CULPRIT)
     page.reload()  # The address has the filter and the selection.
@@ -144,3 +148,25 @@ def test_names_stay_text_in_the_history(page: Page, node: Nodes) -> None:
         expect(details(page).get_by_role("listitem")).to_contain_text(name)
         assert fits(page)
         expect(page.locator("main img")).to_have_count(0)
+
+
+def test_links_show_a_freeze_with_many_waiters_and_exactly_one_owner(page: Page, node: Nodes) -> None:
+    with httpx.Client(base_url=f"{node.url()}/v1", timeout=60, trust_env=False, verify=False) as http:
+        freeze = http.post("lock", json={"name": "frozen/", "mode": "EXCLUSIVE_TREE", "owner": "ops"}).json()
+        for number, owner in enumerate(["", *(f"job@host:{pid}" for pid in range(1, 50))]):
+            http.post("lock", json={"name": f"frozen/{number}", "owner": owner, "waitMs": 1})
+        http.post("unlock", json={"token": freeze["token"]})
+    labels = page.locator("#rows .label a")
+
+    # The freeze ranks behind a full page of waiters, both as a lock and as an owner.
+    page.goto(f"/ui/timeline?last=15m&prefix=frozen/&span=hold&lock=frozen/&who=ops&at={freeze['clockMs']}")
+    expect(page.locator("#details-title")).to_contain_text("ops held frozen/")
+    expect(page.locator(".bar[aria-current]")).to_have_count(0)
+    page.locator("#by").select_option("owner", force=True)
+    expect(page.locator(".context .bar[aria-current]")).to_have_attribute("title", re.compile("^ops held frozen/"))
+
+    expect(labels.filter(has_text="an unnamed owner")).to_have_attribute("href", re.compile("unnamed=on"))
+    labels.get_by_text("job@host:1", exact=True).dispatch_event("click")
+    expect(labels).to_have_text(["frozen/1"])
+    page.locator("#only", has_text="Only job@host:1").get_by_text("Show all owners").dispatch_event("click")
+    expect(page).not_to_have_url(re.compile("label="))

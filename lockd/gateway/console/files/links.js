@@ -10,6 +10,11 @@ export function pageUrl(page, fields = {}) {
 
 export const lockLink = (name) => h("a", { href: pageUrl("lock", { name }), class: "name" }, said(name));
 
+/** Returns the fields of the timeline's address that select exactly one owner. The field `owner` matches substrings. */
+export const onlyOwner = (label) => (label ? { label } : { unnamed: "on" });
+
 /** Returns a link to the timeline of an owner. `period` has the URL fields of the period to show. */
 export const ownerLink = (owner, period = {}) =>
-  owner ? h("a", { href: pageUrl("timeline", { by: "owner", owner, ...period }) }, said(owner)) : "an unnamed owner";
+  owner
+    ? h("a", { href: pageUrl("timeline", { by: "owner", ...onlyOwner(owner), ...period }) }, said(owner))
+    : "an unnamed owner";

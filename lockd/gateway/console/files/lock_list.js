@@ -4,11 +4,12 @@ import { search } from "./api.js";
 import { byId, cell, h, joined, put, said } from "./dom.js";
 import { isBound, node } from "./frame.js";
 import { loadHistory } from "./history.js";
-import { lockLink, pageUrl } from "./links.js";
+import { lockLink, onlyOwner, pageUrl } from "./links.js";
 import { isFreeze, modeOf } from "./modes.js";
 import { briefMoment, clock, count, duration, moment, plural } from "./times.js";
 
 const ORDERS = { name: "ORDER_NAME", owner: "ORDER_OWNER", age: "ORDER_AGE", waiters: "ORDER_WAITERS" };
+const WHOLE_LABEL = /^[^@]+@.+:\d+$/; // A label of the form user@host:pid names one owner, unlike a user or a host.
 
 /** Searches the current locks. `wanted` has the fields of the search form, which are also those of the address. */
 export function findLocks({ prefix, owner, mode, session, awaited, group, sort = "" }, limit, after = "") {
@@ -49,7 +50,8 @@ function pastLinks({ prefix, owner }, latest, rows) {
   }
   if (owner || prefix) {
     const text = owner ? ["Past holds and waits of ", said(owner)] : ["Past holds and waits under ", said(prefix)];
-    lines.push(h("a", { href: pageUrl("timeline", { by: owner && "owner", owner, prefix }) }, text));
+    const owners = WHOLE_LABEL.test(owner) ? onlyOwner(owner) : { owner };
+    lines.push(h("a", { href: pageUrl("timeline", { by: owner && "owner", ...owners, prefix }) }, text));
   }
   return lines.map((line) => h("li", {}, line));
 }

@@ -5,6 +5,9 @@ import { pageUrl } from "./links.js";
 
 export const isWait = (span) => span.kind === "SPAN_WAIT";
 
+/** Returns a string that identifies a span. */
+export const keyOf = (span) => JSON.stringify([span.kind, span.name, span.owner, span.beganMs]);
+
 /** Returns when a span began and ended, in Unix ms. One that is still in progress ends now. */
 export function extent(span) {
   const from = Number(span.beganUnixMs);

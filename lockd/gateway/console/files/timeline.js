@@ -1,12 +1,12 @@
 // The timeline page. Its address holds the period, the filters, the page of rows and the selected bar.
 
-import { scan } from "./api.js";
+import { Problem, scan } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
 import { fromAddress, searchForm, setAddress } from "./forms.js";
 import { button, live, node } from "./frame.js";
-import { pageUrl } from "./links.js";
+import { onlyOwner, pageUrl } from "./links.js";
 import { LONGEST_MS, periodPicker, showCoverage } from "./period.js";
-import { around, isWait, selection } from "./spans.js";
+import { around, isWait, keyOf, selection } from "./spans.js";
 import { timelineChart } from "./timeline_chart.js";
 import { detailsPanel } from "./timeline_details.js";
 import { timelineInput } from "./timeline_input.js";
@@ -18,6 +18,7 @@ const EVERY_MS = 120_000;
 const SETTLE_MS = 300; // The node is asked only after typing, zooming or panning has paused for this long.
 const SHORTEST_MS = 1000;
 const PIXELS_PER_COLUMN = 4;
+const COLUMNS_MAX = 4000;
 
 const form = byId("search");
 const period = periodPicker("24h", search);
@@ -41,32 +42,60 @@ function search() {
 }
 
 async function load(signal) {
-  const { by, owner, find, prefix, name } = wanted();
+  const { by, owner, label, unnamed, find, prefix, name } = wanted();
+  const drawing = { ...period.query(), columns: Math.max(50, Math.round(chart.width() / PIXELS_PER_COLUMN)) };
   const query = {
-    ...period.query(),
+    ...drawing,
     ...(name ? { name } : { prefix, nameContains: find }),
+    ...(label || unnamed ? ownerFilter(label) : { ownerContains: owner }),
     groupBy: by ? "BY_OWNER" : "BY_LOCK",
-    ownerContains: owner,
     limit: ROWS,
     offset: (pageNumber() - 1) * ROWS,
-    columns: Math.max(50, Math.round(chart.width() / PIXELS_PER_COLUMN)),
   };
   const found = await scan("timeline", query, signal);
-  const rows = found.rows.map((row) => ({ ...row, isOwner: Boolean(by) }));
-  const context = by && name && rows.length ? await holdsOfLock(query, signal) : [];
-  return { ...found, rows: [...context, ...rows], byOwner: Boolean(by) };
+  const owners = found.rows.map((row) => ({ ...row, isOwner: Boolean(by) }));
+  const context = by && (name || prefix) && owners.length ? await holdsAbove({ name, prefix }, drawing, signal) : [];
+  const rows = [...context, ...owners];
+  return { ...found, rows, byOwner: Boolean(by), hold: await selectedHold(rows, drawing, signal) };
 }
 
-/** Returns rows with all the holds of one lock. They go above its owners, among whom the holders would come last. */
-async function holdsOfLock(query, signal) {
-  const { rows } = await scan("timeline", { ...query, groupBy: "BY_LOCK", ownerContains: "", offset: 0 }, signal);
+const ownerFilter = (label) => (label ? { owner: label } : { withoutOwner: true });
+
+/** Returns the name with which to ask for a lock and the tree locks above it. A tree lock can lie above the prefixes of
+ *  the user's access token, and must then be looked up through one of those.
+ */
+function readable(name) {
+  if (node.prefixes.some((prefix) => name.startsWith(prefix))) return name;
+  return node.prefixes.find((prefix) => prefix.startsWith(name)) ?? name;
+}
+
+/** Returns rows with the holds of the lock `name`, or of the tree locks that cover `prefix`. They go above the rows of
+ *  the owners, among whom the holders would come last.
+ */
+async function holdsAbove({ name, prefix }, drawing, signal) {
+  const { rows } = await scan("timeline", { ...drawing, name: name || readable(prefix) }, signal);
   const holds = (spans) => spans.filter((span) => !isWait(span));
+  const coversPrefix = (row) => prefix.startsWith(row.label) && row.spans.some((span) => span.tree);
   return rows
-    .filter((row) => Number(row.holds))
+    .filter((row) => Number(row.holds) && (name || coversPrefix(row)))
     .map((row) => ({ ...row, waits: 0, spans: holds(row.spans), merged: holds(row.merged), isContext: true }));
 }
 
-function show({ coverage, rows, totalRows, mergedSpans, byOwner }) {
+/** Returns the hold that the address names, if any. It is looked up if its bar is merged or is not in these rows. */
+async function selectedHold(rows, drawing, signal) {
+  const named = selectedSpan();
+  if (!named?.name || isWait(named) || details.isOpen()) return null;
+  const findIn = (some) => some.flatMap((row) => row.spans).find((span) => keyOf(span) === keyOf(named));
+  const query = { ...drawing, ...ownerFilter(named.owner), name: readable(named.name), columns: COLUMNS_MAX };
+  try {
+    return findIn(rows) ?? findIn((await scan("timeline", query, signal)).rows);
+  } catch (problem) {
+    if (problem instanceof Problem && [400, 403].includes(problem.status)) return null; // The rows are still valid.
+    throw problem;
+  }
+}
+
+function show({ coverage, rows, totalRows, mergedSpans, byOwner, hold }) {
   if (settling) return; // The view has moved on, and is about to be loaded.
   view = { from: Number(coverage.fromUnixMs), until: Number(coverage.untilUnixMs) };
   chart.draw(rows, view, coverage);
@@ -78,19 +107,31 @@ function show({ coverage, rows, totalRows, mergedSpans, byOwner }) {
   const what = byOwner ? plural(totalRows, "owner", "owners") : plural(totalRows, "lock", "locks");
   const merged = Number(mergedSpans) ? ` ${count(mergedSpans)} holds and waits are merged; zoom in to see them.` : "";
   byId("count").textContent = `${what}, longest total wait first.${merged}`;
-  put(
-    byId("only"),
-    wanted().name &&
-      h("span", { class: "chip" }, "Only ", said(wanted().name), " ", button("Show all locks", showAll, "quiet")),
-  );
-  for (const id of ["prefix", "find"]) byId(id).parentElement.hidden = Boolean(wanted().name);
+  showExactFilters();
   showPages(Math.ceil(totalRows / ROWS));
-  restoreSelection();
+  restoreSelection(hold);
 }
 
-function showAll() {
-  form.elements.name.value = "";
-  form.requestSubmit();
+/** Shows the filters for one lock and one owner, each in place of the text fields that it overrides. */
+function showExactFilters() {
+  const { name, label, unnamed } = wanted();
+  const isOneOwner = Boolean(label || unnamed);
+  put(
+    byId("only"),
+    Boolean(name) && chip(said(name), "Show all locks", ["name"]),
+    isOneOwner && chip(label ? said(label) : "unnamed owners", "Show all owners", ["label", "unnamed"]),
+  );
+  for (const id of ["prefix", "find"]) byId(id).parentElement.hidden = Boolean(name);
+  byId("owner").parentElement.hidden = isOneOwner;
+}
+
+/** Returns the description of a filter, with a button that clears its fields. */
+function chip(value, action, fields) {
+  function clear() {
+    for (const field of fields) form.elements[field].value = "";
+    form.requestSubmit();
+  }
+  return h("span", { class: "chip", key: action }, "Only ", value, " ", button(action, clear, "quiet"));
 }
 
 function showView() {
@@ -106,8 +147,9 @@ function showPages(pages) {
 }
 
 /** Returns the address that a row's label leads to: a lock's row opens its owners, and an owner's row its locks. */
-function rowLink({ label, isOwner }) {
-  return pageUrl("timeline", { ...(isOwner ? { owner: label } : { name: label, by: "owner" }), ...period.fields() });
+function rowLink({ label, isOwner, spans }) {
+  const locks = spans.some((span) => span.tree) ? { prefix: label } : { name: label };
+  return pageUrl("timeline", { ...(isOwner ? onlyOwner(label) : { ...locks, by: "owner" }), ...period.fields() });
 }
 
 /** Shows another period at once with the bars that are loaded, and loads its own bars once the user pauses. */
@@ -141,15 +183,23 @@ function deselect() {
   chart.select(null);
 }
 
-/** Selects the bar that the address names. A wait can be looked up even if its bar is merged or on another page. */
-function restoreSelection() {
+/** Returns the fields that identify the span in the address, or null if none is selected. */
+function selectedSpan() {
   const [kind, name, owner, beganMs] = ["span", "lock", "who", "at"].map(fromAddress);
-  if (!kind) return;
-  const named = { kind: kind === "wait" ? "SPAN_WAIT" : "SPAN_HOLD", name, owner, beganMs };
+  return kind ? { kind: kind === "wait" ? "SPAN_WAIT" : "SPAN_HOLD", name, owner, beganMs } : null;
+}
+
+/** Selects the bar that the address names, and opens its details even if the bar is merged or on another page. The
+ *  panel looks up a wait by itself, whereas a hold is passed in as `hold`.
+ */
+function restoreSelection(hold) {
+  const named = selectedSpan();
+  if (!named) return;
   const bar = chart.find(named);
   chart.select(bar);
   if (details.isOpen()) return;
-  if (bar || kind === "wait") details.show(bar?.span ?? named);
+  const span = bar?.span ?? (isWait(named) ? named : hold);
+  if (span) details.show(span);
   if (bar) chart.reveal(bar);
 }
 

@@ -4,7 +4,7 @@
 // which the Content-Security-Policy allows although it forbids the attribute.
 
 import { byId, h, said } from "./dom.js";
-import { ending, extent, hasFailed, isWait } from "./spans.js";
+import { ending, extent, hasFailed, isWait, keyOf } from "./spans.js";
 import { briefMoment, count, day, plural, preciseDuration, timeOfDay } from "./times.js";
 
 const LANE_PX = 22;
@@ -47,8 +47,6 @@ function pack(bars) {
   }
   return ends.length;
 }
-
-const keyOf = (span) => JSON.stringify([span.kind, span.name, span.owner, span.beganMs]);
 
 function spanBar(span, isOwner) {
   const [owner, verb] = [span.owner || "an unnamed owner", isWait(span) ? "waited for" : "held"];
