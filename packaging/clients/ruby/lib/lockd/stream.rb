@@ -53,11 +53,13 @@ module Lockd
       @pending = {}
       @last_id = @received = 0
       @ready = ConditionVariable.new
-      @channel = GRPC::Core::Channel.new(address, OPTIONS.dup, credentials)
-      stub = V1::LockService::Stub.new(address, credentials, channel_override: @channel)
-      @call = stub.stream(to_enum(:each_batch), metadata: metadata.dup, return_op: true)
       @outbox << V1::Operation.new(id: 0, status: V1::StatusRequest.new)
-      Lockd.background { read }
+      uninterrupted do
+        @channel = GRPC::Core::Channel.new(address, OPTIONS.dup, credentials)
+        stub = V1::LockService::Stub.new(address, credentials, channel_override: @channel)
+        @call = stub.stream(to_enum(:each_batch), metadata: metadata.dup, return_op: true)
+        Lockd.background { read }
+      end
     end
 
     # Returns the cluster clock, if the node has reported it recently.
@@ -102,6 +104,12 @@ module Lockd
     end
 
     private
+
+    # Defers Thread#kill, Thread#raise and the exit of the process until the block has ended. If a thread is interrupted
+    # while gRPC closes a channel, the garbage collector frees the channel again, which aborts the process.
+    def uninterrupted(&block)
+      Thread.handle_interrupt(Object => :never, &block)
+    end
 
     def stop(cause)
       return if @cause
@@ -160,7 +168,7 @@ module Lockd
       close(Failure.new(e.respond_to?(:details) ? e.details : e.message))
     ensure
       close(Failure.new('the node ended the stream'))
-      @channel.close
+      uninterrupted { @channel.close }
     end
 
     def deliver(results)

@@ -1,0 +1,38 @@
+"""Tests of faults that only the Ruby client can have."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from tests.other_languages.programs import CLIENTS
+
+pytestmark = [
+    pytest.mark.external,
+    pytest.mark.skipif(not shutil.which("grpc_tools_ruby_protoc"), reason="Debian's Ruby with gRPC is not installed"),
+]
+
+KILLS_READERS = """
+require 'lockd'
+
+def failing_stream = Lockd::Stream.new('127.0.0.1:1', :this_channel_is_insecure, {})
+
+first = failing_stream # This starts gRPC's own threads.
+Thread.pass until first.ended_at
+300.times do
+  others = Thread.list
+  stream = failing_stream
+  started = Thread.list - others
+  Thread.pass until stream.ended_at
+  started.each { |thread| thread.kill.join }
+end
+GC.start
+puts 'done'
+"""
+
+
+def test_a_thread_that_is_killed_while_it_closes_a_channel_does_not_abort_the_process() -> None:
+    """Ruby kills all other threads when the main thread ends, so any program could abort at its exit."""
+    command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", KILLS_READERS]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
