@@ -1,7 +1,7 @@
 """Runs thousands of idle clients of lockd or etcd, each with its own connection and one lock that it renews.
 
 A process for each client would not fit on one machine, so each worker process runs many asyncio clients. They share
-nothing but the event loop.
+nothing but the event loop and the thread that watches it.
 """
 
 import asyncio
@@ -14,7 +14,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
-from unittest.mock import patch
 
 import uvloop
 
@@ -95,10 +94,7 @@ def _work(plan: Plan, numbers: range, pipe: Connection) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     gc.disable()  # Collecting the objects of thousands of clients at once would stall them all.
-    # Each client would start a thread that watches the event loop. That suits a client in a process of its own, but
-    # thousands of such threads would compete for one interpreter lock. The nodes see no difference.
-    with patch("lockd_client._async.watchdog.Watchdog.wake", lambda _: None):
-        uvloop.run(_serve(plan, numbers, pipe))
+    uvloop.run(_serve(plan, numbers, pipe))
 
 
 async def _serve(plan: Plan, numbers: range, pipe: Connection) -> None:

@@ -5,11 +5,13 @@ import gc
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 
 import pytest
 
 from lockd_client import AsyncLockdClient, ClientClosed, LockLost, LockTimeout
 from lockd_client._async import watchdog
+from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.test_fork import run
@@ -49,6 +51,47 @@ def test_a_client_on_one_responsive_loop_never_moves_to_threads(
         async with client.lock("a", ttl=stretched(0.6)):
             await async_eventually(lambda: renewals(node) >= 2, WITHIN_S)
         assert client._transport.threads is None
+
+    asyncio.run(main())
+
+
+def test_the_clients_of_one_loop_share_a_watchdog_thread(node: FakeNode) -> None:
+    before = set(threading.enumerate())
+
+    def watchdogs() -> int:
+        return sum(thread.name == "lockd-watchdog" for thread in set(threading.enumerate()) - before)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            for number in range(5):
+                client = await stack.enter_async_context(AsyncLockdClient(node.endpoint, timeout=WITHIN_S))
+                await stack.enter_async_context(client.lock(f"a{number}"))
+            assert watchdogs() == 1
+        await async_eventually(lambda: not watchdogs(), WITHIN_S)
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode) -> None:
+    """The first lease is not due, the second is due but has an hour left, and the third is about to expire."""
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            clients = [AsyncLockdClient(node.endpoint, timeout=WITHIN_S) for _ in range(3)]
+            for number, (client, ttl) in enumerate(zip(clients, (3600, 3600, stretched(2)), strict=True)):
+                await stack.enter_async_context(client)
+                lock = await stack.enter_async_context(client.lock(f"a{number}", ttl=ttl))
+                if number == 1:
+                    with client._transport.locked_engine() as engine:
+                        assert lock._holding.lease is not None
+                        lock._holding.lease.next_renewal = now() + stretched(0.5)
+                        engine.leases.keep(lock._holding.lease)
+            eventually(lambda: clients[2]._transport.threads, WITHIN_S)
+            assert [client._transport.threads for client in clients[:2]] == [None, None]
+            eventually(lambda: clients[1]._transport.threads, WITHIN_S)  # after PATIENCE_MAX_S
+            assert clients[0]._transport.threads is None
+            lock.check()
 
     asyncio.run(main())
 

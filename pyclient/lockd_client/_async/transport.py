@@ -29,7 +29,7 @@ from typing import Any, TypeVar
 from lockd_client._async import any_loop
 from lockd_client._async.connections import LoopConnections, grpc_tasks
 from lockd_client._async.forks import FORKS
-from lockd_client._async.watchdog import SLEEP_MAX_S, Watchdog
+from lockd_client._async.watchdog import SLEEP_MAX_S, Watch
 from lockd_client._config.credentials import Credentials
 from lockd_client._core.engine import Engine
 from lockd_client._core.operation import Answer, Operation
@@ -67,7 +67,7 @@ class AioTransport:
         self.loop: asyncio.AbstractEventLoop | None = None  # the loop of the latest call
         self._mutex = threading.RLock()  # protects the engine until it has moved
         self._connections: LoopConnections | None = None  # on the first loop
-        self._watchdog: Watchdog | None = None
+        self._watch: Watch | None = None
         self._shutdown_generator: AsyncGenerator[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
@@ -144,11 +144,11 @@ class AioTransport:
             self.threads.__exit__(kind)
             return
         try:
-            engine, connections, watchdog = self._engine, self._connections, self._watchdog
-            if kind is not None or connections is None or watchdog is None:
+            engine, connections, watch = self._engine, self._connections, self._watch
+            if kind is not None or connections is None or watch is None:
                 return
-            if engine.leases.alarm < watchdog.wakes_at:
-                watchdog.wake()
+            if engine.leases.alarm < watch.watchdog.wakes_at:
+                watch.watchdog.wake()
             if (
                 engine.links.actions
                 or engine.alarm < self._wakes_at
@@ -229,7 +229,7 @@ class AioTransport:
                 if self.loop is None:
                     self._connections = LoopConnections(loop, self, self._credentials)
                     FORKS.begin(self._connections, self._endpoints[0])
-                    self._watchdog = Watchdog(self._engine, self._mutex, loop, self.move_to_threads)
+                    self._watch = Watch(self._engine, self._mutex, loop, self.move_to_threads)
                     self._shutdown_generator = self._shutdown_hook()
                     with suppress(StopIteration):  # runs the generator up to its yield
                         self._shutdown_generator.__anext__().send(None)
@@ -242,7 +242,7 @@ class AioTransport:
         with self._mutex:
             if self.threads is not None:
                 return self.threads
-            self._stop_watchdog()
+            self._stop_watch()
             threads = Transport(self._endpoints, self._credentials, self._engine.timeout, self._engine)
             threads.before_due = partial(_abandon_calls_of_closed_loops, self._pending_calls)
             # A finalizer may run while the engine is locked, so it closes the transport in a new thread.
@@ -277,10 +277,10 @@ class AioTransport:
         if self.threads is not None:
             self.threads.before_due = partial(_abandon_calls_of_closed_loops, self._pending_calls)
 
-    def _stop_watchdog(self) -> None:
+    def _stop_watch(self) -> None:
         with self._mutex:
-            if self._watchdog is not None:
-                self._watchdog.stop()
+            if self._watch is not None:
+                self._watch.stop()
 
     # ---- on the first loop, until the engine moves
 
@@ -340,7 +340,7 @@ class AioTransport:
         loop = asyncio.get_running_loop()
         if self.loop not in (None, loop):
             self.move_to_threads()
-        self._stop_watchdog()
+        self._stop_watch()
         with self as engine:
             engine.close(now())
         self._run_callbacks()
@@ -398,11 +398,11 @@ class AioTransport:
         if (connections := self._connections) is not None:
             await connections.close()
             FORKS.in_use.discard(connections)
-            self._connections = self._watchdog = None
+            self._connections = self._watch = None
 
     def at_exit(self) -> None:
         """Lets background calls finish, such as a release that the end of a later event loop interrupted."""
-        self._stop_watchdog()
+        self._stop_watch()
         if self.threads is not None:
             self.threads.linger(SHUTDOWN_S)
 

@@ -1,8 +1,14 @@
-"""Notices when an event loop is blocked or stopped while a lease needs to be renewed."""
+"""Notices when an event loop is blocked or stopped while a lease needs to be renewed.
+
+All clients of one loop share a thread, which runs only while they have leases.
+"""
 
 import asyncio
+import logging
 import math
+import os
 import threading
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -14,72 +20,152 @@ BLOCKED_S = 0.25
 """A loop counts as blocked if it does not run a callback within this time."""
 LOOKS = 5
 """The watchdog checks for the response this many times within BLOCKED_S."""
+PATIENCE_SHARE = 1 / 8
+"""A client waits for a blocked loop for this share of the time that is left on its shortest lease."""
+PATIENCE_MAX_S = 5.0
 SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
+_log = logging.getLogger("lockd_client")
 
-class Watchdog:
-    """A thread that calls `on_blocked` once if `loop` does not respond while a renewal is due or in flight.
 
-    The thread runs only while the engine has leases, and leaves the loop alone between renewals. `mutex` protects the
-    engine, and the callers of `wake()` and `stop()` must hold it.
+class Watch:
+    """Has `on_blocked` called once if `loop` does not respond while a renewal of this engine is due or in flight.
+
+    Create it in the loop's thread. `mutex` protects the engine, and the caller of `stop()` must hold it.
     """
 
     def __init__(
         self, engine: Engine, mutex: threading.RLock, loop: asyncio.AbstractEventLoop, on_blocked: Callable[[], object]
     ) -> None:
-        self.wakes_at = math.inf
-        """Call `wake()` if a lease is due before this time."""
         self._engine = engine
-        self._changed = threading.Condition(mutex)
-        self._loop = loop
+        self._mutex = mutex
         self._on_blocked = on_blocked
-        self._is_running = False
         self._is_stopped = False
-
-    def wake(self) -> None:
-        if not self._is_running:
-            try:
-                threading.Thread(target=self._run, name="lockd-watchdog", daemon=True).start()
-            except RuntimeError:  # The process has reached its thread limit. The loop still renews the leases.
-                return
-            self._is_running = True
-        self.wakes_at = -math.inf
-        self._changed.notify()
+        self.watchdog = _WATCHDOGS.get(loop) or _WATCHDOGS.setdefault(loop, Watchdog(loop))
+        self.watchdog.add(self)
 
     def stop(self) -> None:
-        self._is_stopped, self.wakes_at = True, -math.inf
-        self._changed.notify()
+        self._is_stopped = True
+        self.watchdog.remove(self)
+
+    def due(self) -> float:
+        """Returns when the engine next needs its loop for a lease. That is in the past while a renewal is in flight."""
+        with self._mutex:
+            if self._is_stopped:
+                return math.inf
+            if any(operation.call.method in RENEWALS for operation in self._engine.unfinished):
+                return -math.inf
+            return self._engine.leases.next_due()
+
+    def report_blocked(self, seconds: float) -> None:
+        """Calls `on_blocked` if the engine needs its loop, and cannot afford to wait for it any longer."""
+        with self._mutex:
+            time = now()
+            if self.due() > time:
+                return
+            if seconds < min(PATIENCE_MAX_S, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
+                return
+            self.stop()
+            try:
+                self._on_blocked()
+            except RuntimeError:  # The process has reached its thread limit. Other clients still need this thread.
+                _log.exception("The event loop is blocked, and renewals could not move to a background thread")
+
+
+class Watchdog:
+    """Watches one event loop for all its clients. It leaves the loop alone between renewals."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakes_at = math.inf
+        """Call `wake()` if a lease is due before this time."""
+        self._loop = loop
+        self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()
+        self._changed = threading.Condition()  # The thread never locks an engine while it holds this.
+        self._is_running = False
+        self._was_woken = False
+
+    def add(self, watch: Watch) -> None:
+        with self._changed:
+            self._watches.add(watch)
+
+    def remove(self, watch: Watch) -> None:
+        with self._changed:
+            self._watches.discard(watch)
+            if not self._watches:
+                self._changed.notify()
+
+    def wake(self) -> None:
+        with self._changed:
+            if not self._is_running:
+                try:
+                    threading.Thread(target=self._run, name="lockd-watchdog", daemon=True).start()
+                except RuntimeError:  # The process has reached its thread limit. The loop still renews the leases.
+                    return
+                self._is_running = True
+            self._was_woken, self.wakes_at = True, -math.inf
+            self._changed.notify()
 
     def _run(self) -> None:
-        leases = self._engine.leases
+        was_idle = False
+        while True:
+            with self._changed:
+                self._was_woken, self.wakes_at = False, math.inf
+            due = self._next_due()
+            if due <= now():
+                self._check_loop()
+                continue
+            with self._changed:
+                if self._was_woken:
+                    continue
+                # The thread sleeps once more before it ends, so that a busy client does not start one for each lock.
+                if not self._watches or (was_idle and due == math.inf):
+                    self._is_running = False
+                    return
+                was_idle, time = due == math.inf, now()
+                self.wakes_at = min(due, time + SLEEP_MAX_S)
+                self._changed.wait(self.wakes_at - time)
+
+    def _all_watches(self) -> list[Watch]:
         with self._changed:
-            while not self._is_stopped:
-                if not self._is_renewing():
-                    time = now()
-                    self.wakes_at = min(leases.next_due(), time + SLEEP_MAX_S)
-                    self._changed.wait(self.wakes_at - time)
-                    if leases.next_due() == math.inf and not self._is_stopped:
-                        self._is_running, self.wakes_at = False, math.inf
-                        return
-                elif not self._loop_responds() and self._is_renewing():
-                    break
-            else:
-                return
-        self._on_blocked()
+            return list(self._watches)
 
-    def _is_renewing(self) -> bool:
-        """Returns whether a lease is due, or a renewal has not been answered yet."""
-        engine = self._engine
-        return engine.leases.next_due() <= now() or any(each.call.method in RENEWALS for each in engine.unfinished)
+    def _next_due(self) -> float:
+        """Returns when a client next needs the loop, or any time in the past if one needs it now."""
+        time, first = now(), math.inf
+        for watch in self._all_watches():
+            first = min(first, watch.due())
+            if first <= time:
+                break
+        return first
 
-    def _loop_responds(self) -> bool:
-        responded = threading.Event()
+    def _check_loop(self) -> None:
+        """Waits until the loop responds or no client needs it, and meanwhile tells the clients that it is blocked."""
+        self.wakes_at = -math.inf
+        responded, began = threading.Event(), now()
         with suppress(RuntimeError):  # The loop is closed.
             self._loop.call_soon_threadsafe(responded.set)
-        self.wakes_at = -math.inf
+        while not self._responds(responded):
+            self._report_blocked(now() - began, responded)
+            if self._next_due() > now():
+                return
+
+    def _responds(self, responded: threading.Event) -> bool:
+        """Waits for BLOCKED_S in several steps, so that a pause of the whole process is not blamed on the loop."""
         for _ in range(LOOKS):
-            self._changed.wait(BLOCKED_S / LOOKS)
-            if responded.is_set() or self._is_stopped:
+            with self._changed:
+                self._changed.wait_for(lambda: not self._watches, BLOCKED_S / LOOKS)
+            if responded.is_set():
                 return True
         return False
+
+    def _report_blocked(self, seconds: float, responded: threading.Event) -> None:
+        for watch in self._all_watches():
+            if not responded.is_set():
+                watch.report_blocked(seconds)
+
+
+_WATCHDOGS: weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watchdog] = weakref.WeakValueDictionary()
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_WATCHDOGS.clear)  # A child has none of the parent's threads.
