@@ -126,3 +126,13 @@ def test_a_failed_job_is_retried_by_the_command_and_by_the_client(service: Servi
         client.retry_job(*job)
     fail()
     assert client.retry_job(*job)["status"] == "submitted"
+
+
+def test_a_cancelled_job_keeps_its_record(service: Service) -> None:
+    submitted = run(service, "submit", "new_assembly", "homo_sapiens")
+    first, second = (line.split() for line in submitted.stdout.splitlines())
+    assert run(service, "cancel", *first).stdout.startswith(f"{' '.join(first)}: cancelled")
+    states = [json.loads(run(service, "get", *job, "-o", "json").stdout)["state"] for job in (first, second)]
+    assert states == ["CANCELLED", "SUBMITTED"]
+    assert json.loads(run(service, "cancel", *first, "-o", "json").stdout)["state"] == "CANCELLED"
+    assert run(service, "cancel", first[0], "999").exit_code == exits.ANSWER_IS_NO

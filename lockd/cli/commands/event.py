@@ -335,6 +335,27 @@ def retry_command(process: str, id: str, follow: bool, output: str, access: Acce
     click.echo(as_json(as_dict(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
 
 
+@event_command.command("cancel", short_help="Cancel a job and keep its record.")
+@click.argument("process", type=TEXT)
+@click.argument("id", type=TEXT)
+@output_option
+@service_options(EVENT)
+def cancel_command(process: str, id: str, output: str, access: Access) -> None:
+    """Cancel the job ID of PROCESS, and keep its record. The other jobs of its event are not affected.
+
+    A running job becomes cancelled once its command has been killed. If the job has succeeded or failed, or an eHive
+    worker is running it, nothing changes and the exit code is 1.
+
+    \b
+    Example:
+      lockd event cancel dump_dna 21
+    """
+    with connected(access) as service:
+        job = service.call("Cancel", process=process, id=id).job
+    name = f"{escaped(job.process)} {escaped(job.id)}"
+    click.echo(as_json(as_dict(job)) if output == "json" else f"{name}: {_state_line(job)}")
+
+
 @event_command.command("delete", short_help="Delete a job, and cancel it if it has not finished.")
 @click.argument("process", type=TEXT)
 @click.argument("id", type=TEXT)
