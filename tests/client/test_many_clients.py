@@ -5,9 +5,11 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 from unittest.mock import Mock
 
+import grpc
 import pytest
 
 from lockd_client._config.credentials import Credentials
@@ -16,9 +18,9 @@ from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.links import KeepOnly, Open, Replace, UnaryCall
 from lockd_client._core.lock_state import lock
-from lockd_client._core.operation import CONNECT_S, Link, Operation, ignore_result
+from lockd_client._core.operation import CONNECT_S, LATE_ANSWER_S, Link, Operation, ignore_result
 from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
-from lockd_client._core.retry import ATTEMPT_S, Failure
+from lockd_client._core.retry import ATTEMPT_S, OUTCOME_UNKNOWN, Failure
 from lockd_client._core.silence import PROBE_AFTER_S
 from lockd_client._core.wanted import NameWatch, WantedMonitor
 from lockd_client._rpc import calls
@@ -122,8 +124,10 @@ class Client:
             elif request := engine.take_outbox(link, self.time):
                 for sent in request.operations:
                     self.pings += sent.HasField("status")
-                    extra_s = 0.0 if sent.HasField("status") else self.log_s
-                    self._later(link.endpoint, extra_s, lambda link=link, sent=sent: self._respond(link, sent))
+                    extra_s, respond = 0.0 if sent.HasField("status") else self.log_s, self._respond
+                    if extra_s > sent.timeout_ms / 1000:
+                        extra_s, respond = sent.timeout_ms / 1000, self._time_out
+                    self._later(link.endpoint, extra_s, partial(respond, link, sent))
 
     def _later(self, node: str, extra_s: float, event: Callable[..., None]) -> None:
         self._events.append((self.time + max(0.001, self.response_s[node]) + extra_s, event))
@@ -132,6 +136,10 @@ class Client:
         refused = Failure(endpoint=ask.endpoint, code="UNAVAILABLE", sent=False)
         is_down = self.response_s[ask.endpoint] == DOWN
         self.engine.returned(ask.key, refused if is_down else self._status(ask.endpoint), self.time)
+
+    def _time_out(self, link: Link, sent: pb.Operation) -> None:
+        error = pb.Error(code=grpc.StatusCode.UNAVAILABLE.value[0], reason=OUTCOME_UNKNOWN)
+        self.engine.received(link, pb.StreamResponse(results=[pb.Result(id=sent.id, error=error)]), self.time)
 
     def _respond(self, link: Link, sent: pb.Operation) -> None:
         answers: dict[Any, Any] = {
@@ -321,7 +329,70 @@ def test_a_renewal_does_not_take_a_slow_node_for_a_dead_one(is_connected: bool) 
     first_deadline, client.response_s = lease.deadline, dict.fromkeys(NODES, ATTEMPT_S + 0.5)
     client.run(16.1)
     assert lease.deadline > first_deadline
-    assert ({node for _, node in client.opened}, client.probed) == ({"a:1"}, [])
+    client.run(60)  # This includes the review of its place, which it cannot leave for an equally slow node.
+    assert (client.node, client.states, client.probed) == ("a:1", [], [])
+    assert "a:1" not in client.replaced
+
+
+@pytest.mark.parametrize("has_settled", [True, False])
+@pytest.mark.parametrize("slow_part", ["nodes", "log"])
+@pytest.mark.parametrize(("ttl", "delay_s"), [(9, 2.7), (30, 3.5), (30, 4.5), (30, 8), (30, 12), (600, 19)])
+def test_a_lease_survives_responses_that_outlast_its_attempts(
+    ttl: float, delay_s: float, slow_part: str, has_settled: bool
+) -> None:
+    for seed in range(5):
+        client = Client(seed)
+        lease = client.hold(ttl)
+        client.run(ttl / 2 if has_settled else 0)
+        if slow_part == "nodes":
+            client.response_s = dict.fromkeys(NODES, delay_s)
+        else:
+            client.log_s = delay_s
+        client.run(5 * ttl)
+        assert not lease.is_lost
+        client.response_s, client.log_s = dict.fromkeys(NODES, 0.001), 0.0
+        client.run(ttl + LATE_ANSWER_S)
+        assert list(client.engine.links.all) == [client.engine.links.current]
+
+
+def test_a_late_response_counts_from_its_own_attempt() -> None:
+    client = Client()
+    lease = client.hold()
+    client.log_s, first_attempt = 9.0, lease.next_renewal
+    client.run(19.5)
+    assert len(client.opened) > 1, "the renewal was sent again meanwhile"
+    assert first_attempt + 28 < lease.deadline < first_attempt + 30
+
+
+def test_a_response_after_the_deadline_does_not_revive_a_lease() -> None:
+    client = Client()
+    lease = client.hold()
+    client.response_s = dict.fromkeys(NODES, 20.5)
+    client.run(60)
+    assert (lease.is_lost, client.states) == (True, [State.SUSPENDED, State.LOST])
+    assert not client.engine.links.aside
+
+
+@pytest.mark.parametrize("delay_s", [3.5, 5])
+def test_a_lease_survives_a_move_from_a_silent_node_to_slow_ones(delay_s: float) -> None:
+    for seed in range(10):
+        client = Client(seed)
+        lease = client.hold()
+        client.response_s = dict.fromkeys(NODES, delay_s) | {"a:1": SILENT}
+        client.elect("b:1")
+        client.run(100)
+        assert not lease.is_lost
+
+
+def test_calls_that_time_out_do_not_cost_the_renewals_on_their_connection() -> None:
+    for seed in range(5):
+        client = Client(seed)
+        lease = client.hold()
+        client.log_s = 4.5
+        for _ in range(30):
+            client.start()
+            client.run(3)
+        assert not lease.is_lost
 
 
 @pytest.mark.parametrize("ttl", [3, 10, 12, 15, 30, 600])

@@ -343,12 +343,34 @@ class Engine(ClusterSurvey):
     # ---- responses
 
     def _other_result(self, link: Link, result: lockd_pb2.Result, time: float) -> None:
-        """Handles a stream result that is a ping response, an error, or the response to an abandoned call."""
+        """Handles a stream result that is a ping response, an error, a late response, or that of an abandoned call."""
         key, is_error = result.id, result.WhichOneof("what") == "error"
         if key == link.ping_key:
-            self._on_status(link, link.failure(result.error) if is_error else result.status, time)
+            if link.closes_at and result.status.leader_id:
+                self.links.restore(link, time)
+            if not link.closes_at:
+                self._on_status(link, link.failure(result.error) if is_error else result.status, time)
+            elif link.late:
+                link.ping_key = 0
+            else:
+                self.links.drop(link)
         elif is_error and key in link.in_flight:
             self._failed(link.in_flight.pop(key), link.failure(result.error), time)
+        elif key in link.late:
+            self._late_result(link, result, *link.late.pop(key), time)
+
+    def _late_result(self, link: Link, result: lockd_pb2.Result, renewal: Operation, sent: float, time: float) -> None:
+        """Handles the result of a renewal's earlier attempt. The new lease is counted from when that was `sent`."""
+        field = renewal.call.method.field
+        if not result.HasField(field):
+            return  # It is an error, and the renewal is being retried anyway.
+        if link.closes_at:
+            self.links.restore(link, time)
+        if link is self.links.current and link.endpoint != self.links.picker.last_working:
+            self.links.settle(link)
+        if renewal.result is None:
+            self._finish(renewal, Answer(getattr(result, field), sent), time)
+        self._dispatch(time)
 
     def _on_status(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
         link.last_response = time

@@ -7,6 +7,10 @@ response also has the cluster time, which request ids need, and names the leader
 A busy client moves to the leader, and an idle one to a random member (`placement.py`). The new link is opened alongside
 the current one, which then drains: calls in flight finish there, and waiting calls keep their positions in the queue.
 After the credentials change, a new link to the same node takes over in the same way.
+
+A client cannot tell an overloaded node from a dead one. So if a link times out while a lease is being renewed, the
+client tries another node, but sets the link aside instead of closing it. A late response on that link still renews the
+lease, and the link carries calls again unless another one has opened meanwhile.
 """
 
 import math
@@ -19,10 +23,10 @@ from lockd_client._config.credentials import RELOAD_S, Credentials
 from lockd_client._config.endpoints import has_name
 from lockd_client._core import silence
 from lockd_client._core.endpoint_picker import EndpointPicker
-from lockd_client._core.operation import CONNECT_S, Link, LinkState, Operation, least_slack
+from lockd_client._core.operation import CONNECT_S, LATE_ANSWER_S, Link, LinkState, Operation, least_slack
 from lockd_client._core.placement import Placement
 from lockd_client._core.quorum_hint import QuorumHint
-from lockd_client._core.retry import RECONNECT, Failure
+from lockd_client._core.retry import OUTCOME_UNKNOWN, RECONNECT, Failure
 from lockd_client._rpc import methods
 from lockd_client._rpc.methods import Method
 from lockd_client.proto import lockd_pb2
@@ -107,6 +111,7 @@ class Links:
         self.current: Link | None = None
         self.standby: Link | None = None  # a link that takes over as soon as its node responds
         self.all: dict[Link, None] = {}  # the open links, oldest first
+        self.aside: dict[str, Link] = {}  # those that have been set aside, by endpoint
         self.keys = count(1)
         self.quorum_hint = QuorumHint()
         self._no_stream: set[str] = set()
@@ -200,6 +205,7 @@ class Links:
         Otherwise each client would keep a connection to its first endpoint, and keep dialling a node that is down.
         """
         self.picker.succeeded(link.endpoint)
+        self.drop_aside()
         self.actions.append(KeepOnly(link.endpoint))
 
     def prefer(self, link: Link, leader_address: str, time: float) -> None:
@@ -215,7 +221,7 @@ class Links:
         A client with a single endpoint does not move, because that endpoint is usually a load balancer.
         """
         if link is self.current and len(self.picker.endpoints) > 1 and self.placement.start_review(time):
-            link.is_under_review = True
+            link.is_under_review, link.slack = True, 0.0 if link.is_pinged else LATE_ANSWER_S
             self.ask_status(link, time)
 
     def _switch(self, link: Link, address: str, time: float) -> None:
@@ -254,8 +260,8 @@ class Links:
         self._reconnect_to = endpoint
         return link
 
-    def on_failure(self, link: Link, failure: Failure, time: float) -> list[Operation]:
-        """Drops a failed link, and returns the calls that were on it.
+    def on_failure(self, link: Link, failure: Failure, time: float, *, is_renewing: bool) -> list[Operation]:
+        """Drops a failed link or sets it aside, and returns the calls that were on it.
 
         Depending on the failure, the next link goes to another node, to the same node without a stream, or to the same
         node over a new connection.
@@ -275,7 +281,37 @@ class Links:
             self.picker.failed(link.endpoint, time, failure.give_up_after)
             if failure.is_unresponsive and link.state is LinkState.OPENING and has_name(link.endpoint):
                 self._warm_up(time, but=(link.endpoint, self.picker.endpoint))
+            if is_renewing and failure.is_timeout:
+                return self._set_aside(link, time)
         return self.drop(link)
+
+    def _set_aside(self, link: Link, time: float) -> list[Operation]:
+        """Takes the calls off the current link and returns them, but keeps its stream open for late responses.
+
+        Only one link to each node is kept. That is the older one, which should respond first, if it is still of use.
+        """
+        older = self.aside.get(link.endpoint)
+        if not link.is_stream or (older is not None and older.is_as_useful_as(link)):
+            return self.drop(link)
+        if older is not None:
+            self.drop(older)
+        self.current, self.aside[link.endpoint] = None, link
+        link.closes_at = time + LATE_ANSWER_S
+        link.late |= {key: (each, each.sent) for key, each in link.in_flight.items() if each.call.is_scheduled}
+        return link.take_calls()
+
+    def restore(self, link: Link, time: float) -> None:
+        """Makes a link that was set aside the current one again, unless another is open. Its node has responded."""
+        if self.ready is not None:
+            return
+        if self.current is not None:
+            self.drop(self.current)  # It is still opening, so it has no calls.
+        self.current, self._reconnect_to = self.aside.pop(link.endpoint), ""
+        link.closes_at, link.ping_sent = 0.0, time
+
+    def drop_aside(self) -> None:
+        for link in list(self.aside.values()):
+            self.drop(link)
 
     def _warm_up(self, time: float, but: tuple[str, ...]) -> None:
         """Starts connecting to the other endpoints, with Status calls whose responses are ignored.
@@ -305,18 +341,20 @@ class Links:
             self.current = None
         if link is self.standby:
             self.standby = None
+        if self.aside.get(link.endpoint) is link:
+            del self.aside[link.endpoint]
         if link.is_stream:
             self.actions.append(Close(link))
-        back = [*link.in_flight.values(), *link.outbox]
-        link.in_flight.clear()
-        link.outbox.clear()
-        return back
+        link.late.clear()
+        return link.take_calls()
 
-    def fail_over(self, link: Link, time: float) -> list[Operation]:
+    def fail_over(self, link: Link, failure: Failure, time: float) -> list[Operation]:
         """Leaves a node that failed a call, and returns the calls to resend. With only one endpoint, the link stays."""
         self.picker.failed(link.endpoint, time)
         if self.picker.is_only(link.endpoint):
             return []
+        if failure.reason == OUTCOME_UNKNOWN and any(each.call.is_scheduled for each in link.in_flight.values()):
+            return self._set_aside(link, time)
         return self.drop(link)
 
     def close_if_idle(self, link: Link) -> None:

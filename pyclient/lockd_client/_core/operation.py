@@ -27,6 +27,8 @@ SLACK_SHARE, SLACK_MAX_S, SLACK_RESERVE_S = 0.25, 10, 1.0
 """An automatic renewal may spend this fraction of its remaining time on one attempt or pause, up to the limit. The
 reserve does not count as remaining time.
 """
+LATE_ANSWER_S = 20
+"""The response to an automatic renewal is still used if it arrives this long after its attempt has timed out."""
 REQUESTS_PER_CALL_MAX = 3
 """The maximum number of request ids that one call uses if nodes reject them as too old."""
 RECONNECTS_MAX = 3
@@ -180,9 +182,11 @@ class Operation:
 
     def node_timeout_ms(self, time: float) -> int:
         """Returns the timeout to send with an attempt. It is shorter than the client's, so the node can report an
-        outcome.
+        outcome. For an automatic renewal it outlasts the attempt, because a late response still counts.
         """
         left = self.deadline - time
+        if self.call.is_scheduled and math.floor(NODE_SHARE * left) >= self.attempt_s:
+            return 1000 * min(LATE_ANSWER_S, math.floor(NODE_SHARE * left))
         if left >= self.attempt_s:
             return int(1000 * NODE_SHARE * self.attempt_s)
         return max(1, int(1000 * NODE_SHARE * left))
@@ -213,6 +217,9 @@ class Link:
     `outbox` has the operations to write to the stream, and `in_flight` those awaiting a response, by attempt key. Unary
     calls are in neither, because they finish whatever happens to the link. The link was opened with the credentials of
     `credentials_version`, or newer ones.
+
+    A link that has timed out may be set aside instead of closed (see `links.py`). It then carries no calls, and `late`
+    has the renewals that were in flight on it, each with the time when it was sent, by attempt key.
     """
 
     def __init__(self, endpoint: str, *, is_stream: bool, time: float, credentials_version: int = 0) -> None:
@@ -223,7 +230,9 @@ class Link:
         self.outbox: deque[Operation] = deque()
         self.in_flight: dict[int, Operation] = {}
         self.opened = time
-        self.slack = 0.0  # the link may take this long to open, if that is more than CONNECT_S
+        self.slack = 0.0  # the node may take this long to answer the first ping or a review, if that is more than usual
+        self.late: dict[int, tuple[Operation, float]] = {}
+        self.closes_at = 0.0  # set while the link is set aside
         self.last_response = time
         self.status = lockd_pb2.StatusResponse()  # the node's latest response to a ping
         self.ping_key = 0  # the key of the pending Status call, or 0
@@ -244,6 +253,19 @@ class Link:
         """Whether a ping is waiting to be written or answered."""
         return bool(self.ping_key) or self.wants_ping
 
+    def is_as_useful_as(self, newer: "Link") -> bool:
+        """Returns whether a response on this link, which was set aside, is worth as much as one on a newer link."""
+        if self.state is LinkState.OPENING:
+            return newer.state is LinkState.OPENING
+        return any(renewal.result is None for renewal, _ in self.late.values())
+
+    def take_calls(self) -> list[Operation]:
+        """Removes and returns the calls that are in flight or waiting to be written."""
+        taken = [*self.in_flight.values(), *self.outbox]
+        self.in_flight.clear()
+        self.outbox.clear()
+        return taken
+
     def failure(self, error: lockd_pb2.Error) -> Failure:
         """Converts the error that a node returned for one operation on the stream."""
         code = CODES.get(error.code, "UNKNOWN")
@@ -256,10 +278,13 @@ class Link:
 
     def due(self) -> float:
         """Returns the time at which the link must be pinged or has timed out."""
+        if self.closes_at:
+            return self.closes_at
         if self.state is LinkState.OPENING:
             return self.opened + max(CONNECT_S, self.slack)
         if self.is_pinged:
-            return self.ping_sent + ATTEMPT_S
+            is_patient = self.is_under_review and all(each.call.is_scheduled for each in self.in_flight.values())
+            return self.ping_sent + max(ATTEMPT_S, self.slack if is_patient else 0.0)
         if self.is_stream and any(operation.is_parked for operation in self.in_flight.values()):
             return self.last_response + PING_S
         return float("inf")

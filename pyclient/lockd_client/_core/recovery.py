@@ -54,7 +54,9 @@ class Recovery(ABC):
         self._requests.expire(time)
         self.links.refresh(time, may_open=not self.is_paused)
         for link in [link for link in self.links.all if link.due() <= time]:
-            if link.is_pinged:
+            if link.closes_at:
+                self.links.drop(link)
+            elif link.is_pinged:
                 self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
             else:
                 self.links.ask_status(link, time)
@@ -104,7 +106,7 @@ class Recovery(ABC):
         """
         link = operation.link
         operation.detach(time)
-        if failure.code == "DEADLINE_EXCEEDED" and not failure.reason:
+        if failure.is_timeout:
             self._unanswered(operation, link, time)
         failure = self.links.credentials.classify(failure, operation.credentials_version)
         error = operation.attempt_log.failed(failure)
@@ -119,7 +121,7 @@ class Recovery(ABC):
             self._finish(operation, error or operation.attempt_log.exhausted(), time)
         else:
             if link is not None and link is self.links.current:
-                self._requeue(self.links.fail_over(link, time), failure, time)
+                self._requeue(self.links.fail_over(link, failure, time), failure, time)
                 if failure.reason == NO_LEADER:
                     self.links.ask_status(link, time)  # find out how many nodes it reaches
             self._retry(operation, time, self.links.picker.not_before)
@@ -140,7 +142,8 @@ class Recovery(ABC):
         """Drops a failed link, and retries or fails the calls that were on it."""
         was_current = link is self.links.current
         failure = self.links.credentials.classify(failure, link.credentials_version)
-        self._requeue(self.links.on_failure(link, failure, time), failure, time)
+        is_renewing = any(operation.call.is_scheduled for operation in self._operations)
+        self._requeue(self.links.on_failure(link, failure, time, is_renewing=is_renewing), failure, time)
         if was_current and failure.code != "UNIMPLEMENTED":
             self._report_to_queue(failure, time)
             self._pause_reconnect(time)

@@ -57,6 +57,7 @@ CODES = dict(
 
 WITHDRAWN = "WITHDRAWN"  # the wait ended with its node or its call, and nothing is held
 RECONNECT = "RECONNECT"  # the node wants the call repeated over a new connection
+OUTCOME_UNKNOWN = "OUTCOME_UNKNOWN"  # the node stopped waiting for the call to be committed
 NO_LEADER = "NO_LEADER"  # the node cannot reach a leader
 MISMATCH = "CLUSTER_MISMATCH"  # the node belongs to another cluster than the client
 _NO_EFFECT = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})
@@ -99,6 +100,11 @@ class Failure:
     def from_node(self) -> bool:
         """Whether the node itself reported the failure, as opposed to a broken connection or a timeout."""
         return bool(self.reason) or self.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
+
+    @property
+    def is_timeout(self) -> bool:
+        """Whether the client stopped waiting for a response."""
+        return self.code == "DEADLINE_EXCEEDED" and not self.reason
 
     @property
     def is_refusal(self) -> bool:
@@ -147,7 +153,7 @@ _FINAL = frozenset({*_REASONS, WITHDRAWN, "CANCELLED", "INVALID_ARGUMENT", "ID_R
 def _verdict(failure: Failure) -> _Verdict:
     if not failure.sent:
         return _Verdict.NO_EFFECT
-    if failure.reason == "OUTCOME_UNKNOWN":
+    if failure.reason == OUTCOME_UNKNOWN:
         return _Verdict.UNKNOWN
     if failure.reason in _FINAL:
         return _Verdict.REFUSED
