@@ -26,4 +26,10 @@ module Lockd
   def self.background(&work)
     Thread.new { Thread.handle_interrupt(Object => :immediate) { work.call } }
   end
+
+  # Defers Timeout, Thread#kill and the exit of the process until the block has ended. The block must not create a gRPC
+  # channel, because the threads that gRPC starts would inherit the deferral.
+  def self.uninterrupted(&work)
+    Thread.handle_interrupt(Object => :never, &work)
+  end
 end

@@ -77,9 +77,11 @@ module Lockd
     def finish(state)
       return unless @state == :held
 
-      @state = state
-      @changed.signal
-      @listeners.each { |listener| Lockd.background(&listener) } if state == :lost
+      Lockd.uninterrupted do
+        @state = state
+        @changed.signal
+        @listeners.each { |listener| Lockd.background(&listener) } if state == :lost
+      end
     end
 
     # Starts a renewal if one is due, and sleeps. The renewal has its own thread, so that it cannot delay a loss.

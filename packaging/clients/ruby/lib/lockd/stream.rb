@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require 'lockd/clock'
 require 'lockd_services_pb'
 
 module Lockd
@@ -53,13 +54,11 @@ module Lockd
       @pending = {}
       @last_id = @received = 0
       @ready = ConditionVariable.new
+      @channel = GRPC::Core::Channel.new(address, OPTIONS.dup, credentials)
+      stub = V1::LockService::Stub.new(address, credentials, channel_override: @channel)
+      @call = stub.stream(to_enum(:each_batch), metadata: metadata.dup, return_op: true)
       @outbox << V1::Operation.new(id: 0, status: V1::StatusRequest.new)
-      uninterrupted do
-        @channel = GRPC::Core::Channel.new(address, OPTIONS.dup, credentials)
-        stub = V1::LockService::Stub.new(address, credentials, channel_override: @channel)
-        @call = stub.stream(to_enum(:each_batch), metadata: metadata.dup, return_op: true)
-        Lockd.background { read }
-      end
+      Lockd.background { read }
     end
 
     # Returns the cluster clock, if the node has reported it recently.
@@ -105,21 +104,17 @@ module Lockd
 
     private
 
-    # Defers Thread#kill, Thread#raise and the exit of the process until the block has ended. If a thread is interrupted
-    # while gRPC closes a channel, the garbage collector frees the channel again, which aborts the process.
-    def uninterrupted(&block)
-      Thread.handle_interrupt(Object => :never, &block)
-    end
-
     def stop(cause)
       return if @cause
 
-      @cause = cause
-      @ended_at = Lockd.now
-      @outbox.close
-      @call.cancel
-      @ready.broadcast
-      @pending.each_value { |pending| pending.changed.signal }
+      Lockd.uninterrupted do
+        @cause = cause
+        @ended_at = Lockd.now
+        @outbox.close
+        @call.cancel
+        @ready.broadcast
+        @pending.each_value { |pending| pending.changed.signal }
+      end
     end
 
     def next_result(pending, patience, last)
@@ -168,7 +163,8 @@ module Lockd
       close(Failure.new(e.respond_to?(:details) ? e.details : e.message))
     ensure
       close(Failure.new('the node ended the stream'))
-      uninterrupted { @channel.close }
+      # After an interrupted close, the garbage collector would free the channel again, which aborts the process.
+      Lockd.uninterrupted { @channel.close }
     end
 
     def deliver(results)
