@@ -96,6 +96,20 @@ def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode) 
     asyncio.run(main())
 
 
+@pytest.mark.slow
+def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
+    node: FakeNode, client: AsyncLockdClient
+) -> None:
+    async def main() -> None:
+        async with AsyncLockdClient(node.endpoint, timeout=WITHIN_S) as other, other.lock("other", ttl=3600):
+            async with client.lock("a", ttl=stretched(2)) as lock:
+                with other._transport.locked_engine():
+                    eventually(lambda: renewals(node) >= 2 or lock.lost.is_set(), WITHIN_S)
+                lock.check()
+
+    asyncio.run(main())
+
+
 def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClient) -> None:
     async def use() -> None:
         async with client.lock("a"):

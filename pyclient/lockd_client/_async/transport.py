@@ -148,7 +148,7 @@ class AioTransport:
             if kind is not None or connections is None or watch is None:
                 return
             if engine.leases.alarm < watch.watchdog.wakes_at:
-                watch.watchdog.wake()
+                watch.watchdog.wake(engine.leases.alarm)
             if (
                 engine.links.actions
                 or engine.alarm < self._wakes_at

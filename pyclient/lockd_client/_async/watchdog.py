@@ -9,8 +9,8 @@ import math
 import os
 import threading
 import weakref
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 
 from lockd_client._core.engine import Engine
 from lockd_client._rpc.methods import RENEWALS
@@ -30,7 +30,7 @@ _log = logging.getLogger("lockd_client")
 
 
 class Watch:
-    """Has `on_blocked` called once if `loop` does not respond while a renewal of this engine is due or in flight.
+    """Calls `on_blocked` once if `loop` does not respond while a renewal of this engine is due or in flight.
 
     Create it in the loop's thread. `mutex` protects the engine, and the caller of `stop()` must hold it.
     """
@@ -50,8 +50,10 @@ class Watch:
         self.watchdog.remove(self)
 
     def due(self) -> float:
-        """Returns when the engine next needs its loop for a lease. That is in the past while a renewal is in flight."""
-        with self._mutex:
+        """Returns when the engine next needs its loop for a lease, or minus infinity during a renewal."""
+        with self._try_mutex() as is_locked:
+            if not is_locked:
+                return now() + BLOCKED_S
             if self._is_stopped:
                 return math.inf
             if any(operation.call.method in RENEWALS for operation in self._engine.unfinished):
@@ -60,9 +62,9 @@ class Watch:
 
     def report_blocked(self, seconds: float) -> None:
         """Calls `on_blocked` if the engine needs its loop, and cannot afford to wait for it any longer."""
-        with self._mutex:
+        with self._try_mutex() as is_locked:
             time = now()
-            if self.due() > time:
+            if not is_locked or self.due() > time:
                 return
             if seconds < min(PATIENCE_MAX_S, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
                 return
@@ -71,6 +73,16 @@ class Watch:
                 self._on_blocked()
             except RuntimeError:  # The process has reached its thread limit. Other clients still need this thread.
                 _log.exception("The event loop is blocked, and renewals could not move to a background thread")
+
+    @contextmanager
+    def _try_mutex(self) -> Iterator[bool]:
+        """Yields whether the engine could be locked. One that stays locked must not hold up the other clients."""
+        is_locked = self._mutex.acquire(timeout=BLOCKED_S / LOOKS)
+        try:
+            yield is_locked
+        finally:
+            if is_locked:
+                self._mutex.release()
 
 
 class Watchdog:
@@ -83,7 +95,6 @@ class Watchdog:
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()
         self._changed = threading.Condition()  # The thread never locks an engine while it holds this.
         self._is_running = False
-        self._was_woken = False
 
     def add(self, watch: Watch) -> None:
         with self._changed:
@@ -95,7 +106,8 @@ class Watchdog:
             if not self._watches:
                 self._changed.notify()
 
-    def wake(self) -> None:
+    def wake(self, due: float) -> None:
+        """Makes sure that the thread looks at the clients by the time `due`."""
         with self._changed:
             if not self._is_running:
                 try:
@@ -103,24 +115,31 @@ class Watchdog:
                 except RuntimeError:  # The process has reached its thread limit. The loop still renews the leases.
                     return
                 self._is_running = True
-            self._was_woken, self.wakes_at = True, -math.inf
+            self.wakes_at = min(self.wakes_at, due)
             self._changed.notify()
 
     def _run(self) -> None:
+        try:
+            self._watch()
+        except BaseException:
+            with self._changed:  # The next call of wake() starts another thread.
+                self._is_running, self.wakes_at = False, math.inf
+            raise
+
+    def _watch(self) -> None:
         was_idle = False
         while True:
             with self._changed:
-                self._was_woken, self.wakes_at = False, math.inf
+                self.wakes_at = math.inf
             due = self._next_due()
             if due <= now():
                 self._check_loop()
                 continue
             with self._changed:
-                if self._was_woken:
-                    continue
+                due = min(due, self.wakes_at)  # A lease may have been added meanwhile.
                 # The thread sleeps once more before it ends, so that a busy client does not start one for each lock.
                 if not self._watches or (was_idle and due == math.inf):
-                    self._is_running = False
+                    self._is_running, self.wakes_at = False, math.inf
                     return
                 was_idle, time = due == math.inf, now()
                 self.wakes_at = min(due, time + SLEEP_MAX_S)
