@@ -18,6 +18,7 @@ from lockd.access.audit import Refusals
 from lockd.access.authentication import HEADER, Authenticator, Certificate
 from lockd.access.caller import Caller
 from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
+from lockd.access.limits.scheduler import RENEWAL_METHODS, RENEWALS
 from lockd.access.limits.shared import SharedLimits
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.problems import Problem
@@ -99,7 +100,7 @@ class HttpContext:
         descriptor, implementation = self._look_up(service, call)
         with self.calls.measure(label(descriptor, call)) as counted:
             self.limits.send_buffers.check(caller.key)
-            await self.limits.scheduler.take(caller.key)
+            await self.limits.scheduler.take(RENEWALS if call in RENEWAL_METHODS else caller.key)
             return counted.record_response(await implementation(message, caller))
 
     async def respond(self, response: Response, caller: Caller, scope: Scope, receive: Receive, send: Send) -> None:

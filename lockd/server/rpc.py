@@ -14,7 +14,7 @@ from google.rpc import error_details_pb2, status_pb2
 
 from lockd.access.audit import Refusals
 from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
-from lockd.access.limits.scheduler import RENEWALS
+from lockd.access.limits.scheduler import RENEWAL_METHODS, RENEWALS
 from lockd.access.limits.send_buffers import SendBuffers
 from lockd.access.limits.shared import SharedLimits
 from lockd.metrics.calls import CallMetrics, label
@@ -111,7 +111,7 @@ def _check_cluster(context: Context, front_end: FrontEnd) -> None:
 
 def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
     name = label(method.containing_service, method.name)
-    is_renewal = method.name in ("Renew", "KeepAlive")
+    is_renewal = method.name in RENEWAL_METHODS
 
     async def answer(request: Any, context: Context) -> Any:
         try:

@@ -12,6 +12,8 @@ BYTES_PER_START = 4096
 RENEWALS = "\0renewals"
 """All callers use this key for renewals. It is served first, so that an overloaded node does not let leases expire."""
 
+RENEWAL_METHODS = ("Renew", "KeepAlive")
+
 RESERVED_STARTS = STARTS_PER_ITERATION // 4
 """Renewals do not take precedence for this part of an iteration's budget, so that they cannot starve other work."""
 
