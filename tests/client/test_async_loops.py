@@ -101,11 +101,11 @@ def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
     node: FakeNode, client: AsyncLockdClient
 ) -> None:
     async def main() -> None:
-        async with AsyncLockdClient(node.endpoint, timeout=WITHIN_S) as other, other.lock("other", ttl=3600):
-            async with client.lock("a", ttl=stretched(2)) as lock:
-                with other._transport.locked_engine():
-                    eventually(lambda: renewals(node) >= 2 or lock.lost.is_set(), WITHIN_S)
-                lock.check()
+        other = AsyncLockdClient(node.endpoint, timeout=WITHIN_S)
+        async with other, other.lock("other", ttl=3600), client.lock("a", ttl=stretched(2)) as lock:
+            with other._transport.locked_engine():
+                eventually(lambda: renewals(node) >= 2 or lock.lost.is_set(), WITHIN_S)
+            lock.check()
 
     asyncio.run(main())
 

@@ -47,6 +47,7 @@ class Client:
         self.engine = Engine(endpoints, credentials, timeout=10, rng=random.Random(seed).random)
         self.time, self.leader, self.term, self.log_s = 100.0, "a:1", 1, 0.0
         self.response_s = dict.fromkeys(NODES, 0.001)
+        self.partitioned: set[str] = set()  # These nodes answer pings, but all other calls time out there.
         self.opened: list[tuple[float, str]] = []
         self.probed: list[str] = []
         self.replaced: list[str] = []
@@ -125,7 +126,8 @@ class Client:
                 for sent in request.operations:
                     self.pings += sent.HasField("status")
                     extra_s, respond = 0.0 if sent.HasField("status") else self.log_s, self._respond
-                    if extra_s > sent.timeout_ms / 1000:
+                    is_stuck = link.endpoint in self.partitioned and not sent.HasField("status")
+                    if is_stuck or extra_s > sent.timeout_ms / 1000:
                         extra_s, respond = sent.timeout_ms / 1000, self._time_out
                     self._later(link.endpoint, extra_s, partial(respond, link, sent))
 
@@ -329,7 +331,7 @@ def test_a_renewal_does_not_take_a_slow_node_for_a_dead_one(is_connected: bool) 
     first_deadline, client.response_s = lease.deadline, dict.fromkeys(NODES, ATTEMPT_S + 0.5)
     client.run(16.1)
     assert lease.deadline > first_deadline
-    client.run(60)  # This includes the review of its place, which it cannot leave for an equally slow node.
+    client.run(60)  # The client also asks for the members in this time, and tries to move to another one.
     assert (client.node, client.states, client.probed) == ("a:1", [], [])
     assert "a:1" not in client.replaced
 
@@ -382,6 +384,36 @@ def test_a_lease_survives_a_move_from_a_silent_node_to_slow_ones(delay_s: float)
         client.elect("b:1")
         client.run(100)
         assert not lease.is_lost
+
+
+def test_a_node_that_only_answers_pings_slowly_is_left() -> None:
+    client = Client()
+    client.leader = "c:1"
+    client.call()
+    client.response_s = dict.fromkeys(NODES, 0.05) | {"a:1": 0.76}
+    client.partitioned = {"a:1"}
+    assert client.call() < 2
+    assert client.node != "a:1"
+
+
+def test_a_short_lease_survives_two_partitioned_nodes() -> None:
+    client = Client()
+    lease = client.hold(2)
+    client.leader, client.partitioned = "c:1", {"a:1", "b:1"}
+    client.run(3)
+    assert not lease.is_lost
+
+
+def test_a_client_keeps_the_connection_to_its_only_node_while_that_answers_pings() -> None:
+    client = Client(endpoints=("a:1",))
+    lease = client.hold()
+    waiter = client.engine.submit(lock(WANTS, wait=math.inf), ignore_result, client.time)
+    client.run(1)
+    client.partitioned = {"a:1"}
+    client.run(22)
+    client.partitioned = set()
+    client.run(20)
+    assert (len(client.opened), waiter.attempts, lease.is_lost) == (1, 1, False)
 
 
 def test_calls_that_time_out_do_not_cost_the_renewals_on_their_connection() -> None:

@@ -346,7 +346,9 @@ class Engine(ClusterSurvey):
         """Handles a stream result that is a ping response, an error, a late response, or that of an abandoned call."""
         key, is_error = result.id, result.WhichOneof("what") == "error"
         if key == link.ping_key:
-            if link.closes_at and result.status.leader_id:
+            # An open link has already failed to carry a call, so a mere ping does not end the move to another node.
+            may_return = link.state is LinkState.OPENING or self.links.current is None
+            if link.closes_at and may_return and result.status.leader_id:
                 self.links.restore(link, time)
             if not link.closes_at:
                 self._on_status(link, link.failure(result.error) if is_error else result.status, time)

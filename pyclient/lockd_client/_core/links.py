@@ -288,7 +288,7 @@ class Links:
     def _set_aside(self, link: Link, time: float) -> list[Operation]:
         """Takes the calls off the current link and returns them, but keeps its stream open for late responses.
 
-        Only one link to each node is kept. That is the older one, which should respond first, if it is still of use.
+        Only one link to each node is kept. That is the older one, which should respond first, if it awaits anything.
         """
         older = self.aside.get(link.endpoint)
         if not link.is_stream or (older is not None and older.is_as_useful_as(link)):

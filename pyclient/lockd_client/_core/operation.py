@@ -28,7 +28,7 @@ SLACK_SHARE, SLACK_MAX_S, SLACK_RESERVE_S = 0.25, 10, 1.0
 reserve does not count as remaining time.
 """
 LATE_ANSWER_S = 20
-"""The response to an automatic renewal is still used if it arrives this long after its attempt has timed out."""
+"""The response to an automatic renewal is still used if it arrives within this time of the attempt's timeout."""
 REQUESTS_PER_CALL_MAX = 3
 """The maximum number of request ids that one call uses if nodes reject them as too old."""
 RECONNECTS_MAX = 3
@@ -185,7 +185,7 @@ class Operation:
         outcome. For an automatic renewal it outlasts the attempt, because a late response still counts.
         """
         left = self.deadline - time
-        if self.call.is_scheduled and math.floor(NODE_SHARE * left) >= self.attempt_s:
+        if self.call.is_scheduled and math.floor(NODE_SHARE * left) > self.attempt_s:
             return 1000 * min(LATE_ANSWER_S, math.floor(NODE_SHARE * left))
         if left >= self.attempt_s:
             return int(1000 * NODE_SHARE * self.attempt_s)
@@ -230,7 +230,7 @@ class Link:
         self.outbox: deque[Operation] = deque()
         self.in_flight: dict[int, Operation] = {}
         self.opened = time
-        self.slack = 0.0  # the node may take this long to answer the first ping or a review, if that is more than usual
+        self.slack = 0.0  # a longer time limit for opening the link, or for a ping that asks for the members
         self.late: dict[int, tuple[Operation, float]] = {}
         self.closes_at = 0.0  # set while the link is set aside
         self.last_response = time

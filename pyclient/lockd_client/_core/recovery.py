@@ -86,13 +86,22 @@ class Recovery(ABC):
         endpoint = operation.call.endpoint or (link.endpoint if link else "")
         if time < operation.deadline:  # only the attempt has timed out, not the call
             if operation.link is not None:
-                self._fail_link(operation.link, operation.timeout_failure(endpoint, time), time)
+                self._attempt_timed_out(operation, operation.link, time)
             return
         was_sent, link = operation.key != 0, operation.link
         error = operation.attempt_log.failed(operation.timeout_failure(endpoint, time)) if endpoint else None
         self._finish(operation, error or operation.attempt_log.exhausted(), time)
         if was_sent:
             self._unanswered(operation, link, time)
+
+    def _attempt_timed_out(self, operation: Operation, link: Link, time: float) -> None:
+        """Leaves the link. An automatic renewal is repeated on it instead if it is alive and there is no other node."""
+        failure = operation.timeout_failure(link.endpoint, time)
+        if not operation.call.is_scheduled or failure.is_unresponsive or not self.links.picker.is_only(link.endpoint):
+            self._fail_link(link, failure, time)
+            return
+        link.late[operation.key] = link.in_flight.pop(operation.key), operation.sent
+        self._requeue([operation], failure, time)
 
     def _unanswered(self, operation: Operation, link: Link | None, time: float) -> None:
         """Checks the connection of a call that timed out after it was sent, and drops its link if it seems dead."""
