@@ -59,7 +59,11 @@ test: $(STAMP)  ## run the quick tests, which need only Python; ARGS go to pytes
 
 .PHONY: test-slow
 test-slow: $(STAMP)  ## run the other tests: the slow ones, and those that need external programs
-	@$(PYTEST) -m 'slow or external' $(ARGS)
+	@$(PYTEST) -m '(slow or external) and not long_bench' $(ARGS)
+
+.PHONY: test-bench
+test-bench: $(STAMP)  ## check that every benchmark still runs, at a tiny size; `make test-slow` does so for the short ones
+	@$(PYTEST) tests/bench $(ARGS)
 
 .PHONY: test-all
 test-all: $(STAMP)  ## run all tests

@@ -1,4 +1,4 @@
-"""The programs in bench/ run and print their figures. How large those are is asserted nowhere: CI measures nothing."""
+"""Checks that the programs in bench/ run and print their tables. The figures themselves are not checked."""
 
 import shutil
 import subprocess
@@ -31,7 +31,7 @@ def printed(program: str, *options: str) -> str:
 
 
 def rows(text: str) -> dict[str, list[str]]:
-    """The cells of a table's lines, by the first one."""
+    """Returns the cells of each row of a table, by the text of its first cell."""
     lines = [[cell.strip() for cell in line.strip("|").split("|")] for line in text.splitlines() if "|" in line]
     return {first: rest for first, *rest in lines}
 
@@ -54,6 +54,7 @@ def test_failover(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
 def test_many_locks(tmp_path):
     few = ("--locks", "300", "--sessions", "20", "--rounds", "1", "--calls", "3", "--ttl", "3")
     text = printed("many_locks.py", *few, "--folder", str(tmp_path))
@@ -64,6 +65,7 @@ def test_many_locks(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
 def test_steps():
     text = printed("steps.py", "--times", "3", "--list")
     table = rows(text)
@@ -91,6 +93,7 @@ def test_nothing_to_do_is_refused(program, option):
     assert "at least 1" in run.stderr
 
 
+@pytest.mark.long_bench
 def test_greedy(tmp_path):
     kinds = ("Lock on streams", "Lock, unary", "16 calls at once", "computes, calls nobody")
     few = ("--rounds", "1", "--calls", "3", *(part for kind in kinds for part in ("--kind", kind)))
@@ -101,6 +104,7 @@ def test_greedy(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
 def test_beside(tmp_path):
     text = printed("beside.py", "--rounds", "1", "--calls", "40", "--folder", str(tmp_path))
     table = rows(text)
@@ -114,6 +118,7 @@ def test_trees():
     assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])
 
 
+@pytest.mark.long_bench
 def test_database_copy():
     table = rows(printed("database_copy.py", "--megabytes", "1"))
     assert table["mysqldump into mysql"][1] == "1.00"
@@ -128,12 +133,14 @@ def test_reports(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
 def test_handovers():
     text = printed("handovers.py", "--count", "5", "--every", "1")
     assert "5 submitted in" in text
     assert text.endswith("locks that are left: 0\n")
 
 
+@pytest.mark.long_bench
 @pytest.mark.skipif(
     not all(map(shutil.which, ("etcd", "redis-server"))), reason="etcd or redis-server is not installed"
 )

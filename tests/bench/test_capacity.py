@@ -12,10 +12,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), rea
 @pytest.mark.parametrize(
     ("part", "titles"),
     [
-        ("idle", ["locks kept", "elections"]),
+        pytest.param("idle", ["locks kept", "elections"], marks=pytest.mark.long_bench),
         ("failover", ["locks held, according to the clients", "Raft term"]),
-        ("silence", ["lockd, 3 nodes", "etcd, 3 nodes"]),
-        ("single", ["lockd, single calls", "lockd, a stream"]),
+        pytest.param("silence", ["lockd, 3 nodes", "etcd, 3 nodes"], marks=pytest.mark.long_bench),
+        pytest.param("single", ["lockd, single calls", "lockd, a stream"], marks=pytest.mark.long_bench),
     ],
 )
 def test_each_part_prints_its_figures(tmp_path, part, titles):

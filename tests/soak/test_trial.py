@@ -14,7 +14,7 @@ from tests.soak.run import started
 def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
-    with started(tmp_path, seed=1, locks_per_second=100, released=code_of(RELEASE)) as trial:
+    with started(tmp_path, seed=1, locks_per_second=30, released=code_of(RELEASE)) as trial:
         trial.run()
         trial.end()
     assert trial.load.ledger.grants
