@@ -345,7 +345,7 @@ def _with_checksum(key: bytes, value: bytes) -> bytes:
 def verify_checksum(path: Path, key: bytes, stored: bytes) -> bytes:
     """Returns a stored value without its checksum. Raises StoreCorrupt if the checksum does not match."""
     value = stored[: -_CHECKSUM.size]
-    if stored != _with_checksum(key, value):
+    if stored[-_CHECKSUM.size :] != _CHECKSUM.pack(google_crc32c.value(key + value)):
         raise StoreCorrupt(path, f"the record {key!r} does not match its checksum")
     return value
 
@@ -364,11 +364,10 @@ def _read(cursor: _Cursor, prefix: bytes) -> list[tuple[bytes, bytes]]:
     for the end of the data.
     """
     records: list[tuple[bytes, bytes]] = []
-    while len(records) < _RECORDS_PER_READ and cursor.valid():
-        key, value = cursor.item()
-        if not key.startswith(prefix):
+    for _ in range(_RECORDS_PER_READ):
+        if not cursor.valid() or not (record := cursor.item())[0].startswith(prefix):
             break
-        records.append((key, value))
+        records.append(record)
         cursor.next()
     return records
 

@@ -27,11 +27,12 @@ RECORDS_PER_BATCH = 128
 SKIP_ROWS = 64
 """After this many consecutive rows that are too old, seeking to the next lock is cheaper than reading on."""
 
-Row = tuple[tuple[Want, ...], tuple[str, ...], int, int, int, EventKind]
+Row = tuple[tuple[Want, ...], tuple[str, ...], int, int, int, EventKind | None]
 """A row has its wants, its texts, its fencing token (0 for a wait), the times at which it began and ended, and how.
 
-The texts are the owner, the identity and the reason. If the end has an explanation, they go on with that and with who
-broke the hold. A plain tuple is used because a NamedTuple takes several times as long to create.
+The last is None for a hold or wait that is in progress. The texts are the owner, the identity and the reason. If the
+end has an explanation, they go on with that and with who broke the hold. A plain tuple is used because a NamedTuple
+takes several times as long to create.
 """
 
 _ENDS = {number: kind for kind, number in STORED_ENDS.items()}
@@ -72,6 +73,7 @@ class Scan:
         alone: tuple[Want, ...] = ()
         while batch := list(islice(records, RECORDS_PER_BATCH)):
             rows: list[Row] = []
+            row = pb.Past()  # Parsing into the same message halves the cost. Its memory grows until it is dropped.
             for key, data in batch:
                 if key[:-9] != lock:
                     lock, too_old = key[:-9], 0
@@ -79,12 +81,12 @@ class Scan:
                 if too_old or key[-8:] > oldest_number:
                     too_old += 1
                     continue
-                row = _decoded(key, data)
+                _decode(row, key, data)
                 ended_ms = row.ended_ms
                 if not ended_ms and row.at:
                     if row.at.startswith(prefixes) or number_of(key) in self._sets_seen:
                         continue
-                    row = _decoded(key, self._view.get(cursor_of_end(row.at, Cursor.of_key(key).revision).key) or b"")
+                    _decode(row, key, self._view.get(cursor_of_end(row.at, Cursor.of_key(key).revision).key) or b"")
                     ended_ms = row.ended_ms
                 if ended_ms < self._oldest_ms:
                     too_old = 1
@@ -112,8 +114,8 @@ class Scan:
         return tuple([Want(want.name, _MODES[want.mode]) for want in row.wants])
 
 
-def _decoded(key: bytes, data: bytes) -> pb.Past:
+def _decode(row: pb.Past, key: bytes, data: bytes) -> None:
     try:
-        return pb.Past.FromString(data)
+        row.ParseFromString(data)
     except DecodeError as error:
         raise CodecError(f"a row of the history of {Cursor.of_key(key).name!r}: {error}") from error

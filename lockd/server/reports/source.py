@@ -1,11 +1,13 @@
 """Reads the spans of a period from a node's history and from its current holds and waiters."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from lockd.machine.commands import Mode, Want
+from lockd.machine.outcomes import EventKind
 from lockd.machine.state import State
 from lockd.raft.history import coverage
-from lockd.raft.history.scan import Scan
+from lockd.raft.history.scan import Row, Scan
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
 from lockd.server.reports.steps import Memory, Steps, batches, discard
@@ -26,6 +28,8 @@ _MODES = {
     Mode.SHARED_TREE: (pb.SHARED, True),
 }
 """For each mode of the state machine, this has the mode of a claim and whether it is for a tree."""
+
+_ENDS: dict[EventKind | None, pb.EventKind] = {**EVENT_KINDS, None: pb.EVENT_UNSPECIFIED}
 
 
 class Source:
@@ -101,60 +105,56 @@ class Selection:
         """The claims of the spans that have more than one."""
         self._labels: dict[tuple[str, ...], Labels] = {}
         self._scan = Scan(source.view, *period)
-        self._counted = 0
 
     def load(self) -> Steps[None]:
         """Reads the spans. Raises Refused if they need too much memory, and CodecError if a row is damaged."""
         yield from self._scan.load_waits()
-        yield from self._load_current()
-        yield from self._load_rows()
+        for rows in chain(self._current_rows(), self._scan.rows(self.scope.prefixes, self.scope.single_names)):
+            count = len(self.holds) + len(self.waits)
+            self._add(rows)
+            self.source.memory.add(SPAN_BYTES * (len(self.holds) + len(self.waits) - count))
+            yield
         yield from discard(self._scan.waited_since)
 
     def discard(self) -> Steps[None]:
         for items in (self.holds, self.waits, self.sets, self.claims, self._labels):
             yield from discard(items)
 
-    def _load_current(self) -> Steps[None]:
-        now_ms, in_progress = self.source.now_ms, pb.EVENT_UNSPECIFIED
+    def _current_rows(self) -> Iterator[list[Row]]:
+        """Yields batches of the holds and waits that are in progress."""
+        now_ms = self.source.now_ms
         for holds in batches(self.source.holds):
-            for hold in holds:
-                if claims := self._claims_of(hold.wants):
-                    texts = hold.owner, hold.key.caller, hold.reason
-                    self._add_hold(claims, texts, hold.token, hold.acquired_ms, now_ms, in_progress)
-            yield from self._pause()
+            yield [
+                (hold.wants, (hold.owner, hold.key.caller, hold.reason), hold.token, hold.acquired_ms, now_ms, None)
+                for hold in holds
+            ]
         for waiters in batches(self.source.waiters):
-            for waiter in waiters:
-                if waiter.since_ms < self.period.until_ms and (claims := self._claims_of(waiter.wants)):
-                    labels = self._shared_labels((waiter.owner, waiter.key.caller, waiter.reason))
-                    self.waits.append(Span(True, claims, labels, 0, waiter.since_ms, now_ms, in_progress))
-            yield from self._pause()
+            yield [
+                (waiter.wants, (waiter.owner, waiter.key.caller, waiter.reason), 0, waiter.since_ms, now_ms, None)
+                for waiter in waiters
+                if waiter.since_ms < self.period.until_ms
+            ]
 
-    def _load_rows(self) -> Steps[None]:
+    def _add(self, rows: list[Row]) -> None:
+        """Adds the span of each row and the wait that preceded a hold, each only if it overlaps the period."""
+        from_ms, until_ms = self.period
+        known_labels, waited_since = self._labels, self._scan.waited_since
         previous: tuple[Want, ...] = ()
         claims: Claims = ()
-        for rows in self._scan.rows(self.scope.prefixes, self.scope.single_names):
-            for wants, texts, token, began_ms, ended_ms, kind in rows:
-                if wants is not previous:
-                    previous, claims = wants, self._claims_of(wants)
-                if claims and token:
-                    self._add_hold(claims, texts, token, began_ms, ended_ms, EVENT_KINDS[kind])
-                elif claims:
-                    labels = self._shared_labels(texts)
-                    self.waits.append(Span(True, claims, labels, 0, began_ms, ended_ms, EVENT_KINDS[kind]))
-            yield from self._pause()
-
-    def _add_hold(
-        self, claims: Claims, texts: tuple[str, ...], token: int, began_ms: int, ended_ms: int, end: pb.EventKind
-    ) -> None:
-        """Adds a hold and the wait that preceded it, each only if it overlaps the period."""
-        from_ms, until_ms = self.period
-        labels = self._labels.get(texts) or self._shared_labels(texts)
-        if began_ms < until_ms:
-            self.holds.append(Span(False, claims, labels, token, began_ms, ended_ms, end))
-        since_ms = self._scan.waited_since.get(token)
-        if since_ms is not None and since_ms < until_ms and began_ms >= from_ms:
-            labels = self._shared_labels(texts[:3])
-            self.waits.append(Span(True, claims, labels, token, since_ms, began_ms, pb.EVENT_GRANTED))
+        for wants, texts, token, began_ms, ended_ms, kind in rows:
+            if wants is not previous:
+                previous, claims = wants, self._claims_of(wants)
+            if not claims:
+                continue
+            labels = known_labels.get(texts) or self._shared_labels(texts)
+            if not token:
+                self.waits.append(Span(True, claims, labels, 0, began_ms, ended_ms, _ENDS[kind]))
+                continue
+            if began_ms < until_ms:
+                self.holds.append(Span(False, claims, labels, token, began_ms, ended_ms, _ENDS[kind]))
+            if token in waited_since and waited_since[token] < until_ms and began_ms >= from_ms:
+                labels = self._shared_labels(texts[:3])
+                self.waits.append(Span(True, claims, labels, token, waited_since[token], began_ms, pb.EVENT_GRANTED))
 
     def _claims_of(self, wants: Iterable[Want]) -> Claims:
         found: list[Claims] = []
@@ -178,10 +178,3 @@ class Selection:
             self.source.memory.add(SHARED_VALUE_BYTES + sum(map(len, texts)))
             labels = self._labels[texts] = Labels(*texts)
         return labels
-
-    def _pause(self) -> Steps[None]:
-        """Counts the memory of the spans that were added since the last pause, and pauses."""
-        count = len(self.holds) + len(self.waits)
-        self.source.memory.add(SPAN_BYTES * (count - self._counted))
-        self._counted = count
-        yield

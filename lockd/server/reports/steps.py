@@ -18,8 +18,8 @@ from lockd.raft.ports import Offload
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 
-STEP_S = 0.002
-"""A step ends at the first pause after this time."""
+STEP_S = 0.004
+"""A step ends at the first pause after this time. Each hand-over between the threads costs about half a millisecond."""
 
 BATCH = 128
 """A computation handles about this many items between two pauses."""
