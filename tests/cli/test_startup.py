@@ -19,6 +19,7 @@ main()
 UNUSED_BY_RUN = (
     "cryptography",
     "difflib",
+    "hashlib",
     "lockd.cli.backup",
     "lockd.cli.workflow_client",
     "lockd.config",

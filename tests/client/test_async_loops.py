@@ -110,6 +110,28 @@ def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
     asyncio.run(main())
 
 
+@pytest.mark.slow
+def test_a_loop_that_is_busy_with_other_clients_does_not_count_as_blocked(
+    client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "BLOCKED_S", stretched(watchdog.BLOCKED_S))
+
+    async def main() -> None:
+        lock = client.lock("a", ttl=stretched(1))
+        await lock.acquire()
+        watch = client._transport._watch
+        assert watch is not None
+
+        def serve_another_client() -> bool:
+            watch.watchdog.note_activity()
+            return not lock.owned
+
+        eventually(serve_another_client, WITHIN_S)  # This is one iteration of the loop, which outlasts the lease.
+        assert client._transport.threads is None
+
+    asyncio.run(main())
+
+
 def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClient) -> None:
     async def use() -> None:
         async with client.lock("a"):

@@ -6,7 +6,7 @@ connection.
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, TypeVar
@@ -54,16 +54,22 @@ class _Stream:
 class LoopConnections:
     """A client's grpc.aio channels and calls. Its methods must be called on `loop`.
 
-    Results are reported to the engine that the context manager `locked_engine` yields.
+    Results are reported to the engine that the context manager `locked_engine` yields. `on_activity` is called
+    whenever the loop reads from a stream or is ready to write to one.
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, locked_engine: AbstractContextManager[Engine], credentials: Credentials
+        self,
+        loop: asyncio.AbstractEventLoop,
+        locked_engine: AbstractContextManager[Engine],
+        credentials: Credentials,
+        on_activity: Callable[[], None],
     ) -> None:
         self.loop = loop
         self.channels = Channels(credentials, _make_channel)
         self._locked_engine = locked_engine
         self._credentials = credentials
+        self._on_activity = on_activity
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -126,6 +132,7 @@ class LoopConnections:
         link = stream.link
         try:
             while not stream.is_closed:
+                self._on_activity()
                 request = None
                 if link.outbox or link.wants_ping:
                     with self._locked_engine as engine:
@@ -148,6 +155,7 @@ class LoopConnections:
         link = stream.link
         try:
             while (response := await stream.call.read()) is not grpc.aio.EOF:
+                self._on_activity()
                 stream.pooled.has_responded = True
                 with self._locked_engine as engine:
                     engine.received(link, response, now())

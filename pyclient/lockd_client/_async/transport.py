@@ -227,9 +227,9 @@ class AioTransport:
         with self._mutex:
             if self.threads is None and self.loop is not loop:
                 if self.loop is None:
-                    self._connections = LoopConnections(loop, self, self._credentials)
+                    self._watch = watch = Watch(self._engine, self._mutex, loop, self.move_to_threads)
+                    self._connections = LoopConnections(loop, self, self._credentials, watch.watchdog.note_activity)
                     FORKS.begin(self._connections, self._endpoints[0])
-                    self._watch = Watch(self._engine, self._mutex, loop, self.move_to_threads)
                     self._shutdown_generator = self._shutdown_hook()
                     with suppress(StopIteration):  # runs the generator up to its yield
                         self._shutdown_generator.__anext__().send(None)
@@ -307,6 +307,8 @@ class AioTransport:
             pass
 
     def _on_timer(self) -> None:
+        if (watch := self._watch) is not None:
+            watch.watchdog.note_activity()
         try:
             self._run_callbacks()
         finally:

@@ -95,6 +95,15 @@ class Watchdog:
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()
         self._changed = threading.Condition()  # The thread never locks an engine while it holds this.
         self._is_running = False
+        self._was_active = False
+
+    def note_activity(self) -> None:
+        """Records that the loop has run a client's I/O or timer.
+
+        A loop with thousands of clients may need seconds for one iteration. That loop is busy rather than blocked, and
+        moving its clients to threads would make matters worse.
+        """
+        self._was_active = True
 
     def add(self, watch: Watch) -> None:
         with self._changed:
@@ -161,27 +170,24 @@ class Watchdog:
     def _check_loop(self) -> None:
         """Waits until the loop responds or no client needs it, and meanwhile tells the clients that it is blocked."""
         self.wakes_at = -math.inf
-        responded, began = threading.Event(), now()
+        self._was_active, began = False, now()
         with suppress(RuntimeError):  # The loop is closed.
-            self._loop.call_soon_threadsafe(responded.set)
-        while not self._responds(responded):
-            self._report_blocked(now() - began, responded)
+            self._loop.call_soon_threadsafe(self.note_activity)
+        while not self._responds():
+            for watch in self._all_watches():
+                if not self._was_active:
+                    watch.report_blocked(now() - began)
             if self._next_due() > now():
                 return
 
-    def _responds(self, responded: threading.Event) -> bool:
+    def _responds(self) -> bool:
         """Waits for BLOCKED_S in several steps, so that a pause of the whole process is not blamed on the loop."""
         for _ in range(LOOKS):
             with self._changed:
                 self._changed.wait_for(lambda: not self._watches, BLOCKED_S / LOOKS)
-            if responded.is_set():
+            if self._was_active:
                 return True
         return False
-
-    def _report_blocked(self, seconds: float, responded: threading.Event) -> None:
-        for watch in self._all_watches():
-            if not responded.is_set():
-                watch.report_blocked(seconds)
 
 
 _WATCHDOGS: weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watchdog] = weakref.WeakValueDictionary()

@@ -1,7 +1,5 @@
 """Builds the calls that manage access tokens, members and quotas."""
 
-import hashlib
-import secrets
 from collections.abc import Iterable
 
 from lockd_client._config.settings import checked_token
@@ -27,6 +25,9 @@ def create_token(
     request: RequestId | None,
 ) -> Call[NewToken]:
     """Returns the call that creates an access token. The secret is generated here, and only its hash is sent."""
+    import hashlib  # These modules load OpenSSL, which programs that only take locks do not need.
+    import secrets
+
     if isinstance(prefixes, str):
         raise InvalidArgument(f"prefixes must be a list, as in prefixes=[{prefixes!r}]")
     if not isinstance(prefixes, Iterable):
