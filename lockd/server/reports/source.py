@@ -4,7 +4,6 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import EventKind
 from lockd.machine.state import State
 from lockd.raft.history import coverage
 from lockd.raft.history.scan import Row, Scan
@@ -29,7 +28,7 @@ _MODES = {
 }
 """For each mode of the state machine, this has the mode of a claim and whether it is for a tree."""
 
-_ENDS: dict[EventKind | None, pb.EventKind] = {**EVENT_KINDS, None: pb.EVENT_UNSPECIFIED}
+_ENDS = EVENT_KINDS | {None: pb.EVENT_UNSPECIFIED}
 
 
 class Source:
