@@ -20,6 +20,8 @@ from tests.dropins.peers import redis_server, zookeeper_server
 from tests.support.cluster import running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 REFUSED_S = 0.4  # the wait of a process that should not get the lock
 LET_IN_S = 30.0  # the longest wait of a process that should get it
 OUTLASTED_S = 5.0  # longer than the leases and sessions of these tests last without renewal
@@ -96,7 +98,6 @@ def backend(server: tuple[str, Any], tmp_path: Path) -> Iterator[Backend]:
     CHOICE.forget()
 
 
-@pytest.mark.slow
 def test_the_processes_of_a_name_are_alone_in_turn(backend: Backend) -> None:
     counter = backend.folder / "counter"
     counter.write_text("0")
@@ -186,7 +187,6 @@ def test_the_readers_of_one_process_leave_one_by_one(backend: Backend, first: Us
         assert first.acquire(name, "write", timeout=LET_IN_S) is True
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["read", "write"])
 def test_a_holder_that_is_killed_lets_others_in(backend: Backend, first: User, kind: str) -> None:
     name = backend.name("killed")
@@ -207,7 +207,6 @@ def test_one_that_is_killed_while_it_waits_keeps_nobody_out(backend: Backend, fi
         assert second.answer() is True
 
 
-@pytest.mark.slow
 def test_one_that_is_interrupted_while_it_waits_keeps_nobody_out(backend: Backend, first: User, second: User) -> None:
     name = backend.name("interrupted")
     with backend.user() as waiting:
@@ -217,7 +216,6 @@ def test_one_that_is_interrupted_while_it_waits_keeps_nobody_out(backend: Backen
         assert second.acquire(name, timeout=LET_IN_S) is True
 
 
-@pytest.mark.slow
 def test_a_holder_that_stood_still_for_too_long_is_told_so(backend: Backend, first: User) -> None:
     """The file backend is an exception, because its locks do not expire."""
     name = backend.name("stood still")
@@ -249,7 +247,6 @@ def test_the_body_of_a_with_has_the_lock_and_an_exception_in_it_gives_it_back(ba
     assert first.acquire(name, timeout=LET_IN_S) is True
 
 
-@pytest.mark.slow
 def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(backend: Backend, first: User) -> None:
     name = backend.name("forked")
     with backend.user() as parent:
@@ -260,7 +257,6 @@ def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(bac
         assert first.acquire(name, timeout=LET_IN_S) is True
 
 
-@pytest.mark.slow
 def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend: Backend) -> None:
     """The child then excludes its parent until it releases the lock or exits."""
     name = backend.name("after the fork")
@@ -270,7 +266,6 @@ def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend
         assert parent.acquire(name, timeout=LET_IN_S) is True
 
 
-@pytest.mark.slow
 def test_a_child_that_ends_takes_nothing_from_its_parent_and_waits_for_nothing(backend: Backend, first: User) -> None:
     name = backend.name("ended child")
     with backend.user() as parent:
@@ -308,7 +303,6 @@ def test_two_objects_of_one_name_exclude_each_other(backend: Backend) -> None:
     other.release()
 
 
-@pytest.mark.slow
 def test_a_lock_stays_held_as_long_as_its_process_lives_even_if_its_object_is_forgotten(
     backend: Backend, first: User
 ) -> None:

@@ -20,6 +20,8 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from tests.support.cluster import ROOT, running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 SERVICES = {"lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking", "grpc.health.v1.Health"}
 DEADLINE_S = 10.0
 

@@ -19,6 +19,8 @@ from tests.integration.raw import CALL_S, OPTIONS, reason_of
 from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 WITHIN_S = 20.0
 UNAUTHENTICATED, DENIED = "UNAUTHENTICATED", "PERMISSION_DENIED"
 
@@ -200,7 +202,6 @@ def test_an_admin_may_do_all_of_it(cluster: Cluster, id: int, admin: LockdClient
         admin.revoke_token(each.id)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "headers",
     [
@@ -256,7 +257,6 @@ def test_a_role_that_is_too_small(cluster: Cluster, id: int, held: int) -> None:
             admin.revoke_token(locker.id)
 
 
-@pytest.mark.slow
 def test_a_revoked_token(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
     """The token is revoked through another node than the one where it is used.
 
@@ -283,7 +283,6 @@ def test_a_revoked_token(cluster: Cluster, id: int, held: int, admin: LockdClien
         assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keeps_its_store", [True, False])
 def test_a_node_that_comes_back_refuses_no_token_that_was_made_meanwhile(
     cluster: Cluster, admin: LockdClient, keeps_its_store: bool

@@ -12,6 +12,8 @@ from tests.cli.command import run
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 WITHIN_S = 60.0
 
 
@@ -50,7 +52,6 @@ def test_a_client_follows_a_restore_and_starts_afresh_with_a_new_cluster(tmp_pat
         assert (client.cluster_id, lock.owned, session.remaining()) == (new, False, 0)
 
 
-@pytest.mark.slow
 def test_a_call_that_is_meant_for_another_cluster_takes_no_lock(tmp_path: Path):
     async def lock_by_name_across_a_replacement(endpoint: str) -> None:
         async with AsyncLockdClient(endpoints=[endpoint], timeout=WITHIN_S) as client:

@@ -26,6 +26,8 @@ from tests.support.certificates import CertificateAuthority, write
 from tests.support.cluster import Cluster, Node, running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 CONFIG = 78
 WITHIN_S = 20.0
 SOCKET_S = 10.0
@@ -129,7 +131,6 @@ def tls(cert: Path, key: Path, ca: Path) -> dict[str, str]:
     return {"ca": str(ca), "cert": str(cert), "key": str(key), "client_certificates": "required"}
 
 
-@pytest.mark.slow
 def test_a_node_without_tls(cluster: Cluster) -> None:
     with intruder(cluster, tls=None, auth=None):
         check_that_it_is_kept_out(cluster, "it does not speak TLS")
@@ -140,7 +141,6 @@ def test_a_node_without_tls(cluster: Cluster) -> None:
         eventually(knows, WITHIN_S)
 
 
-@pytest.mark.slow
 def test_a_node_with_a_certificate_of_another_authority(
     cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
 ) -> None:
@@ -150,14 +150,12 @@ def test_a_node_with_a_certificate_of_another_authority(
         check_that_it_is_kept_out(cluster, "its CA is unknown here")
 
 
-@pytest.mark.slow
 def test_a_node_that_does_not_know_the_secret(cluster: Cluster) -> None:
     other = cluster.secured.write("other.secret", "another secret than the others have")
     with intruder(cluster, peer_secret_file=str(other)):
         check_that_it_is_kept_out(cluster, "no proof of the secret")
 
 
-@pytest.mark.slow
 def test_certificates_with_which_no_node_starts(
     cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
 ) -> None:
@@ -260,7 +258,6 @@ def test_strangers_at_the_peers_port(cluster: Cluster, foreign: CertificateAutho
 # ---- the clients' port
 
 
-@pytest.mark.slow
 def test_strangers_at_the_clients_port(cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path) -> None:
     authority = cluster.secured.authority
     good = cluster.secured.credentials()
@@ -324,7 +321,6 @@ def test_the_pickle_would_open_a_file(tmp_path: Path) -> None:
         assert (tmp_path / "unpickled").exists()
 
 
-@pytest.mark.slow
 def test_pickles_at_the_clients_port(cluster: Cluster, loaded: list[bytes]) -> None:
     certificate = cluster.secured.credentials()["cert"], cluster.secured.credentials()["key"]
     context = with_certificate(cluster, certificate)
@@ -338,7 +334,6 @@ def test_pickles_at_the_clients_port(cluster: Cluster, loaded: list[bytes]) -> N
                     connection.sendall(message)
 
 
-@pytest.mark.slow
 def test_pickles_at_the_peers_port(cluster: Cluster, loaded: list[bytes], tmp_path: Path) -> None:
     """Pickles are not loaded even if the sender has a node's certificate and the peer secret."""
     authority, node = cluster.secured.authority, cluster.nodes[1]
@@ -357,7 +352,6 @@ def test_pickles_at_the_peers_port(cluster: Cluster, loaded: list[bytes], tmp_pa
                 peer.ended()
 
 
-@pytest.mark.slow
 def test_pickles_in_calls(cluster: Cluster, loaded: list[bytes]) -> None:
     credentials = cluster.secured.credentials()
     ca, cert, key = (Path(credentials[name]).read_bytes() for name in ("cacert", "cert", "key"))

@@ -18,6 +18,8 @@ from tests.support.eventually import eventually
 from tests.support.load import Load
 from tests.support.workloads import mixed
 
+pytestmark = pytest.mark.slow
+
 log = logging.getLogger("figures")
 
 PATIENCE_S = 60.0
@@ -68,7 +70,6 @@ def await_waiting(cluster: Cluster, *nodes: int) -> None:
     eventually(all_wait, PATIENCE_S)
 
 
-@pytest.mark.slow
 def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5) as cluster:
         nodes, endpoints = cluster.nodes, cluster.endpoints()

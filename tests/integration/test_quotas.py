@@ -7,6 +7,8 @@ import pytest
 from lockd_client import LimitReached, LockdClient
 from tests.support.cluster import running
 
+pytestmark = pytest.mark.slow
+
 PATIENCE_S = 60.0
 
 

@@ -23,6 +23,8 @@ from tests.support.eventually import eventually
 from tests.workflows.event import worker
 from tests.workflows.event.hives import Hive, write_lookups
 
+pytestmark = pytest.mark.slow
+
 SOON_S = 30.0
 EVENT = {"type": "assembled", "genome": "homo_sapiens"}
 DNA = "event:dump_dna:homo_sapiens"
@@ -165,7 +167,6 @@ def test_a_pipeline_on_either_database(either_hive, jobs, lockd_client, serve, t
         assert "cannot open part 3: No space left on device" in is_now(events, bad, State.FAILED).message
 
 
-@pytest.mark.slow
 def test_two_runs_for_a_genome_never_overlap(events, hive, serve, done):
     for _ in "12":
         serve(events)
@@ -183,7 +184,6 @@ def test_two_runs_for_a_genome_never_overlap(events, hive, serve, done):
     assert sorted(runs) == sorted(int(job.id) for job in roots)
 
 
-@pytest.mark.slow
 def test_a_job_whose_service_died_is_waited_for(events, hive, serve, jobs, lockd_client, monkeypatch):
     """eHive keeps running when the service dies, but the service's locks expire after a few seconds."""
     first_service = serve(events)
@@ -237,7 +237,6 @@ def test_a_command_that_fails_is_a_failed_job(events, serve):
     assert done.output["exit_status"] == 3
 
 
-@pytest.mark.slow
 def test_as_many_commands_run_at_a_time_as_may(events, serve, tmp_path):
     events.settings = replace(events.settings, commands_at_once=2)
     serve(events)
