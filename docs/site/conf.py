@@ -63,7 +63,7 @@ TREE = "\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
 
 
 def navigation(page: str, text: str) -> str:
-    """What a page of contents adds to the navigation, as directives that are not shown."""
+    """Returns the hidden directives that add the links of a contents page to the navigation."""
     added = ""
     for part in re.split(r"^#+ ", text, flags=re.MULTILINE)[1:]:
         pages = [normpath(join("/", page, "..", to)) for to in ROW.findall(part)]

@@ -293,7 +293,7 @@ class LockState(LeaseOwner):
 
     @property
     def items(self) -> Items:
-        """What is held, or will be acquired. During a conversion, it is what both outcomes have in common."""
+        """The locks that are held or will be acquired. During a conversion, only those that both outcomes share."""
         replacement = self.replacement  # It is read first, because it is cleared last.
         items = self.wants.items if self._items is None else self._items
         return items if replacement is None or replacement.target is None else common_items(items, replacement.target)

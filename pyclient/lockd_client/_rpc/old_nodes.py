@@ -16,7 +16,7 @@ _UNKNOWN_TO_NODE = re.compile(
 
 
 def raise_if_unsupported(error: LockdError) -> None:
-    """Raises Unsupported if that is what `error` means."""
+    """Raises Unsupported if `error` shows that a node is too old for the call."""
     is_unknown_call = isinstance(error, CallFailed) and error.reason in ("OLDER_NODES", "UNIMPLEMENTED")
     if is_unknown_call or (isinstance(error, InvalidArgument) and _UNKNOWN_TO_NODE.search(error.last_error)):
         reason = error.reason if is_unknown_call else ""
