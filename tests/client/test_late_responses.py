@@ -44,7 +44,8 @@ def test_the_blocking_client(nodes: list[FakeNode]) -> None:
         LockdClient(endpoints=[node.endpoint for node in nodes]) as client,
         client.lock("a", ttl=stretched(TTL_S)) as lock,
     ):
-        assert (lease := lock._holding.lease)
+        lease = lock._holding.lease
+        assert lease is not None
         first_deadline = lease.deadline
         answer_late(*nodes)
         eventually(lambda: lease.deadline > first_deadline, WITHIN_S)
@@ -56,7 +57,8 @@ def test_the_asyncio_client(nodes: list[FakeNode]) -> None:
     async def main() -> None:
         client = AsyncLockdClient(endpoints=[node.endpoint for node in nodes])
         async with client, client.lock("a", ttl=stretched(TTL_S)) as lock:
-            assert (lease := lock._holding.lease)
+            lease = lock._holding.lease
+            assert lease is not None
             first_deadline = lease.deadline
             await asyncio.to_thread(answer_late, *nodes)
             await asyncio.to_thread(eventually, lambda: lease.deadline > first_deadline, WITHIN_S)
