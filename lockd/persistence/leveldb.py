@@ -33,9 +33,10 @@ import fcntl
 import os
 import struct
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Protocol
 
@@ -75,7 +76,7 @@ _ACK_RECORD = struct.Struct(">QI")
 _SUMMARY = struct.Struct(">IQ")
 _CHECKSUM = struct.Struct(">I")
 
-_RECORDS_PER_READ = 64
+_RECORDS_PER_READ = 128
 
 Offload = Callable[[Callable[[], object]], Awaitable[object]]
 """A function that runs a blocking function in a thread, and returns an awaitable for its result."""
@@ -283,17 +284,17 @@ class _Reader:
             with translate_errors(self._path):
                 cursor = opened.raw_iterator(verify_checksums=True)
                 cursor.seek(max(prefix, start) or FIRST_KEY)
-        return self._iterate(cursor, prefix)
+        return chain.from_iterable(self._batches(cursor, prefix))
 
-    def _iterate(self, cursor: _Cursor, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        while True:
+    def _batches(self, cursor: _Cursor, prefix: bytes) -> Iterator[Iterable[tuple[bytes, bytes]]]:
+        """Yields the records in growing batches, because many callers want only the first record."""
+        for count in chain((1, 8), repeat(_RECORDS_PER_READ)):
             with self.lock:
                 self.refuse_if_closed()
                 with translate_errors(self._path):
-                    records = _read(cursor, prefix)
-            for key, value in records:
-                yield key, verify_checksum(self._path, key, value)
-            if len(records) < _RECORDS_PER_READ:
+                    records = _read(cursor, prefix, count)
+            yield _verified(self._path, records)
+            if len(records) < count:
                 return
 
     def refuse_if_closed(self) -> None:
@@ -350,21 +351,30 @@ def verify_checksum(path: Path, key: bytes, stored: bytes) -> bytes:
     return value
 
 
+def _verified(path: Path, records: list[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
+    """Returns the records without their checksums. Iterating over them raises StoreCorrupt at the first damaged one."""
+    pack, crc, end = _CHECKSUM.pack, google_crc32c.value, -_CHECKSUM.size
+    intact = [(key, value) for key, stored in records if stored.endswith(pack(crc(key + (value := stored[:end]))))]
+    if len(intact) == len(records):
+        return intact
+    return ((key, verify_checksum(path, key, stored)) for key, stored in records)
+
+
 def all_records(db: Source) -> Iterator[tuple[bytes, bytes]]:
     cursor = db.raw_iterator(verify_checksums=True, fill_cache=False)
     cursor.seek_to_first()
-    while records := _read(cursor, b""):
+    while records := _read(cursor, b"", _RECORDS_PER_READ):
         yield from records
 
 
-def _read(cursor: _Cursor, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    """Returns the next few records that have the prefix.
+def _read(cursor: _Cursor, prefix: bytes, count: int) -> list[tuple[bytes, bytes]]:
+    """Returns up to `count` more records that have the prefix.
 
     This uses the raw iterator, which checks LevelDB's status. plyvel's ordinary iterator mistakes an unreadable block
     for the end of the data.
     """
     records: list[tuple[bytes, bytes]] = []
-    for _ in range(_RECORDS_PER_READ):
+    for _ in range(count):
         if not cursor.valid() or not (record := cursor.item())[0].startswith(prefix):
             break
         records.append(record)
