@@ -2,7 +2,10 @@
 
 import asyncio
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache
+from json.encoder import encode_basestring_ascii
+from operator import attrgetter, call
 from typing import Any
 
 from google.protobuf import json_format, message_factory
@@ -13,7 +16,14 @@ from lockd.access.errors import Reason, Refused
 
 _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 
-STEP_BYTES = 1024
+_SCALAR_ENCODERS: dict[int, Callable[[Any], str]] = {
+    FieldDescriptor.TYPE_BOOL: ("false", "true").__getitem__,
+    FieldDescriptor.TYPE_STRING: encode_basestring_ascii,
+    FieldDescriptor.TYPE_UINT32: str,
+    FieldDescriptor.TYPE_UINT64: '"%d"'.__mod__,
+}
+
+STEP_BYTES = 2048
 """About this much of a large message is converted to JSON in one iteration of the event loop."""
 
 
@@ -33,9 +43,10 @@ async def to_json_in_steps(message: Message) -> str:
     for field, elements in message.ListFields():
         if field.is_repeated and field.message_type is not None:
             parts, size = [], 0
+            flat = _flat_encoder(field.message_type)
             for element in elements:
                 size += element.ByteSize()
-                parts.append(await to_json_in_steps(element))
+                parts.append(flat(element) if flat else await to_json_in_steps(element))
                 if size >= STEP_BYTES:
                     size = 0
                     await asyncio.sleep(0)
@@ -44,6 +55,30 @@ async def to_json_in_steps(message: Message) -> str:
     others = json_format.MessageToDict(message, always_print_fields_with_no_presence=True)
     members = {name: json.dumps(value) for name, value in others.items()} | lists
     return "{" + ", ".join(f'"{name}": {text}' for name, text in members.items()) + "}"
+
+
+@cache
+def _flat_encoder(kind: Descriptor) -> Callable[[Message], str] | None:
+    """Returns a faster to_json() for a type that has only simple fields, or None for any other type.
+
+    A timeline has thousands of such messages, and json_format examines the type of every field again for each one.
+    """
+    encoders = [encode for field in kind.fields if (encode := _scalar_encoder(field))]
+    if len(encoders) < max(2, len(kind.fields)):  # attrgetter() returns a tuple only for several names.
+        return None
+    values_of = attrgetter(*[field.name for field in kind.fields])
+    template = "{" + ", ".join(f'"{field.json_name}": %s' for field in kind.fields) + "}"
+    return lambda message: template % tuple(map(call, encoders, values_of(message)))
+
+
+def _scalar_encoder(field: Any) -> Callable[[Any], str] | None:
+    """Returns a function that converts the field's value to JSON, or None if the field is not of a simple kind."""
+    if field.is_repeated or field.has_presence:
+        return None
+    if field.enum_type is not None:
+        names = {value.number: f'"{value.name}"' for value in field.enum_type.values}
+        return lambda number: names.get(number) or str(number)
+    return _SCALAR_ENCODERS.get(field.type)
 
 
 def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Message:
