@@ -893,6 +893,34 @@ class Past(_message.Message):
     asked: Asked
     def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
+class PastColumns(_message.Message):
+    __slots__ = ("token", "wants", "owner", "identity", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "at")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WANTS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_MS_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    AT_FIELD_NUMBER: _ClassVar[int]
+    token: _containers.RepeatedScalarFieldContainer[int]
+    wants: _containers.RepeatedScalarFieldContainer[bytes]
+    owner: _containers.RepeatedScalarFieldContainer[str]
+    identity: _containers.RepeatedScalarFieldContainer[str]
+    reason: _containers.RepeatedScalarFieldContainer[str]
+    since_ms: _containers.RepeatedScalarFieldContainer[int]
+    ended_ms: _containers.RepeatedScalarFieldContainer[int]
+    end: _containers.RepeatedScalarFieldContainer[int]
+    why: _containers.RepeatedScalarFieldContainer[str]
+    by: _containers.RepeatedScalarFieldContainer[str]
+    by_identity: _containers.RepeatedScalarFieldContainer[str]
+    at: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, token: _Optional[_Iterable[int]] = ..., wants: _Optional[_Iterable[bytes]] = ..., owner: _Optional[_Iterable[str]] = ..., identity: _Optional[_Iterable[str]] = ..., reason: _Optional[_Iterable[str]] = ..., since_ms: _Optional[_Iterable[int]] = ..., ended_ms: _Optional[_Iterable[int]] = ..., end: _Optional[_Iterable[int]] = ..., why: _Optional[_Iterable[str]] = ..., by: _Optional[_Iterable[str]] = ..., by_identity: _Optional[_Iterable[str]] = ..., at: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class Member(_message.Message):
     __slots__ = ("disk", "node", "part")
     DISK_FIELD_NUMBER: _ClassVar[int]

@@ -40,7 +40,7 @@ _TIMEOUT_MS = 2 * MINUTE_MS
 
 
 class Request(NamedTuple):
-    """One request for an exclusive lock. Times are in milliseconds since the start of the night."""
+    """One request for a lock. Times are in milliseconds since the start of the night."""
 
     name: str
     owner: str
@@ -50,6 +50,7 @@ class Request(NamedTuple):
     """The time of the grant, or None if the request timed out."""
     ended_ms: int
     end: pb.End
+    is_shared: bool = False
 
 
 class Night:
@@ -105,6 +106,20 @@ class Night:
             end = pb.BROKEN if luck < 0.001 else pb.EXPIRED if luck < 0.004 else pb.RELEASED
             yield Request(name, owner, reason, asked_ms, granted_ms, free_ms, end)
 
+    def number_owners(self) -> None:
+        """Gives each routine request an owner label of its own, as when every job is a new process."""
+        self.requests = [
+            request if request.name == CULPRIT_LOCK else request._replace(owner=f"{request.owner}-{index}")
+            for index, request in enumerate(self.requests)
+        ]
+
+    def share(self, fraction: float) -> None:
+        """Makes this fraction of the routine requests shared. They still take turns, as exclusive ones do."""
+        self.requests = [
+            request._replace(is_shared=request.name != CULPRIT_LOCK and self._random.random() < fraction)
+            for request in self.requests
+        ]
+
     def records(self, *, may_thin: bool = False) -> dict[bytes, bytes]:
         """Returns the contents of a new node's store. The node keeps the whole night unless `may_thin` is true."""
         records = {stored.number_key(stored.WALL, 0): stored.encode_number(self.from_unix_ms)}
@@ -112,11 +127,13 @@ class Night:
         tokens = {id(request): token for token, request in enumerate(granted, 1)}
         revision = 0
         for request in sorted(self.requests, key=attrgetter("ended_ms")):
-            name, owner, reason, asked_ms, granted_ms, ended_ms, end = request
+            name, owner, reason, asked_ms, granted_ms, ended_ms, end, is_shared = request
             token = tokens.get(id(request), 0)
             row = pb.Past(
                 token=token, owner=owner, reason=reason, since_ms=granted_ms or asked_ms, ended_ms=ended_ms, end=end
             )
+            if is_shared:
+                row.wants.add(name=name, mode=pb.SHARED)
             if end == pb.LEFT:
                 row.why = "timed out"
             elif end == pb.BROKEN:

@@ -1,42 +1,45 @@
 """Reads all rows of a period in bulk, for reports. Unlike query.py, it decodes only what reports need."""
 
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Generator, Iterator
+from functools import cache
+from itertools import compress, islice
+from operator import and_
+from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import EventKind
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
+from lockd.raft.history.columns import Columns
 from lockd.raft.history.pruning import KEPT_MS
-from lockd.raft.history.records import (
-    ROWS,
-    STORED_ENDS,
-    STORED_MODES,
-    WAITS,
-    Cursor,
-    cursor_of_end,
-    decode_number,
-    number_of,
-)
+from lockd.raft.history.records import ROWS, STORED_MODES, WAITS, Cursor, cursor_of_end, decode_number, number_of
 from lockd.raft.history.view import HistoryView
 
-RECORDS_PER_BATCH = 128
+RECORDS_PER_BATCH = 256
 
 SKIP_ROWS = 64
 """After this many consecutive rows that are too old, seeking to the next lock is cheaper than reading on."""
 
-Row = tuple[tuple[Want, ...], tuple[str, ...], int, int, int, EventKind | None]
-"""A row has its wants, its texts, its fencing token (0 for a wait), the times at which it began and ended, and how.
+Texts = tuple[str, str, str, str, str]
+"""The owner, the identity and the reason of a hold or wait, why it ended, and who broke it."""
 
-The last is None for a hold or wait that is in progress. The texts are the owner, the identity and the reason. If the
-end has an explanation, they go on with that and with who broke the hold. A plain tuple is used because a NamedTuple
-takes several times as long to create.
-"""
+Locks = str | tuple[tuple[str, pb.Mode], ...]
+"""The name and mode of each lock of a request. In the usual case of one exclusive lock, it is only the name."""
 
-_ENDS = {number: kind for kind, number in STORED_ENDS.items()}
-_MODES = {number: mode for mode, number in STORED_MODES.items()}
+
+class Rows(NamedTuple):
+    """Describes some holds and waits by one list for each field. All lists have the same length."""
+
+    locks: list[Locks]
+    """The locks of each request. A set that was already found under another name has none, and must be ignored."""
+    texts: list[Texts]
+    tokens: list[int]
+    """The fencing token of each hold, or 0 for a wait."""
+    began_ms: list[int]
+    ended_ms: list[int]
+    ends: list[pb.End | None]
+    """How each one ended, or None if it is in progress."""
 
 
 class Scan:
@@ -45,6 +48,7 @@ class Scan:
     def __init__(self, view: HistoryView, from_ms: int, until_ms: int) -> None:
         self._view, self._until_ms = view, until_ms
         self._oldest_ms = max(from_ms, view.head.clock_ms - KEPT_MS)
+        self._oldest_number = cursor_of_end("", view.head.first).key[-8:]
         self._sets_seen: set[int] = set()
         self.waited_since: dict[int, int] = {}
         """The start of the wait for each fencing token that was granted after one. load_waits() fills it."""
@@ -56,66 +60,93 @@ class Scan:
             self.waited_since.update({number_of(key): decode_number(data) for key, data in batch})
             yield
 
-    def rows(self, prefixes: tuple[str, ...], names: list[str]) -> Iterator[list[Row]]:
-        """Yields the rows of the locks with these prefixes or names in batches, which may be empty.
+    def rows(self, prefixes: tuple[str, ...], names: list[str]) -> Iterator[Rows | None]:
+        """Yields the rows of the locks with these prefixes or names in batches, and None where the caller may pause.
 
-        A set of locks is yielded once. Raises CodecError if a row is damaged.
+        Raises CodecError if a row is damaged.
         """
         for text in (*prefixes, *(f"{name}\0" for name in names)):
             yield from self._rows(ROWS + text.encode(), prefixes)
-            yield []
+            yield None
 
-    def _rows(self, start: bytes, prefixes: tuple[str, ...]) -> Iterator[list[Row]]:
+    def _rows(self, start: bytes, prefixes: tuple[str, ...]) -> Iterator[Rows | None]:
         """Yields the rows whose keys begin with `start`. They are sorted by lock, and then newest first."""
-        oldest_number = cursor_of_end("", self._view.head.first).key[-8:]
         records = self._view.scan(start)
-        lock, too_old = b"", 0
-        alone: tuple[Want, ...] = ()
-        while batch := list(islice(records, RECORDS_PER_BATCH)):
-            rows: list[Row] = []
-            row = pb.Past()  # Parsing into the same message halves the cost. Its memory grows until it is dropped.
-            for key, data in batch:
-                if key[:-9] != lock:
-                    lock, too_old = key[:-9], 0
-                    alone = (Want(lock[len(ROWS) :].decode(), Mode.EXCLUSIVE),)
-                if too_old or key[-8:] > oldest_number:
-                    too_old += 1
-                    continue
-                _decode(row, key, data)
-                ended_ms = row.ended_ms
-                if not ended_ms and row.at:
-                    if row.at.startswith(prefixes) or number_of(key) in self._sets_seen:
-                        continue
-                    _decode(row, key, self._view.get(cursor_of_end(row.at, Cursor.of_key(key).revision).key) or b"")
-                    ended_ms = row.ended_ms
-                if ended_ms < self._oldest_ms:
-                    too_old = 1
-                    continue
-                began_ms, token = row.since_ms, row.token
-                if began_ms >= self._until_ms and self.waited_since.get(token, began_ms) >= self._until_ms:
-                    continue
-                wants = self._wants(key, row) if row.wants else alone
-                texts: tuple[str, ...] = row.owner, row.identity, row.reason
-                end, why = row.end, row.why
-                if why or end == pb.BROKEN:
-                    texts += (why, row.by or row.by_identity)
-                if wants:
-                    rows.append((wants, texts, token, began_ms, ended_ms, _ENDS[end]))
-            if too_old >= SKIP_ROWS:
-                records = self._view.scan(start, lock + b"\1")
-            yield rows
+        while batch := dict(islice(records, RECORDS_PER_BATCH)):
+            columns = Columns(batch)
+            if columns.has("at"):
+                columns = Columns((yield from self._follow_pointers(columns, prefixes)))
+            keys, oldest_ms, oldest_number = columns.keys, self._oldest_ms, self._oldest_number
+            wanted = [
+                ended_ms >= oldest_ms and key[-8:] <= oldest_number
+                for key, ended_ms in zip(keys, columns["ended_ms"], strict=True)
+            ]
+            if len(keys) >= SKIP_ROWS and not wanted[-SKIP_ROWS] and keys[-SKIP_ROWS][:-9] == keys[-1][:-9]:
+                records = self._view.scan(start, keys[-1][:-9] + b"\1")
+            if max(columns["since_ms"], default=0) >= self._until_ms:
+                wanted = list(map(and_, wanted, self._requested_in_time(columns)))
+            if not all(wanted):
+                columns = Columns(dict(compress(columns.records.items(), wanted)))
+            times = columns["since_ms"], columns["ended_ms"]
+            yield Rows(self._locks(columns), _texts(columns), columns["token"], *times, columns["end"])
 
-    def _wants(self, key: bytes, row: pb.Past) -> tuple[Want, ...]:
-        """Returns the wants of a row, or none if it is a set that was already found under another name."""
-        if len(row.wants) > 1:
-            if number_of(key) in self._sets_seen:
-                return ()
-            self._sets_seen.add(number_of(key))
-        return tuple([Want(want.name, _MODES[want.mode]) for want in row.wants])
+    def _follow_pointers(
+        self, columns: Columns, prefixes: tuple[str, ...]
+    ) -> Generator[None, None, dict[bytes, bytes]]:
+        """Returns the records with each pointer replaced by its row, or left out if that row is not needed here."""
+        records, outdated_lock = {}, b""
+        for (key, data), name in zip(columns.records.items(), columns["at"], strict=True):
+            if not name:
+                records[key] = data
+            elif not (name.startswith(prefixes) or number_of(key) in self._sets_seen or key[:-9] == outdated_lock):
+                row = self._view.get(cursor_of_end(name, Cursor.of_key(key).revision).key)
+                if row and Columns({key: row})["ended_ms"][0] >= self._oldest_ms:
+                    records[key] = row
+                else:
+                    outdated_lock = key[:-9]  # Its remaining rows are older still.
+                yield
+        return records
+
+    def _requested_in_time(self, columns: Columns) -> list[bool]:
+        """Returns for each row whether it, or the wait that preceded it, began before the end of the period."""
+        until_ms, waited_since = self._until_ms, self.waited_since
+        return [
+            began_ms < until_ms or waited_since.get(token, began_ms) < until_ms
+            for token, began_ms in zip(columns["token"], columns["since_ms"], strict=True)
+        ]
+
+    def _locks(self, columns: Columns) -> list[Locks]:
+        """Returns the locks of each row. A row for one exclusive lock stores no wants, because its key has the name."""
+        keys, start = columns.keys, len(ROWS)
+        locks: list[Locks] = [key[start:-9].decode() for key in keys]
+        if columns.has("wants"):
+            decoded = cache(_decode_wants)
+            for index, stored in enumerate(columns.wants()):
+                if len(stored) > 1:
+                    number = number_of(keys[index])
+                    locks[index] = () if number in self._sets_seen else decoded(stored)
+                    self._sets_seen.add(number)
+                elif stored:
+                    locks[index] = decoded(stored)
+        return locks
 
 
-def _decode(row: pb.Past, key: bytes, data: bytes) -> None:
+def locks_of(wants: tuple[Want, ...]) -> Locks:
+    """Converts the wants of a current hold or waiter to the form that they have in Rows."""
+    if len(wants) == 1 and wants[0].mode is Mode.EXCLUSIVE:
+        return wants[0].name
+    return tuple([(name, STORED_MODES[mode]) for name, mode in wants])
+
+
+def _texts(columns: Columns) -> list[Texts]:
+    by = columns["by"]
+    if columns.has("by_identity"):
+        by = [label or identity for label, identity in zip(by, columns["by_identity"], strict=True)]
+    return list(zip(columns["owner"], columns["identity"], columns["reason"], columns["why"], by, strict=True))
+
+
+def _decode_wants(stored: tuple[bytes, ...]) -> Locks:
     try:
-        row.ParseFromString(data)
+        return tuple([(want.name, want.mode) for want in map(pb.Want.FromString, stored)])
     except DecodeError as error:
-        raise CodecError(f"a row of the history of {Cursor.of_key(key).name!r}: {error}") from error
+        raise CodecError(f"a row of the history has a damaged lock name: {error}") from error

@@ -15,9 +15,10 @@ its waiters, so it needs no replay.
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict, defaultdict
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import accumulate
+from itertools import accumulate, groupby
+from operator import attrgetter
 
 from msgspec import Struct
 
@@ -143,6 +144,14 @@ class _Moments(Struct, gc=False):
         return count * now_ms - self.sums[count]
 
 
+def _blame_holders(holds: Iterable[Span], arrived: _Moments, left: _Moments) -> None:
+    """Attributes to each hold of a plain lock the time that was waited for the lock during that hold."""
+    starts, ends = arrived.times, left.times
+    for hold in [each for each in holds if bisect_left(starts, each.ended_ms) > bisect_right(ends, each.began_ms)]:
+        waited_before = arrived.elapsed(hold.began_ms) - left.elapsed(hold.began_ms)
+        hold.caused = SCALE * (arrived.elapsed(hold.ended_ms) - left.elapsed(hold.ended_ms) - waited_before)
+
+
 class Blame:
     """Sets `caused` in the holds of a selection, and divides the waits of sets among their locks."""
 
@@ -165,7 +174,7 @@ class Blame:
         self._slice_ms = (selection.period.until_ms - selection.period.from_ms) // SLICES + 1
 
     def run(self) -> Steps[None]:
-        for claims in batches(self._selection.claims):
+        for claims in batches(self._selection.special_claims):
             self._trees.update(claim.name for claim in claims if claim.tree)
             yield
         self._tree_lengths = sorted(set(map(len, self._trees)))
@@ -197,18 +206,15 @@ class Blame:
     def _plain_locks(self) -> Steps[dict[Claims, list[Span]]]:
         """Returns the waits for each lock that is not part of any set, tree lock, semaphore or shared request."""
         mixed: set[str] = set()
-        for claims in batches(self._selection.claims):
-            mixed.update([name for name, mode, _ in claims if mode != pb.EXCLUSIVE or self._trees_above(name)])
-            yield
-        for claims_of_sets in batches(self._selection.sets, BATCH // 4):
-            mixed.update([claim.name for claims in claims_of_sets for claim in claims])
+        for claims in batches(self._selection.special_claims):
+            mixed.update([claim.name for claim in claims])
             yield
         plain: dict[Claims, list[Span]] = {}
         for waits in batches(self._selection.waits):
             for wait in waits:
                 if wait.claims in plain:
                     plain[wait.claims].append(wait)
-                elif wait.claims[0].name not in mixed:
+                elif (name := wait.claims[0].name) not in mixed and not (self._trees and self._trees_above(name)):
                     self._selection.source.memory.add(PLAIN_LOCK_BYTES)
                     plain[wait.claims] = [wait]
             yield
@@ -232,15 +238,11 @@ class Blame:
             other_waits += [wait for wait in batch if wait.claims not in plain]
             yield
         for batch in batches(self._selection.holds):
-            for hold in batch:
-                found = moments.get(hold.claims)
-                if found is None:
-                    other_holds.append(hold)
-                    continue
-                (arrived, left), began_ms, ended_ms = found, hold.began_ms, hold.ended_ms
-                if bisect_left(arrived.times, ended_ms) > bisect_right(left.times, began_ms):  # A wait overlaps it.
-                    waited_before = arrived.elapsed(began_ms) - left.elapsed(began_ms)
-                    hold.caused = SCALE * (arrived.elapsed(ended_ms) - left.elapsed(ended_ms) - waited_before)
+            for claims, holds in groupby(batch, attrgetter("claims")):
+                if claims in moments:
+                    _blame_holders(holds, *moments[claims])
+                else:
+                    other_holds += holds
             yield
         yield from discard(moments)
         return other_waits, other_holds
@@ -300,20 +302,20 @@ class Blame:
             for key in self._contending(claim):
                 if key not in self._pools:
                     self._pools[key] = _Pool({}, OrderedDict(), {})
-                is_semaphore = claim.mode == key[1] == pb.SLOTS
+                is_semaphore = claim.mode == pb.SLOTS == (key.mode if isinstance(key, Claim) else key[1])
                 (queue.semaphores if is_semaphore else queue.conflicts).append((claim, self._pools[key]))
         queue.contends = [pool for _, pool in queue.conflicts + queue.semaphores]
         return queue
 
     def _contending(self, claim: Claim) -> Iterator[_PoolKey]:
         """Yields the keys of the pools whose holds can make a request with this claim wait."""
-        known, trees = self._selection.claims, self._trees_above(claim.name)
+        known, trees = self._selection.special_claims, self._trees_above(claim.name)
         for mode in _MODES:
             if mode == claim.mode == pb.SHARED:
                 continue
             if claim.tree:
                 yield claim.name, mode
-            elif (same_name := Claim(claim.name, mode)) in known:
+            elif (same_name := Claim(claim.name, mode)) in known or mode == pb.EXCLUSIVE:
                 yield same_name
             for prefix in trees:
                 is_beneath = claim.tree and prefix == claim.name

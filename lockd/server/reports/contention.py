@@ -63,16 +63,16 @@ def _sum_waits(selection: Selection, blame: Blame, totals: pb.ReportTotals) -> S
     locks: _Locks = {}
     timeouts: list[Span] = []
     for waits in batches(selection.waits):
-        for wait in waits:
-            time_ms = period.time_of(wait)
+        for wait, time_ms in zip(waits, period.times_of(waits), strict=True):
             waited_ms += time_ms
             timed_out = wait.timed_out and wait.ended_ms < period.until_ms
             if timed_out:
                 timeouts.append(wait)
-            for name, _, tree in wait.claims:
-                lock = locks.get((name, tree))
+            for claim in wait.claims:
+                key = claim.name, claim.tree
+                lock = locks.get(key)
                 if lock is None:
-                    lock = locks[name, tree] = Contention(name, tree)
+                    lock = locks[key] = Contention(*key)
                 lock.waits += 1
                 lock.timeouts += timed_out
                 lock.longest_wait_ms = max(lock.longest_wait_ms, time_ms)
@@ -100,8 +100,8 @@ def _sum_holds(
     owners: dict[str, _Owner] = {}
     failed: dict[pb.EventKind, list[Span]] = {pb.EVENT_EXPIRED: [], pb.EVENT_BROKEN: []}
     for holds in batches(selection.holds):
+        held_ms += sum(period.times_of(holds))
         for hold in holds:
-            held_ms += period.time_of(hold)
             if hold.end in failed and hold.ended_ms < period.until_ms:
                 failed[hold.end].append(hold)
             if hold.caused:
@@ -121,5 +121,6 @@ def _sum_holds(
 
 def _message(selection: Selection, span: Span, locks: _Locks) -> pb.Span:
     """Converts a span to its message. A set is represented by the lock that was waited for longest."""
-    waited = [locks[name, tree].waited_ms if (name, tree) in locks else 0 for name, _, tree in span.claims]
+    keys = [(claim.name, claim.tree) for claim in span.claims]
+    waited = [locks[key].waited_ms if key in locks else 0 for key in keys]
     return selection.source.message(span, span.claims[waited.index(max(waited))])

@@ -1,12 +1,15 @@
 """Reads the spans of a period from a node's history and from its current holds and waiters."""
 
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from collections.abc import Iterator, Sequence
+from itertools import chain, compress, islice
+from operator import not_
 
-from lockd.machine.commands import Mode, Want
 from lockd.machine.state import State
+from lockd.machine.tables import Hold, Waiter
+from lockd.proto import log_pb2 as stored_pb
 from lockd.raft.history import coverage
-from lockd.raft.history.scan import Row, Scan
+from lockd.raft.history.records import STORED_ENDS
+from lockd.raft.history.scan import Locks, Rows, Scan, Texts, locks_of
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
 from lockd.server.reports.steps import Memory, Steps, batches, discard
@@ -16,19 +19,28 @@ from lockd_client.proto import lockd_pb2 as pb
 SPAN_BYTES = 300
 """The estimated memory for one span, including what a computation adds to it."""
 
-SHARED_VALUE_BYTES = 500
-"""The estimated memory for one distinct Claim or Labels, apart from its text."""
+CLAIM_BYTES = 150
+"""The estimated memory for the claim of a single exclusive lock, apart from its name."""
+
+SPECIAL_CLAIM_BYTES = 400
+"""The estimated memory for any other distinct claim, apart from its name."""
+
+LABELS_BYTES = 200
+"""The estimated memory for one instance of Labels, apart from its text."""
+
+LABELS_REMEMBERED = 10_000
+"""A selection looks for equal labels among this many. If every job has its own, a larger table would only cost time."""
 
 _MODES = {
-    Mode.EXCLUSIVE: (pb.EXCLUSIVE, False),
-    Mode.SHARED: (pb.SHARED, False),
-    Mode.SLOTS: (pb.SLOTS, False),
-    Mode.EXCLUSIVE_TREE: (pb.EXCLUSIVE, True),
-    Mode.SHARED_TREE: (pb.SHARED, True),
+    stored_pb.EXCLUSIVE: (pb.EXCLUSIVE, False),
+    stored_pb.SHARED: (pb.SHARED, False),
+    stored_pb.SLOTS: (pb.SLOTS, False),
+    stored_pb.EXCLUSIVE_TREE: (pb.EXCLUSIVE, True),
+    stored_pb.SHARED_TREE: (pb.SHARED, True),
 }
-"""For each mode of the state machine, this has the mode of a claim and whether it is for a tree."""
+"""For each stored mode, this has the mode of a claim and whether it is for a tree."""
 
-_ENDS = EVENT_KINDS | {None: pb.EVENT_UNSPECIFIED}
+_ENDS = {stored: EVENT_KINDS[kind] for kind, stored in STORED_ENDS.items()} | {None: pb.EVENT_UNSPECIFIED}
 
 
 class Source:
@@ -98,82 +110,89 @@ class Selection:
         self.source, self.scope, self.period = source, scope, period
         self.holds: list[Span] = []
         self.waits: list[Span] = []
-        self.claims: dict[Claim, Claims] = {}
-        """Every claim of those spans, each with the tuple that all spans with only this claim share."""
-        self.sets: list[Claims] = []
-        """The claims of the spans that have more than one."""
-        self._labels: dict[tuple[str, ...], Labels] = {}
+        self.special_claims: dict[Claim, Claim] = {}
+        """The claims of all requests but those for a single exclusive lock, each mapped to its shared instance."""
+        self._labels: dict[Texts, Labels] = {}
         self._scan = Scan(source.view, *period)
 
     def load(self) -> Steps[None]:
         """Reads the spans. Raises Refused if they need too much memory, and CodecError if a row is damaged."""
         yield from self._scan.load_waits()
         for rows in chain(self._current_rows(), self._scan.rows(self.scope.prefixes, self.scope.single_names)):
-            count = len(self.holds) + len(self.waits)
-            self._add(rows)
-            self.source.memory.add(SPAN_BYTES * (len(self.holds) + len(self.waits) - count))
+            if rows is not None:
+                count = len(self.holds) + len(self.waits)
+                self._add(rows)
+                self.source.memory.add(SPAN_BYTES * (len(self.holds) + len(self.waits) - count))
             yield
         yield from discard(self._scan.waited_since)
 
     def discard(self) -> Steps[None]:
-        for items in (self.holds, self.waits, self.sets, self.claims, self._labels):
+        for items in (self.holds, self.waits, self.special_claims):
             yield from discard(items)
 
-    def _current_rows(self) -> Iterator[list[Row]]:
+    def _current_rows(self) -> Iterator[Rows]:
         """Yields batches of the holds and waits that are in progress."""
-        now_ms = self.source.now_ms
         for holds in batches(self.source.holds):
-            yield [
-                (hold.wants, (hold.owner, hold.key.caller, hold.reason), hold.token, hold.acquired_ms, now_ms, None)
-                for hold in holds
-            ]
-        for waiters in batches(self.source.waiters):
-            yield [
-                (waiter.wants, (waiter.owner, waiter.key.caller, waiter.reason), 0, waiter.since_ms, now_ms, None)
-                for waiter in waiters
-                if waiter.since_ms < self.period.until_ms
-            ]
+            yield self._in_progress(holds, [hold.token for hold in holds], [hold.acquired_ms for hold in holds])
+        for batch in batches(self.source.waiters):
+            waiters = [waiter for waiter in batch if waiter.since_ms < self.period.until_ms]
+            yield self._in_progress(waiters, [0] * len(waiters), [waiter.since_ms for waiter in waiters])
 
-    def _add(self, rows: list[Row]) -> None:
+    def _in_progress(self, requests: Sequence[Hold | Waiter], tokens: list[int], began_ms: list[int]) -> Rows:
+        locks = [locks_of(request.wants) for request in requests]
+        texts = [(request.owner, request.key.caller, request.reason, "", "") for request in requests]
+        return Rows(locks, texts, tokens, began_ms, [self.source.now_ms] * len(requests), [None] * len(requests))
+
+    def _add(self, rows: Rows) -> None:
         """Adds the span of each row and the wait that preceded a hold, each only if it overlaps the period."""
-        from_ms, until_ms = self.period
-        known_labels, waited_since = self._labels, self._scan.waited_since
-        previous: tuple[Want, ...] = ()
-        claims: Claims = ()
-        for wants, texts, token, began_ms, ended_ms, kind in rows:
-            if wants is not previous:
-                previous, claims = wants, self._claims_of(wants)
-            if not claims:
-                continue
-            labels = known_labels.get(texts) or self._shared_labels(texts)
-            if not token:
-                self.waits.append(Span(True, claims, labels, 0, began_ms, ended_ms, _ENDS[kind]))
-                continue
-            if began_ms < until_ms:
-                self.holds.append(Span(False, claims, labels, token, began_ms, ended_ms, _ENDS[kind]))
-            if token in waited_since and waited_since[token] < until_ms and began_ms >= from_ms:
-                labels = self._shared_labels(texts[:3])
-                self.waits.append(Span(True, claims, labels, token, waited_since[token], began_ms, pb.EVENT_GRANTED))
+        claims = self._claims(rows.locks)
+        if not all(claims):
+            rows = Rows._make(list(compress(column, claims)) for column in rows)
+            claims = list(filter(None, claims))
+        labels, ends = self._shared_labels(rows.texts), map(_ENDS.__getitem__, rows.ends)
+        spans = list(map(Span, map(not_, rows.tokens), claims, labels, rows.tokens, rows.began_ms, rows.ended_ms, ends))
 
-    def _claims_of(self, wants: Iterable[Want]) -> Claims:
-        found: list[Claims] = []
-        for want in wants:
-            claim = Claim(want.name, *_MODES[want.mode])
-            if claim not in self.claims:
-                if not self.scope.covers(claim):
-                    continue
-                self.source.memory.add(SHARED_VALUE_BYTES + len(claim.name))
-                self.claims[claim] = (claim,)
-            found.append(self.claims[claim])
-        if len(found) <= 1:
-            return found[0] if found else ()
-        self.source.memory.add(8 * len(found))
-        self.sets.append(tuple(alone[0] for alone in found))
-        return self.sets[-1]
+        (from_ms, until_ms), waited_since = self.period, self._scan.waited_since
+        self.holds += [span for span in spans if span.token and span.began_ms < until_ms]
+        for span in [span for span in spans if span.token in waited_since or span.is_wait]:
+            if span.is_wait:
+                self.waits.append(span)
+            elif (since_ms := waited_since[span.token]) < until_ms and span.began_ms >= from_ms:
+                asked = span.labels
+                if asked.why or asked.by:  # These say how the hold ended, and do not apply to its wait.
+                    (asked,) = self._shared_labels([(asked.owner, asked.identity, asked.reason, "", "")])
+                self.waits.append(Span(True, span.claims, asked, span.token, since_ms, span.began_ms, pb.EVENT_GRANTED))
 
-    def _shared_labels(self, texts: tuple[str, ...]) -> Labels:
-        labels = self._labels.get(texts)
-        if labels is None:
-            self.source.memory.add(SHARED_VALUE_BYTES + sum(map(len, texts)))
-            labels = self._labels[texts] = Labels(*texts)
+    def _claims(self, column: list[Locks]) -> list[Claims]:
+        """Returns the claims of each row that are in the scope. Equal requests in a batch share one tuple."""
+        claims: dict[Locks, Claims] = dict.fromkeys(column, ())
+        names = self.scope.covered_names([locks for locks in claims if isinstance(locks, str)])
+        special = {locks: self._special(locks) for locks in claims if not isinstance(locks, str)}
+        exclusive = pb.EXCLUSIVE
+        claims |= {name: (Claim(name, exclusive),) for name in names} | special
+        self.source.memory.add(CLAIM_BYTES * len(names) + sum(map(len, names)))
+        return list(map(claims.__getitem__, column))
+
+    def _special(self, wants: tuple[tuple[str, stored_pb.Mode], ...]) -> Claims:
+        """Returns the claims in the scope, and records them unless only one exclusive lock remains."""
+        claims = [claim for name, mode in wants if self.scope.covers(claim := Claim(name, *_MODES[mode]))]
+        if len(claims) == 1 and claims[0].mode == pb.EXCLUSIVE and not claims[0].tree:
+            self.source.memory.add(CLAIM_BYTES + len(claims[0].name))
+            return (claims[0],)
+        known = self.special_claims
+        new = [claim for claim in claims if claim not in known]
+        self.source.memory.add(8 * len(claims) + sum([SPECIAL_CLAIM_BYTES + len(claim.name) for claim in new]))
+        known.update(zip(new, new, strict=True))
+        return tuple([known[claim] for claim in claims])
+
+    def _shared_labels(self, column: list[Texts]) -> list[Labels]:
+        """Returns the Labels for each of these texts, which are usually the same object for equal texts."""
+        known = self._labels
+        if len(known) > LABELS_REMEMBERED:
+            known.clear()
+        count = len(known)
+        labels = [known.get(texts) or known.setdefault(texts, Labels(*texts)) for texts in column]
+        if new := len(known) - count:
+            text_bytes = len("".join(chain.from_iterable(islice(reversed(known), new))))
+            self.source.memory.add(LABELS_BYTES * new + text_bytes)
         return labels

@@ -1,4 +1,8 @@
-"""Defines spans, which are the holds and waits that all reports are computed from."""
+"""Defines spans, which are the holds and waits that all reports are computed from.
+
+A report may have hundreds of thousands of these objects. They are hidden from the garbage collector (`gc=False`), which
+would otherwise block the node for tens of milliseconds to visit them.
+"""
 
 from typing import NamedTuple
 
@@ -10,7 +14,7 @@ TIMED_OUT = "timed out"
 """The history gives this reason for a wait that reached its timeout."""
 
 
-class Claim(NamedTuple):
+class Claim(Struct, frozen=True, gc=False):
     """Names one lock of a request, or one prefix if `tree` is true."""
 
     name: str
@@ -32,8 +36,8 @@ class Claim(NamedTuple):
 Claims = tuple[Claim, ...]
 
 
-class Labels(NamedTuple):
-    """Holds the texts of a span. Spans with equal texts share one instance."""
+class Labels(Struct, frozen=True, gc=False):
+    """Holds the texts of a span. Spans with equal texts usually share one instance."""
 
     owner: str
     identity: str
@@ -79,6 +83,15 @@ class Period(NamedTuple):
         began_ms, ended_ms = span.began_ms, span.ended_ms
         return (ended_ms if ended_ms < until_ms else until_ms) - (began_ms if began_ms > from_ms else from_ms)
 
+    def times_of(self, spans: list[Span]) -> list[int]:
+        """Returns time_of() for each span, without the cost of a call for each."""
+        from_ms, until_ms = self
+        return [
+            (span.ended_ms if span.ended_ms < until_ms else until_ms)
+            - (span.began_ms if span.began_ms > from_ms else from_ms)
+            for span in spans
+        ]
+
 
 class Scope(NamedTuple):
     """Selects the locks that start with one of `prefixes` or are called `name`, and the tree locks above them."""
@@ -91,6 +104,11 @@ class Scope(NamedTuple):
         if claim.name.startswith(self.prefixes) or claim.name == self.name:
             return True
         return claim.tree and any(below.startswith(claim.name) for below in (*self.prefixes, self.name))
+
+    def covered_names(self, names: list[str]) -> list[str]:
+        """Returns those names of ordinary locks that are in the scope."""
+        prefixes, own = self
+        return [name for name in names if name.startswith(prefixes) or name == own]
 
     @property
     def single_names(self) -> list[str]:

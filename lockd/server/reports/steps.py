@@ -21,7 +21,7 @@ Steps: TypeAlias = Generator[None, None, T]
 STEP_S = 0.004
 """A step ends at the first pause after this time. Each hand-over between the threads costs about half a millisecond."""
 
-BATCH = 128
+BATCH = 256
 """A computation handles about this many items between two pauses."""
 
 CPU_MAX_S = 20

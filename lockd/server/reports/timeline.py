@@ -2,12 +2,13 @@
 
 from bisect import insort
 from dataclasses import dataclass
+from itertools import compress
 from operator import itemgetter
 
 from msgspec import Struct
 
 from lockd.server.reports.source import Selection
-from lockd.server.reports.spans import Claim, Claims, Period, Span
+from lockd.server.reports.spans import Claim, Period, Span
 from lockd.server.reports.steps import Steps, batches, discard, smallest
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -17,7 +18,7 @@ BARS_MAX = 8_000
 BAR_BYTES = 300
 """A row whose bars are larger than this on average gets fewer of them, so that a response stays below 3 MB."""
 
-ROW_BYTES = 300
+ROW_BYTES = 100
 """The estimated memory for one row, apart from its spans."""
 
 
@@ -35,11 +36,27 @@ class Layout:
     """The exact owner label to include, which may be empty. None includes all owners."""
 
 
-class _Lane(Struct, gc=False):
-    """Holds either the holds or the waits of one row."""
+class _Lanes(Struct, gc=False):
+    """Assigns either the holds or the waits to rows. A set of locks can be in several rows.
 
-    spans: list[Span]
-    total_ms: int = 0
+    It has no object for each row, because every span may have a row of its own, of which only one page is shown.
+    """
+
+    spans: list[Span] = []
+    labels: list[str] = []
+    """The label of the row for each of `spans`."""
+    total_ms: dict[str, int] = {}
+    """The time of the spans in each row."""
+
+    def of_rows(self, labels: list[str]) -> Steps[dict[str, list[Span]]]:
+        """Returns the spans of each of these rows."""
+        found: dict[str, list[Span]] = {label: [] for label in labels}
+        for own, spans in zip(batches(self.labels), batches(self.spans), strict=True):
+            for label, span in zip(own, spans, strict=True):
+                if label in found:
+                    found[label].append(span)
+            yield
+        return found
 
 
 class _Cell(Struct, gc=False):
@@ -57,26 +74,25 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
     """Returns one page of the rows of the selected spans."""
     holds = yield from _lanes(selection, selection.holds, layout)
     waits = yield from _lanes(selection, selection.waits, layout)
-    for labels in batches(waits):
-        holds.update({label: _Lane([]) for label in labels if label not in holds})
+    held_ms, waited_ms = holds.total_ms, waits.total_ms
+    for labels in batches(waited_ms):
+        held_ms.update({label: 0 for label in labels if label not in held_ms})
         yield
-    empty = _Lane([])
 
-    def rank(label: str) -> tuple[int, int, str]:
-        return -waits.get(label, empty).total_ms, -holds[label].total_ms, label
-
-    response = pb.TimelineResponse(total_rows=len(holds))
+    ranks = ((-waited_ms.get(label, 0), -time_ms, label) for label, time_ms in held_ms.items())
+    page = [label for _, _, label in (yield from smallest(ranks, layout.offset + layout.limit, tuple))[layout.offset :]]
+    held, waited = (yield from holds.of_rows(page)), (yield from waits.of_rows(page))
+    response = pb.TimelineResponse(total_rows=len(held_ms))
     lanes: list[tuple[pb.TimelineRow, list[Span]]] = []
-    for label in (yield from smallest(holds, layout.offset + layout.limit, rank))[layout.offset :]:
-        held, waited = holds[label], waits.get(label, empty)
+    for label in page:
         row = response.rows.add(
             label=label,
-            holds=len(held.spans),
-            held_ms=held.total_ms,
-            waits=len(waited.spans),
-            waited_ms=waited.total_ms,
+            holds=len(held[label]),
+            held_ms=held_ms[label],
+            waits=len(waited[label]),
+            waited_ms=waited_ms.get(label, 0),
         )
-        lanes += [(row, held.spans), (row, waited.spans)]
+        lanes += [(row, held[label]), (row, waited[label])]
 
     # The short lanes come first, so that the bars that they do not need are left for the long ones.
     lanes.sort(key=lambda lane: len(lane[1]))
@@ -88,34 +104,51 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
         row.merged.sort(key=lambda merged: merged.began_unix_ms)
         response.merged_spans += row.holds + row.waits - len(row.spans)
         yield
-    yield from discard(holds)
-    yield from discard(waits)
+    for items in (holds.spans, holds.labels, held_ms, waits.spans, waits.labels, waited_ms):
+        yield from discard(items)
     return response
 
 
-def _lanes(selection: Selection, spans: list[Span], layout: Layout) -> Steps[dict[str, _Lane]]:
-    """Groups the spans that pass the filters by the label of their row."""
-    lanes: dict[str, _Lane] = {}
-    time_of = selection.period.time_of
-    claims: Claims = ()
-    names: set[str] = set()
-    owner = layout.owner
-    for batch in batches(spans):
-        for span in batch if owner is None else [span for span in batch if span.labels.owner == owner]:
-            if span.claims is not claims:
-                claims = span.claims
-                names = {claim.name for claim in claims if layout.name_contains in claim.name.casefold()}
-            if not names or (layout.owner_contains and layout.owner_contains not in span.labels.owner.casefold()):
-                continue
-            for label in (span.labels.owner,) if layout.by_owner else names:
-                lane = lanes.get(label)
-                if lane is None:
-                    selection.source.memory.add(ROW_BYTES)
-                    lane = lanes[label] = _Lane([])
-                lane.spans.append(span)
-                lane.total_ms += time_of(span)
+def _lanes(selection: Selection, all_spans: list[Span], layout: Layout) -> Steps[_Lanes]:
+    """Assigns the spans that pass the filters to rows."""
+    lanes = _Lanes()
+    total_ms = lanes.total_ms
+    for batch in batches(all_spans):
+        labels, spans = _labelled(_of_owners(batch, layout), layout)
+        rows_before = len(total_ms)
+        for label, time_ms in zip(labels, selection.period.times_of(spans), strict=True):
+            total_ms[label] = total_ms.get(label, 0) + time_ms
+        lanes.labels += labels
+        lanes.spans += spans
+        selection.source.memory.add(ROW_BYTES * (len(total_ms) - rows_before) + 16 * len(spans))
         yield
     return lanes
+
+
+def _labelled(spans: list[Span], layout: Layout) -> tuple[list[str], list[Span]]:
+    """Returns the label of each row that these spans belong to, and the span for each of those labels."""
+    part = layout.name_contains
+    if layout.by_owner:
+        if part:
+            spans = [span for span in spans if any(part in claim.name.casefold() for claim in span.claims)]
+        return [span.labels.owner for span in spans], spans
+    names = [claim.name for span in spans for claim in span.claims]
+    if len(names) > len(spans):  # A set may have a lock and a tree lock of the same name, which share one row.
+        pairs = [(name, span) for span in spans for name in {claim.name for claim in span.claims}]
+        names, spans = [name for name, _ in pairs], [span for _, span in pairs]
+    if part:
+        matches = [part in name.casefold() for name in names]
+        return list(compress(names, matches)), list(compress(spans, matches))
+    return names, spans
+
+
+def _of_owners(spans: list[Span], layout: Layout) -> list[Span]:
+    """Returns the spans that pass the filters on the owner."""
+    if layout.owner is not None:
+        spans = [span for span in spans if span.labels.owner == layout.owner]
+    if layout.owner_contains:
+        spans = [span for span in spans if layout.owner_contains in span.labels.owner.casefold()]
+    return spans
 
 
 def _draw(selection: Selection, layout: Layout, row: pb.TimelineRow, spans: list[Span], allowed: int) -> Steps[int]:

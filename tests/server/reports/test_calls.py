@@ -280,6 +280,20 @@ def test_a_report_that_exceeds_a_limit_is_refused(monkeypatch: pytest.MonkeyPatc
     on_a_node(scenario, records=night().records())
 
 
+def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    made_up, retention = Night(2_000, names=2_000), Retention()
+    made_up.number_owners()
+    most_rows = retention.rows + (retention.recent + 1) * retention.window // 2
+    monkeypatch.setattr(steps, "MEMORY_MAX_BYTES", steps.MEMORY_MAX_BYTES * 2_000 // most_rows)
+
+    async def scenario(node: Node) -> None:
+        assert (await node.call("Report")).totals.holds == 2_000
+        assert (await node.call("Timeline")).total_rows > 1_900
+        assert (await node.call("Timeline", group_by=pb.BY_OWNER)).total_rows > 1_900
+
+    on_a_node(scenario, records=made_up.records())
+
+
 def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -120,6 +120,19 @@ def test_the_report_has_the_figures_that_follow_from_the_requests(seed: int) -> 
             )
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("batch", [1, 5])
+def test_the_figures_do_not_depend_on_how_the_rows_are_batched(
+    monkeypatch: pytest.MonkeyPatch, seed: int, batch: int
+) -> None:
+    views = [*views_of(seed), ("db/b", *views_of(seed)[1][1:])]
+    expected = [report_of(story_of(seed), *view) for view in views]
+    monkeypatch.setattr("lockd.raft.history.scan.RECORDS_PER_BATCH", batch)
+    monkeypatch.setattr("lockd.raft.history.scan.SKIP_ROWS", min(batch, 2))
+    monkeypatch.setattr("lockd.server.reports.source.LABELS_REMEMBERED", 2)
+    assert [report_of(story_of(seed), *view) for view in views] == expected
+
+
 def test_the_stories_cover_every_kind_of_figure() -> None:
     totals = [report_of(story_of(seed)).totals for seed in SEEDS]
     assert all(any(getattr(each, field.name) for each in totals) for field in pb.ReportTotals.DESCRIPTOR.fields)
