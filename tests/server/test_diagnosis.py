@@ -111,8 +111,10 @@ def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) 
             assert len((await diagnose(node)).nodes) == 1
             assert "no contact" not in await problems(node)
         hear(node)
+        assert (await diagnose(node)).nodes[0].peers[0].connected
         monkeypatch.setattr(diagnosis, "SILENT_AFTER_S", -1.0)
         assert "no contact with node 2" in await problems(node)
+        assert not (await diagnose(node)).nodes[0].peers[0].connected
 
     beside_a_peer(scenario)
 
