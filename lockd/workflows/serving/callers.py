@@ -5,23 +5,18 @@ The cluster's tokens, roles and prefixes therefore apply here too, and there is 
 
 import asyncio
 import hashlib
-import os
 import time
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from lockd.access.authentication import Certificate, secret_of
 from lockd.access.authorization import Grant, Identity
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Role
+from lockd.workflows.serving.nodes import LockdNodes
 from lockd.workflows.settings import LockdSettings
-from lockd_client._config.credentials import Credentials
-from lockd_client._config.endpoints import is_loopback
-from lockd_client._config.settings import ClientArguments, checked_token, resolve
-from lockd_client._rpc.channels import grpc, make
-from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
 
 CACHE_S = 10.0
@@ -31,9 +26,6 @@ OUTAGE_CACHE_S = 300.0
 """While lockd is unreachable, a cached access token is accepted for this many seconds after its last verification."""
 
 CACHED_MAX = 1000
-
-TIMEOUT_S = 5.0
-"""The timeout for verifying an access token with one lockd node, in seconds."""
 
 VERIFYING_MAX = 16
 """At most this many access tokens are verified at a time."""
@@ -73,7 +65,7 @@ class TokenAuth:
 
     def __init__(self, lockd: LockdSettings) -> None:
         """Prepares the connections to lockd. Raises InvalidArgument if the settings are invalid."""
-        self._nodes = _Nodes(lockd)
+        self._nodes = LockdNodes(lockd, forwards_tokens=True)
         self._cache: OrderedDict[str, _CacheEntry] = OrderedDict()
         """The verified tokens by their hash, with the most recently verified one last."""
         self._slots = asyncio.Semaphore(VERIFYING_MAX)
@@ -132,61 +124,19 @@ class TokenAuth:
         """
         try:
             async with self._slots:
-                grant = await self._nodes.grant(secret)
+                grant = _grant_from(await self._nodes.call("Status", pb.StatusRequest(), pb.StatusResponse, secret))
         except Refused as refused:
             if refused.reason is Reason.OUTAGE and cached is not None and time.monotonic() - cached.at < OUTAGE_CACHE_S:
                 return cached
             self._cache.pop(credential, None)
+            if refused.reason is Reason.OUTAGE:
+                raise Refused(Reason.OUTAGE, f"cannot verify the token, because {refused}") from None
             raise
         found = self._cache[credential] = _CacheEntry(grant, time.monotonic())
         self._cache.move_to_end(credential)
         if len(self._cache) > CACHED_MAX:
             self._cache.popitem(last=False)
         return found
-
-
-class _Nodes:
-    """Holds a channel to each lockd node. Any of the nodes can verify any access token."""
-
-    def __init__(self, lockd: LockdSettings) -> None:
-        """Opens the channels. Raises InvalidArgument if tokens would be sent to another host without TLS."""
-        settings = resolve(ClientArguments(**lockd.client_kwargs()), os.environ)
-        pem = Credentials(settings).pem
-        if pem is None and not settings.insecure and (remote := [e for e in settings.endpoints if not is_loopback(e)]):
-            raise InvalidArgument(f"callers' tokens would be sent to {remote[0]} in clear text: set lockd_cacert")
-        self._channels: dict[str, Any] = {}
-        for endpoint in settings.endpoints:
-            self._channels[endpoint] = make(grpc.aio, endpoint, pem)
-
-    async def grant(self, secret: str) -> Grant:
-        """Returns a token's name, role and prefixes from the first node that answers. Raises Refused."""
-        try:
-            checked_token(secret, "the token")
-        except InvalidArgument as error:
-            raise Refused(Reason.UNAUTHENTICATED, error.last_error) from None
-        last_error = "no endpoints are configured"
-        for endpoint, channel in self._channels.items():
-            try:
-                return _grant_from(await self._status(channel, secret))
-            except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.UNAUTHENTICATED:
-                    raise Refused(Reason.UNAUTHENTICATED, f"lockd rejected the token: {error.details()}") from None
-                last_error = f"{endpoint}: {error.details()}"
-        raise Refused(Reason.OUTAGE, f"cannot verify the token, because lockd does not answer: {last_error}")
-
-    async def _status(self, channel: Any, secret: str) -> pb.StatusResponse:
-        call = channel.unary_unary(
-            "/lockd.v1.ClusterService/Status",
-            request_serializer=pb.StatusRequest.SerializeToString,
-            response_deserializer=pb.StatusResponse.FromString,
-        )
-        metadata = (("authorization", f"Bearer {secret}"),)
-        found: pb.StatusResponse = await call(pb.StatusRequest(), metadata=metadata, timeout=TIMEOUT_S)
-        return found
-
-    async def close(self) -> None:
-        for channel in self._channels.values():
-            await channel.close()
 
 
 def _grant_from(status: pb.StatusResponse) -> Grant:

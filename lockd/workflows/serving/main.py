@@ -198,7 +198,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     def reject(given: Mapping[str, Any], reason: str) -> None:
         reports.reject(kind, given, f"{kind.capitalize()} failed: {reason}")
 
-    server = Server(components.make(api, callers, health, reject), listen, callers, health)
+    server = Server(components.make(api, callers, health, reject), listen, callers, health, components.common.lockd)
     await server.start()
     reports.start()
     workers.start()

@@ -27,10 +27,12 @@ from lockd.server.callers import Callers as GrpcCallers
 from lockd.server.client_certs import CertStatus
 from lockd.server.rpc import FrontEnd
 from lockd.server.tls import ServerTls
+from lockd.workflows.serving import diagnosis
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.listen_settings import ListenSettings
-from lockd.workflows.settings import BadSetting
+from lockd.workflows.serving.nodes import LockdNodes
+from lockd.workflows.settings import BadSetting, LockdSettings
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -62,10 +64,16 @@ class Server:
     """The gRPC and HTTP servers of a service. `grpc_port` and `http_port` are valid once start() has returned."""
 
     def __init__(
-        self, definition: ServiceDefinition, listen: ListenSettings, callers: Callers, health: ServiceHealth
+        self,
+        definition: ServiceDefinition,
+        listen: ListenSettings,
+        callers: Callers,
+        health: ServiceHealth,
+        lockd: LockdSettings,
     ) -> None:
         """Builds both servers without opening their ports. Raises BadSetting if the TLS files are unusable."""
         self._listen, self._callers, self._health = listen, callers, health
+        self._nodes = LockdNodes(lockd, forwards_tokens=callers.requires_tokens)
         (service,) = definition.api.protocol.services_by_name.values()
         services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (definition.implementation,)}
         refusals, shared_limits = Refusals(), SharedLimits(SendBuffers(UNSENT_BYTES))
@@ -73,6 +81,7 @@ class Server:
         routes = [
             *definition.overrides(http),
             *api_routes(definition.api.routes, http),
+            *diagnosis.routes(http, self._nodes, requires_tokens=callers.requires_tokens),
             *console.routes(definition.console),
             *definition.compat_routes(http),
             *openapi_routes.routes(definition.api),
@@ -118,6 +127,7 @@ class Server:
                 await self._watch
         await self._listeners.stop(DRAIN_S)
         await self._callers.close()
+        await self._nodes.close()
 
     async def _monitor(self) -> None:
         """Keeps the gRPC health status up to date, and reloads the TLS files when they change."""

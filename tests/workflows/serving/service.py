@@ -21,6 +21,8 @@ from lockd.workflows.serving.job_api import JobApi
 from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.serving.main import ServiceFactory, handover_service
 from lockd.workflows.serving.server import Server
+from lockd.workflows.settings import LockdSettings
+from tests.support.cluster import free_port
 
 WITHIN_S = 30.0
 CONSOLE = "https://locks.example/ui/"
@@ -53,6 +55,7 @@ async def serving(
     make: ServiceFactory | None = None,
     callers: Callers | None = None,
     place: Mapping[str, Any] | None = None,
+    lockd: LockdSettings | None = None,
 ) -> AsyncIterator[Service]:
     """Runs a service whose files and `staging` folder are in `folder`. It serves handovers unless `make` is given."""
     if make is None:
@@ -64,7 +67,8 @@ async def serving(
     condition = ServiceHealth(kind, jobs, lambda: "", CallMetrics(), desk.threads, callers)
     condition.lockd_console = CONSOLE
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))
-    server = Server(offer, ListenSettings.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0), callers, condition)
+    listen = ListenSettings.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0)
+    server = Server(offer, listen, callers, condition, lockd or LockdSettings(endpoints=(f"127.0.0.1:{free_port()}",)))
     await server.start()
     try:
         base = f"http://127.0.0.1:{server.http_port}"

@@ -14,6 +14,8 @@ from lockd.config import Auth, DeclaredToken, RoleName
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
+from tests.support.certificates import CertificateAuthority
+from tests.support.cluster import Cluster
 from tests.support.node import running_with_http
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
@@ -36,8 +38,8 @@ def run(test: Coroutine[Any, Any, None]) -> None:
 async def with_tokens(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Service]:
     """Runs a service that requires access tokens, and a lockd node that has these tokens."""
     async with running_with_http(auth=Auth(tokens=tokens) if tokens else None) as (node, _):
-        callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
-        async with serving(folder, callers=callers) as service:
+        lockd = LockdSettings(endpoints=(f"127.0.0.1:{node.port}",))
+        async with serving(folder, callers=TokenAuth(lockd), lockd=lockd) as service:
             yield service
 
 
@@ -62,6 +64,49 @@ def test_each_role_may_do_what_it_may_in_lockd(tmp_path: Path) -> None:
             assert (status["identity"], status["callerRole"]) == ("eve", "READ")
 
     run(go())
+
+
+def test_the_diagnosis_is_the_one_that_lockd_gives_the_caller(tmp_path: Path) -> None:
+    async def go() -> None:
+        async with with_tokens(tmp_path, token("ann", "read"), token("eve", "read", "db/")) as service:
+            assert (await call(service, "GET", "/v1/diagnosis")).status_code == 401
+            for name, prefixes in (("ann", []), ("eve", ["db/"])):
+                (node,) = (await call(service, "GET", "/v1/diagnosis", name)).json()["nodes"]
+                assert (node["identity"], node["prefixes"]) == (name, prefixes)
+
+    run(go())
+
+
+def test_a_service_without_tokens_gets_the_diagnosis_with_its_own_token_and_follows_its_changes(tmp_path: Path) -> None:
+    async def go() -> None:
+        own = tmp_path / "token"
+        own.write_text(secret("revoked"))
+        async with running_with_http(auth=Auth(tokens=(token("service", "lock"),))) as (node, _):
+            lockd = LockdSettings(endpoints=(f"127.0.0.1:{node.port}",), token_file=str(own))
+            async with serving(tmp_path, lockd=lockd) as service:
+                assert (await call(service, "GET", "/v1/diagnosis")).status_code == 503
+                own.write_text(f"{secret('service')}\n")
+                assert (await call(service, "GET", "/v1/diagnosis", "other")).json()["nodes"][0][
+                    "identity"
+                ] == "service"
+
+    run(go())
+
+
+def test_tokens_are_verified_with_the_current_ca_certificate(tmp_path: Path) -> None:
+    async def go(cluster: Cluster) -> None:
+        cacert = CertificateAuthority(tmp_path / "outdated").ca
+        lockd = LockdSettings(endpoints=tuple(cluster.endpoints()), cacert=str(cacert))
+        headers = {"authorization": f"Bearer {cluster.secured.secret('dashboard')}"}
+        async with serving(tmp_path, callers=TokenAuth(lockd), lockd=lockd) as service:
+            assert (await service.http.get("/v1/status", headers=headers)).status_code == 503
+            cacert.write_bytes(cluster.secured.authority.ca.read_bytes())
+            assert (await service.http.get("/v1/status", headers=headers)).json()["identity"] == "dashboard"
+
+    with Cluster(tmp_path / "lockd", 1, tls="none") as cluster:
+        cluster.start()
+        cluster.wait_until_healthy()
+        run(go(cluster))
 
 
 def test_prefixes_limit_what_is_submitted_and_seen(tmp_path: Path) -> None:

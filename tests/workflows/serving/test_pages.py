@@ -11,7 +11,8 @@ from lockd.workflows.event import Events
 from lockd.workflows.jobs import Level, tables
 from lockd.workflows.jobs.trace import StepTime, Trace, join
 from lockd.workflows.serving.main import event_service
-from tests.gateway.console.browsing import browser, check, looking
+from lockd.workflows.settings import LockdSettings
+from tests.gateway.console.browsing import browser, check, looking, nodes
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import CONSOLE, Service, started
@@ -76,6 +77,19 @@ def test_a_database_is_handed_over_followed_and_deleted(chromium: Browser, servi
         page.get_by_role("button", name="Delete…").click()
         page.get_by_role("button", name="Delete", exact=True).click()
         expect(page.get_by_text("was deleted.")).to_be_visible()
+
+
+def test_the_health_bar_follows_the_lockd_cluster(chromium: Browser, tmp_path: Path) -> None:
+    with (
+        nodes(tmp_path / "lockd", 1) as cluster,
+        started(tmp_path, lockd=LockdSettings(endpoints=tuple(cluster.endpoints()))) as service,
+        looking(chromium, url(service)) as page,
+    ):
+        page.goto("/")
+        expect(page.get_by_role("link", name="Nodes 1 of 1 up")).to_have_attribute("href", f"{CONSOLE}cluster")
+        cluster.kill(1)
+        expect(page.locator("#health")).to_contain_text("lockd does not answer")
+        expect(page.get_by_text("No handovers have been submitted yet.")).to_be_visible()
 
 
 def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Path, events: Events) -> None:  # noqa: F811

@@ -21,6 +21,7 @@ export class Problem extends Error {
     super(detail && detail !== title ? `${title}: ${detail}` : title);
     this.status = status;
     this.reason = reason;
+    this.detail = detail || title;
   }
 }
 

@@ -9,8 +9,12 @@ const FINDINGS_SHOWN = 2;
 /** Turns the text of a finding into a sentence. */
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${text.endsWith(".") ? "" : "."}`;
 
-/** Returns the content of the health bar: the state of each check, followed by the first problems. */
-export function health(node) {
+/** Returns the content of the health bar: the state of each check, followed by the first problems.
+ *
+ *  `home` is the URL of lockd's console, if the bar is on a page of another service.
+ */
+export function health(node, home = "") {
+  const check = (name, text, isWell, page = "cluster") => checkItem(name, text, isWell, home + page);
   const { findings, nodes } = node.diagnosis;
   const passes = (about) => !findings.some((each) => each.about === about);
   const { up, voters, needed } = quorum(node);
@@ -23,10 +27,11 @@ export function health(node) {
     check("Doctor", findings.length ? plural(findings.length, "problem", "problems") : "no problems", !findings.length),
   ];
   const listsThemItself = location.pathname.endsWith("/cluster");
-  return [h("ul", { class: "checks" }, checks), findings.length > 0 && !listsThemItself && problems(findings)];
+  return [h("ul", { class: "checks" }, checks), findings.length > 0 && !listsThemItself && problems(findings, home)];
 }
 
-function check(name, text, isWell, href = "cluster") {
+/** Returns one item of the health bar. */
+export function checkItem(name, text, isWell, href) {
   const mark = h("span", { class: "mark", role: "img", "aria-label": isWell ? "Fine:" : "Problem:" });
   return h("li", { class: isWell ? "well" : "unwell" }, h("a", { href }, mark, h("b", {}, name), ` ${text}`));
 }
@@ -57,8 +62,8 @@ function certificateText(nodes) {
   return left > 0 ? `valid for ${duration(left)}` : "expired";
 }
 
-function problems(findings) {
+function problems(findings, home) {
   const all = findings.length > FINDINGS_SHOWN ? `See all ${findings.length} problems` : "See what to do";
   const first = findings.slice(0, FINDINGS_SHOWN).map((each) => `${sentence(each.what)} `);
-  return h("p", { class: "problems" }, first, h("a", { href: "cluster" }, all));
+  return h("p", { class: "problems" }, first, h("a", { href: `${home}cluster` }, all));
 }

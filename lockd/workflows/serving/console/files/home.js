@@ -1,14 +1,37 @@
 // Adapts the shared page frame to a workflow service. lockd's own console has a module with the same exports.
 
-import { ask } from "./api.js";
+import { Problem, ask } from "./api.js";
 import { h, said } from "./dom.js";
+import { checkItem, health as clusterHealth } from "./health.js";
 
 /** The name under which the sign-in form asks for an access token. */
 export const ASKS = "This service";
 
 export const SILENT = "This service does not answer";
 
-export const status = () => ask("GET", "status");
+const DIAGNOSIS_WAIT_MS = 500;
+
+let diagnosis = null; // The latest diagnosis of lockd, or the Problem that occurred instead.
+let diagnosisOnItsWay = null;
+
+async function loadDiagnosis() {
+  try {
+    diagnosis = await ask("GET", "diagnosis");
+  } catch (error) {
+    if (!(error instanceof Problem)) throw error;
+    diagnosis = error.status === 401 ? null : error;
+  } finally {
+    diagnosisOnItsWay = null;
+  }
+}
+
+/** Returns the service's status, and refreshes the diagnosis. A silent lockd delays the page only briefly. */
+export async function status() {
+  diagnosisOnItsWay ??= loadDiagnosis();
+  const soon = Promise.race([diagnosisOnItsWay, new Promise((resolve) => setTimeout(resolve, DIAGNOSIS_WAIT_MS))]);
+  const [found] = await Promise.all([ask("GET", "status"), soon]);
+  return found;
+}
 
 /** Returns a link to the service's API documentation. */
 export const whose = () => h("a", { href: "../apidocs" }, "API");
@@ -23,7 +46,14 @@ export function uneasy({ trouble }) {
   ];
 }
 
-/** A service has no health bar. Its problems are reported by uneasy(). */
-export const health = () => null;
+/** Returns the health bar of the lockd cluster that the service uses, or null while its state is not known yet. */
+export function health({ lockdConsole }) {
+  if (!diagnosis) return null;
+  if (!(diagnosis instanceof Problem)) return clusterHealth({ ...diagnosis.nodes[0], diagnosis }, lockdConsole);
+  return [
+    h("ul", { class: "checks" }, checkItem("lockd", "health unknown", false, `${lockdConsole}cluster`)),
+    h("p", { class: "problems" }, said(diagnosis.detail)),
+  ];
+}
 
 export const elsewhere = () => "";

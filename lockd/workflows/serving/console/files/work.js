@@ -27,12 +27,10 @@ export function badge(state) {
 
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
-/** Returns a summary of the number of jobs in each state, in the order of WORDS. */
+/** Returns a summary of the number of jobs in each state, in the order of WORDS. A user with prefixes gets none. */
 function counts(jobs) {
   const states = Object.keys(WORDS).filter((state) => Number(jobs?.[state]));
-  return states.length
-    ? states.map((state) => h("span", {}, `${count(jobs[state])} ${WORDS[state][0]}`))
-    : h("span", {}, "No jobs");
+  return states.map((state) => h("span", {}, `${count(jobs[state])} ${WORDS[state][0]}`));
 }
 
 /** Returns a link to a lock's page in lockd's own console, or just the name if that console's address is unknown. */
