@@ -42,7 +42,7 @@ GROWTH_MAX = 1.25
 PROBE = "bench/probe"
 PAUSE_S = 0.01  # between two locks
 IDLE_CPU_SHARE = 0.1
-OWN_NAMES = "a lock and an owner for each hold"
+UNIQUE_NAMES = "a lock and an owner for each hold"
 
 
 @dataclass
@@ -124,7 +124,7 @@ def _nights(arguments: argparse.Namespace) -> Iterator[tuple[str, Night]]:
         yield f"{arguments.names:,} locks", night
     night = Night(max(arguments.holds), hours=24, names=max(arguments.holds))
     night.number_owners()
-    yield OWN_NAMES, night
+    yield UNIQUE_NAMES, night
 
 
 def _row(call: str, node: Node) -> list[str]:
@@ -151,7 +151,7 @@ def _misses(call: str, nodes: list[Node]) -> list[str]:
     delay = max(max(node.samples[call].locks) - statistics.median(node.usual_locks) for node in nodes)
     if delay > DELAY_MAX_S:
         missed.append(f"{call} delayed a lock by {1000 * delay:.0f} ms; the target is {1000 * DELAY_MAX_S:g} ms")
-    costs = [statistics.median(node.samples[call].seconds) / node.spans for node in nodes if node.title != OWN_NAMES]
+    costs = [statistics.median(node.samples[call].seconds) / node.spans for node in nodes if node.title != UNIQUE_NAMES]
     if len(costs) > 1 and costs[-1] > GROWTH_MAX * costs[-2]:
         missed.append(f"{call} grew {costs[-1] / costs[-2]:.2f} times as fast as the history")
     return missed

@@ -33,7 +33,7 @@ import fcntl
 import os
 import struct
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, repeat
@@ -286,14 +286,14 @@ class _Reader:
                 cursor.seek(max(prefix, start) or FIRST_KEY)
         return chain.from_iterable(self._batches(cursor, prefix))
 
-    def _batches(self, cursor: _Cursor, prefix: bytes) -> Iterator[Iterable[tuple[bytes, bytes]]]:
+    def _batches(self, cursor: _Cursor, prefix: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yields the records in growing batches, because many callers want only the first record."""
         for count in chain((1, 8), repeat(_RECORDS_PER_READ)):
             with self.lock:
                 self.refuse_if_closed()
                 with translate_errors(self._path):
                     records = _read(cursor, prefix, count)
-            yield _verified(self._path, records)
+            yield from _verified(self._path, records)
             if len(records) < count:
                 return
 
@@ -351,13 +351,14 @@ def verify_checksum(path: Path, key: bytes, stored: bytes) -> bytes:
     return value
 
 
-def _verified(path: Path, records: list[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
-    """Returns the records without their checksums. Iterating over them raises StoreCorrupt at the first damaged one."""
+def _verified(path: Path, records: list[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yields batches of the records without their checksums. Raises StoreCorrupt on reaching a damaged one."""
     pack, crc, end = _CHECKSUM.pack, google_crc32c.value, -_CHECKSUM.size
     intact = [(key, value) for key, stored in records if stored.endswith(pack(crc(key + (value := stored[:end]))))]
     if len(intact) == len(records):
-        return intact
-    return ((key, verify_checksum(path, key, stored)) for key, stored in records)
+        yield intact
+    else:
+        yield from ([(key, verify_checksum(path, key, stored))] for key, stored in records)
 
 
 def all_records(db: Source) -> Iterator[tuple[bytes, bytes]]:

@@ -2,8 +2,8 @@
 
 The rows are concatenated and parsed as one PastColumns message, in which every field is repeated. Protobuf omits fields
 that have their default value, so those lists alone would not say which row a value came from. Each row is therefore
-preceded by a separator that adds the default value to every list. A row's own values, which are never the default,
-follow that marker.
+preceded by a separator, which appends the default value to every list. That value is a marker for the start of a row,
+because a row's own values are never the default.
 """
 
 from itertools import compress

@@ -32,7 +32,7 @@ class Rows(NamedTuple):
     """Describes some holds and waits by one list for each field. All lists have the same length."""
 
     locks: list[Locks]
-    """The locks of each request. A set that was already found under another name has none, and must be ignored."""
+    """The locks of each request. The entry is an empty tuple for a set that was already read under another name."""
     texts: list[Texts]
     tokens: list[int]
     """The fencing token of each hold, or 0 for a wait."""
@@ -82,29 +82,41 @@ class Scan:
                 for key, ended_ms in zip(keys, columns["ended_ms"], strict=True)
             ]
             if len(keys) >= SKIP_ROWS and not wanted[-SKIP_ROWS] and keys[-SKIP_ROWS][:-9] == keys[-1][:-9]:
+                # The newest rows come first, so all remaining rows of this lock are too old as well.
                 records = self._view.scan(start, keys[-1][:-9] + b"\1")
             if max(columns["since_ms"], default=0) >= self._until_ms:
                 wanted = list(map(and_, wanted, self._requested_in_time(columns)))
             if not all(wanted):
                 columns = Columns(dict(compress(columns.records.items(), wanted)))
-            times = columns["since_ms"], columns["ended_ms"]
-            yield Rows(self._locks(columns), _texts(columns), columns["token"], *times, columns["end"])
+            locks = yield from self._locks(columns)
+            yield Rows(
+                locks, _texts(columns), columns["token"], columns["since_ms"], columns["ended_ms"], columns["end"]
+            )
 
     def _follow_pointers(
         self, columns: Columns, prefixes: tuple[str, ...]
     ) -> Generator[None, None, dict[bytes, bytes]]:
-        """Returns the records with each pointer replaced by its row, or left out if that row is not needed here."""
-        records, outdated_lock = {}, b""
+        """Returns the records with pointers replaced by their rows.
+
+        A set of locks is stored under its first name, with a pointer under each of the others. A pointer is left out if
+        its row is read elsewhere or is missing. One that is too old stays, and is then skipped like any old row.
+        """
+        records: dict[bytes, bytes] = {}
+        followed: set[int] = set()
+        outdated_lock = b""
         for (key, data), name in zip(columns.records.items(), columns["at"], strict=True):
-            if not name:
+            if not name or key[:-9] == outdated_lock or key[-8:] > self._oldest_number:
                 records[key] = data
-            elif not (name.startswith(prefixes) or number_of(key) in self._sets_seen or key[:-9] == outdated_lock):
-                row = self._view.get(cursor_of_end(name, Cursor.of_key(key).revision).key)
-                if row and Columns({key: row})["ended_ms"][0] >= self._oldest_ms:
-                    records[key] = row
+                continue
+            if name.startswith(prefixes) or (number := number_of(key)) in self._sets_seen or number in followed:
+                continue
+            if row := self._view.get(cursor_of_end(name, Cursor.of_key(key).revision).key):
+                records[key] = row
+                if Columns({key: row})["ended_ms"][0] < self._oldest_ms:
+                    outdated_lock = key[:-9]
                 else:
-                    outdated_lock = key[:-9]  # Its remaining rows are older still.
-                yield
+                    followed.add(number)
+            yield
         return records
 
     def _requested_in_time(self, columns: Columns) -> list[bool]:
@@ -115,7 +127,7 @@ class Scan:
             for token, began_ms in zip(columns["token"], columns["since_ms"], strict=True)
         ]
 
-    def _locks(self, columns: Columns) -> list[Locks]:
+    def _locks(self, columns: Columns) -> Generator[None, None, list[Locks]]:
         """Returns the locks of each row. A row for one exclusive lock stores no wants, because its key has the name."""
         keys, start = columns.keys, len(ROWS)
         locks: list[Locks] = [key[start:-9].decode() for key in keys]
@@ -126,6 +138,7 @@ class Scan:
                     number = number_of(keys[index])
                     locks[index] = () if number in self._sets_seen else decoded(stored)
                     self._sets_seen.add(number)
+                    yield
                 elif stored:
                     locks[index] = decoded(stored)
         return locks

@@ -316,7 +316,7 @@ class Blame:
             if claim.tree:
                 yield claim.name, mode
             elif (same_name := Claim(claim.name, mode)) in known or mode == pb.EXCLUSIVE:
-                yield same_name
+                yield same_name  # `known` omits single exclusive locks, so the exclusive pool is always needed.
             for prefix in trees:
                 is_beneath = claim.tree and prefix == claim.name
                 if not is_beneath and (above := Claim(prefix, mode, tree=True)) in known:

@@ -29,7 +29,12 @@ LABELS_BYTES = 200
 """The estimated memory for one instance of Labels, apart from its text."""
 
 LABELS_REMEMBERED = 10_000
-"""A selection looks for equal labels among this many. If every job has its own, a larger table would only cost time."""
+"""The table of shared labels is cleared when it has more entries than this, unless their texts are long.
+
+If every job has its own owner label, a large table costs time and saves nothing.
+"""
+
+LONG_LABELS_BYTES = 200
 
 _MODES = {
     stored_pb.EXCLUSIVE: (pb.EXCLUSIVE, False),
@@ -111,8 +116,9 @@ class Selection:
         self.holds: list[Span] = []
         self.waits: list[Span] = []
         self.special_claims: dict[Claim, Claim] = {}
-        """The claims of all requests but those for a single exclusive lock, each mapped to its shared instance."""
+        """Maps each claim of a set, shared lock, semaphore or tree lock to its shared instance."""
         self._labels: dict[Texts, Labels] = {}
+        self._label_bytes = 0
         self._scan = Scan(source.view, *period)
 
     def load(self) -> Steps[None]:
@@ -121,13 +127,13 @@ class Selection:
         for rows in chain(self._current_rows(), self._scan.rows(self.scope.prefixes, self.scope.single_names)):
             if rows is not None:
                 count = len(self.holds) + len(self.waits)
-                self._add(rows)
+                yield from self._add(rows)
                 self.source.memory.add(SPAN_BYTES * (len(self.holds) + len(self.waits) - count))
             yield
         yield from discard(self._scan.waited_since)
 
     def discard(self) -> Steps[None]:
-        for items in (self.holds, self.waits, self.special_claims):
+        for items in (self.holds, self.waits, self.special_claims, self._labels):
             yield from discard(items)
 
     def _current_rows(self) -> Iterator[Rows]:
@@ -143,9 +149,9 @@ class Selection:
         texts = [(request.owner, request.key.caller, request.reason, "", "") for request in requests]
         return Rows(locks, texts, tokens, began_ms, [self.source.now_ms] * len(requests), [None] * len(requests))
 
-    def _add(self, rows: Rows) -> None:
+    def _add(self, rows: Rows) -> Steps[None]:
         """Adds the span of each row and the wait that preceded a hold, each only if it overlaps the period."""
-        claims = self._claims(rows.locks)
+        claims = yield from self._claims(rows.locks)
         if not all(claims):
             rows = Rows._make(list(compress(column, claims)) for column in rows)
             claims = list(filter(None, claims))
@@ -163,18 +169,20 @@ class Selection:
                     (asked,) = self._shared_labels([(asked.owner, asked.identity, asked.reason, "", "")])
                 self.waits.append(Span(True, span.claims, asked, span.token, since_ms, span.began_ms, pb.EVENT_GRANTED))
 
-    def _claims(self, column: list[Locks]) -> list[Claims]:
+    def _claims(self, column: list[Locks]) -> Steps[list[Claims]]:
         """Returns the claims of each row that are in the scope. Equal requests in a batch share one tuple."""
         claims: dict[Locks, Claims] = dict.fromkeys(column, ())
         names = self.scope.covered_names([locks for locks in claims if isinstance(locks, str)])
-        special = {locks: self._special(locks) for locks in claims if not isinstance(locks, str)}
+        for wants in [locks for locks in claims if not isinstance(locks, str)]:
+            claims[wants] = self._special(wants)
+            yield
         exclusive = pb.EXCLUSIVE
-        claims |= {name: (Claim(name, exclusive),) for name in names} | special
+        claims |= {name: (Claim(name, exclusive),) for name in names}
         self.source.memory.add(CLAIM_BYTES * len(names) + sum(map(len, names)))
         return list(map(claims.__getitem__, column))
 
     def _special(self, wants: tuple[tuple[str, stored_pb.Mode], ...]) -> Claims:
-        """Returns the claims in the scope, and records them unless only one exclusive lock remains."""
+        """Returns the claims in the scope, and adds them to `special_claims` unless just one exclusive lock remains."""
         claims = [claim for name, mode in wants if self.scope.covers(claim := Claim(name, *_MODES[mode]))]
         if len(claims) == 1 and claims[0].mode == pb.EXCLUSIVE and not claims[0].tree:
             self.source.memory.add(CLAIM_BYTES + len(claims[0].name))
@@ -186,13 +194,15 @@ class Selection:
         return tuple([known[claim] for claim in claims])
 
     def _shared_labels(self, column: list[Texts]) -> list[Labels]:
-        """Returns the Labels for each of these texts, which are usually the same object for equal texts."""
+        """Returns the Labels for each of these texts. Equal texts usually share one object."""
         known = self._labels
-        if len(known) > LABELS_REMEMBERED:
+        if len(known) > LABELS_REMEMBERED and self._label_bytes < LONG_LABELS_BYTES * len(known):
             known.clear()
+            self._label_bytes = 0
         count = len(known)
         labels = [known.get(texts) or known.setdefault(texts, Labels(*texts)) for texts in column]
         if new := len(known) - count:
             text_bytes = len("".join(chain.from_iterable(islice(reversed(known), new))))
+            self._label_bytes += text_bytes
             self.source.memory.add(LABELS_BYTES * new + text_bytes)
         return labels

@@ -39,7 +39,7 @@ class Layout:
 class _Lanes(Struct, gc=False):
     """Assigns either the holds or the waits to rows. A set of locks can be in several rows.
 
-    It has no object for each row, because every span may have a row of its own, of which only one page is shown.
+    There can be as many rows as spans, and only one page is shown. So it uses flat lists, not an object for each row.
     """
 
     spans: list[Span] = []

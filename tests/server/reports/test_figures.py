@@ -5,10 +5,12 @@ from collections import Counter
 from collections.abc import Callable
 from functools import cache
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 import pytest
 
 from lockd.machine.commands import Mode, Want
+from lockd.raft.history.records import ROWS
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.activity import activity
 from lockd.server.reports.blame import Blame
@@ -299,6 +301,41 @@ def test_old_rows_of_a_busy_lock_are_skipped_without_losing_the_next_lock() -> N
     for name in ("a", "a/b", "b"):
         story.finish(story.clock_ms + 10, story.ask(story.clock_ms + 5, "new", name))
     assert (report_of(story, "", 300).totals.holds, report_of(story).totals.holds) == (3, 302)
+
+
+def test_a_set_outside_the_prefix_is_fetched_once_and_old_ones_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
+    story = Story()
+    for moment in range(1, 300):
+        story.finish(moment, story.ask(moment, "old", "a", "db/x"))
+    story.finish(320, story.ask(310, "new", "a", "db/x", "db/y", "db/z"))
+    monkeypatch.setattr("lockd.raft.history.scan.RECORDS_PER_BATCH", 100)
+    with patch.object(HistoryView, "get", autospec=True, side_effect=HistoryView.get) as get:
+        assert report_of(story, "db/", 300).totals.holds == 1
+    assert get.call_count == 2  # The scan fetches the new set, and the newest of the old ones.
+
+
+def test_a_missing_row_of_a_set_does_not_hide_older_ones() -> None:
+    story = Story()
+    for moment in (10, 20, 30):
+        story.finish(moment + 1, story.ask(moment, "job", "a", "db/x"))
+    assert story.history
+    newest = min(key for key in story.history.unwritten if key.startswith(ROWS + b"a"))
+    story.history.put({newest: None}, story.history.head)
+    assert report_of(story, "db/").totals.holds == 2
+
+
+def test_long_labels_are_stored_once_however_many_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
+    story = Story()
+    for moment in range(1, 20):
+        story.finish(moment, story.ask(moment, f"job{moment % 5}", "a", reason="x" * 500))
+    monkeypatch.setattr("lockd.raft.history.scan.RECORDS_PER_BATCH", 3)
+    monkeypatch.setattr("lockd.server.reports.source.LABELS_REMEMBERED", 2)
+
+    def count(selection: Selection) -> Steps[int]:
+        yield
+        return len({id(span.labels) for span in selection.holds})
+
+    assert computed(story, "", 0, 20, count) == 5
 
 
 @pytest.mark.parametrize(
