@@ -7,6 +7,7 @@ a change in the machine's speed affects all of them alike. The exit code is 1 if
 """
 
 import argparse
+import gc
 import statistics
 import sys
 import tempfile
@@ -171,6 +172,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(dir=arguments.folder) as folder, ExitStack() as stack:
         machine = figures.machine(Path(folder))
         nodes = [Node(stack, Path(folder, str(index)), *each) for index, each in enumerate(_nights(arguments))]
+        gc.freeze()  # A full collection in this process would look like a slow lock call.
         for _ in range(arguments.rounds):
             for node in nodes:
                 node.measure_usual_locks()

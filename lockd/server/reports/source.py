@@ -12,7 +12,7 @@ from lockd.raft.history.records import STORED_ENDS
 from lockd.raft.history.scan import Locks, Rows, Scan, Texts, locks_of
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
-from lockd.server.reports.steps import Memory, Steps, batches, discard
+from lockd.server.reports.steps import Memory, Steps, batches, discard, untracked_list
 from lockd.server.services.translate import EVENT_KINDS
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -113,8 +113,8 @@ class Selection:
 
     def __init__(self, source: Source, scope: Scope, period: Period) -> None:
         self.source, self.scope, self.period = source, scope, period
-        self.holds: list[Span] = []
-        self.waits: list[Span] = []
+        self.holds: list[Span] = untracked_list()
+        self.waits: list[Span] = untracked_list()
         self.special_claims: dict[Claim, Claim] = {}
         """Maps each claim of a set, shared lock, semaphore or tree lock to its shared instance."""
         self._labels: dict[Texts, Labels] = {}

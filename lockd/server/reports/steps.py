@@ -4,6 +4,7 @@ A computation is a generator that yields whenever it can be paused. Moving it to
 event loop would then wait for the GIL after every system call. Between two steps, the loop has the GIL to itself.
 """
 
+import ctypes
 import time
 from bisect import insort
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -26,6 +27,8 @@ BATCH = 256
 
 CPU_MAX_S = 20
 MEMORY_MAX_BYTES = 256 * 2**20
+
+_untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
 
 class Memory:
@@ -86,6 +89,16 @@ def smallest(items: Iterable[T], count: int, key: Callable[[T], Any]) -> Steps[l
                 del best[count:]
         yield
     return [item for _, item in best]
+
+
+def untracked_list() -> list[Any]:
+    """Returns a new list that the garbage collector ignores. Its items must not lead back to it, or they would leak.
+
+    A collection visits every item of every recent list without a pause, which takes about 10 ms for 200,000 spans.
+    """
+    items: list[Any] = []
+    _untrack(items)
+    return items
 
 
 def discard(items: list[Any] | dict[Any, Any]) -> Steps[None]:

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from itertools import compress
 from operator import itemgetter
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Claim, Period, Span
-from lockd.server.reports.steps import Steps, batches, discard, smallest
+from lockd.server.reports.steps import Steps, batches, discard, smallest, untracked_list
 from lockd_client.proto import lockd_pb2 as pb
 
 BARS_MAX = 8_000
@@ -42,15 +42,15 @@ class _Lanes(Struct, gc=False):
     There can be as many rows as spans, and only one page is shown. So it uses flat lists, not an object for each row.
     """
 
-    spans: list[Span] = []
-    labels: list[str] = []
+    spans: list[Span] = field(default_factory=untracked_list)
+    labels: list[str] = field(default_factory=untracked_list)
     """The label of the row for each of `spans`."""
     total_ms: dict[str, int] = {}
     """The time of the spans in each row."""
 
     def of_rows(self, labels: list[str]) -> Steps[dict[str, list[Span]]]:
         """Returns the spans of each of these rows."""
-        found: dict[str, list[Span]] = {label: [] for label in labels}
+        found: dict[str, list[Span]] = {label: untracked_list() for label in labels}
         for own, spans in zip(batches(self.labels), batches(self.spans), strict=True):
             for label, span in zip(own, spans, strict=True):
                 if label in found:

@@ -1,5 +1,6 @@
 """Checks the figures of reports against those that a test computes from the requests that it made."""
 
+import gc
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -322,6 +323,16 @@ def test_a_missing_row_of_a_set_does_not_hide_older_ones() -> None:
     newest = min(key for key in story.history.unwritten if key.startswith(ROWS + b"a"))
     story.history.put({newest: None}, story.history.head)
     assert report_of(story, "db/").totals.holds == 2
+
+
+def test_the_garbage_collector_has_nothing_to_visit_for_each_span() -> None:
+    def tracked(selection: Selection) -> Steps[list[object]]:
+        yield
+        spans = selection.holds + selection.waits
+        parts = [part for span in spans for part in (span, span.labels, *span.claims)]
+        return [each for each in (selection.holds, selection.waits, *parts) if gc.is_tracked(each)]
+
+    assert computed(story_of(1), *views_of(1)[0], tracked) == []
 
 
 def test_long_labels_are_stored_once_however_many_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
