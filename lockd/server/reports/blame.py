@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Claim, Claims, Span
-from lockd.server.reports.steps import BATCH, Steps, batches, discard, untracked_list
+from lockd.server.reports.steps import BATCH, Steps, batches, discard
 from lockd_client.proto import lockd_pb2 as pb
 
 SCALE = 2**48
@@ -165,10 +165,10 @@ class Blame:
         self._pools: dict[_PoolKey, _Pool] = {}
         self._queues: dict[Claims, _Queue] = {}
         self._flows: dict[tuple[_Pool, ...], _Flow] = {}
-        self._replayed: list[Span] = untracked_list()
+        self._replayed: list[Span] = selection.source.memory.new_list()
         self._places: list[_Queue | Sequence[_Pool]] = []
         """The queue of each replayed wait, or the pools of each replayed hold."""
-        self._events: list[int] = untracked_list()
+        self._events: list[int] = selection.source.memory.new_list()
         """A heap of integers that combine a time, an index into `_replayed`, and a bit that is set for a start."""
         self._index_bits = (len(selection.holds) + len(selection.waits)).bit_length()
         self._slice_ms = (selection.period.until_ms - selection.period.from_ms) // SLICES + 1
@@ -188,7 +188,7 @@ class Blame:
         except BaseException:
             self._break_cycles()
             raise
-        for items in (self._replayed, self._places, self._queues, self._pools):
+        for items in (self._places, self._queues, self._pools):
             yield from discard(items)
 
     def _break_cycles(self) -> None:
@@ -233,7 +233,7 @@ class Blame:
             sorted_starts = _Moments.of(starts)
             yield
             moments[claims] = sorted_starts, _Moments.of(ends)
-        other_waits, other_holds = untracked_list(), untracked_list()
+        other_waits, other_holds = self._selection.source.memory.new_list(), self._selection.source.memory.new_list()
         for batch in batches(self._selection.waits):
             other_waits += [wait for wait in batch if wait.claims not in plain]
             yield

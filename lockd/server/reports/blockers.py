@@ -14,7 +14,6 @@ def blockers(source: Source, request: pb.BlockersRequest, visible: Scope, limit:
     of_name = Selection(source, Scope(name=request.name), Period(began_ms, began_ms + 1))
     yield from of_name.load()
     found = yield from _find(of_name, request)
-    yield from of_name.discard()
     if found is None:
         return pb.BlockersResponse(coverage=source.coverage(began_unix_ms, began_unix_ms))
 
@@ -30,7 +29,6 @@ def blockers(source: Source, request: pb.BlockersRequest, visible: Scope, limit:
     )
     yield from _add_holders(response, selection, wait, limit)
     yield from _add_ahead(response, selection, wait, limit)
-    yield from selection.discard()
     return response
 
 

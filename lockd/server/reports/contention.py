@@ -9,7 +9,7 @@ from lockd.server.reports.blame import Blame, milliseconds
 from lockd.server.reports.patterns import Contention, top_patterns
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Span
-from lockd.server.reports.steps import Steps, batches, discard, smallest
+from lockd.server.reports.steps import Steps, batches, smallest
 from lockd_client.proto import lockd_pb2 as pb
 
 _Locks = dict[tuple[str, bool], Contention]
@@ -52,15 +52,13 @@ def report(selection: Selection, limit: int) -> Steps[pb.ReportResponse]:
     for spans, rank, append in lists:
         for span in (yield from smallest(spans, limit, rank)):
             append(_message(selection, span, locks))
-    yield from discard(locks)
-    yield from discard(owners)
     return response
 
 
 def _sum_waits(selection: Selection, blame: Blame, totals: pb.ReportTotals) -> Steps[tuple[_Locks, list[Span]]]:
     """Adds the waits to the totals, and returns the locks that held up a request and the waits that timed out."""
     period, waited_ms = selection.period, 0
-    locks: _Locks = {}
+    locks: _Locks = selection.source.memory.own({})
     timeouts: list[Span] = []
     for waits in batches(selection.waits):
         for wait, time_ms in zip(waits, period.times_of(waits), strict=True):
@@ -97,7 +95,7 @@ def _sum_holds(
 ) -> Steps[tuple[dict[str, _Owner], list[Span], list[Span]]]:
     """Adds the holds to the totals, and returns the owners that made others wait, the expiries and the breaks."""
     period, held_ms, caused = selection.period, 0, 0
-    owners: dict[str, _Owner] = {}
+    owners: dict[str, _Owner] = selection.source.memory.own({})
     failed: dict[pb.EventKind, list[Span]] = {pb.EVENT_EXPIRED: [], pb.EVENT_BROKEN: []}
     for holds in batches(selection.holds):
         held_ms += sum(period.times_of(holds))

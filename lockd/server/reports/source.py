@@ -11,8 +11,9 @@ from lockd.raft.history import coverage
 from lockd.raft.history.records import STORED_ENDS
 from lockd.raft.history.scan import Locks, Rows, Scan, Texts, locks_of
 from lockd.raft.history.view import HistoryView
+from lockd.server.reports.memory import Memory
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
-from lockd.server.reports.steps import Memory, Steps, batches, discard, untracked_list
+from lockd.server.reports.steps import Steps, batches
 from lockd.server.services.translate import EVENT_KINDS
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -113,13 +114,14 @@ class Selection:
 
     def __init__(self, source: Source, scope: Scope, period: Period) -> None:
         self.source, self.scope, self.period = source, scope, period
-        self.holds: list[Span] = untracked_list()
-        self.waits: list[Span] = untracked_list()
-        self.special_claims: dict[Claim, Claim] = {}
+        self.holds: list[Span] = source.memory.new_list()
+        self.waits: list[Span] = source.memory.new_list()
+        self.special_claims: dict[Claim, Claim] = source.memory.own({})
         """Maps each claim of a set, shared lock, semaphore or tree lock to its shared instance."""
-        self._labels: dict[Texts, Labels] = {}
+        self._labels: dict[Texts, Labels] = source.memory.own({})
         self._label_bytes = 0
         self._scan = Scan(source.view, *period)
+        source.memory.own(self._scan.waited_since)
 
     def load(self) -> Steps[None]:
         """Reads the spans. Raises Refused if they need too much memory, and CodecError if a row is damaged."""
@@ -130,11 +132,6 @@ class Selection:
                 yield from self._add(rows)
                 self.source.memory.add(SPAN_BYTES * (len(self.holds) + len(self.waits) - count))
             yield
-        yield from discard(self._scan.waited_since)
-
-    def discard(self) -> Steps[None]:
-        for items in (self.holds, self.waits, self.special_claims, self._labels):
-            yield from discard(items)
 
     def _current_rows(self) -> Iterator[Rows]:
         """Yields batches of the holds and waits that are in progress."""

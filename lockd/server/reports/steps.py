@@ -1,10 +1,9 @@
-"""Runs a long computation in short steps in the node's worker thread, within limits of time and memory.
+"""Runs a long computation in short steps in the node's worker thread, within a limit of CPU time.
 
 A computation is a generator that yields whenever it can be paused. Moving it to a thread is not enough, because the
 event loop would then wait for the GIL after every system call. Between two steps, the loop has the GIL to itself.
 """
 
-import ctypes
 import time
 from bisect import insort
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -26,25 +25,10 @@ BATCH = 256
 """A computation handles about this many items between two pauses."""
 
 CPU_MAX_S = 20
-MEMORY_MAX_BYTES = 256 * 2**20
-
-_untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
 
-class Memory:
-    """Keeps an estimate of the memory that one computation uses."""
-
-    def __init__(self) -> None:
-        self._used = 0
-
-    def add(self, size: int) -> None:
-        """Counts this many more bytes. Raises Refused if the total exceeds the limit."""
-        self._used += size
-        if self._used > MEMORY_MAX_BYTES:
-            raise _too_large(f"{MEMORY_MAX_BYTES // 2**20} MiB of memory")
-
-
-def _too_large(limit: str) -> Refused:
+def too_large(limit: str) -> Refused:
+    """Returns the error for a computation that exceeds this limit."""
     problem = f"select more history than fits in the limit of {limit}; use a longer prefix or a shorter period"
     return invalid("prefix and period", problem)
 
@@ -66,7 +50,7 @@ async def run(steps: Steps[T], offload: Offload) -> T:
     used_s = 0.0
     while not results:
         if used_s > CPU_MAX_S:
-            raise _too_large(f"{CPU_MAX_S} s of CPU time")
+            raise too_large(f"{CPU_MAX_S} s of CPU time")
         used_s += cast(float, await offload(step))
     return results[0]
 
@@ -89,16 +73,6 @@ def smallest(items: Iterable[T], count: int, key: Callable[[T], Any]) -> Steps[l
                 del best[count:]
         yield
     return [item for _, item in best]
-
-
-def untracked_list() -> list[Any]:
-    """Returns a new list that the garbage collector ignores. Its items must not lead back to it, or they would leak.
-
-    A collection visits every item of every recent list without a pause, which takes about 10 ms for 200,000 spans.
-    """
-    items: list[Any] = []
-    _untrack(items)
-    return items
 
 
 def discard(items: list[Any] | dict[Any, Any]) -> Steps[None]:

@@ -5,11 +5,12 @@ from dataclasses import dataclass
 from itertools import compress
 from operator import itemgetter
 
-from msgspec import Struct, field
+from msgspec import Struct
 
+from lockd.server.reports.memory import Memory
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Claim, Period, Span
-from lockd.server.reports.steps import Steps, batches, discard, smallest, untracked_list
+from lockd.server.reports.steps import Steps, batches, smallest
 from lockd_client.proto import lockd_pb2 as pb
 
 BARS_MAX = 8_000
@@ -20,6 +21,9 @@ BAR_BYTES = 300
 
 ROW_BYTES = 100
 """The estimated memory for one row, apart from its spans."""
+
+SHARDS = 4
+"""The rows are spread over this many dicts. Growing a single dict to 200,000 rows blocks the node for 10 to 60 ms."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,22 +40,37 @@ class Layout:
     """The exact owner label to include, which may be empty. None includes all owners."""
 
 
-class _Lanes(Struct, gc=False):
+class _Lanes:
     """Assigns either the holds or the waits to rows. A set of locks can be in several rows.
 
     There can be as many rows as spans, and only one page is shown. So it uses flat lists, not an object for each row.
     """
 
-    spans: list[Span] = field(default_factory=untracked_list)
-    labels: list[str] = field(default_factory=untracked_list)
-    """The label of the row for each of `spans`."""
-    total_ms: dict[str, int] = {}
-    """The time of the spans in each row."""
+    def __init__(self, memory: Memory) -> None:
+        self._memory = memory
+        self._spans: list[Span] = memory.new_list()
+        self._labels: list[str] = memory.new_list()
+        """The label of the row for each of the spans."""
+        self.total_ms: list[dict[str, int]] = [memory.own({}) for _ in range(SHARDS)]
+        """The time of the spans in each row, in the shard that the hash of its label selects."""
+
+    def __len__(self) -> int:
+        return sum(map(len, self.total_ms))
+
+    def add(self, labels: list[str], spans: list[Span], period: Period) -> None:
+        """Adds each span to the row with the corresponding label."""
+        shards, rows_before = self.total_ms, len(self)
+        for label, time_ms in zip(labels, period.times_of(spans), strict=True):
+            total_ms = shards[hash(label) % SHARDS]
+            total_ms[label] = total_ms.get(label, 0) + time_ms
+        self._labels += labels
+        self._spans += spans
+        self._memory.add(ROW_BYTES * (len(self) - rows_before) + 16 * len(spans))
 
     def of_rows(self, labels: list[str]) -> Steps[dict[str, list[Span]]]:
         """Returns the spans of each of these rows."""
-        found: dict[str, list[Span]] = {label: untracked_list() for label in labels}
-        for own, spans in zip(batches(self.labels), batches(self.spans), strict=True):
+        found: dict[str, list[Span]] = {label: self._memory.new_list() for label in labels}
+        for own, spans in zip(batches(self._labels), batches(self._spans), strict=True):
             for label, span in zip(own, spans, strict=True):
                 if label in found:
                     found[label].append(span)
@@ -74,23 +93,29 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
     """Returns one page of the rows of the selected spans."""
     holds = yield from _lanes(selection, selection.holds, layout)
     waits = yield from _lanes(selection, selection.waits, layout)
-    held_ms, waited_ms = holds.total_ms, waits.total_ms
-    for labels in batches(waited_ms):
-        held_ms.update({label: 0 for label in labels if label not in held_ms})
-        yield
+    shards = list(zip(holds.total_ms, waits.total_ms, strict=True))
+    for held_ms, waited_ms in shards:
+        for labels in batches(waited_ms):
+            held_ms.update({label: 0 for label in labels if label not in held_ms})
+            yield
 
-    ranks = ((-waited_ms.get(label, 0), -time_ms, label) for label, time_ms in held_ms.items())
-    page = [label for _, _, label in (yield from smallest(ranks, layout.offset + layout.limit, tuple))[layout.offset :]]
-    held, waited = (yield from holds.of_rows(page)), (yield from waits.of_rows(page))
-    response = pb.TimelineResponse(total_rows=len(held_ms))
+    ranks = (
+        (-waited_ms.get(label, 0), -time_ms, label)
+        for held_ms, waited_ms in shards
+        for label, time_ms in held_ms.items()
+    )
+    page = (yield from smallest(ranks, layout.offset + layout.limit, tuple))[layout.offset :]
+    labels = [label for _, _, label in page]
+    held, waited = (yield from holds.of_rows(labels)), (yield from waits.of_rows(labels))
+    response = pb.TimelineResponse(total_rows=len(holds))
     lanes: list[tuple[pb.TimelineRow, list[Span]]] = []
-    for label in page:
+    for minus_waited_ms, minus_held_ms, label in page:
         row = response.rows.add(
             label=label,
             holds=len(held[label]),
-            held_ms=held_ms[label],
+            held_ms=-minus_held_ms,
             waits=len(waited[label]),
-            waited_ms=waited_ms.get(label, 0),
+            waited_ms=-minus_waited_ms,
         )
         lanes += [(row, held[label]), (row, waited[label])]
 
@@ -104,23 +129,14 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
         row.merged.sort(key=lambda merged: merged.began_unix_ms)
         response.merged_spans += row.holds + row.waits - len(row.spans)
         yield
-    for items in (holds.spans, holds.labels, held_ms, waits.spans, waits.labels, waited_ms):
-        yield from discard(items)
     return response
 
 
-def _lanes(selection: Selection, all_spans: list[Span], layout: Layout) -> Steps[_Lanes]:
+def _lanes(selection: Selection, spans: list[Span], layout: Layout) -> Steps[_Lanes]:
     """Assigns the spans that pass the filters to rows."""
-    lanes = _Lanes()
-    total_ms = lanes.total_ms
-    for batch in batches(all_spans):
-        labels, spans = _labelled(_of_owners(batch, layout), layout)
-        rows_before = len(total_ms)
-        for label, time_ms in zip(labels, selection.period.times_of(spans), strict=True):
-            total_ms[label] = total_ms.get(label, 0) + time_ms
-        lanes.labels += labels
-        lanes.spans += spans
-        selection.source.memory.add(ROW_BYTES * (len(total_ms) - rows_before) + 16 * len(spans))
+    lanes = _Lanes(selection.source.memory)
+    for batch in batches(spans):
+        lanes.add(*_labelled(_of_owners(batch, layout), layout), selection.period)
         yield
     return lanes
 

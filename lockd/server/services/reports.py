@@ -123,7 +123,6 @@ class ReportService:
             selection = Selection(source, scope, Period(source.clock_ms(from_unix_ms), source.clock_ms(until_unix_ms)))
             yield from selection.load()
             response = yield from compute(selection, covered)
-            yield from selection.discard()
             response.coverage.CopyFrom(covered)
             return response
 
@@ -138,8 +137,11 @@ class ReportService:
                 staleness = pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
                 with HistoryView(replica.history) as view:
                     source = Source(view, replica.state, time.time_ns() // 1_000_000)
-                    await steps.run(source.open(), replica.history.offload)
-                    response = await steps.run(compute(source), replica.history.offload)
+                    try:
+                        await steps.run(source.open(), replica.history.offload)
+                        response = await steps.run(compute(source), replica.history.offload)
+                    finally:
+                        source.memory.release()
         self._admission.policy.check_valid(caller.credential)  # The access token may have been revoked meanwhile.
         response.coverage.staleness.CopyFrom(staleness)
         return response

@@ -10,7 +10,7 @@ import pytest
 from lockd.gateway.messages import to_json, to_json_in_steps
 from lockd.raft.history import records as stored
 from lockd.raft.history.pruning import Retention
-from lockd.server.reports import steps, timeline
+from lockd.server.reports import memory, steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
@@ -268,12 +268,14 @@ def test_extreme_but_valid_periods_get_answers() -> None:
     on_a_node(scenario)
 
 
-@pytest.mark.parametrize(("limit", "message"), [("MEMORY_MAX_BYTES", "MiB of memory"), ("CPU_MAX_S", "s of CPU time")])
+@pytest.mark.parametrize(
+    ("limit", "message"), [("memory.MEMORY_MAX_BYTES", "MiB of memory"), ("steps.CPU_MAX_S", "s of CPU time")]
+)
 def test_a_report_that_exceeds_a_limit_is_refused(monkeypatch: pytest.MonkeyPatch, limit: str, message: str) -> None:
     async def scenario(node: Node) -> None:
         with monkeypatch.context() as patch, pytest.raises(Refusal, match=f"{message}; use a longer prefix"):
             patch.setattr(steps, "STEP_S", 0)
-            patch.setattr(steps, limit, 0)
+            patch.setattr(f"lockd.server.reports.{limit}", 0)
             await node.call("Report")
         assert (await node.call("Report")).totals.holds == 2_000
 
@@ -284,7 +286,7 @@ def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_repeats(m
     made_up, retention = Night(2_000, names=2_000), Retention()
     made_up.number_owners()
     most_rows = retention.rows + (retention.recent + 1) * retention.window // 2
-    monkeypatch.setattr(steps, "MEMORY_MAX_BYTES", steps.MEMORY_MAX_BYTES * 2_000 // most_rows)
+    monkeypatch.setattr(memory, "MEMORY_MAX_BYTES", memory.MEMORY_MAX_BYTES * 2_000 // most_rows)
 
     async def scenario(node: Node) -> None:
         assert (await node.call("Report")).totals.holds == 2_000
@@ -297,7 +299,7 @@ def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_repeats(m
 def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    running: list[object] = []
+    running: list[Any] = []
 
     def endless(selection: object, _limit: int) -> steps.Steps[None]:
         running.append(selection)
@@ -318,9 +320,10 @@ def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_p
         assert "LIMIT_REACHED: reports: this caller has 8 of 9, and the rest is reserved" in str(refused.exception())
         await async_eventually(lambda: running, WITHIN_S)
         assert (await node.lock("a")).outcome == pb.GRANTED
-        assert len(running) == 1
+        assert (len(running), len(running[0].holds)) == (1, 2_000)
         for call in waiting:
             call.cancel()
         assert await async_eventually(partial(is_answered, node), WITHIN_S)
+        await async_eventually(lambda: not running[0].holds, WITHIN_S)  # Its spans are freed in the background.
 
-    on_a_node(scenario)
+    on_a_node(scenario, records=night().records())
