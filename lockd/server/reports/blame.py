@@ -166,7 +166,7 @@ class Blame:
         self._queues: dict[Claims, _Queue] = {}
         self._flows: dict[tuple[_Pool, ...], _Flow] = {}
         self._replayed: list[Span] = selection.source.memory.new_list()
-        self._places: list[_Queue | Sequence[_Pool]] = []
+        self._places: list[_Queue | Sequence[_Pool]] = selection.source.memory.own([])
         """The queue of each replayed wait, or the pools of each replayed hold."""
         self._events: list[int] = selection.source.memory.new_list()
         """A heap of integers that combine a time, an index into `_replayed`, and a bit that is set for a start."""
@@ -209,7 +209,7 @@ class Blame:
         for claims in batches(self._selection.special_claims):
             mixed.update([claim.name for claim in claims])
             yield
-        plain: dict[Claims, list[Span]] = {}
+        plain: dict[Claims, list[Span]] = self._selection.source.memory.own({})
         for waits in batches(self._selection.waits):
             for wait in waits:
                 if wait.claims in plain:
@@ -223,7 +223,7 @@ class Blame:
     def _attribute_plain(self, plain: dict[Claims, list[Span]]) -> Steps[tuple[list[Span], list[Span]]]:
         """Attributes the waits for plain locks, and returns the waits and the holds of all other locks."""
         from_ms, until_ms = self._selection.period
-        moments: dict[Claims, tuple[_Moments, _Moments]] = {}
+        moments: dict[Claims, tuple[_Moments, _Moments]] = self._selection.source.memory.own({})
         for claims, waits in plain.items():
             starts, ends = list[int](), list[int]()
             for batch in batches(waits if self._only is None else [self._only] * (self._only in waits)):

@@ -1,10 +1,12 @@
 """Limits the memory of one computation, and frees it afterwards without blocking the node."""
 
 import asyncio
-import ctypes
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, TypeVar
 
+from lockd.raft.ports import Offload
 from lockd.server.reports.steps import Steps, discard, too_large
 
 MEMORY_MAX_BYTES = 256 * 2**20
@@ -14,7 +16,11 @@ RELEASE_STEP_S = 0.001
 
 Collection = TypeVar("Collection", bound=list[Any] | dict[Any, Any])
 
-_untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
+_untrack: Callable[[object], object] | None = None
+with suppress(ImportError, AttributeError):  # A Python without ctypes only has longer pauses.
+    import ctypes
+
+    _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
 
 class Memory:
@@ -31,24 +37,22 @@ class Memory:
             raise too_large(f"{MEMORY_MAX_BYTES // 2**20} MiB of memory")
 
     def own(self, items: Collection) -> Collection:
-        """Returns the collection, and keeps it alive until release() empties it."""
+        """Registers a list or dict for release() to empty, and returns it."""
         self._collections.append(items)
         return items
 
     def new_list(self) -> list[Any]:
-        """Returns an owned list that the garbage collector ignores, so it cannot detect cycles through the items.
+        """Returns a list that release() empties and the garbage collector ignores. Its items must not refer back to it.
 
-        A collection would visit every item without a pause, which takes about 10 ms for 200,000 spans.
+        The garbage collector would visit every item without a pause, which takes about 10 ms for 200,000 spans.
         """
         items: list[Any] = []
-        _untrack(items)
+        if _untrack:
+            _untrack(items)
         return self.own(items)
 
-    def release(self) -> None:
-        """Starts to empty the owned collections in short steps on the event loop.
-
-        If a cancelled computation is still in its last step, that step may fail, which nobody observes.
-        """
+    def release(self, offload: Offload) -> None:
+        """Starts to empty the registered lists and dicts in short steps on the event loop."""
         loop, steps = asyncio.get_running_loop(), self._discard_all()
 
         def step() -> None:
@@ -58,7 +62,10 @@ class Memory:
                     loop.call_later(RELEASE_STEP_S, step)
                     return
 
-        loop.call_later(RELEASE_STEP_S, step)
+        # The last step of a cancelled computation may still be running in the worker, and must finish first.
+        with suppress(RuntimeError):  # The node is stopping, and its worker accepts no more work.
+            worker_is_idle = asyncio.ensure_future(offload(lambda: None))
+            worker_is_idle.add_done_callback(lambda _: loop.call_later(RELEASE_STEP_S, step))
 
     def _discard_all(self) -> Steps[None]:
         while self._collections:

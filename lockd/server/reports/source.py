@@ -13,7 +13,7 @@ from lockd.raft.history.scan import Locks, Rows, Scan, Texts, locks_of
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.memory import Memory
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
-from lockd.server.reports.steps import Steps, batches
+from lockd.server.reports.steps import Steps, batches, discard
 from lockd.server.services.translate import EVENT_KINDS
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -132,6 +132,7 @@ class Selection:
                 yield from self._add(rows)
                 self.source.memory.add(SPAN_BYTES * (len(self.holds) + len(self.waits) - count))
             yield
+        yield from discard(self._scan.waited_since)
 
     def _current_rows(self) -> Iterator[Rows]:
         """Yields batches of the holds and waits that are in progress."""

@@ -141,7 +141,7 @@ class ReportService:
                         await steps.run(source.open(), replica.history.offload)
                         response = await steps.run(compute(source), replica.history.offload)
                     finally:
-                        source.memory.release()
+                        source.memory.release(replica.history.offload)
         self._admission.policy.check_valid(caller.credential)  # The access token may have been revoked meanwhile.
         response.coverage.staleness.CopyFrom(staleness)
         return response
