@@ -72,7 +72,7 @@ class DiagnosisService:
     def _peers(self, own: pb.StatusResponse) -> Iterator[tuple[pb.StatusResponse | None, StatusResult]]:
         """Yields what this node knows about each other voter and learner, as far as the caller of `own` may see it.
 
-        It marks silent peers as disconnected in `own`, so that a reader does not count them towards the quorum.
+        It marks silent peers as disconnected in `own`, so that the console does not count them towards the quorum.
         """
         learners = [each for each in own.members if each.part == pb.LEARNS and each.node_id != own.node_id]
         others: list[pb.Peer | pb.Member] = [*own.peers, *learners]
@@ -81,7 +81,8 @@ class DiagnosisService:
             report = self._reports.get(peer.node_id)
             is_silent = report is not None and time.monotonic() - report.received_at > SILENT_AFTER_S
             if is_silent or not peer.connected:
-                peer.connected = False
+                for entry in (peer, *(each for each in own.members if each.node_id == peer.node_id)):
+                    entry.connected = False
                 if peer.node_id not in explained:
                     error = f"node {own.node_id} {NO_CONTACT} node {peer.node_id} at {peer.address}"
                     yield None, StatusResult(peer.address, None, error)

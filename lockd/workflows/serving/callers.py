@@ -124,13 +124,11 @@ class TokenAuth:
         """
         try:
             async with self._slots:
-                grant = _grant_from(await self._nodes.call("Status", pb.StatusRequest(), pb.StatusResponse, secret))
+                grant = _grant_from(await self._nodes.status(secret))
         except Refused as refused:
             if refused.reason is Reason.OUTAGE and cached is not None and time.monotonic() - cached.at < OUTAGE_CACHE_S:
                 return cached
             self._cache.pop(credential, None)
-            if refused.reason is Reason.OUTAGE:
-                raise Refused(Reason.OUTAGE, f"cannot verify the token, because {refused}") from None
             raise
         found = self._cache[credential] = _CacheEntry(grant, time.monotonic())
         self._cache.move_to_end(credential)

@@ -1,8 +1,10 @@
 """Serves lockd's diagnosis at a workflow service, whose pages show it in their health bar."""
 
+import asyncio
+
+import structlog
 from starlette.datastructures import Headers
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.authentication import HEADER, secret_of
@@ -10,20 +12,44 @@ from lockd.access.caller import Caller
 from lockd.gateway import messages, requests
 from lockd.gateway.calls import HttpContext
 from lockd.workflows.serving.nodes import LockdNodes
+from lockd.workflows.settings import LockdSettings
+from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
 
+log = structlog.get_logger("lockd.workflows")
 
-def routes(context: HttpContext, nodes: LockdNodes, *, requires_tokens: bool) -> list[BaseRoute]:
-    """Returns GET /v1/diagnosis. It passes on the caller's access token, so lockd applies that token's prefixes."""
+CALLS_MAX = 16
+"""At most this many diagnoses are fetched at a time."""
 
-    class Diagnosis:
-        async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-            async def diagnose(_caller: Caller) -> Response:
-                secret = secret_of(Headers(scope=scope).getlist(HEADER)) if requires_tokens else None
-                call = nodes.call("Diagnose", pb.DiagnoseRequest(), pb.DiagnoseResponse, secret)
-                found = await requests.cancel_on_disconnect(call, receive)
-                return Response(messages.to_json(found), media_type="application/json")
 
-            await context.serve(diagnose, scope, receive, send)
+class Diagnosis:
+    """Handles GET /v1/diagnosis. The response is empty if lockd is too old, or this process cannot connect to it.
 
-    return [Route("/v1/diagnosis", Diagnosis(), methods=["GET"])]
+    The caller's access token is passed on, so lockd applies its prefixes. A service that requires no tokens lets every
+    caller do everything, and uses its own token.
+    """
+
+    def __init__(self, context: HttpContext, lockd: LockdSettings, *, requires_tokens: bool) -> None:
+        self._context, self._requires_tokens = context, requires_tokens
+        self._slots = asyncio.Semaphore(CALLS_MAX)
+        self._nodes: LockdNodes | None = None
+        try:
+            self._nodes = LockdNodes(lockd, forwards_tokens=requires_tokens)
+        except InvalidArgument as error:  # For example, only the machines of the workers have the credentials.
+            log.warning("the console cannot show lockd's health", reason=str(error))
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def respond(_caller: Caller) -> Response:
+            secret = secret_of(Headers(scope=scope).getlist(HEADER)) if self._requires_tokens else None
+            found = await requests.cancel_on_disconnect(self._fetch(secret), receive)
+            return Response(messages.to_json(found or pb.DiagnoseResponse()), media_type="application/json")
+
+        await self._context.serve(respond, scope, receive, send)
+
+    async def close(self) -> None:
+        if self._nodes:
+            await self._nodes.close()
+
+    async def _fetch(self, secret: str | None) -> pb.DiagnoseResponse | None:
+        async with self._slots:
+            return await self._nodes.diagnose(secret) if self._nodes else None

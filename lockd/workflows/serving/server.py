@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import structlog
 from google.protobuf.descriptor import ServiceDescriptor
-from starlette.routing import BaseRoute
+from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from lockd.access.audit import Refusals
@@ -27,11 +27,10 @@ from lockd.server.callers import Callers as GrpcCallers
 from lockd.server.client_certs import CertStatus
 from lockd.server.rpc import FrontEnd
 from lockd.server.tls import ServerTls
-from lockd.workflows.serving import diagnosis
 from lockd.workflows.serving.callers import Callers
+from lockd.workflows.serving.diagnosis import Diagnosis
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.listen_settings import ListenSettings
-from lockd.workflows.serving.nodes import LockdNodes
 from lockd.workflows.settings import BadSetting, LockdSettings
 
 log = structlog.get_logger("lockd.workflows")
@@ -73,15 +72,15 @@ class Server:
     ) -> None:
         """Builds both servers without opening their ports. Raises BadSetting if the TLS files are unusable."""
         self._listen, self._callers, self._health = listen, callers, health
-        self._nodes = LockdNodes(lockd, forwards_tokens=callers.requires_tokens)
         (service,) = definition.api.protocol.services_by_name.values()
         services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (definition.implementation,)}
         refusals, shared_limits = Refusals(), SharedLimits(SendBuffers(UNSENT_BYTES))
         http = HttpContext(services, callers, refusals, shared_limits, MESSAGE_BYTES, health.calls, health)
+        self._diagnosis = Diagnosis(http, lockd, requires_tokens=callers.requires_tokens)
         routes = [
             *definition.overrides(http),
             *api_routes(definition.api.routes, http),
-            *diagnosis.routes(http, self._nodes, requires_tokens=callers.requires_tokens),
+            Route("/v1/diagnosis", self._diagnosis, methods=["GET"]),
             *console.routes(definition.console),
             *definition.compat_routes(http),
             *openapi_routes.routes(definition.api),
@@ -127,7 +126,7 @@ class Server:
                 await self._watch
         await self._listeners.stop(DRAIN_S)
         await self._callers.close()
-        await self._nodes.close()
+        await self._diagnosis.close()
 
     async def _monitor(self) -> None:
         """Keeps the gRPC health status up to date, and reloads the TLS files when they change."""

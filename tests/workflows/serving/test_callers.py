@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import grpc
 import httpx
 import pytest
 
@@ -15,8 +16,8 @@ from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import Cluster
-from tests.support.node import running_with_http
+from tests.support.cluster import Cluster, free_port
+from tests.support.node import running, running_with_http
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 
@@ -89,6 +90,37 @@ def test_a_service_without_tokens_gets_the_diagnosis_with_its_own_token_and_foll
                 assert (await call(service, "GET", "/v1/diagnosis", "other")).json()["nodes"][0][
                     "identity"
                 ] == "service"
+
+    run(go())
+
+
+def test_the_diagnosis_of_a_node_without_a_leader_is_only_a_fallback(tmp_path: Path) -> None:
+    async def leader_seen(*ports: int) -> int:
+        lockd = LockdSettings(endpoints=tuple(f"127.0.0.1:{port}" for port in ports))
+        async with serving(tmp_path, lockd=lockd) as service:
+            return int((await call(service, "GET", "/v1/diagnosis")).json()["nodes"][0]["leaderId"])
+
+    async def go() -> None:
+        async with running(leads=False) as cut_off, running() as healthy:
+            assert await leader_seen(cut_off.port, free_port(), healthy.port) == 1
+            assert await leader_seen(cut_off.port, free_port()) == 0
+
+    run(go())
+
+
+def test_the_diagnosis_is_empty_for_an_older_lockd_and_without_credentials(tmp_path: Path) -> None:
+    async def go() -> None:
+        older = grpc.aio.server()
+        endpoints = (f"127.0.0.1:{older.add_insecure_port('127.0.0.1:0')}",)
+        await older.start()
+        try:
+            for token_file in (None, str(tmp_path / "missing")):
+                async with serving(
+                    tmp_path, lockd=LockdSettings(endpoints=endpoints, token_file=token_file)
+                ) as service:
+                    assert (await call(service, "GET", "/v1/diagnosis")).json()["nodes"] == []
+        finally:
+            await older.stop(None)
 
     run(go())
 

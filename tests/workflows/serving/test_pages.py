@@ -88,7 +88,7 @@ def test_the_health_bar_follows_the_lockd_cluster(chromium: Browser, tmp_path: P
         page.goto("/")
         expect(page.get_by_role("link", name="Nodes 1 of 1 up")).to_have_attribute("href", f"{CONSOLE}cluster")
         cluster.kill(1)
-        expect(page.locator("#health")).to_contain_text("lockd does not answer")
+        expect(page.locator("#health")).to_contain_text(f"its health ({cluster.endpoints()[0]}: connection refused)")
         expect(page.get_by_text("No handovers have been submitted yet.")).to_be_visible()
 
 

@@ -11,10 +11,10 @@ export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${tex
 
 /** Returns the content of the health bar: the state of each check, followed by the first problems.
  *
- *  `home` is the URL of lockd's console, if the bar is on a page of another service.
+ *  `consoleUrl` is the URL of lockd's console, if the bar is on a page of another service.
  */
-export function health(node, home = "") {
-  const check = (name, text, isWell, page = "cluster") => checkItem(name, text, isWell, home + page);
+export function health(node, consoleUrl = "") {
+  const check = (name, text, isWell, page = "cluster") => checkItem(name, text, isWell, consoleUrl + page);
   const { findings, nodes } = node.diagnosis;
   const passes = (about) => !findings.some((each) => each.about === about);
   const { up, voters, needed } = quorum(node);
@@ -27,7 +27,7 @@ export function health(node, home = "") {
     check("Doctor", findings.length ? plural(findings.length, "problem", "problems") : "no problems", !findings.length),
   ];
   const listsThemItself = location.pathname.endsWith("/cluster");
-  return [h("ul", { class: "checks" }, checks), findings.length > 0 && !listsThemItself && problems(findings, home)];
+  return [h("ul", { class: "checks" }, checks), findings.length > 0 && !listsThemItself && problems(findings, consoleUrl)];
 }
 
 /** Returns one item of the health bar. */
@@ -62,8 +62,8 @@ function certificateText(nodes) {
   return left > 0 ? `valid for ${duration(left)}` : "expired";
 }
 
-function problems(findings, home) {
+function problems(findings, consoleUrl) {
   const all = findings.length > FINDINGS_SHOWN ? `See all ${findings.length} problems` : "See what to do";
   const first = findings.slice(0, FINDINGS_SHOWN).map((each) => `${sentence(each.what)} `);
-  return h("p", { class: "problems" }, first, h("a", { href: `${home}cluster` }, all));
+  return h("p", { class: "problems" }, first, h("a", { href: `${consoleUrl}cluster` }, all));
 }

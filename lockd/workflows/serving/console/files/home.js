@@ -9,10 +9,11 @@ export const ASKS = "This service";
 
 export const SILENT = "This service does not answer";
 
+const DIAGNOSIS_EVERY_MS = 2000;
 const DIAGNOSIS_WAIT_MS = 500;
 
 let diagnosis = null; // The latest diagnosis of lockd, or the Problem that occurred instead.
-let diagnosisOnItsWay = null;
+let pendingDiagnosis = null;
 
 async function loadDiagnosis() {
   try {
@@ -21,15 +22,19 @@ async function loadDiagnosis() {
     if (!(error instanceof Problem)) throw error;
     diagnosis = error.status === 401 ? null : error;
   } finally {
-    diagnosisOnItsWay = null;
+    pendingDiagnosis = null;
   }
 }
 
-/** Returns the service's status, and refreshes the diagnosis. A silent lockd delays the page only briefly. */
+const refreshDiagnosis = () => (pendingDiagnosis ??= loadDiagnosis());
+
+// The diagnosis has its own timer, because the status is polled less often just when lockd is slow.
+setInterval(() => document.hidden || !diagnosis || refreshDiagnosis(), DIAGNOSIS_EVERY_MS);
+
+/** Returns the service's status. It waits briefly for the first diagnosis, so that both appear together. */
 export async function status() {
-  diagnosisOnItsWay ??= loadDiagnosis();
-  const soon = Promise.race([diagnosisOnItsWay, new Promise((resolve) => setTimeout(resolve, DIAGNOSIS_WAIT_MS))]);
-  const [found] = await Promise.all([ask("GET", "status"), soon]);
+  const briefly = new Promise((resolve) => setTimeout(resolve, DIAGNOSIS_WAIT_MS));
+  const [found] = await Promise.all([ask("GET", "status"), diagnosis ?? Promise.race([refreshDiagnosis(), briefly])]);
   return found;
 }
 
@@ -46,9 +51,9 @@ export function uneasy({ trouble }) {
   ];
 }
 
-/** Returns the health bar of the lockd cluster that the service uses, or null while its state is not known yet. */
+/** Returns the health bar of the lockd cluster that the service uses, or null if there is no diagnosis. */
 export function health({ lockdConsole }) {
-  if (!diagnosis) return null;
+  if (!diagnosis || diagnosis.nodes?.length === 0) return null;
   if (!(diagnosis instanceof Problem)) return clusterHealth({ ...diagnosis.nodes[0], diagnosis }, lockdConsole);
   return [
     h("ul", { class: "checks" }, checkItem("lockd", "health unknown", false, `${lockdConsole}cluster`)),

@@ -27,7 +27,7 @@ export function badge(state) {
 
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
-/** Returns a summary of the number of jobs in each state, in the order of WORDS. A user with prefixes gets none. */
+/** Returns the number of jobs in each state, in the order of WORDS. It is empty for a token with prefixes. */
 function counts(jobs) {
   const states = Object.keys(WORDS).filter((state) => Number(jobs?.[state]));
   return states.map((state) => h("span", {}, `${count(jobs[state])} ${WORDS[state][0]}`));
