@@ -5,8 +5,6 @@ from dataclasses import dataclass
 from itertools import compress
 from operator import itemgetter
 
-from msgspec import Struct
-
 from lockd.server.reports.memory import Memory
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Claim, Period, Span
@@ -78,7 +76,8 @@ class _Lanes:
         return found
 
 
-class _Cell(Struct, gc=False):
+@dataclass(slots=True)
+class _Cell:
     """Sums up spans that began close together. The times are clipped to the period."""
 
     first: Span
