@@ -37,24 +37,42 @@ async def to_json_in_steps(message: Message) -> str:
 
     The message's lists of messages are emptied. It must contain no maps or well-known types.
     """
+    parts: list[str] = []
+    await _append_json(message, parts)
+    return "".join(parts)  # Joining only once matters, because each copy of a large text blocks the event loop.
+
+
+async def _append_json(message: Message, parts: list[str]) -> None:
     if message.ByteSize() <= STEP_BYTES:
-        return to_json(message)
-    lists: dict[str, str] = {}
+        parts.append(to_json(message))
+        return
+    lists: dict[str, list[str]] = {}
     for field, elements in message.ListFields():
         if field.is_repeated and field.message_type is not None:
-            parts, size = [], 0
-            flat = _flat_encoder(field.message_type)
-            for element in elements:
-                size += element.ByteSize()
-                parts.append(flat(element) if flat else await to_json_in_steps(element))
-                if size >= STEP_BYTES:
-                    size = 0
-                    await asyncio.sleep(0)
-            lists[field.json_name] = f"[{', '.join(parts)}]"
+            lists[field.json_name] = await _list_parts(elements, field.message_type)
             message.ClearField(field.name)
     others = json_format.MessageToDict(message, always_print_fields_with_no_presence=True)
-    members = {name: json.dumps(value) for name, value in others.items()} | lists
-    return "{" + ", ".join(f'"{name}": {text}' for name, text in members.items()) + "}"
+    members = {name: [json.dumps(value)] for name, value in others.items()} | lists
+    for index, (name, value) in enumerate(members.items()):
+        parts += [", " if index else "{", f'"{name}": ', *value]
+    parts.append("}")
+
+
+async def _list_parts(elements: Iterable[Message], kind: Descriptor) -> list[str]:
+    """Returns the pieces of the JSON of a list that is not empty."""
+    parts: list[str] = []
+    flat, size = _flat_encoder(kind), 0
+    for element in elements:
+        size += element.ByteSize()
+        parts.append(", " if parts else "[")
+        if flat:
+            parts.append(flat(element))
+        else:
+            await _append_json(element, parts)
+        if size >= STEP_BYTES:
+            size = 0
+            await asyncio.sleep(0)
+    return [*parts, "]"]
 
 
 @cache
