@@ -24,8 +24,11 @@ SKIP_ROWS = 64
 Texts = tuple[str, str, str, str, str]
 """The owner, the identity and the reason of a hold or wait, why it ended, and who broke it."""
 
-Locks = str | tuple[tuple[str, pb.Mode], ...]
-"""The name and mode of each lock of a request. In the usual case of one exclusive lock, it is only the name."""
+Wants = tuple[tuple[str, pb.Mode], ...]
+"""The name and the stored mode of each lock of a request."""
+
+Locks = str | Wants
+"""The locks of a request. In the usual case of one exclusive lock, this is only its name."""
 
 
 class Rows(NamedTuple):

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, compress, islice
 from operator import not_
 
+from lockd.machine.commands import Mode
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Waiter
-from lockd.proto import log_pb2 as stored_pb
 from lockd.raft.history import coverage
-from lockd.raft.history.records import STORED_ENDS
-from lockd.raft.history.scan import Locks, Rows, Scan, Texts, locks_of
+from lockd.raft.history.records import STORED_ENDS, STORED_MODES
+from lockd.raft.history.scan import Locks, Rows, Scan, Texts, Wants, locks_of
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.memory import Memory
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Scope, Span
@@ -38,11 +38,11 @@ If every job has its own owner label, a large table costs time and saves nothing
 LONG_LABELS_BYTES = 200
 
 _MODES = {
-    stored_pb.EXCLUSIVE: (pb.EXCLUSIVE, False),
-    stored_pb.SHARED: (pb.SHARED, False),
-    stored_pb.SLOTS: (pb.SLOTS, False),
-    stored_pb.EXCLUSIVE_TREE: (pb.EXCLUSIVE, True),
-    stored_pb.SHARED_TREE: (pb.SHARED, True),
+    STORED_MODES[Mode.EXCLUSIVE]: (pb.EXCLUSIVE, False),
+    STORED_MODES[Mode.SHARED]: (pb.SHARED, False),
+    STORED_MODES[Mode.SLOTS]: (pb.SLOTS, False),
+    STORED_MODES[Mode.EXCLUSIVE_TREE]: (pb.EXCLUSIVE, True),
+    STORED_MODES[Mode.SHARED_TREE]: (pb.SHARED, True),
 }
 """For each stored mode, this has the mode of a claim and whether it is for a tree."""
 
@@ -179,7 +179,7 @@ class Selection:
         self.source.memory.add(CLAIM_BYTES * len(names) + sum(map(len, names)))
         return list(map(claims.__getitem__, column))
 
-    def _special(self, wants: tuple[tuple[str, stored_pb.Mode], ...]) -> Claims:
+    def _special(self, wants: Wants) -> Claims:
         """Returns the claims in the scope, and adds them to `special_claims` unless just one exclusive lock remains."""
         claims = [claim for name, mode in wants if self.scope.covers(claim := Claim(name, *_MODES[mode]))]
         if len(claims) == 1 and claims[0].mode == pb.EXCLUSIVE and not claims[0].tree:
