@@ -216,6 +216,24 @@ def test_a_node_without_a_leader_is_left(bench: Bench) -> None:
     assert again.lock.request.sequence == sent.lock.request.sequence
 
 
+@pytest.mark.parametrize(("is_sent", "kind"), [(False, Unavailable), (True, OutcomeUnknown)])
+def test_an_attempt_that_the_timeout_cuts_short_does_not_hide_the_previous_error(
+    bench: Bench, is_sent: bool, kind: type[LockdError]
+) -> None:
+    operation = bench.lock()
+    bench.time += 9.75
+    bench.open()
+    (sent,) = bench.out()
+    bench.refuse(bench.link, sent, 14, "NO_LEADER")
+    if is_sent:
+        bench.open()
+        bench.out()
+    bench.pass_time(0.25)
+    assert isinstance(operation.result, kind)
+    assert operation.result.last_error == "a:1: NO_LEADER; then no answer from b:1 before the timeout"
+    assert operation.result.reason == ("OUTCOME_UNKNOWN" if is_sent else "NO_LEADER")
+
+
 def test_a_hung_node_is_left_after_one_attempts_time(bench: Bench) -> None:
     bench.lock()
     bench.open()

@@ -81,6 +81,22 @@ def test_only_what_may_have_been_sent_is_in_doubt(sent: bool, kind: type[LockdEr
     assert attempt_log.exhausted().endpoints == ("a:1",)
 
 
+@pytest.mark.parametrize(
+    ("codes", "expected"),
+    [
+        (["UNAVAILABLE", "DEADLINE_EXCEEDED"], "a:1: UNAVAILABLE; then no answer from a:1 before the timeout"),
+        (["UNAVAILABLE", "DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED"], "a:1: DEADLINE_EXCEEDED"),
+        (["DEADLINE_EXCEEDED", "UNAVAILABLE"], "a:1: UNAVAILABLE"),
+        (["DEADLINE_EXCEEDED"], "a:1: DEADLINE_EXCEEDED"),
+    ],
+)
+def test_a_final_timeout_is_reported_with_the_error_just_before_it(codes: list[str], expected: str) -> None:
+    attempt_log = AttemptLog(Repeat.READ)
+    for code in codes:
+        assert attempt_log.failed(failure(code)) is None
+    assert attempt_log.exhausted().last_error == expected
+
+
 def test_who_asks_again_is_in_doubt_from_the_start() -> None:
     """A rejection of the retry says nothing about the earlier call, which may hold the lock."""
     asked_again = AttemptLog(Repeat.SAFE, in_doubt=True)

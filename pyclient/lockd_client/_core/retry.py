@@ -181,6 +181,7 @@ class AttemptLog:
         self.in_doubt = in_doubt
         self._repeat = repeat
         self._last: Failure | None = None
+        self._previous: Failure | None = None
         self._tried: list[str] = []
 
     @property
@@ -189,7 +190,7 @@ class AttemptLog:
 
     def failed(self, failure: Failure) -> LockdError | None:
         """Records a failed attempt. Returns the error to raise, or None if the call may be retried."""
-        self._last = failure
+        self._previous, self._last = self._last, failure
         if failure.endpoint not in self._tried:
             self._tried.append(failure.endpoint)
         verdict = _verdict(failure)
@@ -207,8 +208,8 @@ class AttemptLog:
         """Returns the error to raise when there is no time or no endpoint left for another attempt."""
         if self.in_doubt:
             return self._outcome_unknown()
-        reason = self._last.reason if self._last else ""
-        return Unavailable(self._last_error(), reason=reason, endpoints=self._tried)
+        cause = self._before_timeout() or self._last
+        return Unavailable(self._last_error(), reason=cause.reason if cause else "", endpoints=self._tried)
 
     def _refusal(self, failure: Failure) -> LockdError:
         is_final = failure.reason in _FINAL or failure.code == "INVALID_ARGUMENT"
@@ -225,5 +226,18 @@ class AttemptLog:
             restate(error, failure.details)
         return error
 
+    def _before_timeout(self) -> Failure | None:
+        """Returns the previous failure if the last attempt timed out and the previous one did not.
+
+        The call's timeout often ends its last attempt a moment after it began, so the previous failure says more.
+        """
+        if self._last and self._last.is_timeout and self._previous and not self._previous.is_timeout:
+            return self._previous
+        return None
+
     def _last_error(self) -> str:
-        return str(self._last) if self._last else "the timeout expired before the first attempt"
+        if self._last is None:
+            return "the timeout expired before the first attempt"
+        if previous := self._before_timeout():
+            return f"{previous}; then no answer from {self._last.endpoint} before the timeout"
+        return str(self._last)
