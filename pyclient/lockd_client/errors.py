@@ -18,7 +18,7 @@ class LockdError(Exception):
         reason: A stable code for programs, such as `NO_LEADER`. It is the node's `lockd-reason`, or else the name of
             the gRPC status code.
         endpoints: The endpoints that the client tried.
-        last_error: The details of the last failure.
+        last_error: The details of the last failure. A timeout also names the error that preceded it.
     """
 
     default_reason: ClassVar[str] = "FAILED"

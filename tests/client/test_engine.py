@@ -221,17 +221,19 @@ def test_an_attempt_that_the_timeout_cuts_short_does_not_hide_the_previous_error
     bench: Bench, is_sent: bool, kind: type[LockdError]
 ) -> None:
     operation = bench.lock()
-    bench.time += 9.75
+    bench.time += 9.5
     bench.open()
     (sent,) = bench.out()
     bench.refuse(bench.link, sent, 14, "NO_LEADER")
     if is_sent:
         bench.open()
         bench.out()
-    bench.pass_time(0.25)
+    bench.pass_time(0.5)
     assert isinstance(operation.result, kind)
-    assert operation.result.last_error == "a:1: NO_LEADER; then no answer from b:1 before the timeout"
-    assert operation.result.reason == ("OUTCOME_UNKNOWN" if is_sent else "NO_LEADER")
+    assert operation.result.last_error == (
+        "b:1: DEADLINE_EXCEEDED: no answer within 0.5 s (previous attempt: a:1: NO_LEADER)"
+    )
+    assert operation.result.reason == kind.default_reason  # The second node may well have a leader.
 
 
 def test_a_hung_node_is_left_after_one_attempts_time(bench: Bench) -> None:

@@ -84,7 +84,7 @@ def test_only_what_may_have_been_sent_is_in_doubt(sent: bool, kind: type[LockdEr
 @pytest.mark.parametrize(
     ("codes", "expected"),
     [
-        (["UNAVAILABLE", "DEADLINE_EXCEEDED"], "a:1: UNAVAILABLE; then no answer from a:1 before the timeout"),
+        (["UNAVAILABLE", "DEADLINE_EXCEEDED"], "a:1: DEADLINE_EXCEEDED (previous attempt: a:1: UNAVAILABLE)"),
         (["UNAVAILABLE", "DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED"], "a:1: DEADLINE_EXCEEDED"),
         (["DEADLINE_EXCEEDED", "UNAVAILABLE"], "a:1: UNAVAILABLE"),
         (["DEADLINE_EXCEEDED"], "a:1: DEADLINE_EXCEEDED"),

@@ -170,8 +170,13 @@ class Operation:
         self.reconnects += 1
         return self.reconnects <= RECONNECTS_MAX
 
-    def timeout_failure(self, endpoint: str, time: float) -> Failure:
-        waited = max(0.0, time - (self.sent if self.key else self.began))
+    def timeout_failure(self, endpoint: str, time: float, link_opened: float = 0.0) -> Failure:
+        """Returns the failure of an attempt that timed out.
+
+        An unsent attempt that follows an error has waited only since `link_opened`, when its link was opened.
+        """
+        unsent_since = max(self.began, link_opened) if self.attempt_log.has_error else self.began
+        waited = max(0.0, time - (self.sent if self.key else unsent_since))
         return Failure(
             endpoint=endpoint,
             code="DEADLINE_EXCEEDED",

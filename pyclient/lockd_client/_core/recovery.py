@@ -88,8 +88,9 @@ class Recovery(ABC):
             if operation.link is not None:
                 self._attempt_timed_out(operation, operation.link, time)
             return
+        failure = operation.timeout_failure(endpoint, time, link.opened if link else 0.0)
         was_sent, link = operation.key != 0, operation.link
-        error = operation.attempt_log.failed(operation.timeout_failure(endpoint, time)) if endpoint else None
+        error = operation.attempt_log.failed(failure) if endpoint else None
         self._finish(operation, error or operation.attempt_log.exhausted(), time)
         if was_sent:
             self._unanswered(operation, link, time)

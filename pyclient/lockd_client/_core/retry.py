@@ -188,6 +188,11 @@ class AttemptLog:
     def is_untried(self) -> bool:
         return self._last is None
 
+    @property
+    def has_error(self) -> bool:
+        """Whether the latest attempt failed with an error, as opposed to a timeout."""
+        return self._last is not None and not self._last.is_timeout
+
     def failed(self, failure: Failure) -> LockdError | None:
         """Records a failed attempt. Returns the error to raise, or None if the call may be retried."""
         self._previous, self._last = self._last, failure
@@ -208,8 +213,8 @@ class AttemptLog:
         """Returns the error to raise when there is no time or no endpoint left for another attempt."""
         if self.in_doubt:
             return self._outcome_unknown()
-        cause = self._before_timeout() or self._last
-        return Unavailable(self._last_error(), reason=cause.reason if cause else "", endpoints=self._tried)
+        reason = self._last.reason if self._last else ""
+        return Unavailable(self._last_error(), reason=reason, endpoints=self._tried)
 
     def _refusal(self, failure: Failure) -> LockdError:
         is_final = failure.reason in _FINAL or failure.code == "INVALID_ARGUMENT"
@@ -226,18 +231,11 @@ class AttemptLog:
             restate(error, failure.details)
         return error
 
-    def _before_timeout(self) -> Failure | None:
-        """Returns the previous failure if the last attempt timed out and the previous one did not.
-
-        The call's timeout often ends its last attempt a moment after it began, so the previous failure says more.
-        """
-        if self._last and self._last.is_timeout and self._previous and not self._previous.is_timeout:
-            return self._previous
-        return None
-
     def _last_error(self) -> str:
-        if self._last is None:
+        """Describes the last failure, and also the previous error if a timeout may have cut the last attempt short."""
+        last, previous = self._last, self._previous
+        if last is None:
             return "the timeout expired before the first attempt"
-        if previous := self._before_timeout():
-            return f"{previous}; then no answer from {self._last.endpoint} before the timeout"
-        return str(self._last)
+        if last.is_timeout and previous is not None and not previous.is_timeout:
+            return f"{last} (previous attempt: {previous})"
+        return str(last)
