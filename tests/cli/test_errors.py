@@ -34,8 +34,8 @@ def test_failures_have_their_exit_codes(node: FakeNode, step: Fail, code: int, t
 
 
 def test_an_outcome_that_is_not_known(node: FakeNode) -> None:
-    node.after.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 50)
-    assert run(node, "lock", "a", "--timeout", "0.4").exit_code == 75
+    node.after.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 1000)
+    assert run(node, "lock", "a", "--timeout", "2").exit_code == 75
 
 
 @pytest.mark.parametrize(

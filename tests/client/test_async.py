@@ -157,7 +157,7 @@ def test_it_is_lost_by_the_clients_own_clock(run: Callable[[Body], None]) -> Non
 
 def test_it_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
-        async with client.lock("a", ttl=0.5) as lock:
+        async with client.lock("a", ttl=2) as lock:
             await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3, 10)
             lock.check()
 

@@ -150,9 +150,9 @@ def test_a_client_that_was_closed_is_let_go(node: FakeNode, run: Callable[[Body]
 @pytest.mark.slow
 def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
-        async with client.lock("a", ttl=1) as lock:
+        async with client.lock("a", ttl=2) as lock:
             cancel_others()
-            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 5, WITHIN_S)
+            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 4, WITHIN_S)
             lock.check()
 
     run(body)

@@ -5,7 +5,7 @@ import pickle
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import grpc
 import pytest
@@ -23,6 +23,7 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client.proto import lockapi_pb2, lockd_pb2
+from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.support.eventually import eventually, stretched
@@ -148,7 +149,7 @@ def test_a_host_that_says_nothing_leaves_no_doubt_behind(nodes: list[FakeNode], 
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}"]
         with (
             LockdClient(endpoints=endpoints, timeout=0.4) as client,
-            pytest.raises(Unavailable, match=r"no answer within 0\.\d s"),
+            pytest.raises(Unavailable, match=r"no answer within \d+\.\d s"),
         ):
             client.Lock("a")
         with LockdClient(endpoints=[*endpoints, nodes[0].endpoint]) as client:
@@ -172,17 +173,6 @@ def test_no_node_at_all(closed_port: int) -> None:
     for call in (lambda: client.Lock("a"), lambda: client.renew(1, 5)):
         with pytest.raises(LockdError):
             call()
-
-
-def unavailable(call: Callable[[], object]) -> Unavailable:
-    """Returns a call's Unavailable error. It retries after OutcomeUnknown, which a slow node can cause."""
-    while True:
-        try:
-            with pytest.raises(Unavailable) as raised:
-                call()
-        except OutcomeUnknown:
-            continue
-        return raised.value
 
 
 @pytest.mark.slow

@@ -147,7 +147,7 @@ def test_a_set_is_one_hold(node: FakeNode, client: LockdClient) -> None:
 
 
 def test_it_is_renewed_in_the_background(node: FakeNode, client: LockdClient) -> None:
-    with client.lock("a", ttl=0.3) as lock:
+    with client.lock("a", ttl=2) as lock:
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3, 10)
         lock.check()
 
@@ -179,7 +179,7 @@ def test_a_callback_that_fails_ends_no_renewals(
         node.lose(lock.token)
         eventually(lambda: failed, 10)
     assert isinstance(failed[0], KeyError)
-    with client.lock("a", ttl=0.5) as lock:
+    with client.lock("a", ttl=2) as lock:
         renewals = len(node.calls(lockd_pb2.RenewRequest))
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 1, 10)
 
@@ -203,7 +203,7 @@ def test_the_bodys_exception_is_never_masked(node: FakeNode, client: LockdClient
 
 
 def test_what_is_lost_stays_lost_until_it_is_acquired_again(node: FakeNode, client: LockdClient) -> None:
-    lock = client.lock("a", ttl=0.5, auto_renew=False)
+    lock = client.lock("a", ttl=1.5, auto_renew=False)
     lock.acquire()
     assert lock.lost.wait(60)
     with pytest.raises(LockLost):

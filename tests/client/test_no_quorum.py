@@ -10,6 +10,7 @@ import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, OutcomeUnknown, Unavailable
 from lockd_client.proto import lockd_pb2
+from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
 
 
@@ -47,12 +48,8 @@ def test_a_node_that_answers_tells_how_many_it_reaches(node: FakeNode, endpoints
         with pytest.raises(Unavailable) as read:
             client.is_locked("a")
         check(read.value, node)
-        with pytest.raises(Unavailable) as lock:
-            client.lock("a").acquire()
-        check(lock.value, node)
-        with pytest.raises(Unavailable) as by_name:
-            client.Lock("a")
-        check(by_name.value, node)
+        check(unavailable(lambda: client.lock("a").acquire()), node)
+        check(unavailable(lambda: client.Lock("a")), node)
 
 
 def test_the_asyncio_client_says_the_same(node: FakeNode, endpoints: list[str]) -> None:

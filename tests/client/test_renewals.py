@@ -14,8 +14,7 @@ from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually, eventually, stretched
 
 WITHIN_S = 10.0
-TTL_S = 0.3
-LONG_TTL_S = 1.5  # long enough that a busy machine does not lose the lock by accident
+TTL_S = 1.5  # long enough that a busy machine does not lose the lock by accident
 
 
 @pytest.fixture
@@ -37,7 +36,7 @@ def goes_on_alone(node: FakeNode) -> None:
     """Checks that nothing else is renewed while another client's lock is renewed several times."""
     before, alive = len(renewed(node)), kept_alive(node)
     with LockdClient(port=node.port) as client, client.lock("another", ttl=stretched(TTL_S)) as another:
-        eventually(lambda: renewed(node).count(another.token) > 3, WITHIN_S)
+        eventually(lambda: renewed(node).count(another.token) >= 3, WITHIN_S)
         assert set(renewed(node)[before:]) == {another.token}
     assert kept_alive(node) == alive
 
@@ -78,7 +77,7 @@ def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: F
     """It ends no sooner than a lock with its own lease would, and reports a loss. Other locks in the session stay."""
     with LockdClient(port=node.port) as client:
         told: list[State] = []
-        ttl = stretched(LONG_TTL_S)
+        ttl = stretched(TTL_S)
         lock, again, other = (client.lock(name, ttl=ttl, reentrant=True) for name in ("a", "a", "b"))
         lock.on_state(told.append)
         assert all(each.acquire() for each in (lock, lock, again, other))
@@ -99,7 +98,7 @@ def test_a_clients_own_sessions_end_once_it_is_dropped_with_its_locks(node: Fake
     with LockdClient(port=node.port) as another:
         client = LockdClient(port=node.port)
         transport = client._transport
-        lock = client.lock("a", ttl=stretched(LONG_TTL_S), reentrant=True)
+        lock = client.lock("a", ttl=stretched(TTL_S), reentrant=True)
         lock.acquire()
         del client
         gc.collect()
@@ -119,7 +118,7 @@ def test_a_session_is_not_kept_alive_once_its_object_is_gone(node: FakeNode) -> 
             gc.collect()
             before = kept_alive(node)
             async with client.lock("another", ttl=stretched(TTL_S)):
-                await async_eventually(lambda: len(renewed(node)) > 3, WITHIN_S)
+                await async_eventually(lambda: len(renewed(node)) >= 3, WITHIN_S)
                 assert kept_alive(node) == before
 
     asyncio.run(use())

@@ -18,6 +18,7 @@ from lockd_client import (
     LockLost,
     LockTimeout,
     NotOwned,
+    OutcomeUnknown,
     State,
     Unavailable,
 )
@@ -192,7 +193,7 @@ def test_closing_a_session_that_failed_is_repeated(node: FakeNode) -> None:
         session = client.open_session(ttl=3600)
         client.lock("a", session=session).acquire()
         node.before.extend([Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")] * 50)
-        with pytest.raises(Unavailable):
+        with pytest.raises((Unavailable, OutcomeUnknown)):  # The timeout may expire while a retry is in flight.
             session.close()
         node.before.clear()
         eventually(lambda: not node.holds, WITHIN_S)

@@ -60,10 +60,10 @@ def test_it_has_no_state_where_nothing_is_held(client: LockdClient) -> None:
 
 
 def test_renewals_that_fail_suspend_it_and_one_that_succeeds_connects_it(node: FakeNode, client: LockdClient) -> None:
-    lock, told = client.lock("a", ttl=2), list[State]()
+    lock, told = client.lock("a", ttl=4), list[State]()
     lock.on_state(told.append)
     with lock:
-        fail_renewals(node, 4)  # at 0.67 s, and then each fifth of a second; suspended 1.24 s after the grant
+        fail_renewals(node, 4)  # at 1.33 s, and then every 0.4 s; suspended 2.54 s after the grant
         eventually(lambda: len(told) == 2, WITHIN_S)
         lock.check()
         assert (told, lock.state) == ([State.SUSPENDED, State.CONNECTED], State.CONNECTED)
@@ -116,7 +116,7 @@ def test_work_that_goes_on_keeps_the_lock(node: FakeNode, client: LockdClient) -
 
 
 def test_a_report_that_comes_late_is_still_followed_by_a_renewal(node: FakeNode, client: LockdClient) -> None:
-    with client.lock("a", ttl=2, progress_within=0.1) as lock:
+    with client.lock("a", ttl=4, progress_within=0.1) as lock:
         eventually(lambda: lock.state is State.SUSPENDED, WITHIN_S)
         lock.progress()
         eventually(lambda: renewals(node) == 1, WITHIN_S)
@@ -141,7 +141,7 @@ def test_progress_is_for_leases_that_are_renewed(client: LockdClient) -> None:
 def test_the_asyncio_clients_locks_have_states_too(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
-            lock, told = client.lock("a", ttl=2, progress_within=0.1), list[State]()
+            lock, told = client.lock("a", ttl=4, progress_within=0.1), list[State]()
             lock.on_state(told.append)
             async with lock:
                 assert state_of(lock) is State.CONNECTED

@@ -129,9 +129,9 @@ def test_extending_adds_to_what_is_left(side: Side) -> None:
 
 def test_reacquiring_begins_the_timeout_again(side: Side) -> None:
     with side.lock(timeout=10) as lock:
-        eventually(lambda: side.remaining() < 9.5, WITHIN_S)
+        lock.extend(5, replace_ttl=True)
         assert lock.reacquire() is True
-        assert side.remaining() > 9.5
+        assert 5 < side.remaining() <= 10
 
 
 def test_an_extended_lock_outlives_its_timeout(side: Side) -> None:

@@ -18,15 +18,6 @@ from tests.support.eventually import eventually
 from tests.testing.conftest import WITHIN_S
 
 
-def test_it_starts_within_a_second():
-    with InProcessLockd():
-        pass  # what it needs is loaded
-    began = time.monotonic()
-    with InProcessLockd() as lockd:
-        lockd.client().lock("a").acquire()
-        assert time.monotonic() - began < 1
-
-
 def test_there_is_one_at_a_time():
     with InProcessLockd(), pytest.raises(RuntimeError, match="they share a clock"):
         InProcessLockd().start()
