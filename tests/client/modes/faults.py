@@ -45,6 +45,12 @@ class Faults:
                     self._withheld.remove((link, result))
                     self._received(link, lockd_pb2.StreamResponse(results=[result]), now())
 
+    def fail_withheld(self) -> None:
+        """Stops withholding results, and delivers an error in place of each one that was withheld."""
+        with self._transport.locked_engine():
+            self._withheld = [(link, _error(result)) for link, result in self._withheld]
+        self.deliver()
+
     def _send(self, link: Link, time: float) -> lockd_pb2.StreamRequest | None:
         request = self._take_outbox(link, time)
         for operation in request.operations if request else ():
@@ -61,12 +67,16 @@ class Faults:
             self.results.append(result)
             if field in self.failing or any(result.id == operation.id for operation in self.dropped):
                 self.failing.discard(field)
-                passed.results.add(id=result.id, error=lockd_pb2.Error(code=INTERNAL, message="injected"))
+                passed.results.append(_error(result))
             elif field in self.withholding:
                 self._withheld.append((link, result))
             else:
                 passed.results.append(result)
         self._received(link, passed, time)
+
+
+def _error(result: lockd_pb2.Result) -> lockd_pb2.Result:
+    return lockd_pb2.Result(id=result.id, error=lockd_pb2.Error(code=INTERNAL, message="injected"))
 
 
 def renew_now(lock) -> None:

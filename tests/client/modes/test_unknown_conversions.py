@@ -74,22 +74,17 @@ def test_a_real_loss_during_a_conversion_is_noticed_once_that_is_settled(lockd_s
     assert lock.lost.is_set()
 
 
-def test_an_unknown_conversion_whose_new_hold_has_ended_is_a_loss(lockd_server, client, other):
+def test_an_unknown_conversion_whose_new_hold_has_ended_is_a_loss(lockd_server, client, other, in_thread):
     faults = Faults(client)
     lock = client.lock("a", shared=True, ttl=0)
     lock.acquire()
-    faults.failing.add("convert")
-    receive = faults._receive
-
-    def break_first(link, response, time):
-        if any(result.HasField("convert") for result in response.results):
-            other.break_hold(response.results[0].convert.token, reason="test")
-        receive(link, response, time)
-
-    with client._transport.locked_engine() as engine:
-        vars(engine).update(received=break_first)
+    faults.withholding.add("convert")
+    upgrading = in_thread(lock.upgrade)
+    (converted,) = eventually(lambda: faults.responses("convert"), WITHIN_S)
+    other.break_hold(converted.token, reason="test")
+    faults.fail_withheld()
     with pytest.raises(OutcomeUnknown):
-        lock.upgrade()
+        upgrading.result(WITHIN_S)
     assert lock.lost.wait(WITHIN_S)
 
 
