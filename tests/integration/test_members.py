@@ -132,6 +132,7 @@ def test_a_member_gets_another_address(tmp_path: Path) -> None:
         cluster.start(3)
         cluster.wait_until_healthy()
         assert run(None, "status", "--wait", "60", *at_the_cluster).exit_code == 0
+        cluster.wait_until_caught_up()
         for id in cluster.nodes:
             status = cluster.status(id)
             assert status is not None

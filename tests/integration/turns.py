@@ -39,6 +39,7 @@ ONE_CLIENT_ROUNDS = 5
 
 def happened(cluster: Cluster, id: int) -> list[Event]:
     """Returns all events so far, as reported by a node that has run since the cluster started."""
+    cluster.wait_until_caught_up()
     with cluster.client(id) as client:
         status = cluster.status(id)
         assert status is not None

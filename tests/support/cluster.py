@@ -417,6 +417,14 @@ class Cluster:
 
         eventually(applied, LEADER_WITHIN_S)
 
+    def wait_until_caught_up(self) -> None:
+        """Waits until every node that answers has applied all that is committed now. A node's status is local, so a
+        follower's may not yet show a call that the leader has acknowledged.
+        """
+        known = self.statuses()
+        for id in known:
+            self.wait_until_applied(id, max(status.commit_index for status in known.values()))
+
     def wait_for_log(self, id: int, event: str, *, after: int = 0) -> dict[str, Any]:
         """Waits for a log line whose event starts with this text, and returns it. The first `after` matches are
         skipped.
