@@ -7,6 +7,14 @@ import pytest
 from lockd.testing import InProcessLockd
 from tests.cli.shell import Shell
 from tests.client.fake_node import FakeNode
+from tests.support.time_zones import midday_zone, time_zone
+
+
+@pytest.fixture(autouse=True)
+def _midday() -> Iterator[None]:
+    """Makes the output independent of the computer's time zone, and of the hour at which the tests run."""
+    with time_zone(midday_zone()):
+        yield
 
 
 @pytest.fixture

@@ -54,7 +54,6 @@ def test_the_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
             "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint,
             "LOGNAME": "ann",
             "COLUMNS": "120",
-            "TZ": "UTC",
         }
         for command, shown in commands():
             with Terminal(["bash", "-c", command], env) as terminal:

@@ -11,6 +11,7 @@ from lockd.cli.commands.history import moment
 from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
 from tests.support.cluster import running
+from tests.support.time_zones import time_zone
 
 
 @pytest.fixture(scope="module")
@@ -69,10 +70,8 @@ def test_a_moment_can_be_asked_for(endpoint: str) -> None:
     assert "'noon' is not a valid time" in run(endpoint, "history", "db/main", "--at", "noon").stderr
 
 
-def test_moments_as_people_write_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TZ", "Europe/Berlin")
-    time.tzset()
-    try:
+def test_moments_as_people_write_them() -> None:
+    with time_zone("Europe/Berlin"):
         now = time.mktime((2026, 3, 30, 12, 0, 0, 0, 0, -1))
         assert moment("90m", now) == now - 5400
         assert moment("1h30m", now) == now - 5400
@@ -82,9 +81,6 @@ def test_moments_as_people_write_them(monkeypatch: pytest.MonkeyPatch) -> None:
         assert moment("2026-03-30 11:59:30", now) == now - 30
         assert moment("2026-03-29", now) == now - 35 * 3600  # the day on which the clocks went forward
         assert [moment(text, now) for text in ("", "m", "25:00", "-1h", "soon")] == [None] * 5
-    finally:
-        monkeypatch.undo()
-        time.tzset()
 
 
 def test_both_clients_tell_the_same(endpoint: str) -> None:

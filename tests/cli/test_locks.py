@@ -68,7 +68,7 @@ def test_a_lock_that_is_held(node: FakeNode) -> None:
     node.clock_ms += 192_000
     refused = run(node, "lock", "a")
     assert (refused.exit_code, refused.stdout) == (1, "")
-    told = r"lockd: a is held by ann for 3m12s \(since .*\d\d:\d\d \S+\): token 1, expires in 1m00s, reason: tests\n"
+    told = r"lockd: a is held by ann for 3m12s \(since \d\d:\d\d UTC\): token 1, expires in 1m00s, reason: tests\n"
     assert re.fullmatch(told, refused.stderr)
 
 

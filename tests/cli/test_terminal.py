@@ -24,7 +24,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def typed(endpoint: str, *arguments: str) -> Terminal:
-    env = {**os.environ, "PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": endpoint, "COLUMNS": str(WIDTH), "TZ": "UTC"}
+    env = {**os.environ, "PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": endpoint, "COLUMNS": str(WIDTH)}
     return Terminal([sys.executable, "-c", MAIN, *arguments], env)
 
 
@@ -35,7 +35,7 @@ def read(endpoint: str, *arguments: str) -> tuple[int, str]:
 
 def test_a_lock_says_how_to_give_it_back(endpoint: str) -> None:
     code, text = read(endpoint, "lock", "report", "--ttl", "60")
-    held = r"(\d+)\nYou hold report for 1m00s, until .*\d\d:\d\d UTC. To release it:\n"
+    held = r"(\d+)\nYou hold report for 1m00s, until \d\d:\d\d UTC. To release it:\n"
     found = re.fullmatch(held + r"(lockd unlock report --token \1)\n", text)
     assert (code, found is not None) == (0, True), text
     code, again = read(endpoint, "lock", "report")

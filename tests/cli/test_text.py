@@ -5,8 +5,9 @@ import time
 
 import pytest
 
-from lockd.cli.output.text import aligned, columns, duration, shell_word, shortened, since, wrapped
+from lockd.cli.output.text import aligned, columns, duration, local_time, shell_word, shortened, since, wrapped
 from lockd.escape import escaped
+from tests.support.time_zones import time_zone
 
 
 @pytest.mark.parametrize(
@@ -122,12 +123,17 @@ def test_prose_is_wrapped_between_words_and_a_command_stays_in_one_piece() -> No
     assert wrapped("東京 東京 東京", 10) == ["東京 東京", "  東京"]
 
 
-def test_the_time_of_day_says_its_zone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TZ", "Europe/Berlin")
-    time.tzset()
-    try:
+def test_the_time_of_day_says_its_zone() -> None:
+    with time_zone("Europe/Berlin"):
         assert re.fullmatch(r"(\d+ \w+ )?\d\d:\d\d CES?T", since(60))
         assert re.fullmatch(r"\d+ \w+ \d\d:\d\d CES?T", since(86400))
-    finally:
-        monkeypatch.undo()
-        time.tzset()
+
+
+def test_a_time_has_a_date_only_if_it_is_not_today() -> None:
+    hour, now = 3600, time.time()  # The tests of this folder run at about noon, local time.
+    for hours in (-10, 0, 11):
+        assert re.fullmatch(r"\d\d:\d\d UTC", since(hours * hour))
+        assert re.fullmatch(r"\d\d:\d\d:\d\d", local_time(now - hours * hour))
+    for hours in (-13, 14):
+        assert re.fullmatch(r"\d+ \w+ \d\d:\d\d UTC", since(hours * hour))
+        assert re.fullmatch(r"\d\d \w+ \d\d:\d\d:\d\d", local_time(now - hours * hour))

@@ -23,6 +23,7 @@ import psutil
 from tests.cli.terminal import Terminal
 from tests.support.eventually import eventually
 from tests.support.examples import DOCS
+from tests.support.time_zones import midday_zone
 
 PAGE = DOCS / "tutorial.md"
 FENCED = re.compile(r"^```(\w+) (?:terminal=(\d)|file=(\S+))\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -148,8 +149,8 @@ class Shell(Terminal):
 def follow(page: str, url: str) -> None:
     """url: what stands for git+URL."""
     bare = {name: value for name, value in os.environ.items() if not name.startswith(("LOCKD_", "PYTHON"))}
-    env = {**bare, "PS1": PROMPT, "PS2": "", "TERM": "dumb", "COLUMNS": "100", "LOGNAME": "ann", "TZ": "UTC"}
-    env["VIRTUAL_ENV_DISABLE_PROMPT"] = "1"
+    env = {**bare, "PS1": PROMPT, "PS2": "", "TERM": "dumb", "COLUMNS": "100", "LOGNAME": "ann"}
+    env |= {"TZ": midday_zone(), "VIRTUAL_ENV_DISABLE_PROMPT": "1"}
     shells: dict[str, Shell] = {}
     with ExitStack() as open_shells:
         for step in steps(page.replace("git+URL", url)):
