@@ -24,8 +24,9 @@ import psutil  # noqa: E402
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # These imports need the path set above.
 from bench.pipeline import Pipeline  # noqa: E402
 from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
-from tests.support.cluster import Cluster, free_port  # noqa: E402
+from tests.support.cluster import Cluster  # noqa: E402
 from tests.support.json_process import JsonProcess  # noqa: E402
+from tests.support.ports import free_port  # noqa: E402
 
 WARM_UP = 50
 

@@ -27,7 +27,7 @@ from lockd.workflows.databases.mysql.connection import first_column, open_sessio
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy  # noqa: E402
 from lockd.workflows.databases.swap import plan_mysql_copy  # noqa: E402
 from tests.support import databases  # noqa: E402
-from tests.support.cluster import free_port  # noqa: E402
+from tests.support.ports import free_port  # noqa: E402
 
 FEATURE = """(id INT UNSIGNED PRIMARY KEY, region INT UNSIGNED NOT NULL, first INT UNSIGNED NOT NULL,
     last INT UNSIGNED NOT NULL, strand TINYINT NOT NULL, hit VARCHAR(40) NOT NULL, score FLOAT, identity FLOAT,

@@ -11,8 +11,8 @@ import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import free_port
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 LEASE_S = 3600
 TXN_KEYS_MAX = 128  # This is etcd's limit on operations in a transaction.

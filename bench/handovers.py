@@ -25,8 +25,9 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from bench.figures import load, machine  # noqa: E402  # These imports need the path set above.
-from tests.support.cluster import free_port, running  # noqa: E402
+from tests.support.cluster import running  # noqa: E402
 from tests.support.eventually import eventually  # noqa: E402
+from tests.support.ports import free_port  # noqa: E402
 
 SUBMITTERS = 8
 READY_WITHIN_S = 60.0

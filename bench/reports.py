@@ -25,9 +25,10 @@ import httpx
 import psutil
 
 from bench import figures
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.night import CULPRIT, Night
+from tests.support.ports import free_port
 
 PATHS = {
     "report": "/v1/report",

@@ -18,8 +18,9 @@ from bench.etcd import Etcd, EtcdClient
 from lockd_client import AsyncLockdClient
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
-from tests.support.cluster import Cluster, free_port, is_free
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.ports import free_port, is_free
 
 TTL_S = 60.0
 CALL_S = 30.0

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from lockd.daemon.systemd import SystemdNotifier
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 
 WITHIN_S = 60.0
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 from tests.support.servers import EXIT_WITHIN_S, serving
 
 HOST = "127.0.0.1"

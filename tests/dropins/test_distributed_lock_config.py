@@ -37,8 +37,9 @@ from lockd_client.distributed_lock.config import KINDS, entries_of, read_config
 from lockd_client.distributed_lock.servers import Refused, Server
 from tests.dropins.distributed_lock_user import User
 from tests.dropins.peers import Peer, redis_server, zookeeper_server
-from tests.support.cluster import ROOT, free_port, running
+from tests.support.cluster import ROOT, running
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 VARIABLE = "ISF_DISTRIBUTED_LOCK_CONFIG"
 FILE = {"type": "file"}
@@ -219,11 +220,8 @@ def test_those_that_do_not_answer_cost_some_seconds_and_leave_no_word_and_no_thr
     file: Path, are_silent: bool
 ) -> None:
     """None of the loggers is configured, as in most programs: warnings would go to stderr."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-    ports = [each.getsockname()[1] for each in sockets]
-    if not are_silent:
-        for each in sockets:
-            each.close()
+    ports = [free_port() for _ in range(3)]
+    sockets = [socket.create_server(("127.0.0.1", port)) for port in ports if are_silent]
     file.write_text(
         json.dumps(
             [

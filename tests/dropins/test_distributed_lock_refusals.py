@@ -10,7 +10,8 @@ from lockd_client.distributed_lock import BadLockingConfig, NoLockingServer, get
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.dropins.peers import HOST, redis_server, zookeeper_server
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import free_port, running
+from tests.support.cluster import running
+from tests.support.ports import free_port
 from tests.support.proxy import Proxy
 
 FILE = {"type": "file"}

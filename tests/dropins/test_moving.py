@@ -14,8 +14,9 @@ import pytest
 from lockd.config.cluster_file import parse
 from lockd_client import LockdClient
 from tests.dropins.peers import zookeeper_server
-from tests.support.cluster import Cluster, free_port, running
+from tests.support.cluster import Cluster, running
 from tests.support.examples import examples, section
+from tests.support.ports import free_port
 
 PAGE = "migrating.md"
 NODES = '"db1:2080", "db2:2080", "db3:2080"'

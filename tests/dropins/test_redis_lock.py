@@ -25,8 +25,8 @@ from tests.dropins.redis_sides import (
     check_not_held,
     in_another_thread,
 )
-from tests.support.cluster import free_port
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 

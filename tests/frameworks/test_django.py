@@ -17,7 +17,7 @@ from django.test import override_settings
 from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 
 COMMAND_LOCK = "django/command/test_django"
 

@@ -14,9 +14,9 @@ from sqlalchemy import NullPool, create_engine, text
 
 from lockd_client import LockdClient
 from tests.frameworks.guides import DJANGO, INVOICES, IS_FULL_SIZE, WITHIN_S, Project, finish
-from tests.support.cluster import free_port
 from tests.support.databases import postgresql
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.support.servers import serving
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]

@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 if shutil.which("curl") is None:
     pytest.skip("curl is not installed", allow_module_level=True)

@@ -13,8 +13,9 @@ from lockd.pki.x509 import make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import Cluster, free_port, new_secret, running
+from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 WITHIN_S = 20.0
 

@@ -15,7 +15,8 @@ import pytest
 from lockd.persistence import leveldb, open_store
 from lockd.persistence.leveldb import plyvel
 from lockd_client import LockdClient, LockdError
-from tests.support.cluster import Cluster, free_port, running
+from tests.support.cluster import Cluster, running
+from tests.support.ports import free_port
 
 DATA, UNAVAILABLE, IO, CONFIG = 65, 69, 74, 78
 

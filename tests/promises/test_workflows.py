@@ -15,8 +15,9 @@ from lockd_client.handover import HandoverClient
 from tests.promises import workflows
 from tests.promises.released import releases
 from tests.promises.workflows import JOB_DATABASES, METADATA, WITHIN_S, Recorded, Site, rows
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.workflows.reports.mailbox import Mailbox
 
 COMMITS = [commit for commit in releases() if Recorded(commit).archive.exists()]

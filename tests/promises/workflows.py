@@ -26,8 +26,9 @@ from lockd_client.handover import HandoverClient
 from tests.promises.data import anonymous
 from tests.promises.released import RELEASES, as_released, extract
 from tests.support import databases
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.workflows.event.hives import Hive
 from tests.workflows.handover import samples
 

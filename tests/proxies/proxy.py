@@ -13,8 +13,9 @@ import httpx
 import pytest
 
 from lockd_client import LockdClient
-from tests.support.cluster import DAYS, ROOT, Cluster, free_port
+from tests.support.cluster import DAYS, ROOT, Cluster
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.support.servers import serving
 
 WITHIN_S = 60.0

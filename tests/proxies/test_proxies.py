@@ -13,8 +13,8 @@ from lockd_client._core import watch_cursor
 from lockd_client._core.retry import Failure
 from tests.gateway.console.browsing import browser, looking
 from tests.proxies.proxy import WITHIN_S, Backend, Proxy, proxy_for
-from tests.support.cluster import free_port
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.external
 

@@ -9,8 +9,8 @@ import pytest
 
 from lockd_client import LockdClient
 from tests.conventions.sources import ROOT
-from tests.support.cluster import free_port, is_free
 from tests.support.eventually import eventually
+from tests.support.ports import free_port, is_free
 from tests.support.servers import serving
 
 pytestmark = pytest.mark.external

@@ -16,7 +16,7 @@ import yaml
 from lockd.config import Flags, load
 from lockd.config.cluster_file import parse, read_cluster
 from tests.conventions.sources import ROOT
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 from tests.support.servers import serving
 
 PACKAGING = ROOT / "packaging"

@@ -12,6 +12,7 @@ import psutil
 import pytest
 
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.support.processes import has_ended
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -35,18 +36,10 @@ while True:
 """
 
 
-def free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
-
-
 class Script:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.ports = free_ports(9)
+        self.ports = [free_port() for _ in range(9)]
         self.state = folder / "state"
         self.state.mkdir()
         self.cluster = folder / "cluster.yml"

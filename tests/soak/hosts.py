@@ -3,7 +3,8 @@
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.support.cluster import Node, free_port
+from tests.support.cluster import Node
+from tests.support.ports import free_port
 from tests.support.proxy import Proxy
 
 FAKETIME = "/usr/lib/*/faketime/libfaketimeMT.so.1"

@@ -15,8 +15,9 @@ from random import Random
 from lockd_client import LockdError, Status
 from tests.promises.data import wire_to
 from tests.soak.operations import MEMBERS_MAX, WITHIN_S, Operator, nodes
-from tests.support.cluster import Cluster, Node, free_port
+from tests.support.cluster import Cluster, Node
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.support.proxy import Proxy
 from tests.support.workloads import KEPT, SHARED
 

@@ -17,8 +17,9 @@ from tests.integration.checks import held_through, milliseconds
 from tests.promises.data import wire_to
 from tests.promises.released import as_released
 from tests.soak.hosts import Clock, ProxiedPorts
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
 MEMBERS_MIN, MEMBERS_MAX = 3, 5

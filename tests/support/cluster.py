@@ -7,12 +7,10 @@ node's log to any exception.
 import contextlib
 import json
 import os
-import random
 import resource
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,13 +23,9 @@ from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, LockdError, Status
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
-
-PORTS = range(12_000, 22_000)
-"""The ports that nodes may use. They lie below Linux's ephemeral range, so that no outgoing connection takes a node's
-port while the node is down.
-"""
 
 GO_PEER_PORT_OFFSET = 10_000
 
@@ -40,29 +34,6 @@ EXIT_WITHIN_S = 60.0
 STATUS_WITHIN_S = 0.5
 LOG_LINES = 25
 ELECTIONS_MAX = 20  # A node has an even chance in each election. If it loses this many, it is not campaigning.
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
-_reserved_ports: set[int] = set()
-
-
-def free_port(*, beside: int = 0) -> int:
-    """Returns a free port that this process has not returned before. The port `beside` above it is reserved too."""
-    while True:
-        port = random.choice(PORTS)
-        both = {port, port + beside}
-        if not both & _reserved_ports and all(map(is_free, both)):
-            _reserved_ports.update(both)
-            return port
 
 
 @dataclass(eq=False)

@@ -9,7 +9,7 @@ from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases import Address
 from tests.support import databases
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 from tests.workflows import mysql_server
 
 PASSWORD = "S3cret-pa55"

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from lockd.workflows.databases import Address
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 from tests.support.servers import serving
 
 PROGRAM = Path(os.environ.get("MYSQLD") or Path(__file__).parents[2] / ".mysql8" / "bin" / "mysqld")

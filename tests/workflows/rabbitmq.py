@@ -9,8 +9,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tests.support.cluster import free_port
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # Debian's script; the one in PATH switches to another user
 READY_WITHIN_S = 60.0

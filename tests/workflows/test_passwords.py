@@ -13,7 +13,7 @@ from lockd import logs
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown
 from lockd.workflows.passwords import encode_credentials, has_password, mask_passwords
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,9 @@ import httpx
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.eventually import stretched
+from tests.support.ports import free_port
 
 LOOKS_WITHIN_S = 10.0
 """On an otherwise idle machine, a page must show a change within this many seconds."""

@@ -17,7 +17,7 @@ from lockd_client import InvalidArgument, LimitReached, PermissionDenied, Unauth
 from lockd_client.event import EventClient
 from lockd_client.handover import Conflict, HandoverClient, NoAnswer, NotFound, ServiceError
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 
 TOKEN = "t" * 40
 SPEC = {"src_uri": "mysql://ada:S3cret@db1:3306/x_core_100_1", "contact": "ada@example.org", "comment": "new"}

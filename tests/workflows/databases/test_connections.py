@@ -9,7 +9,7 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, drop, exists, meta, tables
 from lockd.workflows.steps import Failed, TryAgain
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 from tests.workflows.databases.making import make_empty
 
 

@@ -10,7 +10,7 @@ from lockd.workflows.databases.mysql.tools import run
 from lockd.workflows.steps import TryAgain
 from tests.support import databases
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 from tests.workflows.databases.rich import create, described
 
 pytestmark = pytest.mark.external

@@ -19,8 +19,8 @@ from lockd.workflows.reports import Reports
 from lockd.workflows.reports.formats import for_amqp, for_mail
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
-from tests.support.cluster import free_port
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
 from tests.workflows.reports.mailbox import Mailbox
 from tests.workflows.reports.queues import sending, set_aside, waiting

@@ -22,7 +22,7 @@ from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.serving.main import ServiceFactory, handover_service
 from lockd.workflows.serving.server import Server
 from lockd.workflows.settings import LockdSettings
-from tests.support.cluster import free_port
+from tests.support.ports import free_port
 
 WITHIN_S = 30.0
 CONSOLE = "https://locks.example/ui/"

@@ -16,8 +16,9 @@ from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import Cluster, free_port
+from tests.support.cluster import Cluster
 from tests.support.node import running, running_with_http
+from tests.support.ports import free_port
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 

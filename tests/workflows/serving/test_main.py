@@ -12,8 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
-from tests.support.cluster import ROOT, Cluster, free_port
+from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import eventually, stretched
+from tests.support.ports import free_port
 from tests.workflows.handover import samples
 
 WITHIN_S = 60.0

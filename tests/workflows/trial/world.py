@@ -16,7 +16,8 @@ from sqlalchemy.pool import NullPool
 
 from lockd.workflows.jobs import Database, Jobs
 from tests.support import databases
-from tests.support.cluster import ROOT, Cluster, free_port, running
+from tests.support.cluster import ROOT, Cluster, running
+from tests.support.ports import free_port
 from tests.workflows.rabbitmq import RabbitMQ
 from tests.workflows.trial.databases import Place
 

@@ -1,0 +1,42 @@
+"""Checks that test processes which run side by side never get the same port."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from tests.conventions.sources import ROOT
+from tests.support.ports import free_port
+
+TAKE = "import sys; from tests.support.ports import free_port; print(free_port(among=[int(sys.argv[1])]))"
+
+
+def take_in_another_process(port):
+    return subprocess.run([sys.executable, "-c", TAKE, str(port)], cwd=ROOT, capture_output=True, text=True)
+
+
+def test_another_process_cannot_take_a_reserved_port_on_which_nothing_listens():
+    port = free_port(beside=1)
+    for reserved in (port, port + 1):
+        assert f"every port from {reserved} to {reserved} is in use" in take_in_another_process(reserved).stderr
+
+
+def test_a_reservation_ends_with_its_process():
+    with socket.socket() as holder:  # While it is bound, outgoing connections avoid the port, but a server may use it.
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        port = holder.getsockname()[1]
+        assert take_in_another_process(port).stdout == f"{port}\n"
+        assert free_port(among=[port]) == port
+
+
+def test_a_process_never_gets_a_port_twice():
+    port = free_port()
+    with pytest.raises(RuntimeError, match="in use or reserved"):
+        free_port(among=[port])
+
+
+def test_a_port_with_a_server_is_skipped():
+    with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(RuntimeError, match="in use or reserved"):
+        free_port(among=[server.getsockname()[1]])
