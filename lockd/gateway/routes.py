@@ -41,6 +41,8 @@ _ASK = {"token": "17", "reason": "deploy at 14:00", "owner": "me"}
 _QUOTA = {"prefix": "ci/", "holds": 500, "waiters": 200}
 _TOKEN = {"name": "ci", "role": "LOCK", "prefixes": ["ci/"], "secretSha256": f"{'A' * 43}="}
 
+DIAGNOSIS = Route("GET", "/v1/diagnosis", "ClusterService", "Diagnose")
+
 ROUTES = (
     Route("POST", "/v1/lock", "LockService", "Lock", errors=(409, 410), example=_LOCK),
     Route("POST", "/v1/unlock", "LockService", "Unlock", errors=(409,), example={"token": "17"}),
@@ -70,7 +72,7 @@ ROUTES = (
     Route("POST", "/v1/sessions", "LockService", "KeepAlive", "session_id", "/keep-alive", errors=(410,), example={}),
     Route("DELETE", "/v1/sessions", "LockService", "CloseSession", "session_id", errors=(410,)),
     Route("GET", "/v1/status", "ClusterService", "Status"),
-    Route("GET", "/v1/diagnosis", "ClusterService", "Diagnose"),
+    DIAGNOSIS,
     Route("POST", "/v1/transfer", "ClusterService", "Transfer", errors=(409,), example={"toNode": 2}),
     Route("POST", "/v1/members", "ClusterService", "ChangeMember", example={"nodeId": 4, "change": "LET_IN"}),
     Route("POST", "/v1/registry", "RegistryService", "Register", example={"kind": "CLIENT", "name": "me"}),

@@ -49,6 +49,8 @@ class Api:
     protocol: FileDescriptor
     routes: tuple[Route, ...]
     compat: CompatApis
+    forwarded: tuple[tuple[FileDescriptor, Route], ...] = ()
+    """The routes that are passed on to another server, each with the protocol of that server."""
 
 
 _ANY_OBJECT = "google.protobuf.Struct"
@@ -68,12 +70,13 @@ _INT64_NAMES = {
 
 
 def document(api: Api) -> JsonObject:
-    schemas = _Schemas()
+    schemas = _Schemas(api.protocol)
     paths: dict[str, JsonObject] = defaultdict(dict)
-    for route in api.routes:
-        paths[route.template][route.verb.lower()] = _operation(api, route, schemas)
-    services = dict.fromkeys(route.service for route in api.routes)
-    tags = [{"name": name, "description": _COMMENTS.get(f"{api.protocol.package}.{name}", "")} for name in services]
+    services: dict[str, str] = {}
+    for protocol, route in (*((api.protocol, route) for route in api.routes), *api.forwarded):
+        paths[route.template][route.verb.lower()] = _operation(protocol, route, schemas)
+        services[route.service] = _COMMENTS.get(f"{protocol.package}.{route.service}", "")
+    tags = [{"name": name, "description": description} for name, description in services.items()]
     return {
         "openapi": "3.1.0",
         "info": {
@@ -94,8 +97,8 @@ def document(api: Api) -> JsonObject:
     }
 
 
-def _operation(api: Api, route: Route, schemas: "_Schemas") -> JsonObject:
-    method = api.protocol.services_by_name[route.service].methods_by_name[route.call]
+def _operation(protocol: FileDescriptor, route: Route, schemas: "_Schemas") -> JsonObject:
+    method = protocol.services_by_name[route.service].methods_by_name[route.call]
     description = _COMMENTS.get(method.full_name, "")
     fields = [field for field in method.input_type.fields if field.message_type is None]
     path_fields = [field for field in fields if field.name in route.fields]
@@ -137,7 +140,8 @@ def _response(method: MethodDescriptor, schemas: "_Schemas") -> JsonObject:
 class _Schemas:
     """Builds JSON schemas for protobuf types on demand, and collects them by name in `by_name`."""
 
-    def __init__(self) -> None:
+    def __init__(self, protocol: FileDescriptor) -> None:
+        self._protocol = protocol
         self.by_name: JsonObject = {}
 
     def request(self, kind: Descriptor) -> JsonObject:
@@ -176,12 +180,17 @@ class _Schemas:
         }
         return schema(name)
 
+    def _name(self, kind: Descriptor | EnumDescriptor) -> str:
+        """Returns the name of a type's schema. It includes the package if the type belongs to another protocol."""
+        return kind.name if kind.file is self._protocol else kind.full_name
+
     def _message(self, kind: Descriptor, more: JsonObject) -> JsonObject:
-        if kind.name not in self.by_name:
-            self.by_name[kind.name] = {}  # A placeholder, because a message may refer to itself.
+        name = self._name(kind)
+        if name not in self.by_name:
+            self.by_name[name] = {}  # A placeholder, because a message may refer to itself.
             fields = {field.json_name: _with_comment(self.for_field(field), field.full_name) for field in kind.fields}
-            self.by_name[kind.name] = _with_comment({"type": "object", "properties": fields, **more}, kind.full_name)
-        return schema(kind.name)
+            self.by_name[name] = _with_comment({"type": "object", "properties": fields, **more}, kind.full_name)
+        return schema(name)
 
     def _item(self, field: FieldDescriptor) -> JsonObject:
         if field.message_type is not None:
@@ -207,8 +216,8 @@ class _Schemas:
         explained = [(value.name, _COMMENTS.get(f"{kind.full_name}.{value.name}", "")) for value in kind.values]
         description = "\n".join(f"- `{name}`: {comment}" for name, comment in explained if comment)
         enum_schema: dict[str, Any] = {"type": "string", "enum": [name for name, _ in explained]}
-        self.by_name[kind.name] = {**enum_schema, "description": description} if description else enum_schema
-        return schema(kind.name)
+        self.by_name[self._name(kind)] = {**enum_schema, "description": description} if description else enum_schema
+        return schema(self._name(kind))
 
 
 def _with_comment(part: JsonObject, name: str) -> JsonObject:

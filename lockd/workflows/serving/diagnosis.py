@@ -11,12 +11,16 @@ from lockd.access.authentication import HEADER, secret_of
 from lockd.access.caller import Caller
 from lockd.gateway import messages, requests
 from lockd.gateway.calls import HttpContext
+from lockd.gateway.routes import DIAGNOSIS
 from lockd.workflows.serving.nodes import LockdNodes
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
 
 log = structlog.get_logger("lockd.workflows")
+
+DIAGNOSIS_ROUTE = (pb.DESCRIPTOR, DIAGNOSIS)
+"""The protocol and the route, for the OpenAPI document of a service."""
 
 CALLS_MAX = 16
 """At most this many diagnoses are fetched at a time."""

@@ -36,6 +36,7 @@ class LockdNodes:
         if forwards_tokens and remote and self._pem is None and not settings.insecure:
             raise InvalidArgument(f"callers' tokens would be sent to {remote[0]} in clear text: set lockd_cacert")
         self._channels: dict[str, Any] = {each: make(grpc.aio, each, self._pem) for each in settings.endpoints}
+        self._closing: set[asyncio.Future[None]] = set()
         self._preferred = ""
         """The endpoint that answered last. It is tried first, so that a silent node does not delay every call."""
 
@@ -44,7 +45,7 @@ class LockdNodes:
 
         Raises Refused if the token is invalid or no node answers.
         """
-        await self._reload_certificates()
+        self._reload_certificates()
         metadata, last_error = _bearer(secret), "no endpoints are configured"
         for endpoint in sorted(self._channels, key=lambda each: each != self._preferred):
             try:
@@ -66,7 +67,7 @@ class LockdNodes:
         All nodes are asked at once. A node without a leader may be cut off from a healthy majority, so its reply is
         used only if there is no better one. If `secret` is None, the service's own credentials are used.
         """
-        await self._reload_certificates()
+        self._reload_certificates()
         metadata = self._credentials.metadata if secret is None else _bearer(secret)
 
         async def ask(endpoint: str) -> tuple[str, Any]:
@@ -100,17 +101,21 @@ class LockdNodes:
     async def close(self) -> None:
         for channel in self._channels.values():
             await channel.close()
+        await asyncio.gather(*self._closing)
 
     def _stub(self, endpoint: str) -> Any:
         return lockd_pb2_grpc.ClusterServiceStub(self._channels[endpoint])
 
-    async def _reload_certificates(self) -> None:
+    def _reload_certificates(self) -> None:
         """Replaces the channels if the TLS files have changed. Calls on the old ones get TIMEOUT_S to finish."""
         self._credentials.reload()
         if self._credentials.pem != self._pem:
             self._pem, outdated = self._credentials.pem, self._channels
             self._channels = {endpoint: make(grpc.aio, endpoint, self._pem) for endpoint in outdated}
-            await asyncio.shield(asyncio.gather(*[channel.close(TIMEOUT_S) for channel in outdated.values()]))
+            for channel in outdated.values():
+                closing = asyncio.ensure_future(channel.close(TIMEOUT_S))
+                self._closing.add(closing)
+                closing.add_done_callback(self._closing.discard)
 
 
 def _describe(endpoint: str, error: Any) -> str:

@@ -27,6 +27,7 @@ from lockd.gateway.openapi.schemas import (
 )
 from lockd.gateway.routes import Route as ApiRoute
 from lockd.workflows.passwords import mask_passwords
+from lockd.workflows.serving.diagnosis import DIAGNOSIS_ROUTE
 from lockd.workflows.serving.event_messages import from_struct
 from lockd.workflows.serving.events import EventService
 from lockd_client.proto import event_pb2 as pb
@@ -315,4 +316,5 @@ API = Api(
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
     compat=_compat_description(),
+    forwarded=(DIAGNOSIS_ROUTE,),
 )

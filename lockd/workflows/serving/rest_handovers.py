@@ -35,6 +35,7 @@ from lockd.gateway.openapi.schemas import (
 from lockd.gateway.routes import Route as ApiRoute
 from lockd.workflows.jobs.store import RETRY_REQUESTED
 from lockd.workflows.passwords import mask_passwords
+from lockd.workflows.serving.diagnosis import DIAGNOSIS_ROUTE
 from lockd_client.proto import handover_pb2 as pb
 
 SERVICE = "HandoverService"
@@ -341,4 +342,5 @@ API = Api(
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
     compat=_compat_description(),
+    forwarded=(DIAGNOSIS_ROUTE,),
 )

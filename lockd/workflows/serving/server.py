@@ -21,6 +21,7 @@ from lockd.gateway.calls import HttpContext
 from lockd.gateway.listener import HttpListener
 from lockd.gateway.openapi import routes as openapi_routes
 from lockd.gateway.openapi.document import Api
+from lockd.gateway.routes import DIAGNOSIS
 from lockd.listeners import Listeners
 from lockd.pki.files import FileWatcher
 from lockd.server.callers import Callers as GrpcCallers
@@ -80,7 +81,7 @@ class Server:
         routes = [
             *definition.overrides(http),
             *api_routes(definition.api.routes, http),
-            Route("/v1/diagnosis", self._diagnosis, methods=["GET"]),
+            Route(DIAGNOSIS.path, self._diagnosis, methods=[DIAGNOSIS.verb]),
             *console.routes(definition.console),
             *definition.compat_routes(http),
             *openapi_routes.routes(definition.api),

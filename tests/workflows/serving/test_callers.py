@@ -12,9 +12,15 @@ import httpx
 import pytest
 
 from lockd.config import Auth, DeclaredToken, RoleName
+from lockd.gateway.openapi.document import Api, document
+from lockd.gateway.openapi.schemas import schema
+from lockd.workflows.serving import rest_events, rest_handovers
 from lockd.workflows.serving.callers import TokenAuth
+from lockd.workflows.serving.nodes import LockdNodes
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
+from lockd_client.proto import lockd_pb2 as pb
+from lockd_client.proto import lockd_pb2_grpc
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
 from tests.support.node import running, running_with_http
@@ -79,6 +85,17 @@ def test_the_diagnosis_is_the_one_that_lockd_gives_the_caller(tmp_path: Path) ->
     run(go())
 
 
+@pytest.mark.parametrize("api", [rest_events.API, rest_handovers.API], ids=["events", "handovers"])
+def test_the_openapi_document_describes_the_diagnosis(api: Api) -> None:
+    whole = document(api)
+    schemas = whole["components"]["schemas"]
+    response = whole["paths"]["/v1/diagnosis"]["get"]["responses"]["200"]["content"]["application/json"]
+    assert response["schema"] == schema("lockd.v1.DiagnoseResponse")
+    assert schemas["lockd.v1.DiagnoseResponse"]["properties"]["nodes"]["items"] == schema("lockd.v1.StatusResponse")
+    assert "leaderId" in schemas["lockd.v1.StatusResponse"]["properties"]
+    assert "jobs" in schemas["StatusResponse"]["properties"]  # The service has its own message of that name.
+
+
 def test_a_service_without_tokens_gets_the_diagnosis_with_its_own_token_and_follows_its_changes(tmp_path: Path) -> None:
     async def go() -> None:
         own = tmp_path / "token"
@@ -140,6 +157,43 @@ def test_tokens_are_verified_with_the_current_ca_certificate(tmp_path: Path) -> 
         cluster.start()
         cluster.wait_until_healthy()
         run(go(cluster))
+
+
+def test_a_call_after_a_certificate_change_does_not_wait_for_earlier_calls(tmp_path: Path) -> None:
+    authority = CertificateAuthority(tmp_path / "pki")
+    cert, key = authority.node(1)
+    cacert = tmp_path / "ca.crt"
+    cacert.write_bytes(authority.ca.read_bytes())
+
+    async def go() -> None:
+        first_arrived, may_answer = asyncio.Event(), asyncio.Event()
+
+        class SlowAtFirst(lockd_pb2_grpc.ClusterServiceServicer):
+            async def Status(self, request: Any, context: Any) -> pb.StatusResponse:
+                if first_arrived.is_set():
+                    return pb.StatusResponse(identity="second")
+                first_arrived.set()
+                await may_answer.wait()
+                return pb.StatusResponse(identity="first")
+
+        server = grpc.aio.server()
+        lockd_pb2_grpc.add_ClusterServiceServicer_to_server(SlowAtFirst(), server)
+        credentials = grpc.ssl_server_credentials([(key.read_bytes(), cert.read_bytes())])
+        endpoints = (f"127.0.0.1:{server.add_secure_port('127.0.0.1:0', credentials)}",)
+        await server.start()
+        nodes = LockdNodes(LockdSettings(endpoints=endpoints, cacert=str(cacert)), forwards_tokens=True)
+        try:
+            first = asyncio.ensure_future(nodes.status(secret("ann")))
+            await first_arrived.wait()
+            cacert.write_bytes(authority.ca.read_bytes() + CertificateAuthority(tmp_path / "next").ca.read_bytes())
+            assert (await nodes.status(secret("bob"))).identity == "second"
+            may_answer.set()
+            assert (await first).identity == "first"
+        finally:
+            await nodes.close()
+            await server.stop(None)
+
+    run(go())
 
 
 def test_prefixes_limit_what_is_submitted_and_seen(tmp_path: Path) -> None:
