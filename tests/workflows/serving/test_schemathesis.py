@@ -2,29 +2,31 @@
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from lockd.workflows.event import Events
 from lockd.workflows.serving.main import event_service
+from lockd.workflows.settings import LockdSettings
 from tests.gateway.test_schemathesis import ask_much
+from tests.support.node import running
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.serving.service import serving
 
 pytestmark = pytest.mark.slow
 
 
-def test_the_handover_service_answers_as_its_description_says(tmp_path: Path) -> None:
-    async def go() -> None:
-        async with serving(tmp_path) as service:
+async def fuzz(folder: Path, **options: Any) -> None:
+    async with running() as node:  # It answers GET /v1/diagnosis.
+        lockd = LockdSettings(endpoints=(f"127.0.0.1:{node.port}",))
+        async with serving(folder, lockd=lockd, **options) as service:
             await ask_much(str(service.http.base_url))
 
-    asyncio.run(go())
+
+def test_the_handover_service_answers_as_its_description_says(tmp_path: Path) -> None:
+    asyncio.run(fuzz(tmp_path))
 
 
 def test_the_event_service_answers_as_its_description_says(tmp_path: Path, events: Events) -> None:  # noqa: F811
-    async def go() -> None:
-        async with serving(tmp_path, kind="event", make=event_service(events)) as service:
-            await ask_much(str(service.http.base_url))
-
-    asyncio.run(go())
+    asyncio.run(fuzz(tmp_path, kind="event", make=event_service(events)))
