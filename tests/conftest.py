@@ -24,16 +24,20 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
-FIRST = (
+WAITING = ("client/", "dropins/")
+"""The tests that mostly wait for leases and timeouts. They run first, while .ci/run gives the CPUs other work."""
+
+LONGEST = (
     "bench/test_bench_runs",
     "gateway/console/",
+    "other_languages/",
     "soak/",
     "tutorial/",
     "workflows/event/test_workflow",
     "workflows/jobs/",
     "workflows/trial/",
 )
-"""The slowest files. They start first, because one process runs a whole file and the others would have to wait."""
+"""The slowest files. They start early, because one process runs a whole file and the others would have to wait."""
 
 ALLOWED = Path(__file__).with_name("allowed_skips.txt")
 
@@ -77,7 +81,11 @@ def clear_user_settings() -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items.sort(key=lambda item: not item.nodeid.removeprefix("tests/").startswith(FIRST))
+    def rank(item: pytest.Item) -> int:
+        path = item.nodeid.removeprefix("tests/")
+        return 0 if path.startswith(WAITING) else 1 if path.startswith(LONGEST) else 2
+
+    items.sort(key=rank)
 
 
 def pytest_collection_finish() -> None:

@@ -32,6 +32,7 @@ GO_PEER_PORT_OFFSET = 10_000
 LEADER_WITHIN_S = 20.0
 EXIT_WITHIN_S = 60.0
 STATUS_WITHIN_S = 0.5
+HEALTH_POLL_S = 0.1  # Each check calls every node, which takes CPU time from those that are still starting.
 LOG_LINES = 25
 ELECTIONS_MAX = 20  # A node has an even chance in each election. If it loses this many, it is not campaigning.
 
@@ -367,7 +368,7 @@ class Cluster:
             linked = all(peer.connected for status in known.values() for peer in status.peers)
             return one.pop() if len(known) == len(self.nodes) and len(one) == 1 and linked else None
 
-        leader = eventually(leaders, LEADER_WITHIN_S)
+        leader = eventually(leaders, LEADER_WITHIN_S, every_s=HEALTH_POLL_S)
         assert leader is not None
         return leader
 
