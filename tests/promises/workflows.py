@@ -10,6 +10,7 @@ import sqlite3
 import subprocess
 import sys
 import tarfile
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -63,7 +64,8 @@ class Recorded:
     def unpack(self, site: Site) -> dict[str, Any]:
         """Unpack the files into the site, and return what the release's services said about their finished jobs.
 
-        Jobs refer to databases by absolute path and by port. Only those are rewritten; nothing else is changed.
+        Jobs refer to databases by absolute path and by port, so those are rewritten. Unsent mail is dated today,
+        because a service gives up on it after a week. Nothing else is changed.
         """
         with tarfile.open(self.archive) as tar:
             extract(tar, site.folder)
@@ -72,6 +74,8 @@ class Recorded:
         moves = {then["folder"]: str(site.folder), f":{then['mysql_port']}/": f":{site.mysql_port}/"}
         for name in (*JOB_DATABASES.values(), METADATA):
             _replace_in_database(site.folder / name, moves)
+        for name in JOB_DATABASES.values():
+            rows(site.folder / name, "UPDATE lockd_deliveries SET created_ms = ?", int(time.time() * 1000))
         for old, new in moves.items():
             listing = listing.replace(old, new)
         answers: dict[str, Any] = json.loads(listing)["answers"]
