@@ -25,7 +25,7 @@ for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
 WAITING = ("client/", "dropins/")
-"""The tests that mostly wait for leases and timeouts. They run first, while .ci/run gives the CPUs other work."""
+"""The tests that mostly wait for leases and timeouts. They run first, beside the background jobs of .ci/run."""
 
 LONGEST = (
     "bench/test_bench_runs",

@@ -16,6 +16,7 @@ from tests.cli.command import run
 from tests.cli.test_backup_safety import Node
 from tests.cli.test_doctor import WELL
 from tests.client.fake_node import FakeNode
+from tests.support.ports import free_port
 
 A, B = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb"
 DIVERGED = pb.Problem(kind="diverged", node_id=2, message="Node 2 differs from the others. Empty its directory.")
@@ -55,8 +56,8 @@ def test_backup_leaves_out_a_stray_node(nodes: list[Node]):
 def test_a_run_that_reaches_another_cluster_than_the_last_one_says_so(tmp_path: Path):
     """Only one of the two nodes is up at a time, so neither run can see both clusters."""
     state = {"XDG_STATE_HOME": str(tmp_path)}
-    with FakeNode(cluster_id=A) as first:
-        with FakeNode() as second:
+    with FakeNode(port=free_port(), cluster_id=A) as first:
+        with FakeNode(port=free_port()) as second:
             both = endpoints(first, second)
         assert run(both, "lock", "x", env=state).stderr == ""
     with FakeNode(port=second.port, cluster_id=B):

@@ -18,6 +18,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.client.fake_node import FakeNode
 from tests.client.test_engine import GRANTED, Bench
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 A, B, C = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb", "cccccccccccccccc"
 DOWN, SILENT = "down", "silent"
@@ -400,7 +401,7 @@ def test_both_clients_log_a_stray_node_and_refuse_an_even_split(stack: ExitStack
 
 def test_releasing_a_lock_of_a_replaced_cluster_does_not_release_another_holders(stack: ExitStack):
     """The new cluster counts tokens from 1 again."""
-    old = stack.enter_context(FakeNode(cluster_id=A))
+    old = stack.enter_context(FakeNode(port=free_port(), cluster_id=A))
     client = stack.enter_context(LockdClient(endpoints=[old.endpoint], timeout=WITHIN_S))
     first, second = client.lock("first", ttl=0), client.lock("second", ttl=0)
     assert (first.acquire(), second.acquire()) == (True, True)

@@ -27,6 +27,7 @@ from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.support.eventually import eventually, stretched
+from tests.support.ports import free_port
 
 WITHIN_S = 20.0
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -85,7 +86,7 @@ def test_a_node_that_goes_down_is_passed_over_by_calls_without_an_id(
 
 
 def test_a_node_that_comes_back_on_its_port_is_found_again() -> None:
-    with FakeNode() as first, LockdClient(port=first.port) as client:
+    with FakeNode(port=free_port()) as first, LockdClient(port=first.port) as client:
         assert client.Lock("a")
         first.stop()
         with FakeNode(port=first.port):

@@ -23,7 +23,8 @@ def test_another_process_cannot_take_a_reserved_port_on_which_nothing_listens():
 
 
 def test_a_reservation_ends_with_its_process():
-    with socket.socket() as holder:  # While it is bound, outgoing connections avoid the port, but a server may use it.
+    """Binding without listening keeps the system from assigning the port to others, while it still counts as free."""
+    with socket.socket() as holder:
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         holder.bind(("127.0.0.1", 0))
         port = holder.getsockname()[1]

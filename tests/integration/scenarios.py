@@ -138,7 +138,7 @@ def all_are_killed_at_once(folder: Path) -> str:
         cluster.kill(*cluster.nodes)
         began = time.monotonic()
         cluster.start(*reversed(cluster.nodes))
-        leader = cluster.wait_until_healthy()
+        leader = cluster.wait_until_healthy(every_s=0.02)
         back_after = time.monotonic() - began
         for id in cluster.nodes:
             assert held_through(cluster, id) == acknowledged, f"through node {id}"

@@ -355,7 +355,7 @@ class Cluster:
         assert leader is not None
         return leader
 
-    def wait_until_healthy(self) -> int:
+    def wait_until_healthy(self, *, every_s: float = HEALTH_POLL_S) -> int:
         """Waits until every node has joined, is connected to its peers and knows the same leader, and returns that
         leader's ID.
         """
@@ -368,7 +368,7 @@ class Cluster:
             linked = all(peer.connected for status in known.values() for peer in status.peers)
             return one.pop() if len(known) == len(self.nodes) and len(one) == 1 and linked else None
 
-        leader = eventually(leaders, LEADER_WITHIN_S, every_s=HEALTH_POLL_S)
+        leader = eventually(leaders, LEADER_WITHIN_S, every_s=every_s)
         assert leader is not None
         return leader
 

@@ -35,7 +35,7 @@ def is_free(port: int) -> bool:
 
 
 def free_port(*, beside: int = 0, among: Sequence[int] = PORTS) -> int:
-    """Returns a free port, and reserves it until this process ends. The port `beside` above it is reserved too."""
+    """Returns a free port, and reserves it until this process ends. `port + beside` is reserved too."""
     first = random.randrange(len(among))
     for offset in range(len(among)):
         port = among[(first + offset) % len(among)]

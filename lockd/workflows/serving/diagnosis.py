@@ -20,7 +20,7 @@ from lockd_client.proto import lockd_pb2 as pb
 log = structlog.get_logger("lockd.workflows")
 
 DIAGNOSIS_ROUTE = (pb.DESCRIPTOR, DIAGNOSIS)
-"""The protocol and the route, for the OpenAPI document of a service."""
+"""lockd's protocol and its diagnosis route, which each service adds to its OpenAPI document."""
 
 CALLS_MAX = 16
 """At most this many diagnoses are fetched at a time."""

@@ -1,9 +1,7 @@
 """Starts links on loopback for tests, and provides raw connections that speak their wire format."""
 
 import asyncio
-import random
 import select
-import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -15,6 +13,7 @@ from lockd.raft.transport import Address, LinkLimits, Security, TcpLink, context
 from lockd.raft.transport.frames import framed
 from lockd.raft.transport.handshake import RAFT, AcceptorHandshake, DiallerHandshake
 from tests.support.eventually import async_eventually
+from tests.support.ports import free_port
 
 SECRET = b"a secret between these tests"
 
@@ -67,17 +66,8 @@ def security_of(*ca: Path, pair: tuple[Path, Path]) -> Security:
 
 
 def addresses_of(*nodes: int) -> dict[int, Address]:
-    """Returns addresses with free ports below the system's ephemeral range."""
-    found: dict[int, Address] = {}
-    while len(found) < len(nodes):
-        port = random.randint(20_000, 32_000)
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        if ("127.0.0.1", port) not in found.values():
-            found[nodes[len(found)]] = ("127.0.0.1", port)
-    return found
+    """Returns a loopback address with a reserved port for each node."""
+    return {node: ("127.0.0.1", free_port()) for node in nodes}
 
 
 @asynccontextmanager
