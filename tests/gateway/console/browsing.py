@@ -18,7 +18,8 @@ from tests.support.ports import free_port
 LOOKS_WITHIN_S = 10.0
 """On an otherwise idle machine, a page must show a change within this many seconds."""
 
-CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium") or "chromium"
+CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium-headless-shell") or shutil.which("chromium")
+"""The browser's executable. The headless shell has the same engine, and needs about half the CPU time."""
 
 QUIET = ("--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync")
 """These Chromium flags keep the browser from contacting anything but the node."""
@@ -67,7 +68,7 @@ def nodes(folder: Path, size: int, **options: Any) -> Iterator[Nodes]:
 @contextlib.contextmanager
 def browser() -> Iterator[Browser]:
     with sync_playwright() as playwright:
-        chromium = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
+        chromium = playwright.chromium.launch(executable_path=CHROMIUM or "chromium", args=QUIET)
         try:
             yield chromium
         finally:
