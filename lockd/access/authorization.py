@@ -431,7 +431,7 @@ def _label(command: c.Command, name: str | None) -> str:
     match command:
         case c.Release() if name != command.name:
             return f"hold {command.token}"
-        case c.TakeOver() | c.Ask():
+        case c.TakeOver():
             return f"hold {command.token}"
         case c.Unregister():
             return f"resource {command.id}"

@@ -112,6 +112,8 @@ def check_take_over(command: c.TakeOver, limits: Limits) -> None:
 
 def check_ask(command: c.Ask, limits: Limits) -> None:
     check_token(command.token)
+    if command.name:
+        check_name(command.name, limits)
     check_text("reason", command.reason, limits.reason_bytes, "reason_bytes")
     check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
 
@@ -362,6 +364,10 @@ def _to_take_over(command: c.TakeOver, state: State) -> Iterable[str]:
     return [name for name, _ in hold.wants]
 
 
+def _to_ask(command: c.Ask, _state: State) -> Iterable[str]:
+    return (command.name,) if command.name else ()
+
+
 def _of_entry(command: c.Register | c.ListRegistered, _state: State) -> Iterable[str]:
     """Returns the lock name of a resource entry. A client entry is only an owner label, so prefixes do
     not apply to it.
@@ -388,7 +394,7 @@ RULES: Mapping[type, Rule] = {
         is_recorded=True,
         audit=_audit_take_over,
     ),
-    c.Ask: Rule(check=check_ask, role=Role.LOCK, by_token=True, audit=_audit_ask),
+    c.Ask: Rule(check=check_ask, role=Role.LOCK, names=_to_ask, by_token=True, audit=_audit_ask),
     c.SetSize: Rule(
         check=check_set_size,
         role=Role.ADMIN,

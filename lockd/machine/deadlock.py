@@ -47,7 +47,8 @@ def find_cycle(state: State, request: Waiter) -> tuple[Link, ...]:
 
     The first link is the request's own. Raises SearchTooLong if the search exceeds its limit, or NotPlain.
     """
-    return _Search(state, Agent(request.key.caller, request.session, request.agent)).run(request)
+    agent = request.agent_id
+    return () if agent is None else _Search(state, agent).run(request)
 
 
 class _Search:
@@ -63,25 +64,24 @@ class _Search:
         self._budget = Budget()
 
     def run(self, request: Waiter) -> tuple[Link, ...]:
-        if self._follow(self._requester, request.owner, request.wants, None):
+        if self._follow(self._requester, request, None):
             return self._cycle()
         while self._todo:
             agent = self._todo.pop()
             for key in self._state.of_agent(agent).waiters:
-                waiter = self._state.waiters[key]
-                if self._follow(agent, waiter.owner, waiter.wants, key):
+                if self._follow(agent, self._state.waiters[key], key):
                     return self._cycle()
         return ()
 
-    def _follow(self, agent: Agent, owner: str, wants: tuple[Want, ...], key: Key | None) -> bool:
+    def _follow(self, agent: Agent, waiter: Waiter, key: Key | None) -> bool:
         """Visits the agents that block one waiting request. Returns True if a hold of the new request's agent blocks
         it.
         """
-        for want in wants:
+        for want in waiter.wants:
             for blocker in self._blockers(want, key):
                 self._budget.spend(1)
                 other = blocker.agent_id
-                link = Link(owner, agent.session, agent.name, want.name)
+                link = Link(waiter.owner, waiter.session, agent.name, want.name)
                 if other == self._requester and isinstance(blocker, Hold):
                     self._closing = agent, link
                     return True

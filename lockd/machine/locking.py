@@ -1,5 +1,8 @@
 """Applies the commands that acquire, release, cancel, withdraw, renew and ask for locks."""
 
+from collections.abc import KeysView
+from itertools import islice
+
 from msgspec.structs import replace
 
 from lockd.machine import blocking, wait_graph
@@ -29,9 +32,13 @@ from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_ttl, check_wants
+from lockd.machine.versions import HOLDERS
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
+
+SUCCESSORS_MAX = 64
+"""An Ask whose fencing token has ended looks at this many of the newest holds of its lock, and of each tree above."""
 
 
 def validate_acquire(command: Acquire) -> str:
@@ -88,6 +95,8 @@ def _mark_delivered(txn: Transaction, command: Acquire, record: Record) -> None:
 def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     """Grants, queues or refuses a request that has not been seen before."""
     state, request = txn.state, command.request
+    if state.scalars.version < HOLDERS:
+        command = replace(command, in_use=False, global_agent=False)
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
     if command.reentrant and command.session and (outcome := _reenter(txn, command)):
@@ -145,6 +154,8 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
         attempt=command.attempt or 1,
         parked_ms=txn.now,
         slots=command.slots,
+        in_use=command.in_use,
+        global_agent=command.global_agent,
     )
 
 
@@ -181,8 +192,8 @@ def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
     The request is refused if the agent holds the lock in a weaker mode, or has too few of its slots.
     """
     state, (want,) = txn.state, command.wants
-    held = state.of_agent(Agent(command.request.key.caller, command.session, command.agent)).holds.keys()
-    tokens = {token for lock in state.locks.enclosing(want) for token in lock.holders.keys() & held}
+    agent = Agent(command.request.key.caller, command.session, command.agent)
+    tokens = {token for lock in state.locks.enclosing(want) for token in _in_session(state, agent, lock.holders.keys())}
     mine = [state.holds[token] for token in sorted(tokens)]
     for hold in mine:
         if covers(hold.wants, hold.slots, want, command.slots):
@@ -192,10 +203,17 @@ def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
     return record_outcome(txn, command.request, UpgradeRefused(mine[0].token), token=mine[0].token) if mine else None
 
 
+def _in_session(state: State, agent: Agent, tokens: KeysView[int]) -> set[int]:
+    """Returns those of the fencing tokens that the agent holds in its session, whether or not it is a global agent."""
+    anywhere = tokens & state.of_agent(agent._replace(session=0)).holds.keys()
+    here = {token for token in anywhere if state.holds[token].session == agent.session}
+    return here | (tokens & state.of_agent(agent).holds.keys())
+
+
 def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
     """Returns the agent's hold on a lock name, or else on the innermost tree that can be released by that name."""
     for lock in state.lock(name), *reversed(state.trees_above(name)):
-        for token in sorted(lock.holders.keys() & state.of_agent(agent).holds.keys()):
+        for token in sorted(_in_session(state, agent, lock.holders.keys())):
             if _is_released_by(state.holds[token], name):
                 return state.holds[token]
     return None
@@ -306,12 +324,22 @@ def renew(txn: Transaction, command: Renew) -> Outcome:
 
 
 def ask(txn: Transaction, command: Ask) -> Outcome:
-    """Marks a hold as asked for, unless it already is."""
+    """Marks a hold as asked for, unless it already is. If it has ended, this marks its possible successors."""
     hold = txn.state.holds.get(command.token)
-    if hold is None:
+    holds = [hold] if hold is not None else _possible_successors(txn.state, command)
+    if not holds:
         return NotHeld()
-    asked = hold.asked
-    if asked is None:
-        asked = Asked(command.reason, command.owner, command.caller, txn.now)
-        txn.mark_asked(hold, asked)
-    return HoldAsked(asked)
+    asked = Asked(command.reason, command.owner, command.caller, txn.now)
+    for hold in holds:
+        if hold.asked is None:
+            txn.mark_asked(hold, asked)
+    return HoldAsked(holds[0].asked or asked)
+
+
+def _possible_successors(state: State, command: Ask) -> list[Hold]:
+    """Returns the holds of the Ask's lock that have replaced the hold with its fencing token, or a newer one."""
+    if not (command.name and command.token) or state.scalars.version < HOLDERS:
+        return []
+    locks = state.lock(command.name), *state.trees_above(command.name)
+    tokens = {token for lock in locks for token in islice(reversed(lock.holders), SUCCESSORS_MAX)}
+    return [state.holds[token] for token in sorted(tokens) if state.holds[token].replaces >= command.token]

@@ -17,6 +17,7 @@ from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Hold, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import check_lock_delay, check_ttl
+from lockd.machine.versions import HOLDERS
 from lockd.machine.wants import covers, slots_of
 
 
@@ -57,6 +58,7 @@ def _additions(txn: Transaction, command: Convert, old: Hold) -> Waiter:
         slots=tuple(slots for slots in missing if slots.take > 0),
         session=old.session,
         agent=old.agent,
+        global_agent=old.global_agent,
         ttl_ms=0,
         until_ms=txn.now,
         lock_delay_ms=old.lock_delay_ms,
@@ -93,6 +95,8 @@ def take_over(txn: Transaction, command: TakeOver) -> Outcome:
     old = _live_hold(state, command.token)
     if old is None or not (caller == old.key.caller or (old.heir and caller == old.heir)):
         return record_outcome(txn, request, NotHeld())
+    if old.in_use and not (command.by_holder and caller == old.key.caller):
+        return record_outcome(txn, request, NotHeld())
     if old.count > 1:
         return record_outcome(txn, request, HoldBusy())
     if refusal := check_replacement(txn, request, old, old.wants):
@@ -108,6 +112,8 @@ def take_over(txn: Transaction, command: TakeOver) -> Outcome:
         lock_delay_ms=command.lock_delay_ms,
         heir=command.heir,
     )
+    if state.scalars.version >= HOLDERS:
+        new = replace(new, in_use=command.in_use, global_agent=command.global_agent)
     return _replace(txn, request, old, new, "taken over")
 
 

@@ -115,6 +115,8 @@ class Transaction:
             1,
             by_name,
             row.slots and blocking.choose_slots(state.locks, row.slots, horizon),
+            in_use=row.in_use,
+            global_agent=row.global_agent,
         )
         state.put_hold(hold)
         self.emit(EventKind.GRANTED, hold, token, hold.reason, since_ms)

@@ -24,6 +24,9 @@ IDENTITY = 5
 MODES = 6
 """From this version on, there are semaphores and tree locks, and holds can be converted, taken over and asked for."""
 
+HOLDERS = 7
+"""From this version on, a hold in use is not a ticket, an agent can span sessions, and asks follow conversions."""
+
 ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.

@@ -50,6 +50,7 @@ async def _lock(request: CompatRequest) -> Response:
             owner=info.get("Who", ""),
             reason=info.get("Operation", ""),
             metadata={INFO: json.dumps(info, ensure_ascii=False)},
+            in_use=True,
         ),
     )
     if result.acquired or any(_info_of(holder).get("ID") == info["ID"] for holder in result.holders):

@@ -81,7 +81,8 @@ class Index:
         if hold.lease:
             dependents_of(self.leases, hold.lease).holds[hold.token] = None
         if hold.agent:
-            dependents_of(self.agents, (hold.key.caller, hold.session, hold.agent)).holds[hold.token] = None
+            agent = (hold.key.caller, 0 if hold.global_agent else hold.session, hold.agent)
+            dependents_of(self.agents, agent).holds[hold.token] = None
         self.owners[hold.owner] = self.owners.get(hold.owner, 0) + 1
         self.names_held[hold.key.caller] += len(hold.wants)
 
@@ -91,7 +92,8 @@ class Index:
         if hold.lease:
             remove_dependent(self.leases, hold.lease, hold.token)
         if hold.agent:
-            remove_dependent(self.agents, (hold.key.caller, hold.session, hold.agent), hold.token)
+            agent = (hold.key.caller, 0 if hold.global_agent else hold.session, hold.agent)
+            remove_dependent(self.agents, agent, hold.token)
         self._disown(hold.owner)
         self.names_held[hold.key.caller] -= len(hold.wants)
 

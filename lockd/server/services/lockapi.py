@@ -39,7 +39,9 @@ class Locking:
         owner = f"lockapi@{caller.peer}"[: self._admission.limits.owner_bytes]
         call = self._new_call()
         wants = (c.Want(message.name, c.Mode.EXCLUSIVE),)
-        acquire = c.Acquire(call=call, request=self._request(call, caller), wants=wants, owner=owner, by_name=True)
+        acquire = c.Acquire(
+            call=call, request=self._request(call, caller), wants=wants, owner=owner, by_name=True, in_use=True
+        )
         outcome = await self._admission.commit(acquire, caller)
         return pb.LockResult(success=isinstance(outcome, o.Granted))
 

@@ -129,6 +129,8 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
         wait_ms=message.wait_ms,
         lock_delay_ms=message.lock_delay_ms,
         reentrant=message.reentrant,
+        in_use=message.in_use,
+        global_agent=message.global_agent,
         owner=message.owner,
         reason=message.reason,
         metadata=tuple(sorted(message.metadata.items())) if message.metadata else (),
@@ -192,11 +194,21 @@ def take_over(message: pb.TakeOverRequest, call: c.CallId, context: RequestConte
         metadata=tuple(sorted(message.metadata.items())),
         lock_delay_ms=message.lock_delay_ms,
         heir=message.heir,
+        in_use=message.in_use,
+        global_agent=message.global_agent,
+        by_holder=message.by_holder,
     )
 
 
 def ask(message: pb.AskRequest, call: c.CallId, context: RequestContext) -> c.Ask:
-    return c.Ask(call=call, token=message.token, caller=context.identity, reason=message.reason, owner=message.owner)
+    return c.Ask(
+        call=call,
+        token=message.token,
+        caller=context.identity,
+        reason=message.reason,
+        owner=message.owner,
+        name=message.name,
+    )
 
 
 def _one_of(values: Sequence[Value], field: str, number: int) -> Value:

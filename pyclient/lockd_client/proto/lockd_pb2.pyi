@@ -312,7 +312,7 @@ class CycleLink(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class LockRequest(_message.Message):
-    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots")
+    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -336,6 +336,8 @@ class LockRequest(_message.Message):
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     TAKE_FIELD_NUMBER: _ClassVar[int]
     SLOTS_FIELD_NUMBER: _ClassVar[int]
+    IN_USE_FIELD_NUMBER: _ClassVar[int]
+    GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
     name: str
     ttl_ms: int
     owner: str
@@ -352,7 +354,9 @@ class LockRequest(_message.Message):
     attempt: int
     take: int
     slots: int
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ...) -> None: ...
+    in_use: bool
+    global_agent: bool
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ...) -> None: ...
 
 class LockResponse(_message.Message):
     __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted")
@@ -395,7 +399,7 @@ class ConvertRequest(_message.Message):
     def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class TakeOverRequest(_message.Message):
-    __slots__ = ("token", "ttl_ms", "session_id", "agent", "owner", "reason", "metadata", "lock_delay_ms", "heir", "request")
+    __slots__ = ("token", "ttl_ms", "session_id", "agent", "owner", "reason", "metadata", "lock_delay_ms", "heir", "request", "in_use", "global_agent", "by_holder")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -413,6 +417,9 @@ class TakeOverRequest(_message.Message):
     LOCK_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     HEIR_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
+    IN_USE_FIELD_NUMBER: _ClassVar[int]
+    GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
+    BY_HOLDER_FIELD_NUMBER: _ClassVar[int]
     token: int
     ttl_ms: int
     session_id: int
@@ -423,17 +430,22 @@ class TakeOverRequest(_message.Message):
     lock_delay_ms: int
     heir: str
     request: RequestId
-    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    in_use: bool
+    global_agent: bool
+    by_holder: bool
+    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., by_holder: bool = ...) -> None: ...
 
 class AskRequest(_message.Message):
-    __slots__ = ("token", "reason", "owner")
+    __slots__ = ("token", "reason", "owner", "name")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
     token: int
     reason: str
     owner: str
-    def __init__(self, token: _Optional[int] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
+    name: str
+    def __init__(self, token: _Optional[int] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class AskResponse(_message.Message):
     __slots__ = ("outcome", "asked", "clock_ms")
