@@ -32,20 +32,22 @@ take_over_option = click.option(
     "ticket",
     type=TOKEN,
     metavar="TICKET",
-    help="Instead of acquiring NAME, take over the locks that this ticket or fencing token holds. It never waits.",
+    help="Take over the locks of this ticket, which must include NAME if that is given. It never waits.",
 )
 
 
 def wanted_locks(names: tuple[str, ...], ticket: int | None, modes: Mapping[str, Any]) -> tuple[Want, ...]:
-    """Returns the locks that the command line names. There are none with --take-over, where the ticket decides."""
+    """Returns the locks that the command line names. With --take-over, that is the one to expect, if any."""
     if ticket is None:
         return parse_wants(names, **modes)
-    others = ["NAME"] if names else [f"--{each.replace('_', '-')}" for each in MODE_PARAMETERS if is_given(each)]
+    if len(names) > 1:
+        raise click.UsageError("--take-over accepts at most one NAME, which the ticket must hold")
+    others = [f"--{each.replace('_', '-')}" for each in MODE_PARAMETERS if is_given(each)]
     if others:
         raise click.UsageError(f"--take-over and {others[0]} cannot be combined: the ticket says which locks are held")
     if is_given("wait"):
         raise click.UsageError("--take-over and --wait cannot be combined: a take-over never waits")
-    return ()
+    return tuple(Want(name, False) for name in names)
 
 
 class Attempt:
@@ -71,7 +73,7 @@ class Attempt:
     def new_lock(self, client: "LockdClient", **options: Any) -> "Lock":
         """Creates the lock object for `acquire()`. The options are those of the client's `lock_all()`."""
         if self.ticket:
-            return client.take_over(self.ticket, self.ttl, **options)
+            return client.take_over(self.ticket, self.ttl, name=next(iter(self.names), None), **options)
         return client.lock_all([want.for_client() for want in self.wants], self.ttl, **options)
 
     def acquire(self, client: "LockdClient", lock: "Lock") -> None:
@@ -93,7 +95,8 @@ class Attempt:
         if acquired:
             self.token, self.held_slots = lock.token, lock.held_slots
             self.remaining = lock.remaining() if self.ttl else 0.0
-            self.wants = self.wants or tuple(Want(name, shared) for name, shared in lock.names)
+            if self.ticket:
+                self.wants = tuple(Want(name, shared) for name, shared in lock.names)
             return
         try:
             infos = [want.fetch(client) for want in self.wants]
@@ -122,7 +125,8 @@ class Attempt:
         """Returns the message that says why the locks were not acquired."""
         what = self._joined_names
         if self.ticket:
-            return f"ticket {self.ticket} holds no lock: it was already used, has expired, or never existed"
+            problem = f"does not hold {what}" if self.wants else "holds no lock"
+            return f"ticket {self.ticket} {problem}: it was already used, has expired, never existed, or is in use"
         if self.deadlock:
             lines = [f"waiting for {what} would cause a deadlock:", *(f"  {line}" for line in self.deadlock)]
             return "\n".join([*lines, _DEADLOCK_ADVICE])

@@ -16,8 +16,10 @@ from lockd_client._async.transport import AioTransport
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core import freezes
+from lockd_client._core.copies import _Picklable, portable_arguments
 from lockd_client._core.elections import VALUE, concerns, leader_in
 from lockd_client._core.hold_changes import checked_ticket, convert_token
+from lockd_client._core.issued_tokens import IssuedTokens
 from lockd_client._core.lock_items import checked_slots, checked_tree, lock_items
 from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
 from lockd_client._core.options import (
@@ -33,7 +35,7 @@ from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import ManagedSessions
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.arguments import check_type, seconds
-from lockd_client._runtime.agents import TaskAgents
+from lockd_client._runtime.agents import TaskAgents, independent_label
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument, LockTimeout
 from lockd_client.values import (
@@ -55,7 +57,7 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-class AsyncLockdClient(_Queries, _Administration):
+class AsyncLockdClient(_Queries, _Administration, _Picklable):
     """The client for asyncio, which connects to a lockd cluster.
 
     The client connects on its first call. It moves to the leader while it is busy, fails over between nodes, and does
@@ -66,8 +68,8 @@ class AsyncLockdClient(_Queries, _Administration):
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
     A client can be a module-level variable. Threads, event loops and forked children can all share it. After a fork,
-    the parent keeps its locks, and the child sees them as lost. gRPC does not work in a child that is forked while an
-    event loop is using it, as a `ProcessPoolExecutor` may do.
+    the parent keeps its locks, and the child sees them as lost. If gRPC has not survived the fork, calls raise
+    `ForkError`. A client is pickled as its settings, which include an access token only if it was passed as `token`.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 
@@ -111,6 +113,7 @@ class AsyncLockdClient(_Queries, _Administration):
         Raises:
             InvalidArgument: An argument or a setting is invalid.
         """
+        inherited = set(vars(self))  # A subclass has set these.
         self._timeout = seconds(timeout, "timeout", allow_zero=False)
         given = ClientArguments(
             host=host,
@@ -129,6 +132,9 @@ class AsyncLockdClient(_Queries, _Administration):
         self._transport = AioTransport(self._endpoints, self._credentials, self._timeout)
         self._agents = TaskAgents()
         self._sessions = ManagedSessions(self._transport)
+        self._issued = IssuedTokens()
+        self._arguments = portable_arguments(given, settings, self._timeout)
+        self._own_attributes = frozenset(vars(self).keys() - inherited)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -191,6 +197,7 @@ class AsyncLockdClient(_Queries, _Administration):
         progress_within: float | timedelta | None = None,
         session: aio_locks.AsyncSession | None = None,
         at_least: float | timedelta = 0,
+        independent: bool = False,
     ) -> aio_locks.AsyncLock:
         """Create a lock object. Acquire it with `async with`, or by calling its `acquire()` method.
 
@@ -214,6 +221,7 @@ class AsyncLockdClient(_Queries, _Administration):
             session: Hold the lock in this session. The session's lease applies, and `ttl` is ignored.
             at_least: Keep the lock held for at least this many seconds, even if it is released sooner or this process
                 dies. An early release does not wait. Such a hold is left out of deadlock detection. See `run_once()`.
+            independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid.
@@ -229,7 +237,7 @@ class AsyncLockdClient(_Queries, _Administration):
         )
         if at_least != 0:
             wants.hold_at_least(at_least, has_session=session is not None)
-        return self._lock(wants, wait, auto_renew, progress_within, session)
+        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def lock_all(
         self,
@@ -245,6 +253,7 @@ class AsyncLockdClient(_Queries, _Administration):
         progress_within: float | timedelta | None = None,
         session: aio_locks.AsyncSession | None = None,
         at_least: float | timedelta = 0,
+        independent: bool = False,
     ) -> aio_locks.AsyncLock:
         """Create a lock object for a set of locks that are granted together, with one fencing token.
 
@@ -262,6 +271,7 @@ class AsyncLockdClient(_Queries, _Administration):
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the locks in this session.
             at_least: Keep the locks held for at least this many seconds.
+            independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -276,7 +286,7 @@ class AsyncLockdClient(_Queries, _Administration):
         )
         if at_least != 0:
             wants.hold_at_least(at_least, has_session=session is not None)
-        return self._lock(wants, wait, auto_renew, progress_within, session)
+        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def semaphore(
         self,
@@ -293,8 +303,12 @@ class AsyncLockdClient(_Queries, _Administration):
         lock_delay: float | timedelta = 0,
         progress_within: float | timedelta | None = None,
         session: aio_locks.AsyncSession | None = None,
+        independent: bool = False,
     ) -> aio_locks.AsyncLock:
         """Create a lock object for slots of a semaphore. Once it is acquired, its `slots` are their numbers.
+
+        Any number of tasks can share the object, and as many hold it at once as the slots allow. Each sees its own
+        `slots` and `token`. One task can also call `acquire()` repeatedly and leave `release()` to others.
 
         Acquiring it raises `TooFewSlots` if the semaphore has fewer slots than `take`, or no size at all.
 
@@ -312,6 +326,7 @@ class AsyncLockdClient(_Queries, _Administration):
             lock_delay: How many seconds others must wait for these slots after the hold expires or is broken.
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the slots in this session.
+            independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -324,13 +339,14 @@ class AsyncLockdClient(_Queries, _Administration):
             metadata=metadata,
             lock_delay=lock_delay,
         )
-        return self._lock(wants, wait, auto_renew, progress_within, session)
+        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def take_over(
         self,
         ticket: int,
         ttl: float | timedelta = 30,
         *,
+        name: str | None = None,
         auto_renew: bool = True,
         owner: str | None = None,
         reason: str = "",
@@ -338,15 +354,19 @@ class AsyncLockdClient(_Queries, _Administration):
         lock_delay: float | timedelta = 0,
         progress_within: float | timedelta | None = None,
         session: aio_locks.AsyncSession | None = None,
+        independent: bool = False,
     ) -> aio_locks.AsyncLock:
         """Create a lock object that takes over a detached lock when it is acquired, and gets a new fencing token.
 
-        Acquiring it never waits, and raises `LockLost` if the ticket has been used or has expired. If the outcome is
-        unknown, the client cancels the request in the background, and releases the lock if it was taken over.
+        Acquiring it never waits, and raises `LockLost` if the ticket has been used, has expired, or is the token of a
+        lock in use. If the outcome is unknown, the client cancels the request in the background, and releases the lock
+        if it was taken over.
 
         Args:
             ticket: The result of a lock's `detach()`.
             ttl: How many seconds the lock lasts without renewal. It must not be 0.
+            name: The name of a lock that the ticket must hold. Pass it whenever you know it, because a cluster that is
+                set up afresh issues the same numbers again.
             auto_renew: Renew the lock in the background.
             owner: A label for the new holder.
             reason: Why the lock is held. The previous holder's reason is not kept.
@@ -354,6 +374,7 @@ class AsyncLockdClient(_Queries, _Administration):
             lock_delay: How many seconds others must wait after the hold expires or is broken.
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the lock in this session.
+            independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -367,9 +388,11 @@ class AsyncLockdClient(_Queries, _Administration):
             metadata=metadata,
             lock_delay=lock_delay,
         )
+        check_type(name, str, "name")
+        wants.expected_name = name
         if not wants.ttl and session is None:
             raise InvalidArgument("ttl must be more than 0 seconds, because a lock that is taken over needs a lease")
-        return self._lock(wants, 0, auto_renew, progress_within, session)
+        return self._lock(wants, 0, auto_renew, progress_within, session, independent)
 
     def synchronized(
         self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
@@ -463,7 +486,8 @@ class AsyncLockdClient(_Queries, _Administration):
             name: The name of the election, which is also the name of the lock.
             value: A string that `leader()` reports to others, such as an address, up to 4091 bytes.
             ttl: How many seconds the leadership lasts without renewal.
-            **options: `wait`, `auto_renew`, `owner`, `reason`, `lock_delay` or `progress_within`, as for `lock()`.
+            **options: `wait`, `auto_renew`, `owner`, `reason`, `lock_delay`, `progress_within` or `independent`, as for
+                `lock()`.
         """
         check_type(value, str, "value")
         lock = self.lock(name, ttl, metadata={VALUE: value}, **options)
@@ -610,7 +634,7 @@ class AsyncLockdClient(_Queries, _Administration):
         """
         item = checked_tree(Tree(name, shared), "name") if tree else (name, shared)
         wants = LockSpec(names=(item,), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay)
-        return await self._transport.run(try_lock_flow(wants, self._agents.label(), request))
+        return self._issued.record(await self._transport.run(try_lock_flow(wants, self._agents.label(), request)))
 
     async def unlock(self, token: int, *, name: str = "", request: RequestId | None = None) -> UnlockAnswer:
         """Release a hold, and return an answer that is true if it was released.
@@ -624,7 +648,11 @@ class AsyncLockdClient(_Queries, _Administration):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        return await self._transport.ask(calls.unlock(token, name=name, request=request))
+        call = calls.unlock(token, name=name, request=request)
+        answer = await self._transport.ask(call.issued_at(self._issued.time_of(token)))
+        if answer.released:
+            self._issued.forget(token)
+        return answer
 
     async def break_hold(self, token: int, *, reason: str, owner: str | None = None) -> UnlockAnswer:
         """Release anyone's hold by force, which starts its lock delay. This requires the admin role.
@@ -649,7 +677,7 @@ class AsyncLockdClient(_Queries, _Administration):
         Raises:
             CallFailed: The hold has no TTL (reason `NO_LEASE`) or belongs to a session (`IN_SESSION`).
         """
-        return await self._transport.ask(calls.renew(token, ttl))
+        return await self._transport.ask(calls.renew(token, ttl).issued_at(self._issued.time_of(token)))
 
     async def convert(
         self, token: int, names: Iterable[str | tuple[str, bool] | Slots | Tree], *, request: RequestId | None = None
@@ -668,7 +696,8 @@ class AsyncLockdClient(_Queries, _Administration):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        return await self._transport.run(convert_token(token, lock_items(names), request))
+        flow = convert_token(token, lock_items(names), request, self._issued.time_of(token))
+        return self._issued.record(await self._transport.run(flow))
 
     async def cancel(self, request: RequestId) -> None:
         """Undo a lock request, whether it is waiting, has been granted or has not yet arrived.
@@ -688,7 +717,11 @@ class AsyncLockdClient(_Queries, _Administration):
 
         Re-entrant locks are released. Other locks stay held until they are released or expire. The client waits up to a
         second for pending messages to be sent. Calls in other tasks raise `ClientClosed`.
+
+        This does nothing for an unpickled client, which shares its connection with the other copies in its process.
         """
+        if self._is_copy:
+            return
         try:
             self._sessions.close()
             await self._transport.linger(LINGER_S)
@@ -710,21 +743,43 @@ class AsyncLockdClient(_Queries, _Administration):
         auto_renew: bool,
         progress_within: float | timedelta | None,
         session: aio_locks.AsyncSession | None,
+        independent: bool,
+    ) -> aio_locks.AsyncLock:
+        arguments = (wants, wait, auto_renew, progress_within, session, independent)
+        if wants.has_slots and all(isinstance(item, Slots) for item in wants.items):
+            from lockd_client._async.semaphores import AsyncSemaphore  # Most programs start faster without it.
+
+            return AsyncSemaphore(partial(self._single_lock, *arguments))
+        return self._single_lock(*arguments)
+
+    def _single_lock(
+        self,
+        wants: LockSpec,
+        wait: float | timedelta | None,
+        auto_renew: bool,
+        progress_within: float | timedelta | None,
+        session: aio_locks.AsyncSession | None,
+        independent: bool,
     ) -> aio_locks.AsyncLock:
         check_type(session, aio_locks.AsyncSession, "session")
+        if independent and wants.reentrant:
+            raise InvalidArgument("independent and reentrant cannot be combined: a re-entrant lock belongs to its task")
         held_in = None
         if session is not None:
             held_in = session.hold.get
         elif wants.reentrant:
             held_in = partial(self._sessions.get, wants.ttl)
+        if not auto_renew and held_in is None:
+            wants.is_ticket = True
         lock = aio_locks.AsyncLock(
             self._transport,
             wants,
-            agent=self._agents.label,
+            agent=independent_label if independent else self._agents.label,
             wait=wait,
             auto_renew=auto_renew,
             session=held_in,
             progress_within=checked_progress(progress_within, renews=auto_renew and wants.ttl > 0 and held_in is None),
         )
         lock.in_session = session
+        lock._recipe = self, (wants, wait, auto_renew, progress_within, session, independent)
         return lock

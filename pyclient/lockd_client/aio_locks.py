@@ -9,9 +9,11 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
+from lockd_client._async import generators
 from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._async.hold_watch import start_watch
 from lockd_client._async.transport import AioTransport
+from lockd_client._core.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
 from lockd_client._core.engine import Engine
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_items import in_mode, lock_items
@@ -105,8 +107,18 @@ class AsyncLock(_Lock):
         return await self._acquire(acquire_timeout(blocking, timeout))
 
     async def _acquire(self, wait: float, *, must_succeed: bool = False) -> bool:
+        began = now()
+        try:
+            return await self._attempt(wait, began + wait, must_succeed)
+        except DeadlockError as error:
+            collect_abandoned_holders(error)
+            await generators.wait_until_closed(wait)
+            if not await self._transport.run(has_released_since(self._transport, began, self._first_name())):
+                raise
+        return await self._attempt(wait, max(began + wait, now() + min(wait, RETRY_WAIT_S)), must_succeed)
+
+    async def _attempt(self, wait: float, end: float, must_succeed: bool) -> bool:
         agent = self._agent()
-        end = math.inf if wait == math.inf else now() + wait
         if not await self._lock_mutex(agent, wait):
             return False
         again = self._holding.count > 0
@@ -170,14 +182,14 @@ class AsyncLock(_Lock):
         True means that `token` has changed. False means that others hold the lock too, and it stays shared. In a set,
         every lock becomes exclusive, and slots stay as they are. The errors are those of `convert()`.
         """
-        return await self._transport.run(self._holding.convert(partial(in_mode, shared=False)))
+        return await self._transport.run(self._to_change().convert(partial(in_mode, shared=False)))
 
     async def downgrade(self) -> None:
         """Make an exclusive lock shared without releasing it, which changes `token`.
 
         In a set, every lock becomes shared, and slots stay as they are. The errors are those of `convert()`.
         """
-        await self._transport.run(self._holding.downgrade(partial(in_mode, shared=True)))
+        await self._transport.run(self._to_change().downgrade(partial(in_mode, shared=True)))
 
     async def convert(self, names: Iterable[str | tuple[str, bool] | Slots | Tree]) -> bool:
         """Exchange the held locks for these in one step, and return whether that was possible. It never waits.
@@ -198,7 +210,7 @@ class AsyncLock(_Lock):
             TooFewSlots: A semaphore has fewer slots than the request takes.
         """
         items = lock_items(names)
-        return await self._transport.run(self._holding.convert(lambda _: items))
+        return await self._transport.run(self._to_change().convert(lambda _: items))
 
     async def detach(self, ttl: float | timedelta, heir: str | None = None) -> int:
         """Give the lock up without releasing it, and return a ticket with which one receiver can `take_over()`.
@@ -217,7 +229,7 @@ class AsyncLock(_Lock):
             NotOwned: This object does not hold the lock.
             HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
         """
-        return await self._transport.run(self._holding.detach(ttl, heir, []))
+        return await self._transport.run(self._to_change().detach(ttl, heir, []))
 
     @property
     def wanted(self) -> asyncio.Event:

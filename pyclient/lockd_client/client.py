@@ -15,8 +15,10 @@ from lockd_client import locks
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core import freezes
+from lockd_client._core.copies import _Picklable, portable_arguments
 from lockd_client._core.elections import VALUE, concerns, leader_in
 from lockd_client._core.hold_changes import checked_ticket, convert_token
+from lockd_client._core.issued_tokens import IssuedTokens
 from lockd_client._core.lock_items import checked_slots, checked_tree, lock_items
 from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
 from lockd_client._core.options import (
@@ -32,7 +34,7 @@ from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import ManagedSessions
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.arguments import check_type, seconds
-from lockd_client._runtime.agents import ThreadAgents
+from lockd_client._runtime.agents import ThreadAgents, independent_label
 from lockd_client._sync.admin import _Administration
 from lockd_client._sync.queries import _Queries
 from lockd_client._sync.transport import Transport
@@ -57,7 +59,7 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-class LockdClient(_Queries, _Administration):
+class LockdClient(_Queries, _Administration, _Picklable):
     """The blocking client, which connects to a lockd cluster.
 
     The client connects on its first call. It moves to the leader while it is busy, fails over between nodes, and does
@@ -68,8 +70,8 @@ class LockdClient(_Queries, _Administration):
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
     A client can be a module-level variable. Threads, event loops and forked children can all share it. After a fork,
-    the parent keeps its locks, and the child sees them as lost. gRPC does not work in a child that is forked while an
-    event loop is using it, as a `ProcessPoolExecutor` may do.
+    the parent keeps its locks, and the child sees them as lost. If gRPC has not survived the fork, calls raise
+    `ForkError`. A client is pickled as its settings, which include an access token only if it was passed as `token`.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 
@@ -113,6 +115,7 @@ class LockdClient(_Queries, _Administration):
         Raises:
             InvalidArgument: An argument or a setting is invalid.
         """
+        inherited = set(vars(self))  # A subclass has set these.
         self._timeout = seconds(timeout, "timeout", allow_zero=False)
         given = ClientArguments(
             host=host,
@@ -131,6 +134,9 @@ class LockdClient(_Queries, _Administration):
         self._transport = Transport(self._endpoints, self._credentials, self._timeout)
         self._agents = ThreadAgents()
         self._sessions = ManagedSessions(self._transport)
+        self._issued = IssuedTokens()
+        self._arguments = portable_arguments(given, settings, self._timeout)
+        self._own_attributes = frozenset(vars(self).keys() - inherited)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -193,6 +199,7 @@ class LockdClient(_Queries, _Administration):
         progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
         at_least: float | timedelta = 0,
+        independent: bool = False,
     ) -> locks.Lock:
         """Create a lock object. Acquire it with `with`, or by calling its `acquire()` method.
 
@@ -216,6 +223,7 @@ class LockdClient(_Queries, _Administration):
             session: Hold the lock in this session. The session's lease applies, and `ttl` is ignored.
             at_least: Keep the lock held for at least this many seconds, even if it is released sooner or this process
                 dies. An early release does not wait. Such a hold is left out of deadlock detection. See `run_once()`.
+            independent: Do not count the hold as this thread's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid.
@@ -231,7 +239,7 @@ class LockdClient(_Queries, _Administration):
         )
         if at_least != 0:
             wants.hold_at_least(at_least, has_session=session is not None)
-        return self._lock(wants, wait, auto_renew, progress_within, session)
+        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def lock_all(
         self,
@@ -247,6 +255,7 @@ class LockdClient(_Queries, _Administration):
         progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
         at_least: float | timedelta = 0,
+        independent: bool = False,
     ) -> locks.Lock:
         """Create a lock object for a set of locks that are granted together, with one fencing token.
 
@@ -264,6 +273,7 @@ class LockdClient(_Queries, _Administration):
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the locks in this session.
             at_least: Keep the locks held for at least this many seconds.
+            independent: Do not count the hold as this thread's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -278,7 +288,7 @@ class LockdClient(_Queries, _Administration):
         )
         if at_least != 0:
             wants.hold_at_least(at_least, has_session=session is not None)
-        return self._lock(wants, wait, auto_renew, progress_within, session)
+        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def semaphore(
         self,
@@ -295,8 +305,12 @@ class LockdClient(_Queries, _Administration):
         lock_delay: float | timedelta = 0,
         progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
+        independent: bool = False,
     ) -> locks.Lock:
         """Create a lock object for slots of a semaphore. Once it is acquired, its `slots` are their numbers.
+
+        Any number of threads can share the object, and as many hold it at once as the slots allow. Each sees its own
+        `slots` and `token`. One thread can also call `acquire()` repeatedly and leave `release()` to others.
 
         Acquiring it raises `TooFewSlots` if the semaphore has fewer slots than `take`, or no size at all.
 
@@ -314,6 +328,7 @@ class LockdClient(_Queries, _Administration):
             lock_delay: How many seconds others must wait for these slots after the hold expires or is broken.
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the slots in this session.
+            independent: Do not count the hold as this thread's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -326,13 +341,14 @@ class LockdClient(_Queries, _Administration):
             metadata=metadata,
             lock_delay=lock_delay,
         )
-        return self._lock(wants, wait, auto_renew, progress_within, session)
+        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def take_over(
         self,
         ticket: int,
         ttl: float | timedelta = 30,
         *,
+        name: str | None = None,
         auto_renew: bool = True,
         owner: str | None = None,
         reason: str = "",
@@ -340,15 +356,19 @@ class LockdClient(_Queries, _Administration):
         lock_delay: float | timedelta = 0,
         progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
+        independent: bool = False,
     ) -> locks.Lock:
         """Create a lock object that takes over a detached lock when it is acquired, and gets a new fencing token.
 
-        Acquiring it never waits, and raises `LockLost` if the ticket has been used or has expired. If the outcome is
-        unknown, the client cancels the request in the background, and releases the lock if it was taken over.
+        Acquiring it never waits, and raises `LockLost` if the ticket has been used, has expired, or is the token of a
+        lock in use. If the outcome is unknown, the client cancels the request in the background, and releases the lock
+        if it was taken over.
 
         Args:
             ticket: The result of a lock's `detach()`.
             ttl: How many seconds the lock lasts without renewal. It must not be 0.
+            name: The name of a lock that the ticket must hold. Pass it whenever you know it, because a cluster that is
+                set up afresh issues the same numbers again.
             auto_renew: Renew the lock in the background.
             owner: A label for the new holder.
             reason: Why the lock is held. The previous holder's reason is not kept.
@@ -356,6 +376,7 @@ class LockdClient(_Queries, _Administration):
             lock_delay: How many seconds others must wait after the hold expires or is broken.
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the lock in this session.
+            independent: Do not count the hold as this thread's in deadlock detection, because another one releases it.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -369,9 +390,11 @@ class LockdClient(_Queries, _Administration):
             metadata=metadata,
             lock_delay=lock_delay,
         )
+        check_type(name, str, "name")
+        wants.expected_name = name
         if not wants.ttl and session is None:
             raise InvalidArgument("ttl must be more than 0 seconds, because a lock that is taken over needs a lease")
-        return self._lock(wants, 0, auto_renew, progress_within, session)
+        return self._lock(wants, 0, auto_renew, progress_within, session, independent)
 
     def synchronized(
         self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
@@ -465,7 +488,8 @@ class LockdClient(_Queries, _Administration):
             name: The name of the election, which is also the name of the lock.
             value: A string that `leader()` reports to others, such as an address, up to 4091 bytes.
             ttl: How many seconds the leadership lasts without renewal.
-            **options: `wait`, `auto_renew`, `owner`, `reason`, `lock_delay` or `progress_within`, as for `lock()`.
+            **options: `wait`, `auto_renew`, `owner`, `reason`, `lock_delay`, `progress_within` or `independent`, as for
+                `lock()`.
         """
         check_type(value, str, "value")
         lock = self.lock(name, ttl, metadata={VALUE: value}, **options)
@@ -610,7 +634,7 @@ class LockdClient(_Queries, _Administration):
         """
         item = checked_tree(Tree(name, shared), "name") if tree else (name, shared)
         wants = LockSpec(names=(item,), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay)
-        return self._transport.run(try_lock_flow(wants, self._agents.label(), request))
+        return self._issued.record(self._transport.run(try_lock_flow(wants, self._agents.label(), request)))
 
     def unlock(self, token: int, *, name: str = "", request: RequestId | None = None) -> UnlockAnswer:
         """Release a hold, and return an answer that is true if it was released.
@@ -624,7 +648,11 @@ class LockdClient(_Queries, _Administration):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        return self._transport.ask(calls.unlock(token, name=name, request=request))
+        call = calls.unlock(token, name=name, request=request)
+        answer = self._transport.ask(call.issued_at(self._issued.time_of(token)))
+        if answer.released:
+            self._issued.forget(token)
+        return answer
 
     def break_hold(self, token: int, *, reason: str, owner: str | None = None) -> UnlockAnswer:
         """Release anyone's hold by force, which starts its lock delay. This requires the admin role.
@@ -649,7 +677,7 @@ class LockdClient(_Queries, _Administration):
         Raises:
             CallFailed: The hold has no TTL (reason `NO_LEASE`) or belongs to a session (`IN_SESSION`).
         """
-        return self._transport.ask(calls.renew(token, ttl))
+        return self._transport.ask(calls.renew(token, ttl).issued_at(self._issued.time_of(token)))
 
     def convert(
         self, token: int, names: Iterable[str | tuple[str, bool] | Slots | Tree], *, request: RequestId | None = None
@@ -668,7 +696,8 @@ class LockdClient(_Queries, _Administration):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        return self._transport.run(convert_token(token, lock_items(names), request))
+        flow = convert_token(token, lock_items(names), request, self._issued.time_of(token))
+        return self._issued.record(self._transport.run(flow))
 
     def cancel(self, request: RequestId) -> None:
         """Undo a lock request, whether it is waiting, has been granted or has not yet arrived.
@@ -688,7 +717,11 @@ class LockdClient(_Queries, _Administration):
 
         Re-entrant locks are released. Other locks stay held until they are released or expire. The client waits up to a
         second for pending messages to be sent. Calls in other threads raise `ClientClosed`.
+
+        This does nothing for an unpickled client, which shares its connection with the other copies in its process.
         """
+        if self._is_copy:
+            return
         try:
             self._sessions.close()
             self._transport.linger(LINGER_S)
@@ -710,21 +743,45 @@ class LockdClient(_Queries, _Administration):
         auto_renew: bool,
         progress_within: float | timedelta | None,
         session: locks.Session | None,
+        independent: bool,
+    ) -> locks.Lock:
+        arguments = (wants, wait, auto_renew, progress_within, session, independent)
+        if wants.has_slots and all(isinstance(item, Slots) for item in wants.items):
+            from lockd_client._sync.semaphores import Semaphore  # Most programs start faster without it.
+
+            return Semaphore(partial(self._single_lock, *arguments))
+        return self._single_lock(*arguments)
+
+    def _single_lock(
+        self,
+        wants: LockSpec,
+        wait: float | timedelta | None,
+        auto_renew: bool,
+        progress_within: float | timedelta | None,
+        session: locks.Session | None,
+        independent: bool,
     ) -> locks.Lock:
         check_type(session, locks.Session, "session")
+        if independent and wants.reentrant:
+            raise InvalidArgument(
+                "independent and reentrant cannot be combined: a re-entrant lock belongs to its thread"
+            )
         held_in = None
         if session is not None:
             held_in = session.hold.get
         elif wants.reentrant:
             held_in = partial(self._sessions.get, wants.ttl)
+        if not auto_renew and held_in is None:
+            wants.is_ticket = True
         lock = locks.Lock(
             self._transport,
             wants,
-            agent=self._agents.label,
+            agent=independent_label if independent else self._agents.label,
             wait=wait,
             auto_renew=auto_renew,
             session=held_in,
             progress_within=checked_progress(progress_within, renews=auto_renew and wants.ttl > 0 and held_in is None),
         )
         lock.in_session = session
+        lock._recipe = self, (wants, wait, auto_renew, progress_within, session, independent)
         return lock

@@ -1,10 +1,9 @@
 """Provides the clock that the client uses to decide when a lease has expired."""
 
-import os
 import time
 from typing import Protocol
 
-from lockd_client._runtime import greenlets
+from lockd_client._runtime import greenlets, process
 
 CLOCK_RATE_BOUND = 0.01
 """The assumed maximum difference between the rates of two clocks (ρ)."""
@@ -67,8 +66,7 @@ class _LeaseClock:
 
 _SYSTEM = _LeaseClock()
 _CLOCK: Source = _SYSTEM
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_SYSTEM.new_lock)  # another thread may have held the lock at the fork
+process.after_fork(_SYSTEM.new_lock)  # another thread may have held the lock at the fork
 
 
 def now() -> float:
@@ -77,6 +75,7 @@ def now() -> float:
     The clock is monotonic, keeps counting while the machine is suspended, and has an arbitrary zero. All threads share
     it, and a forked child continues from its parent's value.
     """
+    process.notice_fork()  # Every check of a lease reads the clock, so a child never counts on its parent's lease.
     return _CLOCK.read()
 
 

@@ -32,6 +32,10 @@ class LockdError(Exception):
     def __str__(self) -> str:
         return " ".join([self._opening(), *self._particulars()])
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickles the error without calling its constructor, whose arguments differ among the subclasses."""
+        return _unpickled, (type(self), self.args), vars(self)
+
     def _opening(self) -> str:
         paragraph = (type(self).__doc__ or f"{type(self).__name__}.").split("\n\n")[0]
         return " ".join(paragraph.split())
@@ -40,6 +44,12 @@ class LockdError(Exception):
         tried = [f"Tried {', '.join(self.endpoints)}."] if self.endpoints else []
         label = "Last error: " if self.endpoints else ""
         return tried + ([label + self.last_error] if self.last_error else [])
+
+
+def _unpickled(kind: type[LockdError], args: tuple[object, ...]) -> LockdError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 class InvalidArgument(LockdError, ValueError):
@@ -174,6 +184,13 @@ class ClientClosed(LockdError):
     default_reason = "CLIENT_CLOSED"
 
 
+class ForkError(ClientClosed):
+    """No client can be used in this process, and nothing was changed.
+
+    gRPC does not survive every kind of fork. The message names the setting that helps.
+    """
+
+
 class LockTimeout(LockdError):
     """The lock was not acquired in time.
 
@@ -213,8 +230,8 @@ class LockLost(LockdError):
     """The lock was lost: its lease ended or an admin broke it. Another holder may have changed the protected resource
     since then.
 
-    If `take_over()` is given a ticket that has been used, has expired or is for another identity, `reason` is
-    `INVALID_TICKET`.
+    If `take_over()` is given a ticket that has been used, has expired, is for another identity or another lock, or is
+    the token of a lock in use, `reason` is `INVALID_TICKET`.
     """
 
     default_reason = "LOST"
@@ -222,8 +239,8 @@ class LockLost(LockdError):
     def _opening(self) -> str:
         if self.reason == "INVALID_TICKET":
             return (
-                "The lock was not taken over, because its ticket has already been used or has expired, or is for "
-                "another identity."
+                "The lock was not taken over, because its ticket has already been used or has expired, is for "
+                "another identity or another lock, or is the token of a lock that is in use."
             )
         return super()._opening()
 
@@ -242,7 +259,7 @@ class NotOwned(LockdError):
 
 class DeadlockError(LockdError):
     """Waiting for this lock would cause a deadlock. Release the locks that you hold and try again, or acquire them
-    together with lock_all().
+    together with lock_all(). If another thread or task will release one of them, create it with independent=True.
 
     Attributes:
         cycle: The waits that form the cycle, starting with the rejected one.

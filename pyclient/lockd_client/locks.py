@@ -10,6 +10,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
+from lockd_client._core.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
 from lockd_client._core.engine import Engine
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_items import in_mode, lock_items
@@ -21,6 +22,7 @@ from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client._runtime import greenlets
+from lockd_client._runtime.agents import keep_label_while_held
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client._sync.hold_watch import follow_hold_in_thread
@@ -198,14 +200,14 @@ class Lock(_Lock):
         True means that `token` has changed. False means that others hold the lock too, and it stays shared. In a set,
         every lock becomes exclusive, and slots stay as they are. The errors are those of `convert()`.
         """
-        return self._transport.run(self._holding.convert(partial(in_mode, shared=False)))
+        return self._transport.run(self._to_change().convert(partial(in_mode, shared=False)))
 
     def downgrade(self) -> None:
         """Make an exclusive lock shared without releasing it, which changes `token`.
 
         In a set, every lock becomes shared, and slots stay as they are. The errors are those of `convert()`.
         """
-        self._transport.run(self._holding.downgrade(partial(in_mode, shared=True)))
+        self._transport.run(self._to_change().downgrade(partial(in_mode, shared=True)))
 
     def convert(self, names: Iterable[str | tuple[str, bool] | Slots | Tree]) -> bool:
         """Exchange the held locks for these in one step, and return whether that was possible. It never waits.
@@ -226,7 +228,7 @@ class Lock(_Lock):
             TooFewSlots: A semaphore has fewer slots than the request takes.
         """
         items = lock_items(names)
-        return self._transport.run(self._holding.convert(lambda _: items))
+        return self._transport.run(self._to_change().convert(lambda _: items))
 
     def detach(self, ttl: float | timedelta, heir: str | None = None) -> int:
         """Give the lock up without releasing it, and return a ticket with which one receiver can `take_over()`.
@@ -247,7 +249,7 @@ class Lock(_Lock):
         """
         tickets: list[Call[Any]] = []
         try:
-            return self._transport.run(self._holding.detach(ttl, heir, tickets))
+            return self._transport.run(self._to_change().detach(ttl, heir, tickets))
         except BaseException:
             for release in tickets:  # A signal handler raised just before the return.
                 self._holding.in_background(release)
@@ -273,8 +275,17 @@ class Lock(_Lock):
 
         On success, it appends the previous count and the token to `before`, for `_roll_back()`.
         """
+        began = now()
+        try:
+            return self._attempt(wait, began + wait, before, must_succeed)
+        except DeadlockError as error:
+            collect_abandoned_holders(error)
+            if not self._transport.run(has_released_since(self._transport, began, self._first_name())):
+                raise
+        return self._attempt(wait, max(began + wait, now() + min(wait, RETRY_WAIT_S)), before, must_succeed)
+
+    def _attempt(self, wait: float, end: float, before: list[tuple[int, int]], must_succeed: bool) -> bool:
         agent, holding = self._agent(), self._holding
-        end = math.inf if wait == math.inf else now() + wait
         if not self._lock_mutex(agent, wait):
             return False
         acquired = False
@@ -291,6 +302,8 @@ class Lock(_Lock):
                 self._mutex.release()
         if acquired:
             before.append((count, holding.token))
+            if self._reentrant:
+                keep_label_while_held(self._mutex)
         return acquired
 
     def _roll_back(self, before: list[tuple[int, int]]) -> None:

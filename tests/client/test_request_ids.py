@@ -14,7 +14,7 @@ def covered(requests: RequestIds) -> set[int]:
 
 @given(st.lists(st.integers(1, 40)))
 def test_the_mark_says_what_was_answered(answered: list[int]) -> None:
-    requests = RequestIds(bytes(16))
+    requests = RequestIds(bytes)
     said: set[int] = set()
     for sequence in answered:
         requests.answered(sequence)
@@ -30,7 +30,7 @@ def test_the_mark_says_what_was_answered(answered: list[int]) -> None:
 @pytest.mark.slow
 @given(st.sets(st.integers(1, 2_000), min_size=300))
 def test_the_mark_is_bounded_and_never_says_too_much(answered: set[int]) -> None:
-    requests = RequestIds(bytes(16))
+    requests = RequestIds(bytes)
     for sequence in answered:
         requests.answered(sequence)
     assert len(requests.acknowledgements()[1]) <= RANGES_MAX
@@ -38,14 +38,14 @@ def test_the_mark_is_bounded_and_never_says_too_much(answered: set[int]) -> None
 
 
 def test_ids_count_from_one_and_outlive_the_clock_by_four_minutes() -> None:
-    requests = RequestIds(b"c" * 16)
+    requests = RequestIds(lambda size: b"c" * size)
     first, second = requests.new(1000), requests.new(2000)
     assert (first.client, first.sequence, first.not_after_ms) == (b"c" * 16, 1, 1000 + NOT_AFTER_MS)
     assert (second.sequence, second.not_after_ms) == (2, 2000 + NOT_AFTER_MS)
 
 
 def test_a_doubtful_one_is_given_up_after_a_while() -> None:
-    requests = RequestIds(bytes(16))
+    requests = RequestIds(bytes)
     requests.keep_open(1, 100.0)
     requests.expire(100.0 + GIVE_UP_S - 1)
     assert requests.acknowledgements() == (1, ())

@@ -51,7 +51,10 @@ def ask_command(
     with connected(cluster, timeout) as client:
         found = client.list(name) if tree else client.get(name, limit=HOLDERS_MAX).holders
         holders = [holder for holder in found if token in (None, holder.token)]
-        asked = _ask(client, holders, reason, user_at_host() if owner is None else owner)
+        owner = user_at_host() if owner is None else owner
+        asked = _ask(client, holders, reason, owner)
+        if token is None:
+            asked += _ask_successors(client, holders, asked, reason, owner)
     if output == "json":
         click.echo(as_json({"name": name, "holders": all_json(asked)}))
     elif asked:
@@ -60,6 +63,16 @@ def ask_command(
         note_wildcard(name, "list")
         what = f"any name that begins with {escaped(name)}" if tree else escaped(name)
         exits.fail(f"token {token} does not hold {what}" if token else f"nobody holds {what}", exits.ANSWER_IS_NO)
+
+
+def _ask_successors(
+    client: "LockdClient", holders: "list[Holder]", asked: "list[Holder]", reason: str, owner: str
+) -> "list[Holder]":
+    """Asks again by name where a hold had ended, because its holder may only have converted it."""
+    reached = {holder.token for holder in asked}
+    names = dict.fromkeys(holder.name for holder in holders if holder.token not in reached)
+    found = [holder for name in names for holder in client.ask(name, reason=reason, owner=owner)]
+    return [holder for holder in found if holder.token not in reached]
 
 
 def _ask(client: "LockdClient", holders: "list[Holder]", reason: str, owner: str) -> "list[Holder]":

@@ -2,11 +2,12 @@
 
 import asyncio
 import math
-import os
 import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, TypeVar
+
+from lockd_client._runtime import process
 
 T = TypeVar("T")
 
@@ -19,8 +20,7 @@ def _in_child() -> None:
     _guard = threading.RLock()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_in_child)
+process.after_fork(_in_child)
 
 
 def resolve(future: asyncio.Future[None]) -> bool:

@@ -11,7 +11,7 @@ import weakref
 
 from lockd_client._rpc import channels
 from lockd_client._rpc.channels import grpc
-from lockd_client.errors import ClientClosed
+from lockd_client._runtime import forks, process
 
 
 class _Forks:
@@ -21,8 +21,7 @@ class _Forks:
         self.in_use: weakref.WeakSet[object] = weakref.WeakSet()
         """The clients' connections that have not been closed."""
         self._idle_channel: object = None
-        self._was_polling = False
-        self._is_broken = False
+        self._was_polling: bool | None = None  # This is None unless the fork hooks are running.
 
     def begin(self, connections: object, endpoint: str) -> None:
         """Registers a client's connections before it uses grpc.aio."""
@@ -30,22 +29,27 @@ class _Forks:
         # When the last channel is freed, gRPC shuts down in a background thread, and a child forked then would hang.
         self._idle_channel = self._idle_channel or channels.make(grpc, endpoint, None)
 
-    def check_usable(self) -> None:
-        """Raises ClientClosed if this process was forked while grpc.aio was running."""
-        if self._is_broken:
-            raise ClientClosed(
-                "This process was forked while an event loop was using gRPC, so gRPC does not work here. Fork after "
-                "asyncio.run() has returned, or use multiprocessing's 'spawn' or 'forkserver' start method."
-            )
-
     def before(self) -> None:
         self._was_polling = self._idle_channel is not None and _is_polling()
         if self._was_polling and not self.in_use:
             gc.collect()  # grpc.aio's calls are in reference cycles.
             self._was_polling = _is_polling()
 
+    def in_parent(self) -> None:
+        self._was_polling = None
+
     def in_child(self) -> None:
-        self._is_broken |= self._was_polling
+        if self._was_polling:
+            forks.disable_grpc(
+                "This process was forked while an event loop was using gRPC, so gRPC does not work here. Fork after "
+                "asyncio.run() has returned, or use multiprocessing's 'spawn' or 'forkserver' start method."
+            )
+        elif self._was_polling is None and self._idle_channel is not None:
+            forks.disable_grpc(
+                "This process was forked without Python's fork hooks after an asyncio client was used, so gRPC does "
+                "not work here. With uWSGI, set lazy-apps = true. Otherwise make the first call after the fork."
+            )
+        self._was_polling = None
 
 
 def _is_polling() -> bool:
@@ -54,4 +58,5 @@ def _is_polling() -> bool:
 
 FORKS = _Forks()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=FORKS.before, after_in_child=FORKS.in_child)
+    os.register_at_fork(before=FORKS.before, after_in_parent=FORKS.in_parent)
+process.after_fork(FORKS.in_child)

@@ -17,7 +17,6 @@ import _thread
 import asyncio
 import atexit
 import math
-import os
 import random
 import threading
 import weakref
@@ -37,7 +36,7 @@ from lockd_client._core.retry import Failure
 from lockd_client._rpc.calls import Call, single_call
 from lockd_client._rpc.channels import PooledChannel, closed
 from lockd_client._rpc.methods import RENEWALS
-from lockd_client._runtime import greenlets
+from lockd_client._runtime import forks, greenlets, process
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed
@@ -85,6 +84,7 @@ class AioTransport:
 
     async def run(self, flow: Generator[Call[Any], Any, T]) -> T:
         """Makes the calls that a flow yields, in order, and returns the flow's result."""
+        process.notice_fork()
         loop = asyncio.get_running_loop()
         if loop is not self.loop:
             self._use_loop(loop)
@@ -130,6 +130,7 @@ class AioTransport:
         return self
 
     def __enter__(self) -> Engine:
+        process.notice_fork()
         threads = self.threads
         if threads is not None:  # Taking the mutex first would let a signal handler leave it locked.
             return threads.__enter__()
@@ -223,7 +224,8 @@ class AioTransport:
 
     def _use_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         """Prepares the transport for a call from `loop`."""
-        FORKS.check_usable()
+        forks.check_usable()
+        process.warn_if_threads_do_not_run()
         with self._mutex:
             if self.threads is None and self.loop is not loop:
                 if self.loop is None:
@@ -434,11 +436,11 @@ def _in_child() -> None:
         transport.in_child()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_in_child)
+process.after_fork(_in_child)
 
 
 @atexit.register  # This runs before the blocking transports are closed, because it is registered later.
 def _at_exit() -> None:
+    process.notice_fork()
     for transport in list(_OPEN):
         transport.at_exit()

@@ -6,7 +6,6 @@ All clients of one loop share a thread, which runs only while they have leases.
 import asyncio
 import logging
 import math
-import os
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -14,6 +13,7 @@ from contextlib import contextmanager, suppress
 
 from lockd_client._core.engine import Engine
 from lockd_client._rpc.methods import RENEWALS
+from lockd_client._runtime import process
 from lockd_client.clock import now
 
 BLOCKED_S = 0.25
@@ -192,5 +192,4 @@ class Watchdog:
 
 _WATCHDOGS: weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watchdog] = weakref.WeakValueDictionary()
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_WATCHDOGS.clear)  # A child has none of the parent's threads.
+process.after_fork(_WATCHDOGS.clear)  # A child has none of the parent's threads.

@@ -22,7 +22,7 @@ from lockd_client._core.links import Action, CancelCall, Links, UnaryCall
 from lockd_client._core.operation import PING_S, Answer, Link, LinkState, Operation, ignore_result
 from lockd_client._core.recovery import Done
 from lockd_client._core.renewals import LeaseRenewer
-from lockd_client._core.request_ids import CLIENT_BYTES, RequestIds
+from lockd_client._core.request_ids import RequestIds
 from lockd_client._core.retry import NO_LEADER, Failure, Repeat
 from lockd_client._core.silence import PING_AFTER_S
 from lockd_client._rpc import calls, methods
@@ -69,9 +69,10 @@ class Engine(ClusterSurvey):
         self._alarm = math.inf
         self.is_closed = False
         self.is_paused = False
+        self.last_release = -math.inf  # when an Unlock or Cancel last ended
         self.is_ending = False  # the transport is waiting to close the engine
         self._random_bytes = random_bytes
-        self._requests = RequestIds(random_bytes(CLIENT_BYTES))
+        self._requests = RequestIds(random_bytes)
         self._clock: tuple[int, float] | None = None  # the last cluster time, and when it was received
         self._operations: dict[Operation, None] = {}  # unfinished, oldest first
         self._queue: deque[Operation] = deque()  # waiting for a link, the cluster time or a backoff
@@ -269,7 +270,7 @@ class Engine(ClusterSurvey):
             lease.is_inherited = True
             lease.lose()
         self.links = Links(EndpointPicker(self.links.picker.endpoints, self.links.picker.rng), self.links.credentials)
-        self._requests = RequestIds(self._random_bytes(CLIENT_BYTES))
+        self._requests = RequestIds(self._random_bytes)
         self.clusters.abandon_survey()
         self._probes.clear()
         self._operations.clear()
@@ -425,6 +426,8 @@ class Engine(ClusterSurvey):
             result = self._explained(result, operation)
             is_unknown = isinstance(result, OutcomeUnknown)
         operation.result, operation.ended = result, time
+        if operation.call.method is methods.UNLOCK or operation.call.method is methods.CANCEL:
+            self.last_release = time
         if request is not None and not self.is_closed:
             if is_unknown and operation.call.undo is not None:
                 operation.call.undo(operation)

@@ -1,6 +1,7 @@
 """Implements the operations that replace a lock object's hold: conversions and both halves of a hand-over."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -15,7 +16,8 @@ from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds, wrong_type
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client._rpc.old_nodes import if_supported
-from lockd_client.errors import CallFailed, HoldBusy, InvalidArgument, LockLost, NotOwned
+from lockd_client.clock import now
+from lockd_client.errors import CallFailed, HoldBusy, InvalidArgument, LockLost, NotOwned, OutcomeUnknown, Unavailable
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import LockAnswer, Outcome, RequestId, Slots
 
@@ -46,6 +48,8 @@ class ChangeableLockState(LockState):
                 raise InvalidArgument("a re-entrant lock can only be upgraded or downgraded")
             return lockd_pb2.ConvertRequest(wants=map(want_message, target)), target
 
+        yield from self._await_replacement()
+        yield from self._renew_if_overdue()
         response, replacement = yield from self._replace(prepare)
         self._require_held()
         if response.acquired or response.outcome == lockd_pb2.HELD_BY_OTHER:
@@ -64,6 +68,7 @@ class ChangeableLockState(LockState):
         """
         message = _take_over_request(self.wants.message())
         message.ttl_ms = milliseconds(seconds(ttl, "ttl", allow_zero=False))
+        message.in_use, message.by_holder = False, True
         message.heir = build(lockd_pb2.TakeOverRequest, heir=heir).heir
         response, replacement = yield from self._replace(lambda: (message, None))
         if not response.acquired:
@@ -71,6 +76,19 @@ class ChangeableLockState(LockState):
             raise refusal_error(translate.OUTCOMES.get(response.outcome, Outcome.UNSPECIFIED), self.items)
         tickets.append(calls.unlock(response.token).issued_at(replacement.call.issued))
         return response.token
+
+    def _renew_if_overdue(self) -> Flow[None]:
+        """Renews the lease before a conversion, if a background renewal has lost the race against an earlier one."""
+        with self.driver.locked_engine():
+            lease, token = self._require_replaceable(), self.token
+            if not lease.is_outrun:
+                return
+        with suppress(Unavailable, OutcomeUnknown):  # The conversion reports its own failure.
+            answer = yield calls.renew(token, lease.ttl).issued_at(lease.opened)
+            with self.driver.locked_engine() as engine:
+                if lease in engine.leases and lease.renewed(answer, now()):
+                    lease.notify(now())
+                    engine.leases.keep(lease)
 
     def _require_replaceable(self) -> Lease:
         lease = self._require_held()
@@ -142,7 +160,10 @@ class TicketState(ChangeableLockState):
             self.monitor.reset()
         session = None if self._session is None else (yield from self._session())
         message = _take_over_request(self.wants.message(0 if session is None else session.id, agent))
-        message.token = self.wants.ticket
+        message.token, message.in_use = self.wants.ticket, message.in_use or must_succeed
+        name = self.wants.expected_name  # A token's names never change, so it is enough to check them beforehand.
+        if name is not None and not (yield calls.check_token(name, message.token)):
+            raise LockLost(f"The ticket {message.token} does not hold {name!r}.", reason="INVALID_TICKET")
         answer = yield from if_supported(
             Call(methods.TAKE_OVER, message, detailed_grant, Repeat.SAFE, needs_id=True, on_abandon=OnAbandon.CANCEL)
         )
@@ -156,13 +177,15 @@ class TicketState(ChangeableLockState):
         raise LockLost(f"Ticket {message.token} was taken over, but the hold ended before the response arrived.")
 
 
-def convert_token(token: int, items: Items, request: RequestId | None) -> Flow[LockAnswer]:
+def convert_token(token: int, items: Items, request: RequestId | None, issued: float) -> Flow[LockAnswer]:
     """Converts a hold that no lock object manages."""
     check_type(request, RequestId, "request")
     message = build(lockd_pb2.ConvertRequest, token=token)
     message.wants.extend(map(want_message, items))
     decode = partial(lock_answer, True)
-    return if_supported(Call(methods.CONVERT, message, decode, Repeat.SAFE, needs_id=True, request=request))
+    return if_supported(
+        Call(methods.CONVERT, message, decode, Repeat.SAFE, needs_id=True, request=request, issued=issued)
+    )
 
 
 def _take_over_request(lock: lockd_pb2.LockRequest) -> lockd_pb2.TakeOverRequest:
@@ -175,6 +198,8 @@ def _take_over_request(lock: lockd_pb2.LockRequest) -> lockd_pb2.TakeOverRequest
         reason=lock.reason,
         metadata=lock.metadata,
         lock_delay_ms=lock.lock_delay_ms,
+        in_use=lock.in_use,
+        global_agent=lock.global_agent,
     )
 
 

@@ -32,6 +32,8 @@ class Lease:
 
     is_replacing = False
     """Whether a request that changes the hold's token may have taken effect. See `replacement.py`."""
+    is_outrun = False
+    """Whether the last renewal named a token that a conversion had just replaced."""
     _was_rejected = False  # A renewal was rejected while `is_replacing` was set.
     _renewed_token = 0  # The last renewal was for this token.
 
@@ -111,7 +113,8 @@ class Lease:
         if self.is_replacing:
             self._was_rejected = True
             self.postpone(time)
-        return self.is_replacing or self._renewed_token != self.token
+        self.is_outrun = self.is_replacing or self._renewed_token != self.token
+        return self.is_outrun
 
     def end_replacement(self, token: int, time: float) -> None:
         """Switches to the token that counts after a conversion, which may be the old one."""
@@ -121,6 +124,7 @@ class Lease:
 
     def extend(self, answer: RenewAnswer) -> None:
         """Moves the deadline forward. Unlike `renewed()`, this also revives a lease that no caller has seen yet."""
+        self.is_outrun = False
         self.deadline = max(self.deadline, answer.deadline)
         self.next_renewal = max(self.next_renewal, answer.sent + self._third)
 

@@ -3,7 +3,9 @@ asyncio clients.
 """
 
 from collections.abc import Callable, Mapping
+from typing import Any, NoReturn
 
+from lockd_client._core.copies import shallow_copy
 from lockd_client._core.engine import Engine
 from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.lock_items import pair_of
@@ -16,6 +18,8 @@ from lockd_client.values import Asked, State
 class _Lock:
     _holding: ChangeableLockState
     _agent: Callable[[], str]
+    _recipe: tuple[Any, tuple[Any, ...]]
+    """The client that created this object, and the arguments of its `_lock()` method."""
 
     @property
     def owned(self) -> bool:
@@ -124,6 +128,23 @@ class _Lock:
         with self._holding.driver.locked_engine():
             monitor.on_asked(callback)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickles a lock that is not held as its settings and its client, without its callbacks."""
+        if self._holding.state() not in (None, State.LOST):
+            raise TypeError(
+                f"cannot pickle the lock {self._first_name()!r} while it is held, because it would have two holders: "
+                "send the ticket from detach(), and call take_over() in the other process"
+            )
+        client, arguments = self._recipe
+        return client._lock, arguments
+
+    def __copy__(self) -> Any:
+        return shallow_copy(self)
+
+    def _to_change(self) -> ChangeableLockState:
+        """Returns the state of the hold that a conversion or a hand-over applies to."""
+        return self._holding
+
     def _first_name(self) -> str:
         return next((name for name, _ in self.names), "")
 
@@ -170,6 +191,9 @@ class _Session:
             callback: A function that takes the new `State`. The restrictions of `Lock.on_lost()` apply.
         """
         self.hold.on_state(callback)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle a session or a lock in one: open a session in the other process")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"

@@ -68,6 +68,10 @@ class LockSpec:
 
     has_slots = False
     at_least = 0.0
+    is_ticket = False
+    """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
+    expected_name: str | None = None
+    """A name that the `ticket` must hold."""
 
     def __init__(
         self,
@@ -104,6 +108,9 @@ class LockSpec:
         if metadata:
             self.message()  # reports invalid metadata now, not at the first acquire
 
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_metadata": dict(self._metadata or {})}  # Not every Mapping can be pickled.
+
     @property
     def names(self) -> tuple[tuple[str, bool], ...]:
         """The `(name, shared)` pair of each item."""
@@ -133,8 +140,8 @@ class LockSpec:
         if self._metadata:
             message.MergeFrom(build(lockd_pb2.LockRequest, metadata=self._metadata))
         if session_id:
-            message.session_id, message.ttl_ms = session_id, 0
-        message.agent = agent
+            message.session_id, message.ttl_ms, message.global_agent = session_id, 0, True
+        message.agent, message.in_use = agent, not self.is_ticket
         if wait:
             message.wait_ms = FOREVER_MS if wait == math.inf else min(milliseconds(wait), WAIT_MS_MAX)
         return message
@@ -199,9 +206,13 @@ class Grant:
     granted: Sequence[lockd_pb2.Want] = ()  # This is set if the lock object cannot tell what it got from its request.
 
 
-def acquire_call(wants: LockSpec, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
+def acquire_call(
+    wants: LockSpec, session_id: int, agent: str, wait: float, is_block: bool = False
+) -> Call[Grant | LockAnswer]:
     """Returns the Lock call for a lock object. Its result is a Grant, or a LockAnswer if the lock was not granted."""
     message = wants.message(session_id, agent, wait)
+    if is_block and wants.is_ticket:
+        message.in_use = True
     decode = detailed_grant if wants.has_slots else _grant
     return Call(methods.LOCK, message, decode, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
@@ -225,7 +236,7 @@ def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flo
 
     Pass the `request` id of an earlier call to learn that call's outcome.
     """
-    tries = 1
+    wants.is_ticket, tries = True, 1
     while True:
         try:
             answer: LockAnswer = yield lock(wants, agent=agent, request=request)
@@ -357,7 +368,7 @@ class LockState(LeaseOwner):
             session_id = 0 if session is None else session.id
             left = math.inf if end == math.inf else max(0.0, end - now())
             try:
-                answer = yield acquire_call(self.wants, session_id, agent, left)
+                answer = yield acquire_call(self.wants, session_id, agent, left, must_succeed)
             except LockdError as error:
                 if error.reason != WITHDRAWN:
                     raise_if_unsupported(error)

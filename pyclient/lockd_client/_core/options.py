@@ -19,6 +19,7 @@ class ElectionOptions(TypedDict, total=False):
     reason: str
     lock_delay: float | timedelta
     progress_within: float | timedelta | None
+    independent: bool
 
 
 class LockOptions(ElectionOptions, total=False):

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from lockd_client._core.retry import Repeat
@@ -53,10 +53,14 @@ class RequestIds:
 
     The cluster keeps a record of each request, so that a retry takes effect only once. It drops the record when the
     client acknowledges the answer, and rejects that sequence number from then on.
+
+    The client's random ID is drawn for its first request, so that copies of an unused client, as in a cloned virtual
+    machine, get different ones.
     """
 
-    def __init__(self, client: bytes) -> None:
-        self.client = client
+    def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
+        self.client = b""
+        self._random_bytes = random_bytes
         self._last = 0
         self._below = 1
         self._firsts: list[int] = []  # answered ranges above _below, ascending and not adjacent
@@ -65,6 +69,8 @@ class RequestIds:
 
     def new(self, clock_ms: int) -> RequestId:
         """Returns the next request id. `clock_ms` is the last cluster time that the client saw."""
+        if not self._last:
+            self.client = self._random_bytes(CLIENT_BYTES)
         self._last += 1
         return RequestId(b"", clock_ms + NOT_AFTER_MS, self.client, self._last)
 

@@ -100,18 +100,18 @@ def single_call(call: Call[T]) -> Flow[T]:
     return answer
 
 
-@cache
 def default_owner() -> str:
     """Returns the default owner label of this process, which is `user@host:pid`."""
+    return _owner_of(os.getpid())
+
+
+@cache
+def _owner_of(pid: int) -> str:
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # a user id without a name, as in containers
         user = str(os.getuid())
-    return f"{user}@{socket.gethostname()}:{os.getpid()}"
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=default_owner.cache_clear)
+    return f"{user}@{socket.gethostname()}:{pid}"
 
 
 def unlock(

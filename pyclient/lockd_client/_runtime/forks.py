@@ -5,6 +5,8 @@ Otherwise the child hangs, in the fork or in its first call, regardless of deadl
 `channels.py` enables that support. Before a fork, the client holds back new calls, waits briefly for those in flight,
 and then breaks their connections, which the usual retries handle. The child creates its own channels.
 
+A child whose parent could not be prepared in this way refuses all calls, instead of hanging in them.
+
 Python discards exceptions from fork hooks, so signal handlers are deferred until the fork is over.
 """
 
@@ -15,9 +17,10 @@ from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
-from lockd_client._runtime import greenlets
+from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
+from lockd_client.errors import ForkError
 
 if TYPE_CHECKING:
     from lockd_client._core.engine import Engine
@@ -30,6 +33,15 @@ DISCONNECT_WAIT_S = 1.0
 """A fork waits this long for calls to end after it has closed their channels."""
 SETTLE_S = 0.03
 """A fork gives gRPC's internal threads, which cannot be observed, this long to clean up cancelled calls."""
+
+_WITHOUT_HOOKS = (
+    "This process was forked without Python's fork hooks while a client was connected, so gRPC does not work here. "
+    "With uWSGI, set lazy-apps = true. Otherwise make the first call after the fork, or close that client before it."
+)
+_WITHOUT_SUPPORT = (
+    "This process was forked while a client was connected and gRPC's fork support was off, so gRPC does not work here. "
+    "Set GRPC_ENABLE_FORK_SUPPORT=1, or use multiprocessing's 'spawn' or 'forkserver' start method."
+)
 
 
 class Forkable(ABC):
@@ -52,6 +64,10 @@ class Forkable(ABC):
     @abstractmethod
     def reset_after_fork(self) -> None:
         """Discards the parent's connections, calls and leases in a forked child."""
+
+    @property
+    def is_closed(self) -> bool:
+        return self._engine.is_closed
 
     def pause(self) -> None:
         """Makes new calls wait until the fork is over."""
@@ -97,6 +113,7 @@ class _Forks:
         self.unused: weakref.WeakSet[Forkable] = weakref.WeakSet()  # clients without a channel yet
         self._one = greenlets.threads().Lock()  # allows one fork at a time
         self._frozen: list[Forkable] = []
+        self.problem = ""  # why gRPC does not work in this process
 
     def before(self) -> None:
         defer_signals.__enter__()
@@ -118,22 +135,36 @@ class _Forks:
         defer_signals.exit_and_resend()
 
     def in_child(self) -> None:
+        if not all(member.is_closed for member in self.members):
+            if not self._frozen:
+                disable_grpc(_WITHOUT_HOOKS)
+            elif os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower() in ("0", "false", "no"):
+                disable_grpc(_WITHOUT_SUPPORT)
         self._one = greenlets.threads().Lock()
         self._frozen = []
-        for member in list(self.members):
-            member.reset_after_fork()
-
-    def in_child_of_unused(self) -> None:
+        self.unused |= self.members
+        self.members.clear()
         for member in list(self.unused):
             member.reset_after_fork()
 
 
 _FORKS = _Forks()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_FORKS.in_child_of_unused)
+process.after_fork(_FORKS.in_child)
 _registering = greenlets.threads().Lock()
 _is_registered = False
 _kept: list[object] = []
+
+
+def disable_grpc(problem: str) -> None:
+    """Makes all calls in this process and its children fail with this explanation."""
+    _FORKS.problem = _FORKS.problem or problem
+
+
+def check_usable() -> None:
+    """Notices a fork, and raises ForkError if gRPC has not survived it."""
+    process.notice_fork()
+    if _FORKS.problem:
+        raise ForkError(_FORKS.problem)
 
 
 def begin(member: Forkable) -> None:
@@ -153,6 +184,6 @@ def join(member: Forkable, channel: object) -> None:
         _FORKS.members.add(member)
         _FORKS.unused.discard(member)
         if not _is_registered and hasattr(os, "register_at_fork"):
-            os.register_at_fork(before=_FORKS.before, after_in_parent=_FORKS.in_parent, after_in_child=_FORKS.in_child)
+            os.register_at_fork(before=_FORKS.before, after_in_parent=_FORKS.in_parent)
             _is_registered = True
             _kept.append(channel)

@@ -1,10 +1,10 @@
 """Provides the fair mutex that threads use to share one lock object."""
 
-import os
 import threading
 import weakref
 from collections import deque
 
+from lockd_client._runtime import process
 from lockd_client._runtime.signals import POLL_S, check_not_reentered, defer_signals
 from lockd_client.clock import now
 
@@ -43,6 +43,7 @@ class FifoMutex:
 
     def acquire(self, agent: str, wait: float) -> bool:
         """Acquires the mutex for `agent`. Returns False if that takes longer than `wait` seconds."""
+        process.notice_fork()
         check_not_reentered(self._guard)
         ticket = _Ticket()
         with self._guard:
@@ -119,5 +120,4 @@ def _reset() -> None:
         mutex.reset_after_fork()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset)
+process.after_fork(_reset)

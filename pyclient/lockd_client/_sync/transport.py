@@ -25,7 +25,7 @@ from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
-from lockd_client._runtime import forks, greenlets
+from lockd_client._runtime import forks, greenlets, process
 from lockd_client._runtime.forks import Forkable
 from lockd_client._runtime.signals import check_not_reentered, defer_signals
 from lockd_client.clock import ensure_native_lock, grpc_timeout, now
@@ -72,6 +72,7 @@ class Transport(Forkable):
         self, endpoints: Sequence[str], credentials: Credentials, timeout: float, engine: Engine | None = None
     ) -> None:
         """Creates an engine, unless an asyncio client passes its own."""
+        process.notice_fork()
         greenlets.prepare_grpc()
         ensure_native_lock()
         self._credentials = credentials
@@ -116,6 +117,7 @@ class Transport(Forkable):
 
     def _submit_and_wait(self, call: Call[T], key: object) -> T:
         """Submits a call and blocks until it has a result. The caller must have entered `defer_signals`."""
+        forks.check_usable()
         answered = self._new_lock()
         answered.acquire()
         operation: Operation | None = None
@@ -167,6 +169,7 @@ class Transport(Forkable):
         return self
 
     def __enter__(self) -> Engine:
+        process.notice_fork()
         check_not_reentered(self._mutex)
         defer_signals.__enter__()
         self._mutex.acquire()
@@ -200,6 +203,7 @@ class Transport(Forkable):
 
         This waits while the process is forking. Raises ClientClosed if the client is closed.
         """
+        forks.check_usable()
         check_not_reentered(self._mutex)
         with self._mutex:
             self._changed.wait_for(lambda: not self._engine.is_paused)
@@ -363,6 +367,7 @@ class Transport(Forkable):
                 self._changed.notify_all()
 
     def _open(self, link: Link) -> None:
+        process.warn_if_threads_do_not_run()
         with self._mutex:
             stream = self._streams.get(link)
             if stream is None:

@@ -24,6 +24,8 @@ from lockd_client.celery.locked_task import Args, Kwargs, LockedTask
 
 TICKET = "lockd_ticket"
 """The message header that carries the ticket, as a string because brokers limit the size of numbers."""
+TICKET_NAME = "lockd_ticket_name"
+"""The message header with the name of the marker. Older senders omit it, and the worker then computes the name."""
 TASK_ID = "task_id"
 """The key in the marker's metadata that tells duplicates which task they have joined."""
 DIGEST_BYTES = 16
@@ -87,15 +89,15 @@ class UniqueTask(LockedTask):
         if self.app.conf.task_always_eager:
             return super().apply_async(args, kwargs, task_id, **options)
         headers = dict(options.pop("headers", None) or {})
-        ticket = int(headers.pop(TICKET, 0))
+        received, name = int(headers.pop(TICKET, 0)), headers.pop(TICKET_NAME, "")
         if task_id is not None and task_id == self.request.id:  # The task retries, or waits for its lock.
-            ticket = self._ticket_for_retry(task_id, ticket)
+            ticket, name = self._detach_for_retry(task_id) or (received, name)
         else:
             is_awaited = task_id is not None or any(options.get(each) is not None for each in _WORKFLOW_OPTIONS)
             task_id, ticket = task_id or uuid(), 0
             try:
                 with self._new_marker(tuple(args or ()), kwargs or {}, task_id) as marker:
-                    ticket = marker.detach(self.lock_ttl, heir=self.worker_identity)
+                    ticket, name = self._detach(marker)
             except LockTimeout as error:
                 earlier = error.holder.metadata.get(TASK_ID) if error.holder else None
                 if earlier and not is_awaited:
@@ -104,36 +106,48 @@ class UniqueTask(LockedTask):
                 _log.warning("Queueing %s[%s] without checking for a duplicate: %s", self.name, task_id, error)
         if not ticket:
             return super().apply_async(args, kwargs, task_id, headers=headers, **options)
+        name = name or self._marker_name(tuple(args or ()), kwargs or {})
+        headers |= {TICKET: str(ticket), TICKET_NAME: name}
         try:
-            result = super().apply_async(args, kwargs, task_id, headers=headers | {TICKET: str(ticket)}, **options)
+            result = super().apply_async(args, kwargs, task_id, headers=headers, **options)
         except BaseException:
-            self._discard(ticket)
+            self._discard(ticket, name)
             raise
         # The long lease begins only now, so that a sender that dies before it has published blocks the task briefly.
         with _optional("extend", self.name):
-            get_client(self.app).renew(ticket, self.queue_ttl)
+            client = get_client(self.app)
+            if ticket != received or client.check_token(name, ticket):  # A received ticket may be another cluster's.
+                client.renew(ticket, self.queue_ttl)
         return result
 
+    def _marker_name(self, args: Args, kwargs: Kwargs) -> str:
+        return f"{self.get_unique_name(args, kwargs)}/queued"
+
     def _new_marker(self, args: Args, kwargs: Kwargs, task_id: str) -> Lock:
-        name = f"{self.get_unique_name(args, kwargs)}/queued"
+        name = self._marker_name(args, kwargs)
         return get_client(self.app).lock(name, self.lock_ttl, wait=0, **self._labels(task_id))
 
-    def _ticket_for_retry(self, task_id: str, ticket: int) -> int:
+    def _detach(self, marker: Lock) -> tuple[int, str]:
+        """Returns a ticket for the marker, and the marker's name."""
+        ((name, _),) = marker.names
+        return marker.detach(self.lock_ttl, heir=self.worker_identity), name
+
+    def _detach_for_retry(self, task_id: str) -> tuple[int, str] | None:
         """Detaches the marker of the running task. A task that has not started keeps the ticket of its message."""
         running = _marker.get()
         if running is not None and running[0] == task_id and running[1].owned:
             with _optional("hand over", self.name):
-                return running[1].detach(self.lock_ttl, heir=self.worker_identity)
-        return ticket
+                return self._detach(running[1])
+        return None
 
     # ---- in the worker
 
     def _run_message(self, args: Args, kwargs: Kwargs) -> Any:
-        task_id, ticket = self.request.id, _ticket_of(self.request)
+        task_id = self.request.id
         marker = None
         with _optional("take over", self.name):
             try:
-                marker = self._take_over(ticket, task_id)
+                marker = self._take_over(*self._ticket_of(self.request), task_id)
             except (SoftTimeLimitExceeded, *TEMPORARY) as error:
                 self._postpone(error)  # Running now would leave the ticket held, and later calls would be dropped.
         if self.queue_while_running:
@@ -152,25 +166,28 @@ class UniqueTask(LockedTask):
                 with _optional("release", self.name):
                     marker.release()
 
-    def _take_over(self, ticket: int, task_id: str) -> Lock | None:
+    def _ticket_of(self, request: Any) -> tuple[int, str]:
+        """Returns the ticket in a message, which is 0 if there is none, and the name that it must hold."""
+        headers = request.headers or {}
+        name = headers.get(TICKET_NAME) or self._marker_name(tuple(request.args or ()), request.kwargs or {})
+        return int(headers.get(TICKET, 0)), name
+
+    def _take_over(self, ticket: int, name: str, task_id: str) -> Lock | None:
         """Returns the marker, or None if there is no ticket, it has expired, or an earlier delivery has used it."""
         if ticket:
             with suppress(LockLost):
-                return get_client(self.app).take_over(ticket, self.lock_ttl, **self._labels(task_id)).__enter__()
+                marker = get_client(self.app).take_over(ticket, self.lock_ttl, name=name, **self._labels(task_id))
+                return marker.__enter__()
         return None
 
-    def _discard(self, ticket: int) -> None:
+    def _discard(self, ticket: int, name: str) -> None:
         """Frees the marker of a ticket. It is taken over first, because it may belong to another identity."""
         with _optional("release", self.name):
-            if marker := self._take_over(ticket, ""):
+            if marker := self._take_over(ticket, name, ""):
                 marker.release()
 
     def _labels(self, task_id: str) -> dict[str, Any]:
         return {"reason": self._reason(task_id), "metadata": {TASK_ID: task_id}}
-
-
-def _ticket_of(request: Any) -> int:
-    return int((request.headers or {}).get(TICKET, 0))
 
 
 @contextmanager
@@ -185,7 +202,7 @@ def _optional(action: str, task_name: str) -> Iterator[None]:
 def _on_revoked(sender: Any = None, request: Any = None, **_: object) -> None:
     """Frees the marker of a message that a worker drops because it was revoked or has expired."""
     if isinstance(sender, UniqueTask) and request is not None:
-        sender._discard(_ticket_of(request))
+        sender._discard(*sender._ticket_of(request))
 
 
 signals.task_revoked.connect(_on_revoked)

@@ -23,6 +23,7 @@ from typing import Any, Self
 import fasteners  # type: ignore[import-untyped]  # fasteners ships no types
 
 from lockd_client._rpc.arguments import acquire_timeout
+from lockd_client._runtime import process
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import LockLost, NotOwned
@@ -142,6 +143,7 @@ _registry_mutex = threading.Lock()
 
 
 def shared_file(path: str) -> SharedFile:
+    process.notice_fork()
     with _registry_mutex:
         shared_lock = _shared_files.get(path)
         if shared_lock is None:
@@ -157,8 +159,7 @@ def _after_fork() -> None:
     _held.clear()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+process.after_fork(_after_fork)
 
 
 class InterProcessLockNoWritePermission:

@@ -2,11 +2,11 @@
 
 import atexit
 import logging
-import os
 import threading
 from dataclasses import dataclass
 from typing import Any
 
+from lockd_client._runtime import process
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.distributed_lock.config import Entry, entries_of, read_config
 from lockd_client.distributed_lock.servers import Refused, Server, Unreachable
@@ -56,6 +56,7 @@ class Choice:
         """Returns the backend, choosing it if necessary. After BadLockingConfig or NoLockingServer, the next call
         retries.
         """
+        process.notice_fork()
         with defer_signals, self._choosing:
             if self._chosen is None:
                 entries = read_config() if self._updated is None else self._updated
@@ -104,5 +105,4 @@ def first_reachable(entries: list[Entry]) -> Chosen:
 
 CHOICE = Choice()
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=CHOICE.after_fork)
+process.after_fork(CHOICE.after_fork)

@@ -1,0 +1,82 @@
+"""Defines the semaphore object of the asyncio client."""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from datetime import timedelta
+from types import TracebackType
+
+from lockd_client._async.any_loop import TaskMutex
+from lockd_client._core.lock_timeout import lock_timeout
+from lockd_client._core.semaphore_base import Acquisition, _Semaphore, block_of, noting_release_failure
+from lockd_client._rpc.arguments import acquire_timeout
+from lockd_client.aio_locks import AsyncLock
+from lockd_client.clock import now
+
+
+class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
+    """A lock object for slots, which as many tasks can hold at once as the slots allow."""
+
+    def __init__(self, new_lock: Callable[[], AsyncLock]) -> None:
+        super().__init__(new_lock)
+        self._transport, self.in_session = self._first._transport, self._first.in_session
+        self._lanes: dict[int, TaskMutex] = {}
+
+    def __del__(self) -> None:
+        """Does nothing, because the lock object of each acquisition has its own finalizer."""
+
+    @property
+    def lost(self) -> asyncio.Event:  # type: ignore[override]  # Nothing assigns it in this class.
+        return self._current().lost
+
+    @property
+    def wanted(self) -> asyncio.Event:
+        return self._current().wanted
+
+    async def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
+        return await self._take(acquire_timeout(blocking, timeout), None) is not None
+
+    async def release(self) -> None:
+        await self._give_back(None, None)
+
+    async def __aenter__(self) -> AsyncLock:  # type: ignore[override]  # Each block gets its own acquisition's object.
+        lock = await self._take(self._first._wait, block_of(sys._getframe(1)))
+        if lock is None:
+            raise lock_timeout(self.names, None, "other tasks are waiting for this semaphore")
+        return lock
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self._give_back(block_of(sys._getframe(1)), error)
+
+    async def _take(self, wait: float, block: object) -> AsyncLock | None:
+        acquisition, acquired = self._start(block), False
+        try:
+            acquired = await self._acquire_in_lane(acquisition, wait)
+        finally:
+            if acquired:
+                self._granted(acquisition)
+            else:
+                self._finish(acquisition)
+        return acquisition.lock if acquired else None
+
+    async def _acquire_in_lane(self, acquisition: Acquisition[AsyncLock], wait: float) -> bool:
+        lane, end = TaskMutex(), now() + wait
+        if wait and acquisition.lane is not None:
+            lane = self._lanes.setdefault(acquisition.lane, lane)
+            lane.reset_if_inherited()
+        if not await lane.acquire(acquisition.agent, wait):
+            return False
+        try:
+            return await acquisition.lock._acquire(max(0.0, end - now()), must_succeed=acquisition.block is not None)
+        finally:
+            lane.release()
+
+    async def _give_back(self, block: object, error: BaseException | None) -> None:
+        with noting_release_failure(error):
+            acquisition = self._take_for_release(block)
+            try:
+                await acquisition.lock.release()
+            finally:
+                self._finish(acquisition)

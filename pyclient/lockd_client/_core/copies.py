@@ -1,0 +1,60 @@
+"""Pickles a client as its settings, so that it can be sent to the workers of a process pool.
+
+A pool unpickles its arguments for every job, and nobody closes them. So all copies with equal settings share one
+connection, which stays open until the process ends.
+"""
+
+from pathlib import Path
+from typing import Any
+
+from lockd_client._config.settings import ClientArguments, Settings
+from lockd_client._core.session_state import Driver
+
+_originals: dict[object, "_Picklable"] = {}
+
+
+def portable_arguments(given: ClientArguments, settings: Settings, timeout: float) -> dict[str, Any]:
+    """Returns the constructor arguments with which another process reaches the same cluster.
+
+    An access token from the environment or client.toml is left out, so the other process looks for its own.
+    """
+    files: dict[str, Path | None] = {name: getattr(settings, name) for name in ("token_file", "cacert", "cert", "key")}
+    paths = {name: str(path.absolute()) for name, path in files.items() if path is not None}
+    return dict(paths, endpoints=settings.endpoints, timeout=timeout, token=given.token, insecure=settings.insecure)
+
+
+class _Picklable:
+    """A base class of both clients. The attributes that an application or a subclass has added are pickled too."""
+
+    _arguments: dict[str, Any]
+    _own_attributes: frozenset[str]
+    _is_copy = False
+
+    def __getstate__(self) -> tuple[dict[str, Any], dict[str, Any]]:
+        own = self._own_attributes | {"_own_attributes"}
+        return self._arguments, {name: value for name, value in vars(self).items() if name not in own}
+
+    def __setstate__(self, state: tuple[dict[str, Any], dict[str, Any]]) -> None:
+        arguments, added = state
+        kind = next(base for base in type(self).__mro__ if _Picklable in base.__bases__)
+        key = (kind, *arguments.items())
+        if key in _originals and _is_closed(vars(_originals[key])["_transport"]):  # A test fixture has closed it.
+            _originals.pop(key, None)
+        original = _originals.get(key) or _originals.setdefault(key, kind(**arguments))
+        vars(self).update(vars(original), **added)
+        self._is_copy = True
+
+    def __copy__(self) -> Any:
+        return shallow_copy(self)
+
+
+def shallow_copy(original: object) -> Any:
+    """Returns an object with the same attributes. By default, `copy.copy()` would go through pickling."""
+    copy = object.__new__(type(original))
+    vars(copy).update(vars(original))
+    return copy
+
+
+def _is_closed(driver: Driver) -> bool:
+    with driver.locked_engine() as engine:
+        return engine.is_closed

@@ -1,0 +1,68 @@
+"""Notices that the client is running in a new process, whether or not Python's fork hooks have run.
+
+Servers such as uWSGI fork from C and skip the hooks. A child that kept its parent's request ids would be taken for a
+retry, and be told that it holds another worker's lock. So every entry point calls `notice_fork()`, which compares
+process IDs. The fork hook only makes that happen sooner.
+"""
+
+import logging
+import os
+import sys
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+
+from lockd_client._runtime import greenlets
+
+_pid = os.getpid()
+_resetting_pid = 0
+_resets: list[Callable[[], object]] = []
+_guards: dict[int, Any] = {}  # Each process has its own lock, because an inherited one may be held.
+
+
+def after_fork(reset: Callable[[], object]) -> None:
+    """Registers a function that discards the parent's state in a child. Such functions run in order of registration."""
+    _resets.append(reset)
+
+
+def notice_fork() -> None:
+    """Discards the parent's state if this is the first call in a new process."""
+    if os.getpid() != _pid:
+        _reset()
+
+
+def _reset() -> None:
+    global _pid, _resetting_pid
+    pid = os.getpid()
+    with _guards.setdefault(pid, greenlets.threads().RLock()):
+        if pid in (_pid, _resetting_pid):  # Another thread was first, or one of the functions has read the clock.
+            return
+        _resetting_pid = pid
+        try:
+            for reset in _resets:
+                reset()
+            _pid = pid
+        finally:
+            _resetting_pid = 0
+
+
+def _in_child() -> None:
+    """Resets the state in any case, because a child in a new PID namespace can have the ID that its parent had."""
+    global _pid
+    _pid = 0
+    _reset()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_in_child)
+
+
+@cache
+def warn_if_threads_do_not_run() -> None:
+    """Logs a warning, once, if the server suspends Python's threads between requests."""
+    uwsgi = sys.modules.get("uwsgi")
+    if hasattr(uwsgi, "opt") and not getattr(uwsgi, "has_threads", False):
+        logging.getLogger("lockd_client").warning(
+            "uWSGI runs no Python threads between requests, so a lock that outlasts its request is not renewed and "
+            "will be lost. Set enable-threads = true."
+        )
