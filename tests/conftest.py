@@ -116,3 +116,9 @@ def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
         return unpacked[commit]
 
     return code
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    """Runs the tests that are marked `anyio` on asyncio alone."""
+    return "asyncio"

@@ -323,3 +323,61 @@ def test_threads_that_start_together_in_a_child_have_different_agents(node: Fake
     parent, *in_child = out.split()
     assert len(set(in_child)) == 5
     assert parent.split("/")[0] not in {label.split("/")[0] for label in in_child}
+
+
+WITHOUT_HOOKS = """
+    import asyncio, ctypes, os
+    from lockd_client import AsyncLockdClient, ForkError, LockdClient
+
+    def in_child(function, fork=ctypes.PyDLL(None).fork):
+        if (child := fork()) == 0:
+            try:
+                print(function(), flush=True)
+            except ForkError as error:
+                print(error, flush=True)
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+"""
+
+
+@pytest.mark.parametrize(("kind", "wait"), [("LockdClient", ""), ("AsyncLockdClient", "asyncio.run")])
+def test_children_forked_without_hooks_have_their_own_identities(node: FakeNode, kind: str, wait: str) -> None:
+    script = f"""
+    lock = {kind}().lock("a", metadata={{"made": "before the fork"}})
+    for _ in range(2):
+        in_child(lambda: {wait}(lock.acquire(blocking=False)))
+    """
+    assert run(WITHOUT_HOOKS + script, node).split() == ["True", "False"]
+    calls = [call for call in node.calls(lockd_pb2.LockRequest) if isinstance(call, lockd_pb2.LockRequest)]
+    assert len({part for call in calls for part in (call.request.client, call.agent, call.owner)}) == 6
+
+
+def test_child_forked_without_hooks_from_a_holder_holds_nothing_and_fails_at_once(node: FakeNode) -> None:
+    script = """
+    with LockdClient().lock("a") as lock:
+        in_child(lambda: lock.owned)
+        in_child(lambda: LockdClient().status())
+    """
+    owned, error = run(WITHOUT_HOOKS + script, node).splitlines()
+    assert (owned, "set lazy-apps" in error) == ("False", True)
+
+
+def test_child_fails_at_once_if_fork_support_is_off(node: FakeNode) -> None:
+    script = """
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    client = LockdClient()
+    client.status()
+    in_child(client.status, os.fork)
+    """
+    assert "Set GRPC_ENABLE_FORK_SUPPORT=1" in run(WITHOUT_HOOKS + script, node)
+
+
+def test_unused_client_has_drawn_no_random_identity(node: FakeNode) -> None:
+    script = """
+        import os
+        from lockd_client import LockdClient
+        lock = LockdClient().lock("a")
+        os.urandom = lambda size: b"\\xaa" * size
+        print(lock._transport._engine._requests.client, lock.agent.partition("/")[0])
+    """
+    assert run(script, node).split() == ["b''", "aa" * 6]

@@ -346,3 +346,16 @@ def test_a_missing_extra_names_the_command_that_installs_it(extra: str) -> None:
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stderr.strip().endswith(f"[{extra}]'")
     assert "pip install 'lockd" in done.stderr
+
+
+@pytest.mark.parametrize("has_name", [True, False], ids=["current message", "message without the name"])
+def test_message_does_not_take_over_the_ticket_of_another_lock(broker: Broker, other: LockdClient, has_name) -> None:
+    broker.task(UniqueTask, unique_name="a")(lambda self: None).delay()
+    (message,) = broker.take()
+    other.unlock(int(message.headers["lockd_ticket"]))
+    unrelated = other.try_lock("billing", ttl=600).token
+    message.headers["lockd_ticket"] = str(unrelated)
+    if not has_name:
+        del message.headers["lockd_ticket_name"]
+    assert broker.deliver(message).state == "SUCCESS"
+    assert other.unlock(unrelated).released

@@ -18,7 +18,7 @@ from lockd_client.values import Event
 async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIterator[Event]:
     """Yields lock events, and reconnects to another node whenever the stream fails."""
     route = cursor.picker
-    cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1)
+    cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1) or await _cluster_id(transport, asks=True)
     while True:
         await asyncio.sleep(max(0.0, route.not_before - now()))  # back off after a failure
         endpoint = route.endpoint

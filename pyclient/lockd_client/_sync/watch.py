@@ -20,7 +20,7 @@ from lockd_client.values import Event
 def stream_events(transport: Transport, cursor: WatchCursor) -> Iterator[Event]:
     """Yields lock events, and reconnects to another node whenever the stream fails."""
     route = cursor.picker
-    cluster_id = _cluster_id(transport, asks=len(route.endpoints) > 1)
+    cluster_id = _cluster_id(transport, asks=len(route.endpoints) > 1) or _cluster_id(transport, asks=True)
     while True:
         time.sleep(max(0.0, route.not_before - now()))  # back off after a failure
         endpoint = route.endpoint
