@@ -149,6 +149,7 @@ lint: $(STAMP)  ## check style, types, import rules and generated code
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
+	$(BIN)/mypy --python-version 3.10 pyclient/lockd_client
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/generate_proto --check
 	$(BIN)/python scripts/generate_client --check

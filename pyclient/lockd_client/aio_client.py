@@ -7,12 +7,13 @@ from datetime import timedelta
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
-from typing import ParamSpec, Self, TypeVar, Unpack
+from typing import ParamSpec, TypeVar
 
 from lockd_client import aio_locks
 from lockd_client._async.admin import _Administration
 from lockd_client._async.queries import _Queries
 from lockd_client._async.transport import AioTransport
+from lockd_client._compat import Self, Unpack
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core import freezes

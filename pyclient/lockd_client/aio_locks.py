@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Self
 
 from lockd_client._async import generators
 from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._async.hold_watch import start_watch
 from lockd_client._async.transport import AioTransport
+from lockd_client._compat import Self, add_note
 from lockd_client._core.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
 from lockd_client._core.engine import Engine
 from lockd_client._core.lock_base import _Lock, _Session
@@ -164,7 +164,7 @@ class AsyncLock(_Lock):
         except LockdError as failure:
             if error is None:
                 raise
-            error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+            add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
     async def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
@@ -310,4 +310,4 @@ class AsyncSession(_Session):
         except LockdError as failure:
             if error is None:
                 raise
-            error.add_note(f"closing the session also failed: {type(failure).__name__}: {failure}")
+            add_note(error, f"closing the session also failed: {type(failure).__name__}: {failure}")

@@ -9,9 +9,10 @@ from datetime import timedelta
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
-from typing import ParamSpec, Self, TypeVar, Unpack
+from typing import ParamSpec, TypeVar
 
 from lockd_client import locks
+from lockd_client._compat import Self, Unpack
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._core import freezes

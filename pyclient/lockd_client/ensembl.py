@@ -13,9 +13,10 @@ the differences from the original library.
 
 import os
 from types import TracebackType
-from typing import Any, Self, TypeVar, overload
+from typing import Any, TypeVar, overload
 from urllib.parse import parse_qsl
 
+from lockd_client._compat import Self
 from lockd_client._ensembl import resources
 from lockd_client._ensembl.resources import CREATED as CREATED
 from lockd_client._ensembl.resources import Client as Client

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
+from lockd_client._compat import Self, add_note
 from lockd_client._core.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
 from lockd_client._core.engine import Engine
 from lockd_client._core.lock_base import _Lock, _Session
@@ -188,7 +189,7 @@ class Lock(_Lock):
             except LockdError as failure:
                 if error is None:
                     raise
-                error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+                add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
     def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
@@ -361,4 +362,4 @@ class Session(_Session):
         except LockdError as failure:
             if error is None:
                 raise
-            error.add_note(f"closing the session also failed: {type(failure).__name__}: {failure}")
+            add_note(error, f"closing the session also failed: {type(failure).__name__}: {failure}")

@@ -18,10 +18,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace, TracebackType
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from typing import Any, ClassVar, Final, Generic, TypeVar
 from urllib.parse import quote
 
 from lockd_client import AsyncLockdClient, LockdClient
+from lockd_client._compat import Self, add_note
 from lockd_client._config.extras import install
 from lockd_client._core.lock_state import LockSpec, LockState
 from lockd_client._rpc import calls
@@ -224,7 +225,7 @@ class _BaseLock(Generic[ClientT]):
         any.
         """
         if error is not None:
-            error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+            add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
         elif self.raise_on_release_error or not isinstance(failure, exceptions.LockError):
             raise failure
         else:

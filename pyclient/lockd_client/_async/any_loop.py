@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-from lockd_client._runtime import process
+from lockd_client._runtime import process, timeouts
 
 T = TypeVar("T")
 
@@ -162,7 +162,7 @@ class TaskMutex:
                 return True
             self._waiters.append(waiter)
         try:
-            async with asyncio.timeout(None if math.isinf(wait) else wait):
+            async with timeouts.timeout(None if math.isinf(wait) else wait):
                 await waiter[1]
         except BaseException as error:
             with _guard:

@@ -36,7 +36,7 @@ from lockd_client._core.retry import Failure
 from lockd_client._rpc.calls import Call, single_call
 from lockd_client._rpc.channels import PooledChannel, closed
 from lockd_client._rpc.methods import RENEWALS
-from lockd_client._runtime import forks, greenlets, process
+from lockd_client._runtime import forks, greenlets, process, timeouts
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed
@@ -386,7 +386,7 @@ class AioTransport:
     async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
         """Waits up to `seconds` for `condition` to become false, or for the engine to move."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with timeouts.timeout(seconds):
                 while True:
                     with self._mutex:
                         if self.threads is not None or not condition():

@@ -6,6 +6,7 @@ of them in later sources, and so does `cert` or `key`. This module reads no file
 
 import os
 import stat
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -185,10 +186,14 @@ def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
 
 
 def _parsed(text: str, path: Path) -> dict[str, Any]:
-    import tomllib  # Most programs have no client.toml, and start faster without this.
+    # Most programs have no client.toml, and start faster without this import.
+    if sys.version_info >= (3, 11):
+        import tomllib
+    else:
+        import tomli as tomllib
 
     try:
-        return tomllib.loads(text)
+        return dict(tomllib.loads(text))
     except tomllib.TOMLDecodeError as error:
         # The decoder's message may quote the offending text, which could be an access token.
         raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.paste_hint(text)}") from None
@@ -206,7 +211,7 @@ def _default_file(environment: Mapping[str, str]) -> Path | None:
     folder = environment.get("XDG_CONFIG_HOME")
     if folder and Path(folder).is_absolute():  # the XDG specification says to ignore a relative path
         return Path(folder) / "lockd" / "client.toml"
-    home = environment.get("HOME")
+    home = environment.get("HOME") or (environment.get("USERPROFILE") if os.name == "nt" else None)
     return Path(home) / ".config" / "lockd" / "client.toml" if home else None
 
 
@@ -223,7 +228,7 @@ def _checked_content(content: dict[str, Any], path: Path, mode: int, names: Mapp
             near = difflib.get_close_matches(name, _FIELDS, n=1)
             hint = f"did you mean {near[0]}?" if near else f"the settings are {', '.join(_FIELDS)}"
             raise InvalidArgument(f"{path}: unknown setting {name}; {hint}")
-    if "token" in content and mode & _OTHERS:
+    if "token" in content and os.name == "posix" and mode & _OTHERS:
         raise InvalidArgument(
             f"{path}: the file contains a token but is open to every user (mode {stat.S_IMODE(mode):04o}); "
             f"{files.permission_hint(path)}"

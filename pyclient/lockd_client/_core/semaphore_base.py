@@ -19,6 +19,7 @@ from operator import methodcaller
 from types import FrameType
 from typing import Any, Generic, TypeVar
 
+from lockd_client._compat import add_note
 from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.lock_base import _Lock
 from lockd_client._core.wanted import WantedMonitor
@@ -67,7 +68,7 @@ def noting_release_failure(error: BaseException | None) -> Iterator[None]:
     except LockdError as failure:
         if error is None:
             raise
-        error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+        add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
 
 class _Semaphore(_Lock, Generic[L]):

@@ -6,7 +6,7 @@ behaviour.
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 from lockd_client._core.lock_state import LockSpec, lock
@@ -276,7 +276,7 @@ def _checked(what: str, text: object, size_of: Callable[[str], int], most: int, 
 
 
 def _utc_now() -> datetime:
-    return datetime.now(UTC).replace(tzinfo=None)
+    return datetime.now(timezone.utc).replace(tzinfo=None)
 
 
 def _created(holder: Holder) -> datetime:

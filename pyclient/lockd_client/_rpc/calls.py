@@ -109,8 +109,8 @@ def default_owner() -> str:
 def _owner_of(pid: int) -> str:
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # a user id without a name, as in containers
-        user = str(os.getuid())
+    except (ImportError, KeyError, OSError):  # A container's user may have no name. Windows has no pwd module.
+        user = str(os.getuid()) if hasattr(os, "getuid") else "unknown"
     return f"{user}@{socket.gethostname()}:{pid}"
 
 

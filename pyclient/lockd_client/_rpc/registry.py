@@ -1,8 +1,8 @@
 """Builds the calls to the cluster's registry, which assigns numeric ids to Ensembl's clients and resources."""
 
 from dataclasses import dataclass
-from enum import StrEnum
 
+from lockd_client._compat import StrEnum
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.arguments import build

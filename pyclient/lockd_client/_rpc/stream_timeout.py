@@ -4,13 +4,12 @@ gRPC's keepalive cannot tell that a node has stopped working: its own threads, o
 Both functions here count only the time spent waiting for a message, not the time that the consumer takes.
 """
 
-import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, TypeVar
 
 from lockd_client._rpc.channels import grpc
-from lockd_client._runtime import greenlets
+from lockd_client._runtime import greenlets, timeouts
 from lockd_client.clock import now
 
 T = TypeVar("T")
@@ -24,7 +23,7 @@ async def aio_until_silent(responses: AsyncIterator[T], call: Any, limit: Callab
     while True:
         seconds = limit()
         try:
-            async with asyncio.timeout(None if seconds == math.inf else seconds):
+            async with timeouts.timeout(None if seconds == math.inf else seconds):
                 response = await anext(responses)
         except StopAsyncIteration:
             return

@@ -18,10 +18,11 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 import fasteners  # type: ignore[import-untyped]  # fasteners ships no types
 
+from lockd_client._compat import Self
 from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime import process
 from lockd_client._runtime.signals import defer_signals

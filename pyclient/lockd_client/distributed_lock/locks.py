@@ -7,8 +7,8 @@ import time
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Self
 
+from lockd_client._compat import Self, add_note
 from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -108,7 +108,7 @@ class DistributedLock:
             except Exception as failure:  # each backend has its own errors
                 if error is None:
                     raise
-                error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+                add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
     def __repr__(self) -> str:
         words = [repr(self.name), *(["shared"] if self.shared else []), *(["held"] if self._hold else [])]

@@ -6,11 +6,12 @@ from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
 from functools import partial, wraps
 from inspect import iscoroutinefunction
-from typing import Any, ParamSpec, TypeVar, Unpack
+from typing import Any, ParamSpec, TypeVar
 
 from django.db import transaction
 
 from lockd_client import InvalidArgument, Lock, LockdError, LockLost
+from lockd_client._compat import Unpack
 from lockd_client._core.options import LockOptions, check_decorated, checked_result
 from lockd_client.django.clients import get_client
 

@@ -21,7 +21,7 @@ from lockd_client.fence.values import Fence
 from lockd_client.fence.web import HEADER, KEY, PROBLEM_TYPE, REFUSALS, WRITING, NameOf, Rules, check, problem
 
 if TYPE_CHECKING:
-    from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
+    from _typeshed.wsgi import StartResponse, WSGIApplication, WSGIEnvironment
 
 _HEADER = "HTTP_" + HEADER.upper().replace("-", "_")
 
