@@ -20,12 +20,13 @@ from typing import IO, Any, cast
 import msgspec
 from msgspec.structs import replace
 
+from lockd.machine import tables as t
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
-from lockd.machine.tables import RECORDED, Change, Scalars
-from lockd.machine.versions import IDENTITY, QUOTAS
-from lockd.proto import log_pb2
-from lockd.raft.codec import QUOTAS_MARKER, STATE, decode_records, encode_change
+from lockd.machine.tables import Change, Scalars
+from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS
+from lockd.machine.wants import PLAIN_MODES, is_plain
+from lockd.raft.codec import STATE, decode_records, encode_change, version_markers
 from lockd.raft.errors import CodecError
 from lockd.raft.ports import View
 from lockd.raft.safeguards.identity import format_id
@@ -45,7 +46,6 @@ _END_BYTES = len(_END) + _DIGITS + 1
 
 _COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c"}
 _SCALARS = STATE + b"s"
-_QUOTA_OUTCOMES = {RECORDED.index("OverQuota"), RECORDED.index("QuotaSet")}
 
 
 class BadBackup(Exception):
@@ -92,7 +92,7 @@ def header_fields(view: View) -> dict[str, Any]:
     """Returns the header fields that are derived from the state. This blocks while it scans the view."""
     found = {name: sum(1 for _ in view.scan(STATE + table)) for name, table in _COUNTED.items()}
     scalars = _scalars(view)
-    machine = _version_needed(view) if scalars.version == IDENTITY else scalars.version
+    machine = _version_needed(view) if scalars.version >= IDENTITY else scalars.version
     return {
         "machine": machine,
         "cluster_id": format_id(scalars.cluster_id),
@@ -108,23 +108,42 @@ def _scalars(view: View) -> Scalars:
 
 
 def _version_needed(view: View) -> int:
-    """Returns the oldest machine version that can hold a state of version 5.
+    """Returns the oldest machine version that can hold a state of version 5 or later.
 
-    That version added only the cluster ID, which every restore replaces. So earlier releases can still check and
-    restore the backup, which is also the way back to them after an upgrade.
+    Earlier releases can then check and restore a backup that uses no newer feature, which is also the way back to them
+    after an upgrade. Version 5 added only the cluster ID, which every restore replaces.
     """
-    outcomes = (log_pb2.Record.FromString(value).outcome for _, value in view.scan(STATE + b"r"))
-    uses_quotas = any(view.scan(STATE + b"q")) or not _QUOTA_OUTCOMES.isdisjoint(outcomes)
-    return QUOTAS if uses_quotas else QUOTAS - 1
+    return max(_version_of(change.value) for change in decode_records(view.scan(STATE)))
+
+
+def _version_of(row: t.Value | None) -> int:
+    """Returns the oldest machine version that understands a row."""
+    match row:
+        case t.Hold() | t.Waiter() if row.in_use or row.global_agent:
+            return HOLDERS
+        case t.Hold() if row.replaces or row.asked or not is_plain(row.wants):
+            return MODES
+        case t.Waiter() if row.passes or not is_plain(row.wants):
+            return MODES
+        case t.Delay() if row.mode not in PLAIN_MODES:
+            return MODES
+        case t.Size() | t.Record(outcome="TooFewSlots" | "HoldBusy" | "SizeSet") | t.Record(outcome="Granted", count=1):
+            return MODES
+        case t.Record() if row.trees or (row.outcome == "HeldByOther" and row.token):
+            return MODES
+        case t.Quota() | t.Record(outcome="OverQuota" | "QuotaSet"):
+            return QUOTAS
+    return QUOTAS - 1
 
 
 def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
     """Yields the records of the state, marked as being of this machine version."""
+    newer_markers = version_markers(VERSION).keys() - version_markers(machine).keys()
     for key, value in view.scan(STATE):
         if key == _SCALARS:
             _, marked = encode_change(Change("scalars", None, replace(_scalars(view), version=machine)))
             yield key, marked or b""
-        elif key != QUOTAS_MARKER[0] or machine >= QUOTAS:
+        elif key not in newer_markers:
             yield key, value
 
 

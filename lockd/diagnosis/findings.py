@@ -10,6 +10,7 @@ from lockd.diagnosis.health import (
     StatusResult,
     endpoints_by_cluster,
     expiring,
+    pending_version,
     reported_problems,
     several_clusters,
     shorten_grpc_error,
@@ -17,6 +18,7 @@ from lockd.diagnosis.health import (
     why_no_leader,
 )
 from lockd.escape import escaped
+from lockd.machine.versions import HOLDERS
 from lockd.wording import counted, duration, shell_command, shell_word
 
 if TYPE_CHECKING:
@@ -67,6 +69,7 @@ def diagnose(
     yield from links(statuses)
     yield from files(statuses)
     yield from versions(statuses)
+    yield from machine_version(answers)
     yield from disks(statuses, suggest)
     yield from limits(statuses, suggest)
     yield from quotas(statuses, suggest)
@@ -189,6 +192,20 @@ def versions(statuses: Statuses) -> Iterator[Finding]:
     if len(found) > 1:
         listed = ", ".join(f"{escaped(version)} on node {id}" for version, id in sorted(found.items()))
         yield Finding("versions", f"the nodes run different versions of lockd: {listed}", "Upgrade the older nodes.")
+
+
+def machine_version(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
+    """Reports a machine version that some nodes support, but that cannot take effect yet."""
+    version, behind = pending_version(answers)
+    in_force = max([answer.status.version_in_force for answer in answers if answer.status], default=0)
+    if not behind or not in_force:  # A cluster that has never had a leader is not being upgraded.
+        return
+    what = f"machine version {version} is pending"
+    if in_force < HOLDERS <= version:
+        what += ", so long queues can still stall the cluster, and a lock in use can be taken over with its token"
+    which = f"node {behind[0]}" if len(behind) == 1 else f"nodes {', '.join(behind)}"
+    do = f"Upgrade and start {which}. The version then takes effect by itself, and no node can be downgraded."
+    yield Finding("versions", what, do)
 
 
 def clocks(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:

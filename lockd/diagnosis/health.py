@@ -110,22 +110,27 @@ def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[st
 
 def pending_upgrade(answers: tuple[StatusResult, ...]) -> list[str]:
     """Returns a note that names the nodes whose old release keeps a newer machine version from taking effect."""
+    newest, behind = pending_version(answers)
+    if not behind:
+        return []
+    nodes = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
+    return [f"machine version {newest} takes effect once {nodes} a newer lockd; until then, you can still downgrade"]
+
+
+def pending_version(answers: tuple[StatusResult, ...]) -> tuple[int, list[str]]:
+    """Returns the newest machine version, and the IDs of the nodes that delay it because they are older or down."""
     statuses = [answer.status for answer in answers if answer.status is not None]
     newest = max((status.machine_version for status in statuses), default=0)
     while newest in ON_DEMAND:  # Such a version waits for its first use, so it is not part of the upgrade.
         newest -= 1
     if newest <= max([1, *(status.version_in_force for status in statuses)]):
-        return []
+        return newest, []
     supported = {peer.node_id: 0 for status in statuses for peer in status.peers}
     supported |= {
         peer.node_id: peer.machine_version for status in statuses for peer in status.peers if peer.machine_version
     }
     supported |= {status.node_id: status.machine_version for status in statuses}
-    behind = [str(id) for id, version in sorted(supported.items()) if version < newest]
-    if not behind:
-        return []  # The new version takes effect within moments.
-    nodes = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
-    return [f"machine version {newest} takes effect once {nodes} a newer lockd; until then, you can still downgrade"]
+    return newest, [str(id) for id, version in sorted(supported.items()) if version < newest]
 
 
 def _are_up(up: int, total: int) -> str:

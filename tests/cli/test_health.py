@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.commands.status import _row
+from lockd.diagnosis.findings import machine_version
 from lockd.diagnosis.health import StatusResult, expiring, health, pending_upgrade
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
@@ -85,6 +86,14 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
 def test_who_holds_newer_rules_back_is_told(answers: tuple[StatusResult, ...], who: str) -> None:
     line = f"machine version 2 takes effect once {who} a newer lockd; until then, you can still downgrade"
     assert pending_upgrade(answers) == ([line] if who else [])
+
+
+def test_doctor_reports_a_pending_machine_version_and_how_to_enable_it() -> None:
+    (finding,) = machine_version((node(1, knows=7, in_force=5, peers={2: 6, 3: 0}),))
+    assert finding.what.startswith("machine version 7 is pending, so long queues")
+    assert finding.do.startswith("Upgrade and start nodes 2, 3.")
+    for in_force in 0, 7:
+        assert not list(machine_version((node(1, knows=7, in_force=in_force, peers={2: 7, 3: 0}),)))
 
 
 def test_a_learner_does_not_count_towards_the_quorum() -> None:

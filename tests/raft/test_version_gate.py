@@ -55,6 +55,13 @@ def test_it_takes_effect_at_once_where_all_know_it(size: int):
     assert [entry.version for entry in begun] == [FIRST, NEXT]
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_new_cluster_enables_the_newest_version_before_its_first_command(size: int):
+    cluster = cluster_of(*[apply.VERSION] * size)
+    cluster.do(range(1))
+    assert [getattr(entry, "version", None) for entry in entries(cluster.leader)[:2]] == [FIRST, apply.VERSION]
+
+
 def entries(member: Member) -> list[c.Entry]:
     journal = member.replica.journal
     return [codec.decode_entry(data[1:]) for data, _, _ in journal if data[:1] == b"\0"]

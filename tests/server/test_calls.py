@@ -8,7 +8,6 @@ import grpc
 import pytest
 
 from lockd.machine.constants import VERSION
-from lockd.machine.versions import IDENTITY
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
@@ -308,11 +307,11 @@ def test_status_counts():
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", session_id=session, wait_ms=-1))
         await node.waiters("a", 1)
-        await async_eventually(lambda: node.replica.state.scalars.version == IDENTITY, WITHIN_S)
+        await async_eventually(lambda: node.replica.state.scalars.version == VERSION, WITHIN_S)
         status = await node.cluster.Status(pb.StatusRequest())
         assert (status.held_locks, status.waiters, status.sessions, status.revision) == (1, 1, 1, 2)
         assert (status.role, status.leader_id, status.leader_address) == ("leader", 1, "127.0.0.1:2080")
-        assert (status.version_in_force, status.machine_version) == (IDENTITY, VERSION)
+        assert (status.version_in_force, status.machine_version) == (VERSION, VERSION)
         await node.call("CloseSession", session_id=session)
         assert (await refusal(waiting)).reason == "SESSION_ENDED"
 

@@ -298,7 +298,7 @@ def test_bad_input_names_its_field_and_does_not_enable_the_machine_version():
         status = await ask(node, "Status")
         assert (status.version_in_force, status.revision) == (IDENTITY, 0)
 
-    on_a_node(scenario)
+    on_a_node(scenario, machine_version=MODES)
 
 
 @pytest.mark.parametrize(("method", "fields"), FIRST_USES)
@@ -310,7 +310,7 @@ def test_the_first_use_enables_the_machine_version(method: str, fields: dict[str
         assert (await ask(node, "Status")).version_in_force == MODES
         assert not node.admission.caller_limits.in_flight
 
-    on_a_node(scenario)
+    on_a_node(scenario, machine_version=MODES)
 
 
 def test_an_older_node_makes_each_new_call_fail_without_effect():
