@@ -19,6 +19,7 @@ const (
 	maxPause    = 5 * time.Second
 	stableAfter = 10 * time.Second // A stream that lasts this long resets the back-off.
 	notAfterMs  = 240_000          // A new request id is accepted for this long.
+	anyCluster  = ""
 )
 
 // calls sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once.
@@ -35,10 +36,18 @@ type calls struct {
 	jitter   float64 // scales the pause after the current stream
 }
 
-// do retries a call until it gets a result, and also returns when the successful attempt was sent. The timeout starts
-// again if the call is interrupted while it is queued for a lock.
-func (c *calls) do(ctx context.Context, timeout time.Duration, operation func(attempt uint32) *lockdpb.Operation) (
-	*lockdpb.Result, time.Duration, error) {
+// reply is the result of a call, with the time at which the successful attempt was sent and the node's cluster ID.
+type reply struct {
+	*lockdpb.Result
+	sent    time.Duration
+	cluster string
+}
+
+// do retries a call until it gets a result. The timeout starts again if the call is interrupted while it is queued for
+// a lock. A call with a fencing token names the cluster that issued it. In another cluster, the same number may be
+// someone else's, so the call is not sent and its result is empty, as for a lock that is not held.
+func (c *calls) do(ctx context.Context, timeout time.Duration, cluster string,
+	operation func(attempt uint32) *lockdpb.Operation) (reply, error) {
 	end, attempt, isInDoubt := now()+timeout, uint32(0), false
 	for allowed := attemptTime; ; allowed += attemptTime {
 		s := c.connect(ctx, end)
@@ -48,12 +57,15 @@ func (c *calls) do(ctx context.Context, timeout time.Duration, operation func(at
 			failed = s.awaitReady(ctx, patience)
 		}
 		if failed == nil {
+			if !s.serves(cluster) {
+				return reply{}, nil
+			}
 			attempt++
 			sent := now()
 			message := operation(attempt)
 			result, wasQueued, err := s.exchange(ctx, message, patience, end)
 			if err == nil {
-				return result, sent, nil
+				return reply{result, sent, s.node.GetClusterId()}, nil
 			}
 			if failed = err; wasQueued {
 				end = now() + timeout
@@ -62,17 +74,17 @@ func (c *calls) do(ctx context.Context, timeout time.Duration, operation func(at
 		}
 		switch {
 		case final[failed.Reason], !failed.canRetry && !isInDoubt:
-			return nil, 0, &Refused{failed.Reason, failed.Message}
+			return reply{}, &Refused{failed.Reason, failed.Message}
 		case failed.canRetry && s != nil && ctx.Err() == nil && now() < end:
 			continue
 		case isInDoubt:
-			return nil, 0, fmt.Errorf("%w (%s)", ErrUnknown, failed.Message)
+			return reply{}, fmt.Errorf("%w (%s)", ErrUnknown, failed.Message)
 		case ctx.Err() != nil:
-			return nil, 0, ctx.Err()
+			return reply{}, ctx.Err()
 		case s == nil:
-			return nil, 0, fmt.Errorf("%w (%s)", ErrUnavailable, failed.Message)
+			return reply{}, fmt.Errorf("%w (%s)", ErrUnavailable, failed.Message)
 		}
-		return nil, 0, fmt.Errorf("%w (%s: %s)", ErrUnavailable, s.address, failed.Message)
+		return reply{}, fmt.Errorf("%w (%s: %s)", ErrUnavailable, s.address, failed.Message)
 	}
 }
 
@@ -85,7 +97,7 @@ func (c *calls) request(ctx context.Context) (*lockdpb.RequestId, error) {
 	}
 	c.mu.Unlock()
 	if !isFresh {
-		result, _, err := c.do(ctx, c.timeout, statusOperation)
+		result, err := c.do(ctx, c.timeout, anyCluster, statusOperation)
 		if err != nil {
 			return nil, err
 		}

@@ -18,6 +18,7 @@ type Lock struct {
 	Slots []int  // the numbers of the semaphore's slots that are held, counting from 0
 
 	calls      *calls
+	cluster    string // the ID of the cluster that granted the lock
 	ttl        time.Duration
 	lost       chan struct{}
 	over       chan struct{} // closed when the lock is lost or its release begins
@@ -30,11 +31,11 @@ type Lock struct {
 }
 
 // newLock starts to renew a granted lock. It returns no lock if the lease has ended or ctx is done.
-func newLock(ctx context.Context, calls *calls, request *lockdpb.LockRequest, grant *lockdpb.LockResponse,
-	sent time.Duration) (*Lock, error) {
+func newLock(ctx context.Context, calls *calls, request *lockdpb.LockRequest, granted reply) (*Lock, error) {
+	grant, sent := granted.GetLock(), granted.sent
 	l := &Lock{Name: request.Name, Token: grant.Token, calls: calls, ttl: time.Duration(request.TtlMs) * time.Millisecond,
-		until: deadline(sent, grant.LeaseRemainingMs, grant.WaitedMs),
-		lost:  make(chan struct{}), over: make(chan struct{}), released: make(chan struct{})}
+		until: deadline(sent, grant.LeaseRemainingMs, grant.WaitedMs), cluster: granted.cluster,
+		lost: make(chan struct{}), over: make(chan struct{}), released: make(chan struct{})}
 	for _, want := range grant.Granted {
 		for _, slot := range want.HeldSlots {
 			l.Slots = append(l.Slots, int(slot))
@@ -106,7 +107,7 @@ func (l *Lock) unlock() error {
 	if err != nil {
 		return err
 	}
-	result, _, err := l.calls.do(context.Background(), l.calls.timeout, func(uint32) *lockdpb.Operation {
+	result, err := l.calls.do(context.Background(), l.calls.timeout, l.cluster, func(uint32) *lockdpb.Operation {
 		unlock := &lockdpb.UnlockRequest{Token: l.Token, Name: l.Name, Request: id}
 		return &lockdpb.Operation{What: &lockdpb.Operation_Unlock{Unlock: unlock}}
 	})
@@ -163,12 +164,12 @@ func (l *Lock) renew(ctx context.Context) time.Duration {
 
 // extend sends a renewal, and returns when it was sent and the new deadline. The deadline is 0 if the hold has ended.
 func (l *Lock) extend(ctx context.Context, timeout time.Duration) (sent, until time.Duration, err error) {
-	result, sent, err := l.calls.do(ctx, timeout, func(uint32) *lockdpb.Operation {
+	result, err := l.calls.do(ctx, timeout, l.cluster, func(uint32) *lockdpb.Operation {
 		renew := &lockdpb.RenewRequest{Token: l.Token, TtlMs: uint64(l.ttl.Milliseconds())}
 		return &lockdpb.Operation{What: &lockdpb.Operation_Renew{Renew: renew}}
 	})
 	if answer := result.GetRenew(); answer.GetOutcome() == lockdpb.Outcome_RENEWED {
-		until = deadline(sent, answer.LeaseRemainingMs, 0)
+		until = deadline(result.sent, answer.LeaseRemainingMs, 0)
 	}
-	return sent, until, err
+	return result.sent, until, err
 }

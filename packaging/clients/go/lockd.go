@@ -124,7 +124,7 @@ func (o Options) request(name string, waitMs int64) (*lockdpb.LockRequest, error
 		problem = "Shared cannot be combined with Slots or Take"
 	default:
 		return &lockdpb.LockRequest{Name: name, Mode: mode, TtlMs: uint64(o.TTL.Milliseconds()), Owner: o.Owner,
-			Reason: o.Reason, WaitMs: waitMs, Slots: uint32(o.Slots), Take: uint32(o.Take)}, nil
+			Reason: o.Reason, WaitMs: waitMs, Slots: uint32(o.Slots), Take: uint32(o.Take), InUse: true}, nil
 	}
 	return nil, &Refused{"INVALID_ARGUMENT", problem}
 }
@@ -187,7 +187,7 @@ func (c *Client) acquire(ctx context.Context, name string, options Options, wait
 	if err != nil {
 		return nil, err
 	}
-	result, sent, err := c.calls.do(ctx, c.calls.timeout, func(attempt uint32) *lockdpb.Operation {
+	result, err := c.calls.do(ctx, c.calls.timeout, anyCluster, func(attempt uint32) *lockdpb.Operation {
 		numbered, _ := options.request(name, waitMs) // The stream may still be encoding the previous attempt.
 		numbered.Request, numbered.Attempt = id, attempt
 		return &lockdpb.Operation{What: &lockdpb.Operation_Lock{Lock: numbered}}
@@ -207,7 +207,7 @@ func (c *Client) acquire(ctx context.Context, name string, options Options, wait
 	case !answer.GetAcquired():
 		return nil, fmt.Errorf("%s: %w: %s", name, ErrHeld, owners(answer.GetHolders()))
 	}
-	lock, err := newLock(ctx, c.calls, message, result.GetLock(), sent)
+	lock, err := newLock(ctx, c.calls, message, result)
 	if lock == nil {
 		c.undo(id)
 	}
@@ -216,7 +216,7 @@ func (c *Client) acquire(ctx context.Context, name string, options Options, wait
 
 // undo cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
 func (c *Client) undo(id *lockdpb.RequestId) {
-	go c.calls.do(context.Background(), undoWithin, func(uint32) *lockdpb.Operation {
+	go c.calls.do(context.Background(), undoWithin, anyCluster, func(uint32) *lockdpb.Operation {
 		return &lockdpb.Operation{What: &lockdpb.Operation_Cancel{Cancel: &lockdpb.CancelRequest{Request: id}}}
 	})
 }

@@ -29,6 +29,7 @@ type stream struct {
 	ended   chan struct{} // closed once cause and endedAt are set
 	cause   *failure
 	endedAt time.Duration
+	node    *lockdpb.StatusResponse // the node's first status, which is set before ready is closed
 
 	mu        sync.Mutex
 	outbox    []*lockdpb.Operation
@@ -192,6 +193,7 @@ func (s *stream) run(ctx context.Context, options []grpc.DialOption) *failure {
 				if failed := failureIn(result); failed != nil {
 					return failed
 				}
+				s.node = result.GetStatus()
 			}
 			close(s.ready)
 		}
@@ -203,7 +205,7 @@ func (s *stream) deliver(results []*lockdpb.Result) {
 	defer s.mu.Unlock()
 	s.received++
 	for _, result := range results {
-		if report := result.GetStatus(); report.GetLeaderId() != 0 {
+		if report := result.GetStatus(); isReady(report) {
 			s.clockMs, s.clockRead = report.ClockMs, now()
 		}
 		select {
@@ -241,11 +243,26 @@ func (s *stream) write(call lockdpb.LockService_StreamClient) {
 	}
 }
 
+// serves reports whether the node is in the given cluster, or in one restored from it. An empty ID matches any node.
+func (s *stream) serves(cluster string) bool {
+	for _, id := range s.node.GetRestoredFrom() {
+		if id == cluster {
+			return true
+		}
+	}
+	return cluster == "" || cluster == s.node.GetClusterId()
+}
+
+// isReady reports whether a node has a leader, and has applied the entry that gives it its cluster ID.
+func isReady(report *lockdpb.StatusResponse) bool {
+	return report.GetLeaderId() != 0 && report.GetEpoch() != 0
+}
+
 func failureIn(result *lockdpb.Result) *failure {
 	if err := result.GetError(); err != nil {
 		return failureOf(codes.Code(err.Code), err.Reason, err.Message)
 	}
-	if report := result.GetStatus(); report != nil && report.LeaderId == 0 {
+	if report := result.GetStatus(); report != nil && !isReady(report) {
 		return failureOf(codes.Unavailable, "NO_LEADER", "the node knows no leader")
 	}
 	return nil

@@ -57,8 +57,11 @@ export class Calls {
    * Resolves to the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
    * queued for a lock. If `signal` aborts a call that was sent, its outcome is unknown. A background call lets the
    * process exit while it waits to reconnect.
+   *
+   * The result also has the node's `cluster` ID, which a call with a fencing token must pass back. In another cluster,
+   * the same number may be someone else's, so the call is not sent and its outcome is NOT_HELD.
    */
-  async call(kind, message, { wait = 0, timeout = this.#timeout, signal, isBackground = false } = {}) {
+  async call(kind, message, { wait = 0, timeout = this.#timeout, signal, cluster, isBackground = false } = {}) {
     let end = now() + timeout
     let attempt = 0
     let isInDoubt = false
@@ -73,8 +76,10 @@ export class Calls {
           await stream.ready(patience)
           if (signal?.aborted) throw new Failure('the call was aborted')
           const sent = now()
+          if (cluster && !stream.clusters.includes(cluster)) return { answer: { outcome: 'NOT_HELD' }, sent }
           const operation = { [kind]: kind === 'lock' ? { ...message, attempt: ++attempt } : message }
-          return { answer: (await stream.exchange(operation, { patience, end, wait, signal }))[kind], sent }
+          const result = await stream.exchange(operation, { patience, end, wait, signal })
+          return { answer: result[kind], sent, cluster: stream.clusters[0] }
         } catch (failure) {
           if (!(failure instanceof Failure)) throw failure
           const { message: text, reason, canRetry } = failure

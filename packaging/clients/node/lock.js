@@ -14,6 +14,7 @@ export async function extend(calls, token, ttl, options) {
 /** A granted lock. Rely on it only while `held` is true. */
 export class Lock {
   #calls
+  #cluster // the ID of the cluster that granted the lock
   #ttl
   #until
   #renewAt
@@ -23,8 +24,9 @@ export class Lock {
   #isOver = false
   #released
 
-  constructor(calls, name, ttl, { token, slots, sent, until }, forget) {
+  constructor(calls, name, ttl, { token, cluster, slots, sent, until }, forget) {
     this.#calls = calls
+    this.#cluster = cluster
     this.#ttl = ttl
     this.#until = until
     this.#renewAt = sent + ttl / 3
@@ -73,8 +75,8 @@ export class Lock {
   async #unlock() {
     this.check()
     this.#end()
-    const request = await this.#calls.request()
-    const { answer } = await this.#calls.call('unlock', { token: this.token, name: this.name, request })
+    const message = { token: this.token, name: this.name, request: await this.#calls.request() }
+    const { answer } = await this.#calls.call('unlock', message, { cluster: this.#cluster })
     if (!answer.released) throw new LockLost(`${this.name} was lost before it was released`)
   }
 
@@ -107,7 +109,8 @@ export class Lock {
   /** Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock. */
   async #renew() {
     try {
-      const { sent, until } = await extend(this.#calls, this.token, this.#ttl, { timeout: this.#until - now() })
+      const options = { timeout: this.#until - now(), cluster: this.#cluster }
+      const { sent, until } = await extend(this.#calls, this.token, this.#ttl, options)
       if (!until) this.abandon()
       if (this.held) this.#until = Math.max(this.#until, until)
       this.#renewAt = sent + this.#ttl / 3

@@ -78,7 +78,7 @@ export class LockdClient {
   async #acquire(fields, ttl, wait, signal) {
     const request = await this.#calls.request(signal)
     const message = { ...fields, request, wait_ms: wait === Infinity ? -1 : Math.round(1000 * wait) }
-    const { answer, sent } = await this.#calls.call('lock', message, { wait, signal }).catch((error) => {
+    const { answer, sent, cluster } = await this.#calls.call('lock', message, { wait, signal }).catch((error) => {
       if (error instanceof OutcomeUnknown) this.#undo(request)
       throw error
     })
@@ -93,13 +93,13 @@ export class LockdClient {
     let lease = { sent, until: deadline(sent, answer.lease_remaining_ms, answer.waited_ms) }
     if (lease.until - now() < ttl / 3) {
       // After a long wait, the allowance for clock drift uses up most of the lease.
-      lease = await extend(this.#calls, answer.token, ttl, { signal }).catch((error) => {
+      lease = await extend(this.#calls, answer.token, ttl, { signal, cluster }).catch((error) => {
         this.#undo(request)
         throw error
       })
     }
     if (now() >= lease.until || signal?.aborted) return this.#undo(request)
-    return { token: answer.token, slots: (answer.granted ?? []).flatMap((want) => want.held_slots), ...lease }
+    return { token: answer.token, cluster, slots: (answer.granted ?? []).flatMap((want) => want.held_slots), ...lease }
   }
 
   /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
@@ -120,7 +120,7 @@ function lockFields(name, ttl, { shared = false, owner = '', reason = '', slots 
   if (shared && (slots || take)) throw new RangeError('shared cannot be combined with slots or take')
   const mode = slots || take ? 'SLOTS' : shared ? 'SHARED' : 'EXCLUSIVE'
   const texts = { name: wellFormed(name), owner: wellFormed(owner), reason: wellFormed(reason) }
-  return { ...texts, mode, slots, take, ttl_ms: Math.round(1000 * ttl) }
+  return { ...texts, mode, slots, take, in_use: true, ttl_ms: Math.round(1000 * ttl) }
 }
 
 /**

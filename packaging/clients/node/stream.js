@@ -39,6 +39,8 @@ export class Stream {
   /** The Failure that ended the stream, and when it did. */
   cause
   endedAt
+  /** The ID of the node's cluster, and then those that it was restored from. It is set once the stream is ready. */
+  clusters
 
   #call
   #pending = new Map() // a callback for each operation, by id
@@ -47,7 +49,6 @@ export class Stream {
   #received = 0 // the number of messages from the node
   #clock
   #handshake
-  #isReady = false
 
   constructor(channel, metadata) {
     this.#call = channel.makeBidiStreamRequest(METHOD.path, (bytes) => bytes, METHOD.responseDeserialize, metadata)
@@ -58,7 +59,7 @@ export class Stream {
       this.#send({ status: {} }, (result) => {
         const failure = result ? failureIn(result) : this.cause
         if (failure) this.end(failure)
-        else this.#isReady = true
+        else this.clusters = [result.status.cluster_id, ...result.status.restored_from]
         resolve()
       })
     })
@@ -71,7 +72,7 @@ export class Stream {
 
   /** Resolves once the node has reported a leader. */
   async ready(patience) {
-    if (!this.#isReady) {
+    if (!this.clusters) {
       const timer = setTimeout(() => this.end(new Failure('the node did not respond')), 1000 * patience)
       await this.#handshake
       clearTimeout(timer)
@@ -152,14 +153,17 @@ export class Stream {
   #deliver(results) {
     this.#received++
     for (const result of results) {
-      if (result.status?.leader_id) this.#clock = { ms: result.status.clock_ms, read: now() }
+      if (isReady(result.status)) this.#clock = { ms: result.status.clock_ms, read: now() }
       this.#pending.get(result.id)?.(result)
     }
   }
 }
 
+/** Returns whether a node has a leader, and has applied the entry that gives it its cluster ID. */
+const isReady = (status) => status?.leader_id > 0 && status.epoch > 0
+
 function failureIn({ error, status }) {
-  if (status?.leader_id === 0) return new Failure('the node knows no leader', { reason: 'NO_LEADER' })
+  if (status && !isReady(status)) return new Failure('the node knows no leader', { reason: 'NO_LEADER' })
   if (!error) return undefined
   const { code, reason, message } = error
   const canRetry = RETRYABLE.has(code) && !FINAL.has(reason)

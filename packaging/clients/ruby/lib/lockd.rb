@@ -86,7 +86,7 @@ module Lockd
       (1..).each do |tries|
         left = [0, last - Lockd.now].max
         message = V1::LockRequest.new(ttl_ms: (1000 * ttl).round, wait_ms: left.finite? ? (1000 * left).round : -1,
-                                      request: request, **fields)
+                                      request: request, in_use: true, **fields)
         held = ask(message, ttl, left)
         return held if held
         next if tries < TRIES || Lockd.now < last
@@ -98,11 +98,11 @@ module Lockd
     # Returns the lock, or nil if the request was withdrawn or its lease has already expired, so that a new one is
     # needed. Unless the outcome is certain, the request is cancelled, for example if the thread is interrupted.
     def ask(message, ttl, wait)
-      answer, sent = @calls.call(:lock, message, wait: wait)
+      answer, sent, cluster = @calls.call(:lock, message, wait: wait)
       is_settled = !answer.acquired
       return explain(message.name, answer) unless answer.acquired
 
-      held = Lock.new(@calls, message.name, ttl, answer, sent)
+      held = Lock.new(@calls, message.name, ttl, answer, sent, cluster)
       return unless held.held?
 
       @guard.synchronize { @locks << held }

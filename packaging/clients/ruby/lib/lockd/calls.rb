@@ -31,9 +31,10 @@ module Lockd
       V1::RequestId.new(id: SecureRandom.bytes(16), not_after_ms: clock + NOT_AFTER_MS)
     end
 
-    # Returns the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
-    # queued for a lock.
-    def call(kind, message, wait: 0, timeout: @timeout)
+    # Returns the response, the time at which the successful attempt was sent, and the node's cluster ID. The call may
+    # spend `wait` seconds queued for a lock. A call with a fencing token names the `cluster` that issued it. In another
+    # cluster, the same number may be someone else's, so the call is not sent and the response is nil.
+    def call(kind, message, wait: 0, timeout: @timeout, cluster: '')
       last = Lockd.now + timeout
       in_doubt = false
       attempt = 0
@@ -42,10 +43,12 @@ module Lockd
         stream = connect(last)
         patience = ((last - Lockd.now) / 2).clamp(MIN_PAUSE, allowed)
         stream.await_ready(patience)
+        return [nil, Lockd.now] unless cluster.empty? || stream.clusters.include?(cluster)
+
         message = message.dup.tap { |copy| copy.attempt = attempt += 1 } if kind == :lock
         sent = Lockd.now
         result = stream.exchange(V1::Operation.new(kind => message), patience, last, wait) { was_queued = true }
-        return [result[kind.to_s], sent]
+        return [result[kind.to_s], sent, stream.clusters.first]
       rescue Failure => e
         last = Lockd.now + timeout if was_queued
         in_doubt ||= e.in_doubt && kind != :status

@@ -13,7 +13,8 @@ module Lockd
     # The numbers of the semaphore's slots that are held, counting from 0.
     attr_reader :slots
 
-    def initialize(calls, name, ttl, grant, sent)
+    def initialize(calls, name, ttl, grant, sent, cluster)
+      @cluster = cluster
       @calls = calls
       @name = name
       @ttl = ttl
@@ -68,8 +69,9 @@ module Lockd
         check!
         finish(:released)
       end
-      answer, = @calls.call(:unlock, V1::UnlockRequest.new(token: token, name: name, request: @calls.request))
-      raise LockLost, "#{name} was lost before it was released" unless answer.released
+      message = V1::UnlockRequest.new(token: token, name: name, request: @calls.request)
+      answer, = @calls.call(:unlock, message, cluster: @cluster)
+      raise LockLost, "#{name} was lost before it was released" unless answer&.released
     end
 
     private
@@ -114,8 +116,9 @@ module Lockd
 
     # Sends a renewal, and returns when it was sent and the new deadline. The deadline is 0 if the hold has ended.
     def extend_lease(**options)
-      answer, sent = @calls.call(:renew, V1::RenewRequest.new(token: token, ttl_ms: (1000 * @ttl).round), **options)
-      [sent, answer.outcome == :RENEWED ? Lockd.deadline(sent, answer.lease_remaining_ms) : 0]
+      message = V1::RenewRequest.new(token: token, ttl_ms: (1000 * @ttl).round)
+      answer, sent = @calls.call(:renew, message, cluster: @cluster, **options)
+      [sent, answer&.outcome == :RENEWED ? Lockd.deadline(sent, answer.lease_remaining_ms) : 0]
     end
   end
 end

@@ -17,7 +17,7 @@ module Lockd
 
     # Returns the failure that a result reports, or nil.
     def self.in(result)
-      return new('the node knows no leader') if result.status&.leader_id&.zero?
+      return new('the node knows no leader') if result.status && !Stream.ready?(result.status)
       return unless (error = result.error)
 
       can_retry = RETRYABLE.include?(error.code) && !FINAL.include?(error.reason)
@@ -45,6 +45,13 @@ module Lockd
     Pending = Struct.new(:results, :changed)
 
     attr_reader :address, :opened, :ended_at
+    # The ID of the node's cluster, and then those that it was restored from. It is set once the stream is ready.
+    attr_reader :clusters
+
+    # Returns whether a node has a leader, and has applied the entry that gives it its cluster ID.
+    def self.ready?(status)
+      status.leader_id.positive? && status.epoch.positive?
+    end
 
     def initialize(address, credentials, metadata)
       @address = address
@@ -170,7 +177,8 @@ module Lockd
     def deliver(results)
       @received += 1
       results.each do |result|
-        if result.status&.leader_id&.positive?
+        if result.status && Stream.ready?(result.status)
+          @clusters = [result.status.cluster_id, *result.status.restored_from]
           @clock = result.status.clock_ms
           @clock_read = Lockd.now
           @ready.broadcast

@@ -26,14 +26,16 @@ final class Calls {
     private static final long STABLE_AFTER = 10_000; // A stream that lasts this long resets the back-off.
     private static final long NOT_AFTER = 240_000; // A new request id is accepted for this long.
 
-    /** A result, and the time at which the successful attempt was sent. */
+    /** A result, the time at which the successful attempt was sent, and the node's cluster ID. */
     static final class Answer {
         final Result result;
         final long sent;
+        final String cluster;
 
-        Answer(Result result, long sent) {
+        Answer(Result result, long sent, String cluster) {
             this.result = result;
             this.sent = sent;
+            this.cluster = cluster;
         }
     }
 
@@ -73,6 +75,14 @@ final class Calls {
 
     /** Retries a call until it gets a result. The call may spend up to `wait` queued for a lock. */
     Answer call(Operation.Builder operation, long wait, long timeout) throws LockdException {
+        return callIn("", operation, wait, timeout);
+    }
+
+    /**
+     * Makes a call with a fencing token that the given cluster issued. In another cluster, the same number may be
+     * someone else's, so the call is not sent and its result is empty, as for a lock that is not held.
+     */
+    Answer callIn(String cluster, Operation.Builder operation, long wait, long timeout) throws LockdException {
         long end = Clock.now() + timeout;
         boolean isInDoubt = false;
         for (long allowed = ATTEMPT; ; allowed += ATTEMPT) {
@@ -82,11 +92,15 @@ final class Calls {
                 current = connect(end);
                 long patience = Clock.clamp((end - Clock.now()) / 2, MIN_PAUSE, allowed);
                 current.awaitReady(patience);
+                if (!current.serves(cluster)) {
+                    return new Answer(Result.getDefaultInstance(), Clock.now(), current.cluster());
+                }
                 if (operation.hasLock()) {
                     operation.getLockBuilder().setAttempt(operation.getLock().getAttempt() + 1);
                 }
                 long sent = Clock.now();
-                return new Answer(current.exchange(operation, patience, end, wait, () -> wasQueued.set(true)), sent);
+                Result result = current.exchange(operation, patience, end, wait, () -> wasQueued.set(true));
+                return new Answer(result, sent, current.cluster());
             } catch (Failure failure) {
                 if (wasQueued.get()) {
                     end = Clock.now() + timeout;

@@ -41,7 +41,7 @@ final class Failure extends Exception {
 
     /** Returns the failure that a result reports, or null. */
     static Failure in(Result result) {
-        if (result.hasStatus() && result.getStatus().getLeaderId() == 0) {
+        if (result.hasStatus() && !Stream.isReady(result.getStatus())) {
             return new Failure("the node knows no leader", false);
         }
         if (!result.hasError()) {

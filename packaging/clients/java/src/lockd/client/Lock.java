@@ -26,6 +26,7 @@ public final class Lock implements AutoCloseable {
     public final List<Integer> slots;
 
     private final LockdClient client;
+    private final String cluster; // the ID of the cluster that granted the lock
     private final long ttl;
     private final List<Runnable> listeners = new ArrayList<>();
     private State state = State.HELD;
@@ -33,7 +34,8 @@ public final class Lock implements AutoCloseable {
     private long until;
     private long renewAt;
 
-    Lock(LockdClient client, String name, long ttl, LockResponse grant, long sent) {
+    Lock(LockdClient client, String name, long ttl, LockResponse grant, long sent, String cluster) {
+        this.cluster = cluster;
         this.client = client;
         this.name = name;
         this.ttl = ttl;
@@ -105,7 +107,8 @@ public final class Lock implements AutoCloseable {
         try {
             UnlockRequest.Builder unlock =
                     UnlockRequest.newBuilder().setToken(token).setName(name).setRequest(client.calls.request());
-            Calls.Answer answer = client.calls.call(Operation.newBuilder().setUnlock(unlock), 0, client.calls.timeout);
+            Calls.Answer answer =
+                    client.calls.callIn(cluster, Operation.newBuilder().setUnlock(unlock), 0, client.calls.timeout);
             if (!answer.result.getUnlock().getReleased()) {
                 throw new LockdException.Lost(name);
             }
@@ -162,7 +165,7 @@ public final class Lock implements AutoCloseable {
 
     private Calls.Answer sendRenewal(long timeout) throws LockdException {
         RenewRequest.Builder renewal = RenewRequest.newBuilder().setToken(token).setTtlMs(ttl);
-        return client.calls.call(Operation.newBuilder().setRenew(renewal), 0, timeout);
+        return client.calls.callIn(cluster, Operation.newBuilder().setRenew(renewal), 0, timeout);
     }
 
     /** Returns the deadline that a renewal gives, or 0 if the hold has ended. */

@@ -138,7 +138,7 @@ public final class LockdClient implements AutoCloseable {
         // An oversized request would end the stream that all calls share.
         int bytes = message.getName().getBytes(StandardCharsets.UTF_8).length;
         require(bytes <= MAX_TEXT, "the name must not exceed " + MAX_TEXT + " bytes");
-        message.setTtlMs(ttl.toMillis());
+        message.setTtlMs(ttl.toMillis()).setInUse(true);
         boolean isEndless = wait.compareTo(FOREVER) >= 0;
         long end = Clock.now() + (isEndless ? Calls.FOREVER : wait.toMillis());
         for (int tries = 1; ; tries++) {
@@ -182,7 +182,7 @@ public final class LockdClient implements AutoCloseable {
                     .collect(Collectors.joining(", "));
             throw new LockdException.Timeout(name + " is held by " + (owners.isEmpty() ? "others" : owners));
         }
-        Lock lock = new Lock(this, name, message.getTtlMs(), response, answer.sent);
+        Lock lock = new Lock(this, name, message.getTtlMs(), response, answer.sent, answer.cluster);
         boolean isHeld = false;
         try {
             isHeld = lock.start();

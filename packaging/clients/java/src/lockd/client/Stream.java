@@ -22,6 +22,7 @@ import lockd.v1.Lockd.Operation;
 import lockd.v1.Lockd.Outcome;
 import lockd.v1.Lockd.Result;
 import lockd.v1.Lockd.StatusRequest;
+import lockd.v1.Lockd.StatusResponse;
 import lockd.v1.Lockd.StreamRequest;
 import lockd.v1.Lockd.StreamResponse;
 
@@ -55,6 +56,7 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     private volatile long received; // the number of messages from the node
     private volatile long endedAt = -1;
     private volatile Failure cause;
+    private volatile StatusResponse node; // This is set once the stream is ready.
 
     Stream(String address, ChannelCredentials credentials, String token, Executor writer) {
         this.address = address;
@@ -83,6 +85,21 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     /** Returns the cluster clock if the node has reported it recently, and otherwise -1. */
     synchronized long clock() {
         return cause == null && Clock.now() - clockRead < CLOCK_FRESH ? clock : -1;
+    }
+
+    /** Returns whether a node has a leader, and has applied the entry that gives it its cluster ID. */
+    static boolean isReady(StatusResponse status) {
+        return status.getLeaderId() != 0 && status.getEpoch() != 0;
+    }
+
+    /** Returns the ID of the node's cluster. */
+    String cluster() {
+        return node.getClusterId();
+    }
+
+    /** Returns whether the node is in the given cluster, or in one restored from it. An empty ID matches any node. */
+    boolean serves(String cluster) {
+        return cluster.isEmpty() || cluster.equals(cluster()) || node.getRestoredFromList().contains(cluster);
     }
 
     /** Waits until the node has reported a leader. */
@@ -154,7 +171,8 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     public synchronized void onMessage(StreamResponse response) {
         received++;
         for (Result result : response.getResultsList()) {
-            if (result.getStatus().getLeaderId() != 0) {
+            if (isReady(result.getStatus())) {
+                node = result.getStatus();
                 clock = result.getStatus().getClockMs();
                 clockRead = Clock.now();
                 handshake.countDown();
