@@ -28,11 +28,13 @@ from pathlib import Path
 from typing import Self
 
 from tests.conventions.sources import ROOT
+from tests.other_languages.nodes import http_endpoint
 from tests.support.eventually import stretched
 
 CLIENTS = ROOT / "packaging" / "clients"
 GO_PACKAGES = Path("/usr/share/gocode")  # Debian installs Go libraries here.
 MAVEN_REPOSITORY = Path("/usr/share/maven-repo")
+PYTHON38 = os.environ.get("PYTHON38") or str(ROOT / ".python38" / "bin" / "python")  # See `make python38`.
 QUICK = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # These options save CPU time in a short-lived JVM.
 ANSWER_WITHIN_S = 60.0
 ENDED = "(the program has ended)"
@@ -61,13 +63,18 @@ class Client:
     sample: list[str]
     example: list[str]
     ways_out: tuple[str, ...]
+    uses_http: bool = False
+
+
+def code_blocks(language: str) -> list[str]:
+    """Returns the examples in a client's README."""
+    return re.findall(r"^```\w+\n(.*?)^```$", (CLIENTS / language / "README.md").read_text(), re.M | re.S)
 
 
 def _write_example(language: str, file: Path, endpoint: str) -> None:
-    """Writes the code in a client's README to a file, with `endpoint` in place of each node's address."""
-    (code,) = re.findall(r"^```\w+\n(.*?)^```$", (CLIENTS / language / "README.md").read_text(), re.M | re.S)
+    """Writes the first example in a client's README to a file, with `endpoint` in place of each node's address."""
     file.parent.mkdir(exist_ok=True)
-    file.write_text(re.sub(r"db\d:2080", endpoint, code))
+    file.write_text(re.sub(r"db\d:208[01]", endpoint, code_blocks(language)[0]))
 
 
 def node(into: Path, endpoint: str) -> Client:
@@ -141,7 +148,24 @@ def java(into: Path, endpoint: str) -> Client:
     return Client(trial, sample, example, ("return", "throw", "interrupt"))
 
 
-LANGUAGES: dict[str, Callable[[Path, str], Client]] = {"node": node, "go": go, "ruby": ruby, "java": java}
+def python(into: Path, endpoint: str) -> Client:
+    """The programs run on Python 3.8 beside a copy of the client, without any installed packages."""
+    _need(shutil.which(PYTHON38), "Python 3.8 (make python38)")
+    assert _run(PYTHON38, "--version", folder=into).startswith("Python 3.8.")
+    for file in (CLIENTS / "python").glob("*.py"):
+        shutil.copy(file, into)
+    _write_example("python", into / "example.py", http_endpoint(endpoint))
+    trial, sample, example = ([PYTHON38, "-ES", str(into / f"{name}.py")] for name in ("trial", "sample", "example"))
+    return Client(trial, sample, example, ("return", "raise", "exit", "interrupt"), uses_http=True)
+
+
+LANGUAGES: dict[str, Callable[[Path, str], Client]] = {
+    "node": node,
+    "go": go,
+    "ruby": ruby,
+    "java": java,
+    "python": python,
+}
 """Each function builds a client in an empty directory. Its README's example will connect to the given endpoint."""
 
 
@@ -149,12 +173,12 @@ LANGUAGES: dict[str, Callable[[Path, str], Client]] = {"node": node, "go": go, "
 class Program:
     """Runs a `trial` program until the `with` block ends. `timeout` is the timeout of its calls, in seconds."""
 
-    command: list[str]
+    client: Client
     endpoints: list[str]
     timeout: float = 10.0
 
     def __enter__(self) -> Self:
-        command = [*self.command, ",".join(self.endpoints), str(self.timeout)]
+        command = [*self.client.trial, self._addresses(*self.endpoints), str(self.timeout)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self._lines: queue.SimpleQueue[str] = queue.SimpleQueue()
         self._reader = threading.Thread(target=self._read, daemon=True)
@@ -165,6 +189,9 @@ class Program:
         self.process.kill()
         with self.process:
             self._reader.join()
+
+    def _addresses(self, *endpoints: str) -> str:
+        return ",".join(map(http_endpoint, endpoints) if self.client.uses_http else endpoints)
 
     def _read(self) -> None:
         assert self.process.stdout is not None
@@ -187,6 +214,6 @@ class Program:
 
     def open(self, *endpoints: str, timeout: float = 60.0, ca_file: Path | str = "-", token: str = "-") -> None:
         """Replaces the program's client, and discards whatever the previous one has printed."""
-        self.tell(f"open {','.join(endpoints)} {timeout} {ca_file} {token}")
+        self.tell(f"open {self._addresses(*endpoints)} {timeout} {ca_file} {token}")
         while (line := self.says()) != "opened":
             assert not line.startswith(("Refused", ENDED)), line

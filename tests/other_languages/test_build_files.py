@@ -54,5 +54,6 @@ def test_the_clients_have_the_version_of_lockd() -> None:
     gemspec = (CLIENTS / "ruby" / "lockd-client.gemspec").read_text()
     assert json.loads((CLIENTS / "node" / "package.json").read_text())["version"] == lockd.__version__
     assert f"spec.version = '{lockd.__version__}'" in gemspec
+    assert f'__version__ = "{lockd.__version__}"' in (CLIENTS / "python" / "lockd_http.py").read_text()
     assert ElementTree.parse(CLIENTS / "java" / "pom.xml").findtext("{*}version") == lockd.__version__
     assert f"lockd:lockd-client:{lockd.__version__}`" in (CLIENTS / "java" / "README.md").read_text()

@@ -1,4 +1,4 @@
-"""The conformance scenarios, which run against each of the clients in Go, Node, Ruby and Java.
+"""The conformance scenarios, which run against the clients in Go, Node, Ruby and Java, and the single Python file.
 
 They are all in this file so that one test process builds each client once.
 """
@@ -14,16 +14,16 @@ import grpc
 import pytest
 
 from lockd_client.proto import lockd_pb2
-from tests.client.fake_node import Fail, FakeNode
+from tests.client.fake_node import Fail
+from tests.other_languages.nodes import NOWHERE, FakeNode, http_endpoint, running
 from tests.other_languages.programs import LANGUAGES, Client, Missing, Program
 from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import Cluster, running
+from tests.support.cluster import Cluster
 from tests.support.eventually import eventually, stretched
 
 pytestmark = pytest.mark.external
 
 WITHIN_S = 30.0
-NOWHERE = "127.0.0.1:1"
 LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)
 
 
@@ -33,11 +33,6 @@ def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         return LANGUAGES[request.param](tmp_path_factory.mktemp(request.param), secured.nodes[1].endpoint)
     except Missing as missing:
         pytest.skip(f"{missing} is not installed")
-
-
-@pytest.fixture
-def command(client: Client) -> list[str]:
-    return client.trial
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +49,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def shared_program(client: Client) -> Iterator[Program]:
-    with Program(client.trial, [NOWHERE]) as program:
+    with Program(client, [NOWHERE]) as program:
         yield program
 
 
@@ -87,14 +82,15 @@ def token_of(answer: str) -> int:
 
 
 def test_the_sample_does_what_its_readme_says(client: Client, cluster: Cluster) -> None:
-    env = {**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint}
+    endpoint = cluster.nodes[1].endpoint
+    env = {**os.environ, "LOCKD_ENDPOINTS": endpoint, "LOCKD_HTTP_ENDPOINTS": http_endpoint(endpoint)}
     done = subprocess.run(client.sample, env=env, capture_output=True, text=True)
     assert re.fullmatch(r"held, token \d+\nreleased\n", done.stdout), done.stdout + done.stderr
 
 
-def test_one_holds_it_and_another_waits_for_its_turn(command: list[str], cluster: Cluster) -> None:
+def test_one_holds_it_and_another_waits_for_its_turn(client: Client, cluster: Cluster) -> None:
     nodes = cluster.endpoints()
-    with Program(command, nodes) as first, Program(command, nodes) as second, cluster.client() as python:
+    with Program(client, nodes) as first, Program(client, nodes) as second, cluster.client() as python:
         token = token_of(first.ask("lock job 30 0"))
         assert python.check_token("job", token).is_current
         assert second.ask("lock job 30 0") == "LockTimeout"
@@ -106,30 +102,30 @@ def test_one_holds_it_and_another_waits_for_its_turn(command: list[str], cluster
         assert not python.is_locked("job")
 
 
-def test_a_holder_without_a_node_knows_that_its_lock_is_lost(command: list[str], cluster: Cluster) -> None:
+def test_a_holder_without_a_node_knows_that_its_lock_is_lost(client: Client, cluster: Cluster) -> None:
     """While the node stands still, nobody else can get the lock: the holder's own clock tells."""
-    with Program(command, cluster.endpoints()) as holder:
+    with Program(client, cluster.endpoints()) as holder:
         token_of(holder.ask("lock paused 2 for-ever"))
         with cluster.paused(1):
             assert holder.says() == "lost"
         assert holder.ask("release paused") == "LockLost"
 
 
-def test_a_lock_that_was_taken_away_is_lost(command: list[str], cluster: Cluster) -> None:
-    with Program(command, cluster.endpoints()) as holder, cluster.client() as python:
+def test_a_lock_that_was_taken_away_is_lost(client: Client, cluster: Cluster) -> None:
+    with Program(client, cluster.endpoints()) as holder, cluster.client() as python:
         python.break_hold(token_of(holder.ask("lock taken 3 for-ever")), reason="a test")
         assert holder.says() == "lost"
 
 
-def test_a_node_that_does_not_answer_is_passed_over(command: list[str]) -> None:
-    with FakeNode() as node, Program(command, [NOWHERE, node.endpoint]) as program:
+def test_a_node_that_does_not_answer_is_passed_over(client: Client) -> None:
+    with FakeNode() as node, Program(client, [NOWHERE, node.endpoint]) as program:
         token_of(program.ask("lock job 30 0"))
         node.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER"))
         assert program.ask("release job") == "released"
 
 
-def test_a_request_whose_answer_was_lost_is_repeated_under_its_id(command: list[str]) -> None:
-    with FakeNode() as node, Program(command, [node.endpoint]) as program:
+def test_a_request_whose_answer_was_lost_is_repeated_under_its_id(client: Client) -> None:
+    with FakeNode() as node, Program(client, [node.endpoint]) as program:
         node.after.append(LOST_ANSWER)
         token_of(program.ask("lock job 30 0"))
         first, second = node.calls(lockd_pb2.LockRequest)
@@ -137,8 +133,8 @@ def test_a_request_whose_answer_was_lost_is_repeated_under_its_id(command: list[
         assert (first.attempt, second.attempt) == (1, 2)
 
 
-def test_an_unknown_outcome_is_called_so_and_undone(command: list[str]) -> None:
-    with FakeNode() as node, Program(command, [node.endpoint], timeout=6.0) as program:
+def test_an_unknown_outcome_is_called_so_and_undone(client: Client) -> None:
+    with FakeNode() as node, Program(client, [node.endpoint], timeout=6.0) as program:
         node.after.extend([LOST_ANSWER] * 200)
         assert program.ask("lock job 30 0") == "OutcomeUnknown"
         node.after.clear()
@@ -182,8 +178,8 @@ def test_an_interrupted_wait_leaves_the_queue(program: Program, cluster: Cluster
         eventually(lambda: not list(python.waiters(name)), WITHIN_S)
 
 
-def test_a_cancellation_that_reaches_no_node_does_not_keep_the_process_running(command: list[str]) -> None:
-    with FakeNode() as node, Program(command, [node.endpoint], timeout=60.0) as program:
+def test_a_cancellation_that_reaches_no_node_does_not_keep_the_process_running(client: Client) -> None:
+    with FakeNode() as node, Program(client, [node.endpoint], timeout=60.0) as program:
         node.lock(lockd_pb2.LockRequest(name="job", request=lockd_pb2.RequestId(id=b"another")), lambda _: None)
         program.tell("wait job")
         eventually(lambda: node.state.waiters, WITHIN_S)
@@ -266,9 +262,11 @@ def test_bad_arguments_are_rejected_before_anything_is_sent(program: Program, fa
 
 def test_concurrent_calls_share_one_stream_in_messages_that_any_node_accepts(program: Program, fake: FakeNode) -> None:
     assert program.ask(f"many {'x' * 500} 60") == "done"
-    kinds = [operation.WhichOneof("what") for message in fake.messages for operation in message.operations]
-    assert (kinds.count("lock"), kinds.count("unlock"), len(fake.peers_of_streams)) == (60, 60, 1)
-    assert max(message.ByteSize() for message in fake.messages) <= 16 * 1024
+    assert len(fake.calls(lockd_pb2.LockRequest)) == len(fake.calls(lockd_pb2.UnlockRequest)) == 60
+    if not program.client.uses_http:
+        kinds = [operation.WhichOneof("what") for message in fake.messages for operation in message.operations]
+        assert (kinds.count("lock"), kinds.count("unlock"), len(fake.peers_of_streams)) == (60, 60, 1)
+        assert max(message.ByteSize() for message in fake.messages) <= 16 * 1024
 
 
 def test_text_that_ends_in_half_a_character_does_not_break_the_stream(program: Program) -> None:
@@ -280,7 +278,7 @@ def test_a_wait_continues_under_its_id_when_the_stream_breaks(program: Program, 
     first = token_of(program.ask("lock job 3600 0"))
     program.tell("lock job 3600 for-ever")
     eventually(lambda: fake.state.waiters, WITHIN_S)
-    fake.break_streams()
+    fake.break_connections()
     eventually(lambda: len(fake.calls(lockd_pb2.LockRequest)) > 2, WITHIN_S)
     fake.lose(first)
     assert token_of(program.says()) > first
@@ -307,7 +305,10 @@ def test_many_calls_back_off_together_while_there_is_no_leader(program: Program)
     with FakeNode(leader_id=0) as node:
         program.open(node.endpoint, timeout=1.0)
         assert program.ask("many job 100") == "Unavailable"
-        assert 0 < len(node.peers_of_streams) < 100
+        if program.client.uses_http:  # Each call may connect once before the first has failed.
+            assert 0 < len(node.calls(lockd_pb2.StatusRequest)) < 200
+        else:
+            assert 0 < len(node.peers_of_streams) < 100
         assert not node.calls(lockd_pb2.LockRequest)
 
 
@@ -358,3 +359,67 @@ def test_frequent_checks_do_not_speed_up_the_lease_clock(program: Program, fake:
     fake.before.extend([fake.hang] * 200)
     assert program.ask("spin job") == "lost"
     assert time.monotonic() - began > 0.92
+
+
+# ---- fencing tokens that outlive their cluster
+
+
+def test_a_lock_is_marked_as_in_use_so_that_no_ticket_takes_it(program: Program, fake: FakeNode) -> None:
+    token_of(program.ask("lock job 30 0"))
+    assert fake.calls(lockd_pb2.LockRequest)[0].in_use
+
+
+def test_a_release_spares_the_holder_of_the_same_token_in_a_new_cluster(program: Program, tmp_path: Path) -> None:
+    with running(tmp_path, size=1) as cluster:
+        program.open(*cluster.endpoints())
+        token = token_of(program.ask("lock job 3600 0"))
+        cluster.kill(1)
+        cluster.empty_data_directory(1)
+        cluster.start()
+        cluster.wait_until_healthy()
+        with cluster.client() as python, python.lock("job") as other:
+            assert other.token == token
+            assert program.ask("release job") == "LockLost"
+            assert python.check_token("job", token).is_current
+        token_of(program.ask("lock job 30 0"))
+        assert program.ask("release job") == "released"
+
+
+def replace_cluster_at_next_call(fake: FakeNode, *restored_from: str) -> None:
+    """Makes the next call fail, after which the node has another cluster ID and has seen no requests."""
+
+    def replace(context: object) -> None:
+        fake.cluster_id, fake.restored_from = "new", list(restored_from)
+        fake.seen.clear()
+        LOST_ANSWER(context)
+
+    fake.before.append(replace)
+
+
+def test_a_lock_is_lost_instead_of_renewed_in_a_new_cluster(program: Program, fake: FakeNode) -> None:
+    token_of(program.ask(f"lock job {round(stretched(2))} 0"))
+    replace_cluster_at_next_call(fake)
+    assert program.says() == "lost"
+    assert not fake.calls(lockd_pb2.RenewRequest)
+
+
+def test_a_lock_is_renewed_and_released_in_a_restored_cluster(program: Program, fake: FakeNode) -> None:
+    token_of(program.ask(f"lock job {round(stretched(2))} 0"))
+    replace_cluster_at_next_call(fake, "original")
+    eventually(lambda: fake.restored_from and fake.calls(lockd_pb2.RenewRequest), WITHIN_S)
+    assert program.ask("release job") == "released"
+
+
+def test_a_request_that_is_granted_by_a_new_cluster_belongs_to_it(program: Program, fake: FakeNode) -> None:
+    replace_cluster_at_next_call(fake)
+    token_of(program.ask("lock job 30 for-ever"))
+    assert program.ask("release job") == "released"
+
+
+def test_a_new_node_is_not_used_until_it_knows_its_cluster(program: Program, fake: FakeNode) -> None:
+    fake.cluster_id, fake.epoch = "", 0
+    program.tell("lock job 30 0")
+    eventually(lambda: len(fake.calls(lockd_pb2.StatusRequest)) > 2, WITHIN_S)
+    assert not fake.calls(lockd_pb2.LockRequest)
+    fake.cluster_id, fake.epoch = "original", 1
+    token_of(program.says())

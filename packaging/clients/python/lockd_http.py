@@ -1,0 +1,556 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A client for lockd's HTTP API that needs only Python 3.8 and its standard library. Copy it into your project.
+
+    client = Client(["db1:2081", "db2:2081", "db3:2081"])
+    with client.lock("nightly-report") as hold:
+        write_report(fencing_token=hold.token)
+
+All durations are in seconds. The module does not rely on fork hooks, which servers such as uWSGI do not run: every call
+opens its own connection, request ids come from the operating system, and a hold knows which process acquired it.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import math
+import os
+import random
+import selectors
+import socket
+import ssl
+import sys
+import threading
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Any, Callable, Sequence
+from urllib.parse import SplitResult, urlsplit
+
+__all__ = [
+    "Client",
+    "Hold",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
+    "LockdError",
+    "OutcomeUnknown",
+    "Refused",
+    "Unavailable",
+]
+__version__ = "0.6.0"
+
+_ATTEMPT = 2.5  # A node may be silent for this long. Each round of retries allows this much more.
+_PROBE_EVERY = 10.0  # A waiting request checks this often that its node still works.
+_MIN_PAUSE, _MAX_PAUSE = 0.1, 5.0
+_MAX_SLEEP = 1.0  # Timers may stop while the machine sleeps, so deadlines are checked this often.
+_CANCEL_WITHIN = 300.0
+_NOT_AFTER_MS = 240_000  # A new request id is accepted for this long.
+_TRIES = 3  # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
+_MAX_SLOTS = 4096
+_MAX_NAME_BYTES = 512
+
+# These reasons mean that the attempt changed nothing, and can be repeated on another node.
+_NOT_EXECUTED = {"NO_LEADER", "STOPPING", "RECONNECT", "CLUSTER_MISMATCH"}
+# These reasons mean that nothing is held under a lock request's id, and that a new request may succeed.
+_START_AGAIN = {"WITHDRAWN", "TOO_OLD"}
+
+_random = random.SystemRandom()  # It has no state that a fork could copy.
+
+
+class LockdError(Exception):
+    """The base class of this module's errors."""
+
+
+class LockTimeout(LockdError):
+    """The lock was not granted in time."""
+
+
+class LockLost(LockdError):
+    """The lock was lost before it was released, so someone else may hold it."""
+
+
+class Unavailable(LockdError):
+    """No node responded, or none could reach a leader. Nothing changed."""
+
+
+class OutcomeUnknown(LockdError):
+    """The call may or may not have taken effect. Its lock is released in the background, or expires."""
+
+
+class Refused(LockdError):
+    """A node rejected the call, and nothing changed. `reason` is a name such as PERMISSION_DENIED."""
+
+    def __init__(self, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+class Client:
+    """A client of one cluster. Threads and forked processes can share it.
+
+    `endpoints` are the nodes' HTTP addresses, as HOST:PORT or as URLs, in a list or separated by commas. `cacert` is
+    the CA certificate file, and `cert` and `key` are the files of a client certificate. `token` is an access token,
+    which is sent to other hosts without TLS only if `insecure` is set. `timeout` limits a call, including its retries.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] = "127.0.0.1:2081",
+        *,
+        cacert: str | os.PathLike[str] | None = None,
+        cert: str | os.PathLike[str] | None = None,
+        key: str | os.PathLike[str] | None = None,
+        token: str | None = None,
+        insecure: bool = False,
+        timeout: float = 10.0,
+    ) -> None:
+        addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        urls = [_parse_endpoint(address.strip(), tls=bool(cacert or cert)) for address in addresses]
+        token = (token or "").strip()
+        is_private = all(url.scheme == "https" or url.hostname in ("localhost", "127.0.0.1", "::1") for url in urls)
+        _require(urls, "endpoints must list at least one node")
+        _require(0 < timeout < math.inf, f"timeout is {timeout}; it must be a positive number of seconds")
+        _require(token.isascii() and token.isprintable(), "token must be one line of ASCII")
+        _require(not token or is_private or insecure, "token would be sent without TLS; set cacert, or insecure=True")
+        _require(cert or not key, "key requires cert")
+        tls = None
+        if any(url.scheme == "https" for url in urls):
+            try:
+                tls = ssl.create_default_context(cafile=cacert and os.fspath(cacert))
+                if cert:
+                    tls.load_cert_chain(cert, key)
+            except OSError as error:
+                raise ValueError(f"cannot load cacert={cacert}, cert={cert} and key={key}: {error}") from error
+        self._transport = _Transport(urls, tls, token, timeout)
+
+    def lock(self, name: str | os.PathLike[str], **options: Any) -> Lock:
+        """Returns a reusable lock that is not yet acquired. It takes the options of `acquire`."""
+        return Lock(self, name, options)
+
+    def acquire(
+        self,
+        name: str | os.PathLike[str],
+        *,
+        ttl: float = 30.0,
+        wait: float | None = None,
+        shared: bool = False,
+        slots: int = 0,
+        take: int = 0,
+        owner: str = "",
+        reason: str = "",
+        on_lost: Callable[[Hold], object] | None = None,
+    ) -> Hold:
+        """Acquires a lock, and renews it until it is released or lost.
+
+        Raises LockTimeout if it is not granted within `wait`, where None means no limit. `slots` or `take` makes the
+        lock a semaphore. If the lock is lost, `on_lost` is called with the hold in another thread.
+        """
+        name = os.fspath(name)
+        is_valid = isinstance(name, str) and 0 < len(name.encode()) <= _MAX_NAME_BYTES
+        _require(is_valid, f"name must be a string of 1 to {_MAX_NAME_BYTES} bytes")
+        _require(0.1 <= ttl < math.inf, f"ttl is {ttl}; it must be finite, and at least 0.1 seconds")
+        _require(wait is None or wait >= 0, f"wait is {wait}; it must be None, or at least 0 seconds")
+        _require(0 <= slots <= _MAX_SLOTS and 0 <= take <= _MAX_SLOTS, f"slots and take must be from 0 to {_MAX_SLOTS}")
+        _require(not (shared and (slots or take)), "shared cannot be combined with slots or take")
+        fields = {
+            "name": name,
+            "mode": "SLOTS" if slots or take else "SHARED" if shared else "EXCLUSIVE",
+            "ttlMs": round(1000 * ttl),
+            "slots": slots,
+            "take": take,
+            "owner": owner or f"{socket.gethostname()}:{os.getpid()}",
+            "reason": reason,
+        }
+        wait_until = math.inf if wait is None else _now() + wait
+        tries = 0
+        while True:
+            tries += 1
+            try:
+                return self._request(_Call("lock", dict(fields), wait_until=wait_until), on_lost)
+            except LockLost as error:
+                if tries >= _TRIES and _now() >= wait_until:
+                    raise LockTimeout(f"{name} was not granted in {tries} tries: {error}") from None
+
+    def close(self) -> None:
+        """Ends all waits and renewals. Locks that are still held count as lost, and expire with their leases."""
+        self._transport.closed = True
+
+    def _request(self, call: _Call, on_lost: Callable[[Hold], object] | None) -> Hold:
+        """Makes one lock request. Raises LockLost if it ended without a usable grant, so that a new one is needed."""
+        name = call.body["name"]
+        try:
+            response = self._transport.send(call)
+            if response["outcome"] == "GRANTED":
+                return Hold(self._transport, call, response, on_lost)
+        except BaseException as error:  # This includes KeyboardInterrupt.
+            if isinstance(error, Refused) and error.reason in _START_AGAIN:
+                raise LockLost(str(error)) from None
+            if call.may_have_run:
+                self._transport.cancel(call)
+            raise
+        if response["outcome"] == "LOST":
+            raise LockLost("the lease ended before the response arrived")
+        if response["outcome"] == "TOO_FEW_SLOTS":
+            raise Refused(f"{name} has fewer slots than the request takes, or has no size", "TOO_FEW_SLOTS")
+        owners = ", ".join(holder["owner"] for holder in response["holders"] if holder["owner"])
+        raise LockTimeout(f"{name} is held by {owners or 'others'}")
+
+
+class Lock:
+    """A reusable lock, created by `Client.lock`. Each thread and process that uses it gets its own hold."""
+
+    def __init__(self, client: Client, name: str | os.PathLike[str], options: dict[str, Any]) -> None:
+        self.name = os.fspath(name)
+        self._client, self._options = client, options
+        self._local = threading.local()
+
+    @property
+    def hold(self) -> Hold | None:
+        """The hold that the calling thread has acquired and not yet released, if any."""
+        return getattr(self._local, "hold", None)
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        """Acquires the lock, and returns whether it did. `timeout` overrides `wait`, and -1 means no limit."""
+        _require(blocking or timeout in (None, -1), "timeout cannot be combined with blocking=False")
+        wait = self._options.get("wait") if timeout is None else None if timeout == -1 else timeout
+        try:
+            self._acquire(wait if blocking else 0)
+        except LockTimeout:
+            return False
+        return True
+
+    def release(self) -> None:
+        """Releases the calling thread's hold. Raises LockLost if it was lost, or RuntimeError if there is none."""
+        self._pop().release()
+
+    def __enter__(self) -> Hold:
+        return self._acquire(self._options.get("wait"))
+
+    def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
+        if self.hold is not None:
+            self._pop().__exit__(kind)
+
+    def _acquire(self, wait: float | None) -> Hold:
+        if self.hold is not None and self.hold.pid == os.getpid():
+            raise (LockTimeout if wait == 0 else RuntimeError)(f"this thread has already acquired {self.name}")
+        hold = self._local.hold = self._client.acquire(self.name, **{**self._options, "wait": wait})
+        return hold
+
+    def _pop(self) -> Hold:
+        hold, self._local.hold = self.hold, None
+        if hold is None:
+            raise RuntimeError(f"this thread has not acquired {self.name}")
+        return hold
+
+
+class Hold:
+    """A granted lock. Rely on it only while `held` is true.
+
+    `token` is the fencing token, `slots` has the numbers of a semaphore's slots, and `pid` is the holding process.
+    """
+
+    def __init__(
+        self, transport: _Transport, call: _Call, grant: dict[str, Any], on_lost: Callable[[Hold], object] | None
+    ) -> None:
+        self.name: str = call.body["name"]
+        self.token = int(grant["token"])
+        self.slots: tuple[int, ...] = tuple(slot for want in grant.get("granted", ()) for slot in want["heldSlots"])
+        self.pid = os.getpid()
+        self._transport, self._call = transport, call
+        self._ttl: float = call.body["ttlMs"] / 1000
+        self._changed = threading.Condition()
+        self._state = "held"
+        self._until, self._renew_at = self._schedule(call, grant)
+        if self._until - _now() < self._ttl / 3:  # After a long wait, the allowance for clock drift uses up the lease.
+            self._until, self._renew_at = self._extend(transport.timeout)
+        self.check()
+        _in_background(lambda: self._watch(on_lost))
+
+    @property
+    def held(self) -> bool:
+        """Whether this process still holds the lock. It reads the clock, so it is correct even after a pause."""
+        if self.pid != os.getpid():  # This comes first, because a fork may have copied the mutex while it was locked.
+            return False
+        with self._changed:
+            if self._state == "held" and (_now() >= self._until or self._transport.closed):
+                self._state = "lost"
+                self._changed.notify()
+            return self._state == "held"
+
+    def check(self) -> None:
+        """Raises LockLost unless the lock is held."""
+        if not self.held:
+            why = "is no longer held" if self.pid == os.getpid() else "was acquired by the parent process"
+            raise LockLost(f"{self.name} {why}")
+
+    def release(self) -> None:
+        """Releases the lock. Raises LockLost if it had been lost, and does nothing if it was already released."""
+        if self.pid != os.getpid():
+            self.check()
+        with self._changed:
+            if self._state == "released":
+                return
+            self.check()
+            self._state = "released"
+            self._changed.notify()
+        try:
+            response = self._transport.send(
+                _Call("unlock", {"token": self.token, "name": self.name}, self._call.cluster)
+            )
+        except BaseException:
+            self._transport.cancel(self._call)
+            raise
+        if response["outcome"] != "RELEASED":
+            raise LockLost(f"{self.name} was lost before it was released")
+
+    def __enter__(self) -> Hold:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
+        try:
+            self.release()
+        except LockdError:
+            if kind is None:  # The block's own exception matters more.
+                raise
+
+    def _watch(self, on_lost: Callable[[Hold], object] | None) -> None:
+        """Starts renewals until the hold ends. Each has its own thread, so that a slow one cannot delay `on_lost`."""
+        with self._changed:
+            while self.held:
+                if _now() >= self._renew_at:
+                    try:
+                        _in_background(self._renew)
+                        self._renew_at = math.inf
+                    except RuntimeError:  # The process cannot start another thread at the moment.
+                        self._renew_at = _now() + self._ttl / 10
+                self._changed.wait(_clamp(min(self._until, self._renew_at) - _now(), 0, _MAX_SLEEP))
+        if self._state == "lost" and on_lost:
+            on_lost(self)
+
+    def _renew(self) -> None:
+        try:
+            until, renew_at = self._extend(self._until - _now())
+        except LockLost:
+            until, renew_at = -math.inf, math.inf
+        except LockdError:
+            until, renew_at = self._until, _now() + _random.uniform(0.5, 1) * self._ttl / 10
+        with self._changed:
+            if self.held:  # A late response must not revive a lost lock.
+                self._until, self._renew_at = until, renew_at
+                self._changed.notify()
+
+    def _extend(self, timeout: float) -> tuple[float, float]:
+        call = _Call("renew", {"token": self.token, "ttlMs": self._call.body["ttlMs"]}, self._call.cluster)
+        response = self._transport.send(call, timeout)
+        if response["outcome"] != "RENEWED":
+            raise LockLost(f"{self.name} is no longer held")
+        return self._schedule(call, response)
+
+    def _schedule(self, call: _Call, response: dict[str, Any]) -> tuple[float, float]:
+        """Returns the earliest time at which the lease can end, allowing for clock drift, and when to renew it."""
+        span = (int(response["leaseRemainingMs"]) + int(response.get("waitedMs", 0))) / 1000
+        until = call.sent + 0.98 * span - 0.05
+        return until, max(until - 2 * self._ttl / 3, call.sent + self._ttl / 3)
+
+
+@dataclass
+class _Call:
+    """A request, and what is known about its attempts so far."""
+
+    method: str
+    body: dict[str, Any]
+    cluster: str = ""  # A lock request gets the ID of the first cluster that it reaches.
+    wait_until: float = -math.inf
+    sent: float = 0.0  # This is when the latest attempt began.
+    may_have_run: bool = False
+
+    def prepare(self, status: dict[str, Any]) -> None:
+        """Completes the request for an attempt on a node with this status. Retries keep their id and content."""
+        # A new cluster counts its fencing tokens from the start, so there the token may be someone else's.
+        self.cluster = self.cluster or status["clusterId"]
+        if self.cluster not in (status["clusterId"], *status["restoredFrom"]):
+            raise LockLost(f"the lock is from cluster {self.cluster}, but the node is in {status['clusterId']}")
+        self.sent = _now()
+        if self.method != "renew" and "request" not in self.body:
+            unique = base64.b64encode(os.urandom(16)).decode()
+            self.body["request"] = {"id": unique, "notAfterMs": int(status["clockMs"]) + _NOT_AFTER_MS}
+        if self.method == "lock":
+            self.body["attempt"] = self.body.get("attempt", 0) + 1
+            if self.body["attempt"] == 1:
+                left = max(0.0, self.wait_until - self.sent)
+                self.body["waitMs"] = -1 if left == math.inf else math.ceil(1000 * left)
+                if status["versionInForce"] >= 7:  # Older nodes reject the field.
+                    self.body["inUse"] = True
+
+
+class _Transport:
+    """Sends calls to whichever node responds. It has no mutex and keeps no connection, so a fork can copy it."""
+
+    def __init__(self, urls: list[SplitResult], tls: ssl.SSLContext | None, token: str, timeout: float) -> None:
+        self.timeout = timeout
+        self.closed = False
+        self._urls, self._tls = urls, tls
+        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
+        self._preferred = _random.randrange(len(urls))
+        self._has_connected = False
+        self._outage = ""  # While all nodes are failing, this has their errors.
+        self._tried_at = -math.inf
+
+    def send(self, call: _Call, timeout: float | None = None) -> dict[str, Any]:
+        """Retries a call until it gets a response. A wait outlasts an outage, unless no node has ever worked."""
+        timeout = self.timeout if timeout is None else timeout
+        end = _now() + timeout
+        errors: dict[str, str] = {}
+
+        def left() -> float:
+            return 0 if self.closed else max(end, call.wait_until + timeout if self._has_connected else end) - _now()
+
+        rounds = 0
+        while True:
+            self._back_off(rounds, left)
+            first = self._preferred
+            for index in (*range(first, len(self._urls)), *range(first)):
+                if left() <= 0:
+                    why = "the client is closed" if self.closed else "; ".join(errors.values()) or self._outage
+                    raise (OutcomeUnknown if call.may_have_run else Unavailable)(why or "the call timed out")
+                address = self._urls[index].netloc
+                try:
+                    return self._attempt(index, call, _clamp(left() / 2, _MIN_PAUSE, _ATTEMPT * min(rounds + 1, 4)))
+                except (OSError, http.client.HTTPException, Unavailable, OutcomeUnknown) as error:
+                    errors[address] = f"{address}: {error}"
+                    self._preferred = (index + 1) % len(self._urls)
+                except Refused as error:
+                    if call.may_have_run and not (call.method == "lock" and error.reason in _START_AGAIN):
+                        raise OutcomeUnknown(f"{address} rejected a retry: {error}") from error
+                    raise
+            self._outage = "; ".join(errors.values())
+            rounds += 1
+
+    def cancel(self, call: _Call) -> None:
+        """Undoes a lock request in the background. If that fails, any lock that it acquired expires with its lease."""
+
+        def run() -> None:
+            with suppress(LockdError):
+                self.send(_Call("cancel", {"request": call.body["request"]}, call.cluster), _CANCEL_WITHIN)
+
+        with suppress(RuntimeError):  # No thread can start while the interpreter exits.
+            _in_background(run)
+
+    def _back_off(self, rounds: int, left: Callable[[], float]) -> None:
+        """Pauses before a round of attempts. In an outage, all calls share the pause, so that only one tries."""
+        began = _now() if rounds else -math.inf
+        longest = min(_MIN_PAUSE * 2 ** min(rounds, 6), _MAX_PAUSE)
+        pause = _random.uniform(0.5, 1) * _clamp(left() / 4, _MIN_PAUSE, longest)
+        while left() > 0:
+            remaining = max(began, self._tried_at if self._outage else began) + pause - _now()
+            if remaining <= 0:
+                self._tried_at = _now()
+                return
+            time.sleep(min(remaining, _MIN_PAUSE))
+
+    def _attempt(self, index: int, call: _Call, patience: float) -> dict[str, Any]:
+        """Asks a node for its status, and then sends the call on the same connection."""
+        url = self._urls[index]
+        with closing(self._connection(url, patience)) as connection:
+            status = self._status(url, connection)
+            call.prepare(status)
+            self._preferred, self._has_connected, self._outage = index, True, ""
+            # A proxy may send the two requests to different nodes, so the node checks the cluster ID as well.
+            headers = {**self._headers, "Content-Type": "application/json", "Lockd-Cluster-Id": status["clusterId"]}
+            body = json.dumps(call.body).encode()
+            earlier, call.may_have_run = call.may_have_run, True
+            connection.request("POST", f"{url.path}/v1/{call.method}", body, {**headers, "Connection": "close"})
+            if call.body.get("waitMs"):
+                self._wait_in_queue(url, connection, call.wait_until, patience)
+            try:
+                return _read(connection, "outcome")
+            except (Refused, Unavailable):
+                call.may_have_run = earlier
+                raise
+
+    def _wait_in_queue(
+        self, url: SplitResult, connection: http.client.HTTPConnection, until: float, patience: float
+    ) -> None:
+        """Waits for a response to begin. A node is silent meanwhile, so a second connection checks that it works."""
+        probe_at = _now() + _PROBE_EVERY
+        until = max(until, _now()) + patience
+        with selectors.DefaultSelector() as selector:
+            selector.register(connection.sock, selectors.EVENT_READ)
+            while not selector.select(_MAX_SLEEP):
+                if self.closed or _now() >= until:
+                    raise OutcomeUnknown("the node did not respond")
+                if _now() >= probe_at:
+                    with closing(self._connection(url, patience)) as probe, suppress(Refused):
+                        self._status(url, probe)
+                    probe_at = _now() + _PROBE_EVERY
+
+    def _connection(self, url: SplitResult, patience: float) -> http.client.HTTPConnection:
+        if url.scheme == "https":
+            return http.client.HTTPSConnection(url.netloc, timeout=patience, context=self._tls)
+        return http.client.HTTPConnection(url.netloc, timeout=patience)
+
+    def _status(self, url: SplitResult, connection: http.client.HTTPConnection) -> dict[str, Any]:
+        connection.request("GET", f"{url.path}/v1/status", headers=self._headers)
+        status = _read(connection, "leaderId")
+        if not status["leaderId"]:
+            raise Unavailable("the node knows no leader")
+        if not status.get("clusterId"):
+            raise Unavailable("the node has no cluster ID: it is still joining, or older than lockd 0.5")
+        return status
+
+
+def _read(connection: http.client.HTTPConnection, expected: str) -> dict[str, Any]:
+    """Returns a response that has the expected field, or raises the error that it stands for."""
+    try:
+        with connection.getresponse() as response:
+            text = response.read()
+    except (http.client.BadStatusLine, ConnectionResetError):
+        raise OutcomeUnknown("no HTTP response: the node stopped, needs TLS, or has another HTTP port") from None
+    body: dict[str, Any] = {}
+    with suppress(ValueError, TypeError):  # A proxy's error page is not a JSON object.
+        body = {**json.loads(text)}
+    if response.status == 200 and expected in body:
+        return body
+    reason = body.get("reason", "")
+    message = body.get("detail") or f"unexpected response: HTTP {response.status} {response.reason}"
+    if reason in _NOT_EXECUTED:
+        raise Unavailable(message)
+    if 400 <= response.status < 500 and response.status != 408 and reason != "SUPERSEDED":
+        raise Refused(message, reason)
+    raise OutcomeUnknown(message)
+
+
+def _parse_endpoint(address: str, *, tls: bool) -> SplitResult:
+    is_url = "://" in address
+    with suppress(ValueError):
+        url = urlsplit(address.rstrip("/") if is_url else f"{'https' if tls else 'http'}://{address}")
+        has_scheme = url.scheme == "https" or (url.scheme == "http" and not tls)
+        if has_scheme and url.hostname and (url.port or is_url) and "@" not in url.netloc:
+            return url
+    raise ValueError(f"endpoints: {address!r} must be HOST:PORT or an {'https' if tls else 'http or https'} URL")
+
+
+def _now() -> float:
+    """Reads a monotonic clock that keeps counting while the machine sleeps."""
+    if sys.platform == "linux":
+        seconds = time.clock_gettime(7)  # This is CLOCK_BOOTTIME, which some builds of Python do not name.
+    elif sys.platform == "darwin" and hasattr(time, "clock_gettime"):
+        seconds = time.clock_gettime(time.CLOCK_MONOTONIC)
+    else:
+        seconds = time.monotonic()
+    return seconds
+
+
+def _in_background(work: Callable[[], None]) -> None:
+    threading.Thread(target=work, name="lockd", daemon=True).start()
+
+
+def _clamp(value: float, lowest: float, highest: float) -> float:
+    return max(lowest, min(value, highest))
+
+
+def _require(condition: object, message: str) -> None:
+    if not condition:
+        raise ValueError(message)
