@@ -140,7 +140,7 @@ class Services:
             )
         )
         self.http_context = HttpContext(
-            services, authentication, refusals, shared, limits.message_bytes, calls, monitor
+            services, authentication, refusals, shared, limits.message_bytes, calls, monitor, lambda: replica.cluster_id
         )
         self.web = application(
             self.http_context, _host_names(config), config.http_origins, requires_tokens=config.auth is not None

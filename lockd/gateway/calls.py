@@ -33,6 +33,9 @@ log = structlog.get_logger("lockd.gateway.calls")
 CERTIFICATE = "certificate"
 """The key under which a request's ASGI state holds the client certificate of its connection."""
 
+CLUSTER_HEADER = "lockd-cluster-id"
+"""This optional request header carries the ID of the cluster that the request is meant for, as in gRPC."""
+
 ServiceTable = Mapping[ServiceDescriptor, tuple[object, ...]]
 """Maps each gRPC service to the objects that implement it. Each RPC is a method of one of them, and takes the request
 message and a Caller.
@@ -76,6 +79,8 @@ class HttpContext:
     calls: CallMetrics = field(default_factory=CallMetrics)
     exporter: MetricsSource | None = None
     """The source of /metrics and the health probes. If it is None, those paths are not served."""
+    cluster_id: Callable[[], str] = str
+    """This function returns the node's cluster ID, which is empty while it has none."""
 
     def method(self, service: str, call: str) -> tuple[MethodDescriptor, Any]:
         """Returns the descriptor of an RPC and the function that implements it."""
@@ -89,10 +94,13 @@ class HttpContext:
         return descriptor, next(getattr(part, call) for part in parts if hasattr(part, call))
 
     async def caller(self, scope: Scope) -> Caller:
-        """Authenticates a request and returns its caller. Raises Refused if authentication fails."""
+        """Authenticates a request and returns its caller. Raises Refused if that fails or the cluster is wrong."""
         host, port = scope["client"] or ("", 0)
         certificate: Certificate | None = scope["state"].get(CERTIFICATE)
-        identity = await self.authentication.identity(Headers(scope=scope).getlist(HEADER), certificate)
+        headers = Headers(scope=scope)
+        identity = await self.authentication.identity(headers.getlist(HEADER), certificate)
+        if any(expected != self.cluster_id() for expected in headers.getlist(CLUSTER_HEADER)):
+            raise Refused(Reason.CLUSTER_MISMATCH)
         return Caller(f"http:{host}:{port}", None, identity.name, identity.credential)
 
     async def invoke(self, service: str, call: str, message: Message, caller: Caller) -> Any:

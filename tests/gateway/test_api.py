@@ -196,3 +196,12 @@ def test_a_path_names_all_of_its_methods(path: str, allowed: str) -> None:
             assert (answer.status_code, answer.headers["allow"]) == (405, allowed)
 
     run(go())
+
+
+@pytest.mark.anyio
+async def test_a_request_for_another_cluster_changes_nothing() -> None:
+    async with serving() as (http, _):
+        token = (await http.post("/v1/lock", json={"name": "job"})).json()["token"]
+        refused = await http.post("/v1/unlock", json={"token": token}, headers={"Lockd-Cluster-Id": "0123456789abcdef"})
+        assert (refused.status_code, refused.json()["reason"]) == (503, "CLUSTER_MISMATCH")
+        assert (await http.get("/v1/locks/job")).json()["holders"]
