@@ -1,0 +1,136 @@
+"""Tests which holds count as a thread's or task's in deadlock detection."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import anyio.to_thread
+import pytest
+
+from lockd_client import DeadlockError, InvalidArgument
+from tests.client.modes.faults import WITHIN_S, Faults
+from tests.support.eventually import async_eventually
+
+KINDS = ["plain", "reentrant", "session"]
+
+
+def new_lock(client, name, kind):
+    return client.lock(
+        name, reentrant=kind == "reentrant", session=client.open_session() if kind == "session" else None
+    )
+
+
+@pytest.mark.parametrize("first", KINDS)
+@pytest.mark.parametrize("second", KINDS)
+def test_deadlock_is_found_across_kinds_of_locks(lockd_server, client, other, in_thread, first, second):
+    def opposite():
+        with new_lock(other, "b", first), new_lock(other, "a", second):
+            pass
+
+    with new_lock(client, "a", first):
+        waiting = in_thread(opposite)
+        lockd_server.until_waiting("a")
+        with pytest.raises(DeadlockError, match="independent=True"):
+            new_lock(client, "b", second).acquire()
+    waiting.result(WITHIN_S)
+
+
+def test_reentrant_holder_passes_a_freeze_that_waits_for_it(lockd_server, client, other, in_thread):
+    with client.lock("db/users", reentrant=True):
+        freeze = in_thread(other.freeze, "db/", reason="disk swap")
+        lockd_server.until_waiting("db/users")
+        with client.lock("db/orders", wait=0):
+            assert not freeze.done()
+    assert freeze.result(WITHIN_S)
+
+
+def test_thread_can_wait_for_its_own_independent_hold(lockd_server, client, in_thread):
+    first = client.lock("a", independent=True)
+    first.acquire()
+    in_thread(lambda: lockd_server.until_waiting("a") and first.release())
+    with client.lock("a") as second:
+        assert second.owned
+
+
+def test_independent_lock_cannot_be_reentrant(client):
+    with pytest.raises(InvalidArgument, match="independent and reentrant"):
+        client.lock("a", independent=True, reentrant=True)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
+async def test_pool_thread_can_wait_for_a_lock_that_its_previous_job_took(lockd_server, client, run):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    first, second = client.lock("a"), client.lock("a")
+    await run(first.acquire)
+    waiting = asyncio.ensure_future(run(second.acquire))
+    await async_eventually(lambda: waiting.done() or client.get("a").waiters, WITHIN_S)
+    first.release()
+    assert await waiting
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
+async def test_deadlock_within_one_job_of_a_pool_is_found(client, run):
+    def job():
+        with client.lock("a"):
+            client.lock("a").acquire()
+
+    with pytest.raises(DeadlockError):
+        await run(job)
+
+
+def test_pool_thread_reenters_a_lock_that_its_previous_job_took(client):
+    first, second = client.lock("a", reentrant=True), client.lock("a", reentrant=True)
+    with ThreadPoolExecutor(1) as pool:
+        assert [pool.submit(lock.acquire, False).result() for lock in (first, second)] == [True, True]
+
+
+@pytest.mark.anyio
+async def test_cancelled_take_over_causes_no_deadlock(lockd_server):
+    async with lockd_server.async_client() as client:
+        async with client.lock("a") as lock:
+            ticket = await lock.detach(600)
+        faults, task = Faults(client), asyncio.current_task()
+        faults.withholding.add("take_over")
+        applied = asyncio.create_task(async_eventually(lambda: faults.responses("take_over"), WITHIN_S))
+        applied.add_done_callback(lambda _: task and task.cancel())
+        with pytest.raises(asyncio.CancelledError):
+            await client.take_over(ticket).acquire()
+        async with client.lock("a") as lock:
+            assert lock.token > ticket
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("same_object", [False, True])
+async def test_abandoned_async_generator_causes_no_deadlock(lockd_server, same_object):
+    async def rows():
+        async with lock:
+            try:
+                yield 1
+            finally:
+                for _ in range(5):  # The release follows some slow clean-up.
+                    await client.status()
+
+    async def pages():
+        async for row in rows():
+            yield row
+
+    async with lockd_server.async_client() as client:
+        lock = client.lock("a")
+        async for _ in pages():
+            break
+        async with lock if same_object else client.lock("a") as again:
+            assert again.owned
+
+
+def test_unreachable_generator_causes_no_deadlock(client):
+    def rows(_cycle):
+        with client.lock("a"):
+            yield 1
+
+    cycle = list[object]()
+    cycle.append(generator := rows(cycle))
+    next(generator)
+    del cycle, generator
+    with client.lock("a") as lock:
+        assert lock.owned

@@ -1,0 +1,71 @@
+"""Tests that a token reaches only the hold that it is meant for, and that a hold is followed when its token changes."""
+
+import pytest
+
+from lockd_client import LockLost, now
+from lockd_client._rpc import asks
+from lockd_client.proto.lockd_pb2 import NOT_HELD, RENEWED
+from tests.client.modes.faults import WITHIN_S, Faults, renew_now
+from tests.support.eventually import eventually
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"ttl": 0}, {"reentrant": True}, {"at_least": 5}, {"independent": True}, {"auto_renew": False}]
+)
+def test_token_of_a_lock_in_use_is_not_a_ticket(client, other, options):
+    with client.lock("billing", **options) as lock:
+        with pytest.raises(LockLost, match="in use"):
+            other.take_over(lock.token).acquire()
+        assert client.check_token("billing", lock.token)
+
+
+def test_token_of_a_freeze_or_of_a_received_lock_is_not_a_ticket(client, other):
+    with client.take_over(client.try_lock("a", ttl=60).token) as received:
+        for token in received.token, client.freeze("db/", reason="disk swap"):
+            with pytest.raises(LockLost):
+                other.take_over(token).acquire()
+
+
+def test_ticket_for_another_name_is_refused_and_stays_valid(client, other):
+    with client.lock("billing") as lock:
+        ticket = lock.detach(600)
+    with pytest.raises(LockLost, match="does not hold 'export/7'") as refused:
+        other.take_over(ticket, name="export/7").acquire()
+    assert refused.value.reason == "INVALID_TICKET"
+    assert other.take_over(ticket, name="billing").acquire()
+
+
+def test_token_from_try_lock_is_not_sent_to_a_cluster_that_has_replaced_its_own(lockd_server, client):
+    token = client.try_lock("a", ttl=60).token
+    lockd_server.advance(1)
+    with client._transport.locked_engine() as engine:
+        engine._replaced_at = now()
+    assert not any([client.renew(token, 60), client.convert(token, ["b"]), client.unlock(token)])
+    assert client.check_token("a", token)
+
+
+def test_conversion_first_makes_up_for_a_renewal_that_the_previous_one_outran(client, in_thread):
+    faults = Faults(client)
+    with client.lock("part/0") as lock:
+        faults.withholding.add("convert")
+        converting = in_thread(lock.convert, ["part/1"])
+        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        renew_now(lock)
+        eventually(lambda: lock._holding.lease.is_outrun, WITHIN_S)
+        lock._holding.lease.is_renewing = True  # The background thread loses the race against the next conversion.
+        faults.deliver()
+        assert converting.result(WITHIN_S)
+        assert lock.convert(["part/2"])
+        assert [response.outcome for response in faults.responses("renew")] == [NOT_HELD, RENEWED]
+
+
+def test_ask_reaches_a_holder_that_converts_before_each_of_its_calls(client, other, monkeypatch):
+    def convert_and_ask(*arguments):
+        assert lock.convert([("index", not lock.names[0][1])])
+        return ask_hold(*arguments)
+
+    ask_hold = asks.ask_hold
+    monkeypatch.setattr(asks, "ask_hold", convert_and_ask)
+    with client.lock("index") as lock:
+        assert len(other.ask("index", reason="deploy")) == 1
+        assert client.check_token("index", lock.token).asked.reason == "deploy"
