@@ -12,10 +12,14 @@ The search for such a start examines every byte after the bad position, because 
 may itself be damaged. A client that stores a value shaped like a log record could make a torn write look like damage,
 which errs on the safe side.
 
+A file in which every record is readable can still be damaged: a disk or a copy may have written a block twice. LevelDB
+would apply those batches again, and a build with assertions, such as Debian's, would abort the process. So the sequence
+numbers of the batches in a write-ahead log must also increase.
+
 The format is described in LevelDB's doc/log_format.md. A file consists of 32 KiB blocks. Each record has a 7-byte
 little-endian header (masked CRC-32C of type and payload, length, type) and a payload. Fewer than 7 bytes at the end of
 a block are padding. A batch that crosses a block boundary is split into FIRST, MIDDLE and LAST fragments, and any other
-batch is one FULL fragment.
+batch is one FULL fragment. A batch starts with its sequence number and its count of operations.
 """
 
 import mmap
@@ -31,6 +35,7 @@ from lockd.persistence.errors import StoreCorrupt, translate_os_errors
 
 BLOCK_SIZE = 32 * 1024
 _HEADER = struct.Struct("<IHB")
+_BATCH_HEADER = struct.Struct("<QI")
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 _BEGINNINGS = (_FULL, _FIRST)
 _BEGINNING_TYPE = re.compile(rb"[\x01\x02]")
@@ -53,6 +58,13 @@ class TornEnd:
     offset: int
 
 
+@dataclass(frozen=True, kw_only=True)
+class OutOfOrder:
+    """Describes the position of a readable batch that is not newer than the one before it."""
+
+    offset: int
+
+
 def examine_directory(path: Path) -> bool:
     """Checks all log files in a locked directory, and returns whether one of them ends in a torn write.
 
@@ -68,6 +80,8 @@ def examine_directory(path: Path) -> bool:
                 f"{file.name} cannot be read at byte {finding.offset}, and a later batch begins at byte "
                 f"{finding.readable_again}, so this is not the end of an interrupted write",
             )
+        if isinstance(finding, OutOfOrder):
+            raise StoreCorrupt(path, f"{file.name} has a repeated or misplaced batch at byte {finding.offset}")
         torn = torn or finding is not None
     return torn
 
@@ -88,6 +102,22 @@ def examine(data: Bytes) -> Damage | TornEnd | None:
             unfinished = None
         position = fragment.end
     return _examine_end(data, position, unfinished)
+
+
+def _check_order(data: Bytes) -> OutOfOrder | None:
+    """Returns the first complete batch of a write-ahead log whose sequence number is too low, if there is one."""
+    expected, start, header = 0, 0, b""
+    for fragment in _fragments(data):
+        if fragment.type in _BEGINNINGS:
+            start, header = fragment.start, b""
+        payload = fragment.start + _HEADER.size
+        header += data[payload : min(fragment.end, payload + _BATCH_HEADER.size)]  # It may span two fragments.
+        if fragment.type in (_FULL, _LAST) and len(header) >= _BATCH_HEADER.size:
+            sequence, count = _BATCH_HEADER.unpack_from(header)
+            if sequence < expected:
+                return OutOfOrder(offset=start)
+            expected = sequence + count
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,9 +187,12 @@ def _masked(crc: int) -> int:
     return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
 
 
-def _examine_file(file: Path) -> Damage | TornEnd | None:
+def _examine_file(file: Path) -> Damage | OutOfOrder | TornEnd | None:
     with translate_os_errors(file), file.open("rb") as opened:
         if file.stat().st_size == 0:
             return None
         with mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-            return examine(data)
+            finding = examine(data)
+            if file.suffix != ".log" or isinstance(finding, Damage):
+                return finding
+            return _check_order(data if finding is None else data[: finding.offset]) or finding

@@ -218,8 +218,28 @@ def test_a_flip_anywhere_in_any_file(
     held_or_refused(path, at_least=120)
 
 
-def test_a_write_that_was_cut_off_is_forgotten_and_the_next_ones_are_kept(data: Path):
-    change(one(data, "*.log"), lambda d: d + d[:300])
+REPETITIONS: dict[str, Change] = {
+    "the first batch at the end": lambda d: d + d[:300],
+    "a block written twice": lambda d: d[: 2 * BLOCK_SIZE] + d[BLOCK_SIZE:],
+    "a block written over the next": lambda d: (
+        d[: 2 * BLOCK_SIZE] + d[BLOCK_SIZE : 2 * BLOCK_SIZE] + d[3 * BLOCK_SIZE :]
+    ),
+}
+
+
+@pytest.mark.parametrize("name", REPETITIONS)
+def test_a_log_with_repeated_batches_is_refused_before_leveldb_reads_it(data: Path, name: str):
+    """A build of LevelDB with assertions would abort the process."""
+    change(one(data, "*.log"), REPETITIONS[name])
+    with pytest.raises(StoreCorrupt, match="repeated or misplaced batch at byte"):
+        held(data)
+
+
+def test_a_write_that_was_cut_off_is_forgotten_and_the_next_ones_are_kept(tmp_path: Path):
+    data = tmp_path / "data"
+    fill(data, BATCHES + 1)
+    change(one(data, "*.log"), lambda d: d[:-300])
+    forget_mark(data)
     for count in (BATCHES + 1, BATCHES + 2):
         store = open_store(data, node_id=1)
         asyncio.run(store.write({key(count - 1): b"", b"applied": b"%d" % (count - 1)}))
