@@ -10,6 +10,9 @@ log = structlog.get_logger("lockd")
 RESERVE = 160
 """The number of file descriptors that a node keeps for its store, its log, and connections on the peer port."""
 
+OPEN_FILES_MAX = 1024 * 1024
+"""The soft limit to ask for if the hard limit is infinite."""
+
 HTTP_SHARE = 4
 """When file descriptors are short, HTTP gets at least one in this many. The split is fixed, because gRPC's limit is."""
 
@@ -24,12 +27,10 @@ class ConnectionLimits(NamedTuple):
 def connection_limits(wanted: int, *, serves_http: bool, reserve: int = RESERVE) -> ConnectionLimits:
     """Returns `wanted` for each port, or less if the ports together could otherwise use up the file descriptors.
 
-    This also raises the soft limit on open files to the hard limit.
+    This also raises the soft limit on open files as far as the system allows.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    available = 2 * wanted if hard == resource.RLIM_INFINITY else hard - min(reserve, hard // 2)
+    limit = _raise_soft_limit()
+    available = 2 * wanted if limit == resource.RLIM_INFINITY else limit - min(reserve, limit // 2)
     http = min(wanted, max(available // HTTP_SHARE, available - wanted)) if serves_http else 0
     grpc = min(wanted, available - http)
     if grpc < wanted:
@@ -38,6 +39,22 @@ def connection_limits(wanted: int, *, serves_http: bool, reserve: int = RESERVE)
             connections=grpc,
             http_connections=http,
             connections_max=wanted,
-            open_files_max=hard,
+            open_files_max=limit,
         )
     return ConnectionLimits(grpc, http)
+
+
+def _raise_soft_limit() -> int:
+    """Raises the soft limit on open files, and returns its new value.
+
+    macOS reports an infinite hard limit, but may reject a soft limit above the kernel's maximum for one process.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    limit = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else hard
+    while soft != resource.RLIM_INFINITY and limit > soft:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return limit
+        except (OSError, ValueError):
+            limit = limit * 7 // 8
+    return soft

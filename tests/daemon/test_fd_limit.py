@@ -44,3 +44,16 @@ def test_http_gets_what_grpc_does_not_need(limits):
 def test_without_a_limit_there_are_as_many_as_configured(limits):
     limits.update(soft=resource.RLIM_INFINITY, hard=resource.RLIM_INFINITY)
     assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
+
+
+@pytest.mark.parametrize("kernel_max", [256, 10_240])
+def test_connections_fit_the_kernels_maximum_when_the_hard_limit_is_infinite(limits, monkeypatch, kernel_max):
+    def set_as_macos_does(_, both):
+        if not 0 <= both[0] <= kernel_max:
+            raise ValueError("current limit exceeds maximum limit")
+        limits.update(soft=both[0])
+
+    limits.update(soft=256, hard=resource.RLIM_INFINITY)
+    monkeypatch.setattr(resource, "setrlimit", set_as_macos_does)
+    assert sum(connection_limits(10_000, serves_http=True)) < limits["soft"]
+    assert limits["soft"] > kernel_max * 0.8
