@@ -70,10 +70,20 @@ def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch:
     cert, key = (path.read_bytes() for path in CertificateAuthority(tmp_path).node(1))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     load_chain(context, cert, key)
-    monkeypatch.delattr("os.memfd_create")  # as on macOS
+    monkeypatch.delattr("os.memfd_create", raising=False)  # as on macOS
     load_chain(context, cert, key)
     with pytest.raises(ssl.SSLError):
         load_chain(context, key, cert)
+
+
+def test_a_wrong_key_is_reported_as_such_without_memfd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    authority = CertificateAuthority(tmp_path)
+    (cert, _), (_, other_key) = authority.node(1), authority.node(2)
+    for key, is_mismatch in ((other_key.read_bytes(), True), (b"not a key", False)):
+        with pytest.raises(ssl.SSLError) as raised:
+            load_chain(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), cert.read_bytes(), key)
+        assert (raised.value.reason == "KEY_VALUES_MISMATCH") == is_mismatch
 
 
 @pytest.mark.parametrize("between", ["", "\n", "\n# a comment\n\n"])

@@ -147,10 +147,7 @@ class Credentials:
         key_name = f"{settings.names['key']}: {settings.key}"
         cert, key = _pem(settings.cert, name, "CERTIFICATE"), _pem(settings.key, key_name, "PRIVATE KEY")
         try:
-            if os.name == "posix":
-                files.load_chain(context, cert, key, password="")
-            else:
-                context.load_cert_chain(settings.cert, settings.key, password="")
+            files.load_chain(context, cert, key, password="")
         except ssl.SSLError as error:
             if error.reason == "KEY_VALUES_MISMATCH":
                 raise InvalidArgument(f"{key_name} is not the key of the certificate in {name}") from error

@@ -25,6 +25,7 @@ _ENCODINGS = (  # UTF-32 comes first, because its byte-order mark starts with th
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
 _DER = (b"\x30\x81", b"\x30\x82")
 _GLUED = re.compile(r"(-----END [A-Z0-9 ]+-----)(?=-----BEGIN )")
+_TRAILING_COMMA = re.compile(r",\s*[]}]")
 _QUOTED = re.compile(rb"""(["'])([!-~ ]*)\1""")
 
 
@@ -60,6 +61,8 @@ def json_hint(text: str, position: int) -> str:
     """Returns the likely cause of a JSON syntax error at `position`, to append to a message, or an empty string."""
     if text[:position].rstrip().endswith(",") and text.startswith(("]", "}"), position):
         return "; there is a comma too many before it"
+    if _TRAILING_COMMA.match(text, position):  # Python 3.13 and later point at the comma itself.
+        return "; there is a comma too many"
     if text.startswith(("#", "/"), position):
         return "; JSON has no comments"
     if text.startswith("'", position):
@@ -110,24 +113,50 @@ def _marked(content: bytes) -> str | None:
 def load_chain(
     context: ssl.SSLContext, cert: bytes, key: bytes, password: Callable[[], str] | str | None = None
 ) -> None:
-    """Loads a certificate and key from memory into an SSL context, without writing them to a file system.
+    """Loads a certificate and key from memory into an SSL context.
 
-    `SSLContext.load_cert_chain()` takes only paths. This function raises the same errors.
+    `SSLContext.load_cert_chain()` takes only paths. This function raises the same errors. It writes nothing to a file
+    system, except on Windows, where it briefly uses a private temporary directory.
     """
     with _path_of(cert) as cert_path, _path_of(key) as key_path:
-        context.load_cert_chain(cert_path, key_path, password)
+        try:
+            context.load_cert_chain(cert_path, key_path, password)
+        except OSError as error:
+            if error.errno != errno.ESPIPE:
+                raise
+            raise _key_error(key) from None
+
+
+def _key_error(key: bytes) -> ssl.SSLError:
+    """Returns the error for a key that OpenSSL has read from a pipe and rejected.
+
+    OpenSSL tries to seek in the pipe, and Python then reports that harmless failure instead of the real one.
+    """
+    is_plain_key = b"PRIVATE KEY-----" in key and b"ENCRYPTED" not in key
+    message = "the key does not match the certificate" if is_plain_key else "the key is not PEM, or has a password"
+    error = ssl.SSLError(ssl.SSL_ERROR_SSL, message)
+    error.library, error.reason = ("X509", "KEY_VALUES_MISMATCH") if is_plain_key else ("SSL", "PEM_LIB")
+    return error
 
 
 def permission_hint(path: Path) -> str:
     """Returns advice on how to restrict the permissions of a secret file that other users can read."""
-    if os.statvfs(path).f_flag & os.ST_RDONLY:
+    if hasattr(os, "statvfs") and os.statvfs(path).f_flag & os.ST_RDONLY:
         return "it is mounted read-only: mount it with mode 0400, or 0440 for a group (Kubernetes: defaultMode)"
     return f"run: chmod 600 {path}"
 
 
 @contextmanager
 def _path_of(content: bytes) -> Iterator[str]:
-    """Provides a path under /dev/fd from which this process can read `content` once."""
+    """Provides a path from which this process can read `content` once."""
+    if os.name == "nt":
+        import tempfile
+
+        with tempfile.TemporaryDirectory(prefix="lockd-") as folder:
+            copy = Path(folder, "tls.pem")
+            copy.write_bytes(content)
+            yield str(copy)
+        return
     reader, writer = _descriptors()
     try:
         with open(writer, "wb") as file:
@@ -142,7 +171,7 @@ def _path_of(content: bytes) -> Iterator[str]:
 
 def _descriptors() -> tuple[int, int]:
     """Returns a reading and a writing descriptor for one anonymous in-memory file or pipe."""
-    with suppress(AttributeError, OSError):  # macOS has no memfd, and a sandbox may forbid it
+    with suppress(AttributeError, OSError):  # macOS and conda's Python have no memfd, and a sandbox may forbid it
         reader = os.memfd_create("lockd")
         return reader, os.dup(reader)
     reader, writer = os.pipe()

@@ -60,11 +60,12 @@ def make_lock_file(path: str, protected: str) -> None:
         mode |= os.stat(protected).st_mode
     mode = stat.S_IMODE(mode) & 0o666
     try:
-        file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, mode)
+        file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, mode)
     except FileExistsError:
         return
     try:
-        os.fchmod(file, mode)  # overrides the umask
+        if os.name == "posix":
+            os.fchmod(file, mode)  # overrides the umask
     finally:
         os.close(file)
 
@@ -124,7 +125,10 @@ class SharedFile:
         make_lock_file(self.path, protected)
         lock = fasteners.InterProcessReaderWriterLock(self.path)
         acquire = lock.acquire_read_lock if shared else lock.acquire_write_lock
-        if acquire(blocking=False) and self._is_in_place(lock):
+        if not acquire(blocking=False):
+            lock.lockfile.close()  # On Windows, releasing a lock that is not held is an error.
+            return False
+        if self._is_in_place(lock):
             self._lock = lock
             return True
         lock.release_write_lock()  # also closes the file, and works for a read lock too

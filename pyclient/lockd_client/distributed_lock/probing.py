@@ -19,6 +19,6 @@ def uses_tls(host: str, port: int) -> bool:
     except CLOSED_IN_TLS:  # the server closes TLS connections too
         return False
     except ssl.SSLError as error:
-        return error.reason != "WRONG_VERSION_NUMBER"
+        return error.reason not in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")  # It depends on OpenSSL's version.
     except OSError:
         return False

@@ -14,7 +14,6 @@ The mark is replaced atomically, and is on disk before the block runs. An unread
 starting again from 0 would admit a stale writer. Delete these files only while nobody is writing.
 """
 
-import fcntl
 import hashlib
 import os
 import time
@@ -28,6 +27,11 @@ from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import FenceBusy
 from lockd_client.fence.mark_file import MarkFile
 from lockd_client.fence.values import check_not_stale, checked_name, checked_slot, checked_token
+
+try:
+    import fcntl
+except ImportError as error:
+    raise ImportError("FileFence needs flock(2), which Windows lacks; use SqlFence", name=error.name) from error
 
 POLL_S = 0.01
 """The interval between attempts to take the file lock, because flock(2) has no timeout."""
