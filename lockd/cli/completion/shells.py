@@ -114,7 +114,7 @@ class _Shell(ShellComplete):
             for item in items
         )
 
-    def shown(self, value: str, item: CompletionItem[str], _incomplete: str) -> str:
+    def shown(self, value: str, item: "CompletionItem[str]", _incomplete: str) -> str:
         help = " ".join((item.help or "").split())
         return f"{value}\t{help}" if help else value
 
@@ -146,7 +146,7 @@ class _Bash(_Shell):
         words = _split_words(os.environ["COMP_LINE"])
         return words[1:-1], words[-1]
 
-    def shown(self, value: str, _item: CompletionItem[str], incomplete: str) -> str:
+    def shown(self, value: str, _item: "CompletionItem[str]", incomplete: str) -> str:
         current = os.environ["COMP_WORDS"]  # the last word, as bash sees it
         is_quoted = current[:1] in ("'", '"')
         inserted = "" if current in _BREAKS else _split_words(current)[-1]
