@@ -1,15 +1,16 @@
 """Runs a program on its own pseudo-terminal for tests."""
 
 import os
-import pty
 import select
-import signal
+import subprocess
+import sys
 import time
 from collections.abc import Mapping, Sequence
 
-from tests.support.eventually import eventually
-
 WITHIN_S = 30.0
+
+LOGIN = "import os, sys; os.login_tty(0); os.close(int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
+"""Runs a command in a new session on the terminal. `pty.fork()` could deadlock, because the tests have threads."""
 
 
 class Terminal:
@@ -17,9 +18,15 @@ class Terminal:
 
     def __init__(self, command: Sequence[str], env: Mapping[str, str]) -> None:
         self._fd: int | None  # None: hung up
-        self.pid, self._fd = pty.fork()
-        if self.pid == 0:
-            os.execvpe(command[0], list(command), dict(env))
+        self._fd, terminal = os.openpty()
+        reader, writer = os.pipe()
+        login = [sys.executable, "-I", "-S", "-c", LOGIN, str(writer), *command]
+        self._process = subprocess.Popen(login, env=env, stdin=terminal, pass_fds=[writer])
+        os.close(terminal)
+        os.close(writer)
+        os.read(reader, 1)  # Returns once the session has its terminal.
+        os.close(reader)
+        self.pid = self._process.pid
         self.text = ""
         self._read_to = 0
 
@@ -27,9 +34,8 @@ class Terminal:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self.pid:
-            os.kill(self.pid, signal.SIGKILL)
-            os.waitpid(self.pid, 0)
+        self._process.kill()
+        self._process.wait()
         if self._fd is not None:
             os.close(self._fd)
 
@@ -57,13 +63,13 @@ class Terminal:
         while self._fd is not None and time.monotonic() < deadline:
             if select.select([self._fd], [], [], 0.05)[0]:  # Keep reading, so that its writes do not block.
                 try:
-                    self.text += os.read(self._fd, 4096).decode()
-                except OSError:  # All processes have closed the terminal.
+                    output = os.read(self._fd, 4096)
+                except OSError:  # All processes have closed the terminal. macOS returns no bytes instead.
                     break
-        eventually(lambda: os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT), WITHIN_S)
-        _, status = os.waitpid(self.pid, 0)
-        self.pid = 0
-        return os.waitstatus_to_exitcode(status)
+                if not output:
+                    break
+                self.text += output.decode()
+        return self._process.wait(WITHIN_S)
 
     def group(self) -> int:
         """Returns the terminal's foreground process group, which is `pid` at first."""
