@@ -14,7 +14,8 @@ from typing import Any
 
 from tests.promises.released import RELEASES, as_released, extract
 from tests.promises.rich import DELAYED, FREE, fill
-from tests.promises.wire import Wire, deadlines, everything
+from tests.promises.running import environment
+from tests.promises.wire import Wire, deadlines, everything, history
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
@@ -37,7 +38,7 @@ class Kept:
 
     def found(self) -> dict[str, Any]:
         """Returns what the released nodes reported: the result of `fill()`, plus `state`, `deadlines` and
-        `highest_token`.
+        `highest_token`. Later releases add each node's `history`, and the Celery message `queued_task`.
         """
         content: dict[str, Any] = json.loads(self.list.read_text())
         return content
@@ -82,8 +83,11 @@ def make(commit: str, kind: str, code: Path, folder: Path) -> None:
             found = fill(wire)
             if kept.size > 1:
                 _compact(cluster, wire, behind=cluster.others(leader)[0])
+            elif (code / "pyclient" / "lockd_client" / "celery").exists():
+                found["queued_task"] = _queue_task(cluster, code)
             found["highest_token"] = wire.ask("Lock", name="locked last", owner="in the log alone").token
             found |= {"state": everything(wire, (DELAYED, FREE)), "deadlines": deadlines(wire)}
+            found["history"] = histories(cluster)
             cluster.kill(*cluster.nodes)
         kept.archive.parent.mkdir(parents=True, exist_ok=True)
         with tarfile.open(kept.archive, "w:xz", preset=9) as tar:
@@ -104,6 +108,20 @@ def make_backup(commit: str, code: Path, folder: Path) -> None:
         backup = ["backup", str(BACKUPS / f"{commit}.backup"), "--cluster", str(cluster.file)]
         subprocess.run([*under, sys.executable, "-m", "lockd", *backup], env=cluster.environment(), check=True)
     (BACKUPS / f"{commit}.json").write_text(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
+
+
+def histories(cluster: Cluster) -> dict[str, Any]:
+    """Returns the history of each node, by its ID."""
+    found = {}
+    for id in cluster.nodes:
+        with wire_to(cluster, id) as wire:
+            found[str(id)] = history(wire)
+    return found
+
+
+def _queue_task(cluster: Cluster, code: Path) -> Any:
+    sender = [sys.executable, str(Path(__file__).with_name("queued_task.py")), cluster.nodes[1].endpoint]
+    return json.loads(subprocess.check_output([*as_released(code), *sender], env=environment(cluster)))
 
 
 def _compact(cluster: Cluster, wire: Wire, *, behind: int) -> None:

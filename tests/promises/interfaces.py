@@ -48,7 +48,7 @@ def _json(commit: str, name: str) -> Any:
 
 @cache
 def _todays_surface() -> str:
-    return _printed("surface.py", [])
+    return _printed("surface.py", [], "--imports")
 
 
 def _python(commit: str) -> Iterator[str]:

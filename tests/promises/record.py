@@ -32,22 +32,34 @@ def git(*arguments: str) -> str:
     return subprocess.run(["git", *arguments], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def record(commit: str) -> None:
+def record_interfaces(commit: str, code: Path, folder: Path) -> None:
     copy_programs(commit)
+    with node(folder / "programs", as_released(code)) as cluster:
+        for kind in KINDS:
+            run(commit, kind, cluster, as_released(code), *(["--all"] if kind == "client" else []))
+    interfaces.keep(commit, code)
+
+
+def record_data(commit: str, code: Path, folder: Path) -> None:
+    log = [sys.executable, str(Path(rules.__file__)), str(RELEASES / commit / "log.xz")]
+    subprocess.run([*as_released(unpack(commit, code, "tests")), *log], check=True)
+    for kind in data.KINDS:
+        data.make(commit, kind, code, folder / kind)
+    data.make_backup(commit, code, folder / "backup")
+    workflows.make(commit, code, folder / "workflows")
+
+
+PARTS = {"interfaces": record_interfaces, "data": record_data}
+
+
+def record(commit: str, *parts: str) -> None:
+    """Records the named PARTS of a release, or all of them."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         code = unpack_code(commit, folder / "code")
-        with node(folder / "programs", as_released(code)) as cluster:
-            for kind in KINDS:
-                run(commit, kind, cluster, as_released(code), *(["--all"] if kind == "client" else []))
         (RELEASES / commit).mkdir(parents=True, exist_ok=True)
-        interfaces.keep(commit, code)
-        log = [sys.executable, str(Path(rules.__file__)), str(RELEASES / commit / "log.xz")]
-        subprocess.run([*as_released(unpack(commit, code, "tests")), *log], check=True)
-        for kind in data.KINDS:
-            data.make(commit, kind, code, folder / kind)
-        data.make_backup(commit, code, folder / "backup")
-        workflows.make(commit, code, folder / "workflows")
+        for part in parts or PARTS:
+            PARTS[part](commit, code, folder)
 
 
 if __name__ == "__main__":

@@ -27,9 +27,14 @@ class NoHistory(Exception):
     """The commit of a release is missing from this checkout, as in a shallow clone."""
 
 
-def releases() -> list[str]:
-    """Returns the commits of all recorded releases, in alphabetical order."""
+def stored_releases() -> list[str]:
+    """Returns the commits of all releases whose stored data is recorded, in alphabetical order."""
     return sorted(folder.name for folder in RELEASES.iterdir() if folder.is_dir())
+
+
+def releases() -> list[str]:
+    """Returns the commits of the releases whose interfaces and programs are recorded too."""
+    return [commit for commit in stored_releases() if (RELEASES / commit / "python.txt").exists()]
 
 
 def distinct_releases() -> list[str]:

@@ -10,7 +10,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.promises.wire import CALL_S, Wire, knows_quotas, plain
+from tests.promises.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
 
 HOURS_MS = 12 * 3_600_000
@@ -102,18 +102,55 @@ def fill(wire: Wire) -> dict[str, Any]:
         gone = ask("CreateToken", name="revoked", role=pb.READ, secret_sha256=_hash(REVOKED))
         assert wire.ask("RevokeToken", token_id=gone.token_id).revoked
 
-    if knows_quotas(wire):
+    if knows(wire, "ListQuotas"):
         ask("SetQuota", prefix="shared/", holds=3, waiters=7)
         if wire.metadata:
             ask("SetQuota", identity="stored", sessions=0)
 
-    return {
+    modes = {"modes": _fill_modes(filling)} if knows(wire, "ListSizes") else {}
+    return modes | {
         "open_sessions": [first, second],
         "repeated": [
             {"method": method, "request": as_json(request), "answer": plain(wire.ask(method, request))}
             for method, request in filling.repeatable
         ],
     }
+
+
+def _fill_modes(filling: Filling) -> dict[str, int]:
+    """Creates the state of machine version 6, and returns the fencing tokens of its holds."""
+    wire, wait = filling.wire, filling.wait
+    session = filling.ask("OpenSession", ttl_ms=HOURS_MS, owner="waiters").session_id
+
+    def grant(method: str, **fields: Any) -> int:
+        answer = filling.ask(method, **fields)
+        assert answer.acquired, answer
+        return int(answer.token)
+
+    def lock(name: str, **fields: Any) -> int:
+        return grant("Lock", name=name, ttl_ms=HOURS_MS, owner="ann", **fields)
+
+    filling.ask("SetSize", name="modes/gpu", size=4)
+    filling.ask("SetSize", name="modes/unused", size=2)
+    first_slot = lock("modes/gpu", mode=pb.SLOTS)
+    reader, sender = lock("modes/index", mode=pb.SHARED), lock("stored/ticket")
+    tokens = {
+        "slots": lock("modes/gpu", mode=pb.SLOTS, take=2),
+        "pool": lock("modes/pool", mode=pb.SLOTS, slots=2),
+        "freeze": grant("Lock", name="modes/db/", mode=pb.EXCLUSIVE_TREE, owner="ops", reason="disk swap"),
+        "shared_tree": lock("modes/files/", mode=pb.SHARED_TREE),
+        "converted": grant("Convert", token=reader, wants=[pb.Want(name="modes/index")]),
+        "ticket": grant("TakeOver", token=sender, ttl_ms=HOURS_MS, owner="ann", heir="stored" if wire.metadata else ""),
+    }
+    for token in (first_slot, tokens["converted"]):
+        assert wire.ask("Ask", token=token, reason="deploy", owner="bob").outcome == pb.ASKED
+    filling.ask("Unlock", token=first_slot)  # This leaves a gap before the held slots.
+    filling.ask("Unlock", token=lock("modes/thawed/", mode=pb.EXCLUSIVE_TREE))
+    wait("modes/gpu", mode=pb.SLOTS, take=3, session_id=session, agent="trainer")
+    wait("modes/db/a", session_id=session, agent="writer")
+    wait("modes/files/", mode=pb.EXCLUSIVE_TREE, session_id=session, agent="mover")
+    wait("modes/index", mode=pb.SHARED, session_id=session, agent="reader")
+    return tokens
 
 
 def _hash(secret: str) -> bytes:

@@ -22,7 +22,7 @@ from lockd.machine.constants import VERSION
 from lockd.machine.state import State
 from lockd.raft import codec
 
-RUNS, STEPS_EACH = 10, 100
+RUNS, STEPS_EACH = 20, 100
 STEPS = ["entry"] * 10 + ["crowd"] * 6 + ["at_the_next_bound"] * 2 + ["begin_epoch"]
 
 _HEAD = struct.Struct(">?II4s")
@@ -103,8 +103,9 @@ def _a_run(seed: int) -> Sequence[tuple[c.Entry, int]]:
     with small_bounds():
         noted = Noted(rng.choice)
         noted.begin()
+        steps = STEPS + ["contend"] * 40 if seed % 2 and hasattr(noted, "contend") else STEPS
         for _ in range(STEPS_EACH):
-            getattr(noted, rng.choice(STEPS))()
+            getattr(noted, rng.choice(steps))()
     return entries
 
 

@@ -1,6 +1,6 @@
 """Prints the public Python API of both packages, as text that resembles a stub file.
 
-    python surface.py
+    python surface.py [--imports]
 
 It describes the code on PYTHONPATH, which may be a release's, so it imports no other test module. Inherited members are
 listed in every class that offers them, so that private base classes are free to change.
@@ -11,7 +11,9 @@ import dataclasses
 import enum
 import functools
 import inspect
+import pkgutil
 import re
+import sys
 import textwrap
 import typing
 from collections.abc import Callable, Iterator
@@ -21,7 +23,9 @@ from typing import Any
 
 MODULES = (
     "lockd_client",
+    "lockd_client.celery",
     "lockd_client.distributed_lock",
+    "lockd_client.django",
     "lockd_client.ensembl",
     "lockd_client.event",
     "lockd_client.fence",
@@ -60,6 +64,25 @@ def describe(name: str) -> str:
     """Returns the description of one module."""
     module = import_module(name)
     return "\n".join(line for each in offered(module) for line in _named(module, each))
+
+
+def other_modules() -> list[str]:
+    """Returns the client's other modules without a leading underscore, which must keep their import paths."""
+    found = pkgutil.walk_packages(import_module("lockd_client").__path__, "lockd_client.")
+    return sorted(each.name for each in found if "._" not in each.name and each.name not in MODULES)
+
+
+def describe_other(name: str, *, with_imports: bool) -> str:
+    """Lists the public classes and functions that such a module defines, because imports and pickles name them there.
+
+    `with_imports` adds those that it imports, which is enough to keep the path of a class that has moved.
+    """
+    public = {id(getattr(module, each)) for module in map(import_module, MODULES) for each in offered(module)}
+    return "\n".join(
+        f"{each}: Any"
+        for each, value in sorted(vars(import_module(name)).items())
+        if id(value) in public and callable(value) and (with_imports or value.__module__ == name)
+    )
 
 
 def offered(module: ModuleType) -> list[str]:
@@ -209,3 +232,5 @@ def _annotation(annotation: Any) -> str:
 if __name__ == "__main__":
     for module in MODULES:
         print(f"{MARK}{module}\n{describe(module)}")  # noqa: T201  # This is the script's output.
+    for module in other_modules():
+        print(f"{MARK}{module}\n{describe_other(module, with_imports='--imports' in sys.argv)}")  # noqa: T201  # So is this.

@@ -8,7 +8,13 @@ import pytest
 from tests.cli.command import run
 from tests.promises import rich
 from tests.promises.data import BACKUPS, cluster_for, wire_to
-from tests.promises.test_data import leases_go_on, queues_move_on, requests_still_act_once, tokens_rise
+from tests.promises.test_data import (
+    leases_go_on,
+    modes_still_work,
+    queues_move_on,
+    requests_still_act_once,
+    tokens_rise,
+)
 from tests.promises.wire import everything
 
 KIND = "three-nodes"
@@ -32,5 +38,8 @@ def test_todays_cluster_begins_with_all_of_a_backup(name: str, tmp_path: Path):
             leases_go_on(wire, found)
             tokens_rise(wire, found)
             queues_move_on(wire)
+            modes_still_work(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
+            if "modes" in found:  # This access token is the ticket's heir.
+                assert wire.ask("TakeOver", token=found["modes"]["ticket"], ttl_ms=rich.HOURS_MS).acquired

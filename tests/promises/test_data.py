@@ -9,15 +9,15 @@ import pytest
 from lockd.machine import transaction
 from lockd_client.proto import lockd_pb2 as pb
 from tests.promises import rich, rules
-from tests.promises.data import KINDS, Kept, cluster_for, wire_to
-from tests.promises.released import RELEASES, releases
+from tests.promises.data import KINDS, Kept, cluster_for, histories, wire_to
+from tests.promises.released import RELEASES, stored_releases
 from tests.promises.wire import Wire, deadlines, everything
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", stored_releases())
 def test_todays_nodes_find_all_that_a_released_one_stored(commit: str, kind: str, tmp_path: Path):
     kept = Kept(commit, kind)
     found = kept.found()
@@ -28,21 +28,27 @@ def test_todays_nodes_find_all_that_a_released_one_stored(commit: str, kind: str
         for id in cluster.nodes:
             with wire_to(cluster, id) as wire:
                 assert everything(wire, found["state"]["delays"]) == found["state"], f"node {id} has something else"
+        if "history" in found:
+            assert any(found["history"].values())
+            assert histories(cluster) == found["history"]
         with wire_to(cluster, leader) as wire:
             requests_still_act_once(wire, found)
             leases_go_on(wire, found)
             tokens_rise(wire, found)
             queues_move_on(wire)
+            modes_still_work(wire, found)
             ids_are_not_used_again(wire, found)
         if "tokens" in found["state"]:
             with wire_to(cluster, leader, rich.SECRET) as wire:
                 assert wire.ask("Lock", name="stored/x").acquired
+                if "modes" in found:  # This access token is the ticket's heir.
+                    assert wire.ask("TakeOver", token=found["modes"]["ticket"], ttl_ms=rich.HOURS_MS).acquired
                 assert refusal(wire, "Lock", name="other/x") == grpc.StatusCode.PERMISSION_DENIED
             with wire_to(cluster, leader, rich.REVOKED) as wire:
                 assert refusal(wire, "Status") == grpc.StatusCode.UNAUTHENTICATED
 
 
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", stored_releases())
 def test_todays_machine_makes_the_same_of_a_released_log(commit: str, monkeypatch: pytest.MonkeyPatch):
     """A node has to, both beside released nodes in one cluster and when it replays its log after an upgrade."""
     log = RELEASES / commit / "log.xz"
@@ -96,6 +102,31 @@ def queues_move_on(wire: Wire) -> None:
     assert wire.ask_by_name("Unlock", rich.BY_NAME).success
     (held,) = wire.ask("Get", name="held/for ever").holders
     assert wire.ask("Unlock", token=held.token).released
+
+
+def modes_still_work(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored semaphores, trees, conversions, asks and tickets work, if the release had them."""
+    if not (tokens := found.get("modes")):
+        return
+
+    def holders(name: str) -> list[tuple[str, list[int]]]:
+        return [(holder.agent, list(holder.held_slots)) for holder in wire.ask("Get", name=name).holders]
+
+    assert not wire.ask("Lock", name="modes/db/b", mode=pb.SHARED).acquired
+    assert [wire.ask("Lock", name="modes/pool", mode=pb.SLOTS, slots=2).acquired for _ in range(2)] == [True, False]
+    assert wire.ask("Lock", name="modes/unused", mode=pb.SLOTS, take=3).outcome == pb.TOO_FEW_SLOTS
+    assert holders("modes/gpu") == [("", [1, 2])]
+    for hold in ("slots", "freeze", "shared_tree"):
+        assert wire.ask("Unlock", token=tokens[hold]).released
+    assert holders("modes/gpu") == [("trainer", [0, 1, 2])]
+    assert holders("modes/db/a") == [("writer", [])]
+    assert holders("modes/files/a") == [("mover", [])]
+
+    check = wire.ask("CheckToken", name="modes/index", token=tokens["converted"])
+    assert (check.is_current, check.wanted, check.asked.reason) == (True, True, "deploy")
+    assert wire.ask("Convert", token=tokens["converted"], wants=[pb.Want(name="modes/index", mode=pb.SHARED)]).acquired
+    assert ("reader", []) in holders("modes/index")
+    assert wire.ask("CheckToken", name="stored/ticket", token=tokens["ticket"]).is_current
 
 
 def ids_are_not_used_again(wire: Wire, found: dict[str, Any]) -> None:

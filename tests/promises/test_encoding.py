@@ -8,10 +8,10 @@ import pytest
 
 from lockd.persistence.open_store import open_store
 from lockd.raft import codec
-from tests.promises.released import RELEASES, releases
+from tests.promises.released import RELEASES, stored_releases
 
 
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", stored_releases())
 def test_a_released_record_is_encoded_to_the_same_bytes_today(commit: str, tmp_path: Path):
     with tarfile.open(RELEASES / commit / "three-nodes.tar.xz") as archive:
         for member in filter(tarfile.TarInfo.isfile, archive):

@@ -14,6 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
+from lockd.machine.constants import VERSION
 from lockd.machine.versions import MODES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.promises.data import wire_to
@@ -136,4 +137,5 @@ def test_the_features_wait_until_the_last_released_node_is_upgraded(tmp_path: Pa
             with wire_to(cluster, id) as wire:
                 assert wire.ask("CheckToken", name="modes/db/a", token=freeze).is_current
                 assert wire.ask("Get", name="modes/gpu").holders[0].held_slots == [0, 1]
-                assert wire.ask("Status").version_in_force == MODES
+                assert wire.ask("Status").version_in_force >= MODES
+        eventually(lambda: {each.version_in_force for each in cluster.statuses().values()} == {VERSION}, SOON_S)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from lockd.machine.versions import IDENTITY
+from lockd.machine.constants import VERSION
 from tests.promises import rich
 from tests.promises.data import cluster_for, wire_to
 from tests.promises.released import as_released, distinct_releases
@@ -82,7 +82,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path:
                 fleet.change(id, to_released=True, loses_disk=id == 2)
             for id in cluster.nodes:
                 fleet.change(id, to_released=False)
-            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == IDENTITY, SOON_S)
+            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == VERSION, SOON_S)
             fleet.work()
             lock.check()
         with wire_to(cluster, cluster.wait_until_healthy()) as wire:

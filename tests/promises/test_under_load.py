@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.machine.versions import IDENTITY, MEMBERS
+from lockd.machine.constants import VERSION
+from lockd.machine.versions import MEMBERS
 from tests.cli.command import run
 from tests.integration.checks import held_through
 from tests.integration.scenarios import take
@@ -83,7 +84,7 @@ def test_nodes_are_upgraded_and_go_back_while_callers_work(
             upgrade.change_members(gone=2)
             upgrade.change(2, 1, to_released=True)
             upgrade.change(1, 2, 3, to_released=False)
-            eventually(lambda: upgrade.version == IDENTITY, WITHIN_S)
+            eventually(lambda: upgrade.version == VERSION, WITHIN_S)
             upgrade.change_members(gone=3)
             load.stop()
             for id in cluster.nodes:

@@ -13,14 +13,14 @@ from lockd.workflows.jobs import Database, Jobs, State
 from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
 from tests.promises import workflows
-from tests.promises.released import releases
+from tests.promises.released import stored_releases
 from tests.promises.workflows import JOB_DATABASES, METADATA, WITHIN_S, Recorded, Site, rows
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
 from tests.workflows.reports.mailbox import Mailbox
 
-COMMITS = [commit for commit in releases() if Recorded(commit).archive.exists()]
+COMMITS = [commit for commit in stored_releases() if Recorded(commit).archive.exists()]
 
 STAGED_GENES = {"homo_sapiens": 5, "mus_musculus": 4, "bos_taurus": 6}
 """How many genes each staged SQLite database has once all handovers are done. The number identifies the source."""

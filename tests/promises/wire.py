@@ -97,15 +97,24 @@ def everything(wire: Wire, delayed: Iterable[str]) -> dict[str, Any]:
     }
     if wire.metadata:
         found["tokens"] = list(pages("ListTokens", "tokens"))
-    if knows_quotas(wire) and (quotas := [*map(plain, wire.ask("ListQuotas").quotas)]):
+    if knows(wire, "ListSizes") and (sizes := list(pages("ListSizes", "sizes"))):
+        found["sizes"] = sizes
+    if knows(wire, "ListQuotas") and (quotas := [*map(plain, wire.ask("ListQuotas").quotas)]):
         found["quotas"] = quotas
     return found
 
 
-def knows_quotas(wire: Wire) -> bool:
-    """Returns whether the node supports quotas. Releases before c82624f do not."""
+def history(wire: Wire) -> list[dict[str, Any]]:
+    """Returns the ended holds that the node remembers, except the many that only served to fill its log."""
+    answer = wire.ask("History", limit=1000)
+    assert not answer.next
+    return [plain(entry) for entry in answer.entries if entry.end and entry.name != "passing"]
+
+
+def knows(wire: Wire, listing: str) -> bool:
+    """Returns whether the node has this method, which older releases may lack."""
     try:
-        wire.ask("ListQuotas")
+        wire.ask(listing)
     except grpc.RpcError as error:
         if error.code() == grpc.StatusCode.UNIMPLEMENTED:
             return False
