@@ -89,9 +89,13 @@ losses: $(STAMP)  ## check that 100 paused and 100 disconnected holders notice t
 kills: $(STAMP)  ## run handovers while services, workers, RabbitMQ and lockd's leader are killed 100 times; ARGS: --kills N --seed N
 	@$(BIN)/python -m tests.workflows.trial.run $(ARGS)
 
+$(VENV)/frameworks: | $(STAMP)
+	$(BIN)/python -m pip install --quiet --target $@ 'dask[distributed]' joblib uwsgi
+
 .PHONY: frameworks
-frameworks: $(STAMP)  ## run the Django, FastAPI and Celery guides at full size under gunicorn, and with workers killed
-	@FRAMEWORKS_FULL_SIZE=1 $(BIN)/python -m pytest -rP tests/frameworks/test_web_applications.py tests/frameworks/test_celery_workers.py $(ARGS)
+frameworks: $(STAMP) $(VENV)/frameworks  ## run the framework guides, application servers and process pools at full size
+	@FRAMEWORKS_FULL_SIZE=1 $(BIN)/python -m pytest -rP tests/frameworks/test_web_applications.py \
+		tests/frameworks/test_celery_workers.py tests/frameworks/test_servers_and_pools.py $(ARGS)
 
 .PHONY: copies
 copies: $(STAMP) mysql8  ## copy, verify and damage 300 random databases for each pair of MariaDB and MySQL 8
