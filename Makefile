@@ -20,7 +20,7 @@ BIN := $(VENV)/bin
 
 .PHONY: help
 help:  ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*##  *\(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+	@sed -n 's/^\([a-z0-9-]*\):.*##  *\(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 # ---- set-up: runs once, and again when the dependencies or the interpreter change
 
@@ -42,6 +42,13 @@ set-up: $(STAMP)  ## make the virtual environment and install both distributions
 
 .PHONY: mysql8
 mysql8: $(if $(MYSQLD),,.mysql8/bin/mysqld)  ## install MySQL 8 into .mysql8 for the tests, unless MYSQLD names a server
+
+.python38/bin/python:
+	@command -v micromamba >/dev/null || { echo "Python 3.8 is installed with micromamba, which is not in PATH." >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(CURDIR)/.python38 --channel conda-forge 'python=3.8'
+
+.PHONY: python38
+python38: $(if $(PYTHON38),,.python38/bin/python)  ## install Python 3.8 into .python38 to test the single-file client, unless PYTHON38 names one
 
 # ---- run
 
@@ -154,6 +161,7 @@ lint: $(STAMP)  ## check style, types, import rules and generated code
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
 	$(BIN)/mypy --python-version 3.10 pyclient/lockd_client
+	MYPYPATH=packaging/clients/python $(BIN)/mypy packaging/clients/python
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/generate_proto --check
 	$(BIN)/python scripts/generate_client --check
@@ -198,7 +206,7 @@ try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three 
 
 .PHONY: clean
 clean:  ## remove the environments, the state of make run, and caches
-	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian .mysql8
+	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian .mysql8 .python38
 	rm -rf build dist pyclient/build pyclient/dist *.egg-info pyclient/*.egg-info
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .import_linter_cache
 	find lockd pyclient tests -name __pycache__ -type d -prune -exec rm -rf {} +
