@@ -22,8 +22,10 @@ from lockd.raft.withdrawals import Withdrawals, withdrawal_key
 RESEND_S = 0.7
 """An unanswered command is resent after this time, and immediately when the leader changes."""
 
-NODE_LEASE_S = NODE_LEASE_MS / 3000
-"""A node whose calls are waiting for locks renews its lease this often."""
+NODE_LEASE_S = NODE_LEASE_MS / 10_000
+"""A node whose calls are waiting for locks renews its lease this often. If the node hangs, its clients have the rest
+of the lease to notice that and resume their waits elsewhere.
+"""
 
 TIMER_SLACK_S, TIMER_SLACK_RATIO = 0.02, 0.01
 """A timeout may fire late by this time or by this fraction, whichever is less, so that calls can share a timer."""
@@ -103,7 +105,7 @@ class PendingCalls:
     _waiting: dict[PendingBatch, None] = field(default_factory=dict)
     """The calls that are waiting for a lock without a session. They depend on this node's lease."""
     _may_wait: bool = False
-    """Whether an Acquire was submitted since the last iteration."""
+    """Whether an Acquire was submitted, or a waiting one was abandoned, since the last iteration."""
     _opened_at: float = float("-inf")
     _opening: CallId | None = None
     _swept_at: float = 0.0
@@ -204,6 +206,7 @@ class PendingCalls:
         batch = self.batches.get(call.number)
         if batch and (key := withdrawal_key(self._drop(batch, call.number))) and batch.sent_to:
             self.withdrawals.add(call, key, disconnected=disconnected)
+            self._may_wait |= batch.is_queued  # This node's lease must outlast the client's time to reconnect.
 
     def abandon_answered(self, command: Command) -> None:
         """Withdraws a lock request whose answer arrived but was never delivered, as if its caller had disconnected."""

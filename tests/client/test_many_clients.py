@@ -12,6 +12,8 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from lockd.machine.constants import NODE_LEASE_MS
+from lockd.raft.pending_calls import NODE_LEASE_S
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
 from lockd_client._core.engine import Engine
@@ -19,6 +21,7 @@ from lockd_client._core.leases import Lease
 from lockd_client._core.links import KeepOnly, Open, Replace, UnaryCall
 from lockd_client._core.lock_state import lock
 from lockd_client._core.operation import CONNECT_S, LATE_ANSWER_S, Link, Operation, ignore_result
+from lockd_client._core.patience import Patience
 from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
 from lockd_client._core.retry import ATTEMPT_S, OUTCOME_UNKNOWN, Failure
 from lockd_client._core.silence import PROBE_AFTER_S
@@ -513,3 +516,59 @@ def test_calls_that_are_answered_promptly_cause_no_pings() -> None:
     for _ in range(20):
         client.call()
     assert client.pings == 1
+
+
+# ---- long waits
+
+
+def waiting_client(seed: int) -> tuple[Client, Operation]:
+    client, call = Client(seed), lock(WANTS, wait=math.inf)
+    call.patience = Patience(math.inf)
+    waiter = client.engine.submit(call, ignore_result, client.time)
+    client.run(20 + seed / 10)
+    return client, waiter
+
+
+def test_waiting_clients_spread_over_the_nodes_with_their_request_ids() -> None:
+    nodes = Counter[str]()
+    for client, waiter in map(waiting_client, range(80)):
+        assert waiter.request is not None
+        assert (waiter.is_parked, waiter.request.sequence) == (True, 1)
+        assert list(client.engine.links.all) == [waiter.link]
+        assert client.channels == {client.node}
+        nodes[client.node] += 1
+    assert min(nodes[node] for node in NODES) >= 10
+
+
+def test_waiting_client_sends_few_pings() -> None:
+    client, _ = waiting_client(0)
+    client.pings = 0
+    client.run(90)
+    assert client.pings <= 20
+
+
+def test_long_wait_leaves_a_silent_node_before_the_cluster_withdraws_it() -> None:
+    for client, waiter in map(waiting_client, range(45)):
+        silent = client.node
+        client.response_s[silent] = SILENT
+        client.run(NODE_LEASE_MS / 1000 - NODE_LEASE_S - 0.5)
+        assert waiter.is_parked
+        assert client.node != silent
+
+
+def test_long_wait_opens_no_connections_because_its_node_is_slow() -> None:
+    client, _ = waiting_client(0)
+    client.opened.clear()
+    client.response_s[client.node] = 2.0
+    client.run(60)
+    assert (client.opened, client.probed) == ([], [])
+
+
+def test_long_wait_retries_slowly_during_an_outage() -> None:
+    client, waiter = waiting_client(0)
+    client.response_s = dict.fromkeys(NODES, DOWN)
+    client.run(300)
+    assert len(client.opened) < 450
+    client.response_s = dict.fromkeys(NODES, 0.001)
+    client.run(6)
+    assert waiter.is_parked

@@ -114,8 +114,7 @@ def test_who_is_cut_off_while_it_waits_leaves_the_queue_when_the_node_notices(lo
     assert len(lockd_server.waiters("a")) == 1
     lockd_server.advance(0.1)
     assert lockd_server.waiters("a") == ()
-    with pytest.raises(OutcomeUnknown):
-        waits.result(WITHIN_S)
+    assert not waits.done()
 
 
 def test_who_waits_keeps_its_place_through_a_short_partition(lockd_server, lockd_client, in_thread):

@@ -56,6 +56,15 @@ class ClusterService:
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
         return self.status(caller)
 
+    def brief_status(self, caller: Caller) -> pb.StatusResponse:
+        """Answers a liveness ping. A node without a leader returns its whole status, which explains why."""
+        replica = self._replica
+        if not replica.leader:
+            return self.status(caller)
+        self._policy.check_valid(caller.credential)
+        clock_ms = replica.state.scalars.clock_ms
+        return pb.StatusResponse(leader_id=replica.leader, term=replica.engine.term, clock_ms=clock_ms)
+
     def status(self, caller: Caller) -> pb.StatusResponse:
         """Builds the status response for a caller. Raises Refused if the caller's credential is not valid."""
         self._policy.check_valid(caller.credential)

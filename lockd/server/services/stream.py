@@ -273,7 +273,8 @@ class _Stream:
         if method is None:
             if field != "status":
                 raise Refused(Reason.INVALID_ARGUMENT, f"operations: {id} is of a kind that this node does not support")
-            self._put_local(id, field, self._cluster.status(self.caller))
+            status = self._cluster.brief_status if operation.status.brief else self._cluster.status
+            self._put_local(id, field, status(self.caller))
             return True
         message = getattr(operation, method.field)
         if method.may_be_stale and translate.is_stale(message):

@@ -65,6 +65,7 @@ class Engine(ClusterSurvey):
         self.clusters = Clusters(endpoints, timeout)
         self.hold_checks: set[Callable[[], None]] = set()  # Each reads whether a hold is wanted, for lockd.testing.
         self._probes = []
+        self._has_reached_node = False
         self._replaced_at = -math.inf
         self._alarm = math.inf
         self.is_closed = False
@@ -89,6 +90,8 @@ class Engine(ClusterSurvey):
         """Starts a call. `done` is called once, with the engine locked, when `operation.result` has been set."""
         timeout = self.timeout if call.timeout is None else call.timeout
         operation = Operation(call, done, time, timeout)
+        if call.patience is not None and call.patience.is_active and self._has_reached_node:
+            operation.extend_if_patient()
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()
         self._operations[operation] = None
@@ -166,7 +169,7 @@ class Engine(ClusterSurvey):
         request = lockd_pb2.StreamRequest()
         if link.wants_ping:
             link.wants_ping, link.ping_key = False, next(self.links.keys)
-            request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest())
+            request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest(brief=link.is_ping_brief))
         outbox, size, operations = link.outbox, 0, request.operations
         requests: RequestIds | None = self._requests
         for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
@@ -199,7 +202,8 @@ class Engine(ClusterSurvey):
             message = getattr(result, what)
             if what == "lock" and message.outcome == lockd_pb2.QUEUED:
                 self._clock = (message.clock_ms, time)
-                operation.park()
+                operation.on_queued()
+                self._on_link_works(link, time)
                 self._alarm = min(self._alarm, time + PING_S)
             elif is_first:  # the clock and the link need only one update per message
                 is_first = False
@@ -324,6 +328,8 @@ class Engine(ClusterSurvey):
             operation.limit_renewal_attempt(time)
             link.outbox.appendleft(operation)
         else:
+            if operation.is_patient:
+                operation.attempt_s = max(operation.attempt_s, operation.slack(time))
             link.outbox.append(operation)
         return True
 
@@ -382,9 +388,23 @@ class Engine(ClusterSurvey):
             self._fail_link(link, result, time)
             return
         if status is not None:
+            if link.is_ping_brief and not status.node_id:
+                self._clock = (status.clock_ms, time)
+                self.links.on_brief_status(link, status, time)
+                self._dispatch(time)
+                return
             if not self._admit(link, status, time):
                 return
             self._clock = (status.clock_ms, time)
+            if not status.leader_id:
+                self._alarm = min(self._alarm, time + PING_S)
+        if not self._has_reached_node:
+            self._has_reached_node = True
+            for operation in self._operations:
+                operation.extend_if_patient()
+        if link is self.links.standby and status is not None and status.leader_id:
+            moved = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client moved to this node")
+            self._requeue(self.links.take_long_waits(link, time), moved, time)
         if self.links.on_status(link, status, time):
             self._conclude_if_due(time)
             self._dispatch(time)
@@ -399,13 +419,16 @@ class Engine(ClusterSurvey):
             if operation.call.method.field:
                 self._clock = (message.clock_ms, time)
             link.last_response = time
-            if link is self.links.current and link.endpoint != self.links.picker.last_working:
-                self.links.settle(link)
-                if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
-                    self.links.ask_status(link, time)
+            self._on_link_works(link, time)
             if operation.call.is_scheduled:
                 self.links.review(link, time)
         self._finish(operation, Answer(message, operation.sent), time)
+
+    def _on_link_works(self, link: Link, time: float) -> None:
+        if link is self.links.current and link.endpoint != self.links.picker.last_working:
+            self.links.settle(link)
+            if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
+                self.links.ask_status(link, time)
 
     def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
         """Ends a call: removes it from its link, settles its request id, and notifies its caller."""

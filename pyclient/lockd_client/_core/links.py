@@ -6,6 +6,7 @@ response also has the cluster time, which request ids need, and names the leader
 
 A busy client moves to the leader, and an idle one to a random member (`placement.py`). The new link is opened alongside
 the current one, which then drains: calls in flight finish there, and waiting calls keep their positions in the queue.
+An idle client resends its long waits on the new link, or a job array would stay on its first endpoint.
 After the credentials change, a new link to the same node takes over in the same way.
 
 A client cannot tell an overloaded node from a dead one. So if a link times out while a lease is being renewed, the
@@ -24,7 +25,7 @@ from lockd_client._config.endpoints import has_name
 from lockd_client._core import silence
 from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.operation import CONNECT_S, LATE_ANSWER_S, Link, LinkState, Operation, least_slack
-from lockd_client._core.placement import Placement
+from lockd_client._core.placement import BUSY_CALLS, Placement
 from lockd_client._core.quorum_hint import QuorumHint
 from lockd_client._core.retry import OUTCOME_UNKNOWN, RECONNECT, Failure
 from lockd_client._rpc import methods
@@ -159,11 +160,35 @@ class Links:
         if may_open:
             self.standby = self._open(link.endpoint, time)
 
-    def ask_status(self, link: Link, time: float) -> None:
+    def ping_for_waiters(self, link: Link, time: float) -> None:
+        """Checks that the node at which calls are waiting is alive and has a leader."""
+        if _can_move_waits(link, time):
+            self.review(link, time)
+        self.ask_status(link, time, brief=bool(link.status.leader_id and link.status.cluster_id))
+
+    def on_brief_status(self, link: Link, status: lockd_pb2.StatusResponse, time: float) -> None:
+        """Handles a brief Status response, which a node sends only if it has a leader."""
+        link.ping_key = link.probes_sent = link.leaderless = 0
+        link.probes.clear()
+        link.status.MergeFrom(status)
+        if link.is_under_review:  # The review began while this ping was pending.
+            self.ask_status(link, time)
+
+    def take_long_waits(self, standby: Link, time: float) -> list[Operation]:
+        """Takes an idle client's waits off the current link and returns them, so that they can move to `standby`.
+
+        The old stream stays open until the new node has answered, or else the old node would withdraw the requests.
+        """
+        link = self.ready
+        if link is None or link.endpoint == standby.endpoint or not _can_move_waits(link, time):
+            return []
+        return self._set_aside(link, time)
+
+    def ask_status(self, link: Link, time: float, *, brief: bool = False) -> None:
         """Pings a link with a Status call, unless a ping is already pending."""
         if link.is_pinged or link.state is LinkState.BROKEN:
             return
-        link.ping_sent = time
+        link.ping_sent, link.is_ping_brief = time, brief
         if link.is_stream:
             link.wants_ping = True
             self.actions.append(link)
@@ -216,7 +241,7 @@ class Links:
             self._switch(link, leader_address, time)
 
     def review(self, link: Link, time: float) -> None:
-        """Asks for the members now and then, so that an idle client can move to one. Call this after each renewal.
+        """Asks for the members now and then, so that an idle client can move to one. Call this periodically.
 
         A client with a single endpoint does not move, because that endpoint is usually a load balancer.
         """
@@ -404,3 +429,9 @@ class Links:
         if previous is not None:
             previous.state = LinkState.DRAINING
             self.close_if_idle(previous)
+
+
+def _can_move_waits(link: Link, time: float) -> bool:
+    """Returns whether a link carries a few long waits and nothing else."""
+    calls = link.in_flight.values()
+    return 0 < len(calls) < BUSY_CALLS and all(each.is_parked and each.is_long_wait(time) for each in calls)

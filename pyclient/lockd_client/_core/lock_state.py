@@ -26,6 +26,7 @@ from lockd_client._core.lock_items import (
     want_message,
 )
 from lockd_client._core.lock_timeout import lock_timeout
+from lockd_client._core.patience import Patience
 from lockd_client._core.replacement import Replacement
 from lockd_client._core.retry import WITHDRAWN, Repeat
 from lockd_client._core.session_state import Driver, LeaseOwner, SessionState, renew_if_short
@@ -70,6 +71,8 @@ class LockSpec:
     at_least = 0.0
     is_ticket = False
     """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
+    is_patient = False
+    """Whether even a wait without a time limit outlasts an outage that began before it (see `patience.py`)."""
     expected_name: str | None = None
     """A name that the `ticket` must hold."""
 
@@ -362,25 +365,28 @@ class LockState(LeaseOwner):
                 raise HoldBusy("Another call is converting or detaching it.")
         elif self.monitor is not None:
             self.monitor.reset()
-        refusal = None
+        refusal, patience = None, Patience(end, is_requested=self.wants.is_patient)
         for tries in count(1):
-            session = None if self._session is None else (yield from self._session())
-            session_id = 0 if session is None else session.id
-            left = math.inf if end == math.inf else max(0.0, end - now())
+            session = None
             try:
-                answer = yield acquire_call(self.wants, session_id, agent, left, must_succeed)
-            except LockdError as error:
-                if error.reason != WITHDRAWN:
-                    raise_if_unsupported(error)
-                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
-                    raise
-            else:
+                if self._session is not None:
+                    session = yield from patience.apply_to(self._session())
+                    patience.session = session.lease
+                left = math.inf if end == math.inf else max(0.0, end - now())
+                call = acquire_call(self.wants, session.id if session else 0, agent, left, must_succeed)
+                call.patience = patience
+                answer = yield call
                 if isinstance(answer, Grant):
-                    if (yield from self._adopt_grant(answer, session)):
+                    if (yield from self._adopt_grant(answer, session, patience)):
                         return True
                 elif not _should_retry(answer, self.wants.items):
                     refusal = answer
                     break
+            except LockdError as error:
+                if error.reason != WITHDRAWN and not self._may_replace_session(error, session, patience):
+                    raise_if_unsupported(error)
+                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
+                    raise
             if tries >= TRIES_MAX and now() >= end:
                 break
         if must_succeed:
@@ -523,7 +529,13 @@ class LockState(LeaseOwner):
         else:
             self.replacement.is_released = True
 
-    def _adopt_grant(self, answer: Grant, session: SessionState | None) -> Flow[bool]:
+    def _may_replace_session(self, error: LockdError, session: SessionState | None, patience: Patience) -> bool:
+        """Returns whether a wait can go on in a new session, because the client's own session expired during it."""
+        if not isinstance(error, SessionLost) or session is None or not session.is_managed or self.count:
+            return False
+        return session.state() is State.LOST and now() < patience.end
+
+    def _adopt_grant(self, answer: Grant, session: SessionState | None, patience: Patience | None = None) -> Flow[bool]:
         """Starts holding a granted lock. Returns False if the hold has already ended or is about to expire."""
         try:
             if session is not None:
@@ -537,9 +549,11 @@ class LockState(LeaseOwner):
                     renews=self._auto_renew,
                     progress_within=self._progress_within,
                 )
-                if lease.is_expiring(now()) and not (yield from renew_if_short(lease)):
-                    self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
-                    return False
+                if lease.is_expiring(now()):
+                    renewal = renew_if_short(lease)
+                    if not (yield from patience.apply_to(renewal) if patience else renewal):
+                        self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
+                        return False
             with self.driver.locked_engine() as engine:
                 if lease.is_lost:
                     raise SessionLost

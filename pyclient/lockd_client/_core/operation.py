@@ -17,8 +17,18 @@ from lockd_client.values import RequestId
 
 CONNECT_S = 2.0
 """The time limit for opening a link, which is what an unreachable host costs a call."""
-PING_S = 1.0
-"""A link with calls waiting for locks is pinged after it has been silent for this long."""
+PING_S, PING_MAX_S = 1.0, 4.5
+"""A link with calls waiting for locks is pinged after a silence that grows with their wait, between these limits.
+
+The longest silence, the ping's timeout and FIRST_PAUSE_S add up to less than the 9 s for which the cluster keeps the
+waiters of a node that hangs. The pings also replace gRPC's own, which follow 5 s of silence.
+"""
+LONG_WAIT_S = 5.0
+"""A call that has waited for a lock this long is in no hurry, so its client behaves like an idle one."""
+FIRST_PAUSE_S, PAUSE_MAX_S = 1.0, 5.0
+"""The limit of a long wait's pauses grows between these values during an outage. The first is less than the 2 s for
+which a node keeps the waiters of a broken connection.
+"""
 NODE_SHARE = 0.8
 """The fraction of an attempt's time that the node is given, so that its timeout arrives before the client's."""
 RENEWAL_ATTEMPT_MIN_S = 1.0
@@ -47,8 +57,11 @@ class Operation:
     """The state of one call, from its submission until `result` is set.
 
     A call that gets no response fails after `timeout` seconds. A Lock call that a node has queued (a parked call) may
-    take as long as its wait. If its link breaks, the timeout starts again.
+    take as long as its wait. If its link breaks, the timeout starts again, unless the call is patient (`patience.py`).
     """
+
+    is_patient = False  # it is retried until its caller's wait ends
+    interrupted = 0.0  # when it last stopped being parked
 
     def __init__(self, call: Call[Any], done: "Callable[[Operation], None]", time: float, timeout: float) -> None:
         self.call = call
@@ -90,13 +103,32 @@ class Operation:
         return self._attempt_log
 
     def slack(self, time: float) -> float:
-        """Returns how many seconds the call can afford to pause, or to wait for a slow node. It is 0 if a caller waits.
+        """Returns how many seconds the call can afford to pause, or to wait for a slow node.
 
         The result is a whole number, so that renewals which are sent together have the same timeout and stay one batch.
         """
-        if not self.call.is_scheduled:
+        if self.call.is_scheduled:
+            limit = float(SLACK_MAX_S)
+        elif self.is_long_wait(time):
+            outage = 0.0 if self.is_parked else time - self.unanswered_since
+            limit = min(PAUSE_MAX_S, FIRST_PAUSE_S + SLACK_SHARE * outage)
+        else:
             return 0.0
-        return math.floor(min(SLACK_MAX_S, SLACK_SHARE * max(0.0, self.deadline - SLACK_RESERVE_S - time)))
+        return math.floor(min(limit, SLACK_SHARE * max(0.0, self.deadline - SLACK_RESERVE_S - time)))
+
+    @property
+    def unanswered_since(self) -> float:
+        return self.interrupted or self.began
+
+    def is_long_wait(self, time: float) -> bool:
+        return self.is_patient and time - self.began >= LONG_WAIT_S
+
+    def extend_if_patient(self) -> None:
+        """Moves the deadline to the end of the caller's wait, if the call's patience is active."""
+        patience = self.call.patience
+        if patience is not None and patience.is_active and patience.end > self.began:
+            self.is_patient = True
+            self.deadline = self.last = max(self.last, patience.end)
 
     def limit_renewal_attempt(self, time: float) -> None:
         """Sets the time limit of a renewal's next attempt, so that there is time for another one."""
@@ -126,11 +158,20 @@ class Operation:
         self.is_parked = True
         self.deadline = self.last
 
+    def on_queued(self) -> None:
+        """Parks the call after a node's notice that it is queued, and makes it patient."""
+        self.park()
+        self.reconnects = 0
+        if self.call.patience is not None:
+            self.call.patience.is_active = True
+            self.extend_if_patient()
+
     def detach(self, time: float) -> None:
         """Takes the call off its link, so that it can be sent again."""
         if self.is_parked:
-            self.is_parked = False
-            self.deadline = min(time + self.timeout, self.last)
+            self.is_parked, self.interrupted = False, time
+            if not self.is_patient:
+                self.deadline = min(time + self.timeout, self.last)
         self.link = None
         self.key = 0
 
@@ -150,10 +191,13 @@ class Operation:
         The cluster still has the record of any request whose id this client created recently. So TOO_OLD proves that no
         attempt with this id took effect or ever will: the id was based on a cluster time that lagged, from a node that
         was cut off from the others.
+
+        The id of a patient call may really be too old. The cluster keeps a record for as long as its request waits or
+        holds a lock, so that call can start again too.
         """
-        self.ids += 1
         is_young = time - self.id_created < NOT_AFTER_MS / 1000
-        if self.call.request is not None or not is_young or self.ids >= REQUESTS_PER_CALL_MAX:
+        self.ids = self.ids + 1 if is_young else 0
+        if self.call.request is not None or not (is_young or self.is_patient) or self.ids >= REQUESTS_PER_CALL_MAX:
             return False
         self.forget_request(requests)
         return True
@@ -243,6 +287,7 @@ class Link:
         self.ping_key = 0  # the key of the pending Status call, or 0
         self.ping_sent = 0.0
         self.wants_ping = False
+        self.is_ping_brief = False  # the pending ping only checks that the node is alive and has a leader
         self.probes_sent = 0  # to other nodes since the pending ping was sent (silence.py)
         self.probes: dict[int, str] = {}  # the endpoints of those that have not named a leader, by key
         self.is_under_review = False  # the pending ping asks for the members (placement.py)
@@ -257,6 +302,10 @@ class Link:
     def is_pinged(self) -> bool:
         """Whether a ping is waiting to be written or answered."""
         return bool(self.ping_key) or self.wants_ping
+
+    def is_working(self, time: float) -> bool:
+        """Returns whether the node has a leader and answers the pings on this stream."""
+        return self.is_stream and not self.leaderless and not (self.is_pinged and time - self.ping_sent >= PING_S)
 
     def is_as_useful_as(self, newer: "Link") -> bool:
         """Returns whether a response on this link, which was set aside, is worth as much as one on a newer link."""
@@ -290,9 +339,15 @@ class Link:
         if self.is_pinged:
             is_patient = self.is_under_review and all(each.call.is_scheduled for each in self.in_flight.values())
             return self.ping_sent + max(ATTEMPT_S, self.slack if is_patient else 0.0)
-        if self.is_stream and any(operation.is_parked for operation in self.in_flight.values()):
-            return self.last_response + PING_S
-        return float("inf")
+        newest = next((operation for operation in reversed(self.in_flight.values()) if operation.is_parked), None)
+        if newest is None:
+            return math.inf
+        waited = 0.0 if self.leaderless else self.last_response - newest.began
+        due = self.last_response + min(PING_MAX_S, max(PING_S, waited))
+        last = next(reversed(self.in_flight.values()))
+        if last.sent >= self.last_response:  # An answered ping keeps a slow renewal from costing the waits their link.
+            return min(due, last.sent + PING_S)
+        return due
 
 
 def least_slack(operations: Iterable[Operation], time: float) -> float:

@@ -10,13 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from lockd_client._core.links import Links
+from lockd_client._core.links import Links, Warn
 from lockd_client._core.operation import Answer, Link, Operation, least_slack
 from lockd_client._core.renewals import LeaseRenewer
 from lockd_client._core.request_ids import RequestIds, cancel
 from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
 from lockd_client._rpc.calls import Call, unlock
-from lockd_client.errors import ClientClosed, LockdError, RequestTooOld
+from lockd_client.errors import ClientClosed, LockdError, RequestTooOld, SessionLost
+from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
 Done = Callable[[Operation], None]
@@ -33,6 +34,7 @@ class Recovery(ABC):
     _clock: tuple[int, float] | None
     _operations: dict[Operation, None]
     _queue: deque[Operation]
+    _outage_reported = -math.inf
 
     @abstractmethod
     def submit(self, call: Call[Any], done: Done, time: float) -> Operation: ...
@@ -59,14 +61,34 @@ class Recovery(ABC):
             elif link.is_pinged:
                 self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
             else:
-                self.links.ask_status(link, time)
+                self.links.ping_for_waiters(link, time)
         for operation in [operation for operation in self._operations if operation.due() <= time]:
             self._on_timeout(operation, time)
         if not self.is_paused:
             self.links.check_silence(time)
         self._dispatch(time)
         self.leases.process_due(time)
+        self._review_patient_calls(time)
         self._alarm = self._next_due(time)
+
+    def _review_patient_calls(self, time: float) -> None:
+        """Ends the unanswered waits whose session is lost, and warns once if others have outlasted their timeout."""
+        for operation in [each for each in self._operations if each.is_patient and not each.is_parked]:
+            patience, since = operation.call.patience, operation.unanswered_since
+            if patience is not None and patience.has_lost_session:
+                self._cancel_wait(operation, SessionLost("It ended while the cluster was not responding."), time)
+            elif self._outage_reported < since <= time - operation.timeout:
+                self._outage_reported, error = time, operation.attempt_log.exhausted()
+                self.links.quorum_hint.explain(error, since)
+                message = f"still waiting for a lock, but the cluster is not responding: {error.last_error}"
+                self.links.actions.append(Warn(message))
+
+    def _cancel_wait(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
+        """Ends a Lock call without a node's response, and cancels its request in the background."""
+        request, operation.request = operation.request, None  # It must not be acknowledged before it is cancelled.
+        self._finish(operation, result, time)
+        if request is not None:
+            self._undo(request, time)
 
     def _next_due(self, time: float) -> float:
         found = min(*self.links.due(), math.inf if self.is_paused else self.links.silence_due(), math.inf)
@@ -87,6 +109,10 @@ class Recovery(ABC):
         if time < operation.deadline:  # only the attempt has timed out, not the call
             if operation.link is not None:
                 self._attempt_timed_out(operation, operation.link, time)
+            return
+        if operation.is_patient and operation.is_parked and link is not None and link.is_working(time):
+            # The cluster would end the wait late, because its clock stood still during an outage.
+            self._cancel_wait(operation, Answer(lockd_pb2.LockResponse(outcome=lockd_pb2.TIMED_OUT), time), time)
             return
         failure = operation.timeout_failure(endpoint, time, link.opened if link else 0.0)
         was_sent, link = operation.key != 0, operation.link
@@ -160,7 +186,7 @@ class Recovery(ABC):
         self._dispatch(time)
 
     def _pause_reconnect(self, time: float) -> None:
-        """Delays the next link by a random time if all calls can spare it, which is so for automatic renewals."""
+        """Delays the next link by a random time if all calls can spare it, as renewals and long waits can."""
         if self.links.current is None:
             self.links.picker.pause(time, least_slack(self._operations, time))
 
@@ -185,7 +211,9 @@ class Recovery(ABC):
         for operation in list(self._queue):
             if operation.result is None and not operation.key:
                 error = operation.attempt_log.failed(unsent)
-                if is_hopeless and not operation.is_background and not operation.attempt_log.in_doubt:
+                # A proxy whose nodes are down closes connections, just like a node that expects TLS.
+                keeps_trying = operation.is_background or (operation.is_patient and failure.give_up_after > 0)
+                if is_hopeless and not keeps_trying and not operation.attempt_log.in_doubt:
                     error = error or operation.attempt_log.exhausted()
                 if error is not None and not (operation.is_background and failure.may_clear_up):
                     self._finish(operation, error, time)

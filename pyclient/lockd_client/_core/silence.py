@@ -4,7 +4,7 @@ If a caller's request goes unanswered, the client pings the node. A node answers
 a leader or a disk. If the ping goes unanswered too, the client probes another node a few times with Status calls. It
 leaves its node as soon as a probe shows that the cluster is working without it.
 
-Automatic renewals start none of this. They have time to wait, and thousands of them would add to an overload.
+Automatic renewals and long waits start none of this. They have time, and thousands of them would add to an overload.
 """
 
 import math
@@ -25,7 +25,8 @@ def next_check(link: Link) -> float:
     """Returns the time of the link's next ping or probe, which is infinite if none is needed."""
     if not link.is_stream or link.leaderless:  # a node without a leader has explained why it is slow
         return math.inf
-    waited_for = (operation for operation in link.in_flight.values() if not operation.call.is_scheduled)
+    time = max(link.ping_sent, link.last_response)
+    waited_for = (each for each in link.in_flight.values() if not (each.call.is_scheduled or each.is_long_wait(time)))
     if link.is_pinged:
         if link.probes_sent == len(PROBE_AFTER_S) or next(waited_for, None) is None:
             return math.inf

@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from lockd_client._core.patience import Patience
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds
@@ -64,6 +65,7 @@ class Call(Generic[T]):
         undo: With `OnAbandon.CANCEL`, a function that undoes the call instead of the engine. It is given the finished
             Operation, and must acknowledge the request id if the outcome is unknown.
         is_scheduled: Whether the client makes this call periodically by itself, like a renewal. Nobody waits for it.
+        patience: Lets the call outlast its timeout, because its caller is waiting for a lock.
     """
 
     method: Method[Any, Any]
@@ -79,6 +81,7 @@ class Call(Generic[T]):
     issued: float = math.inf
     undo: Callable[[Any], None] | None = None
     is_scheduled: bool = False
+    patience: Patience | None = None
 
     def issued_at(self, time: float) -> "Call[T]":
         """Records when the token or session in this call was requested, and returns the call.

@@ -31,6 +31,7 @@ CANCEL = Method(f"{_SERVICE}/Cancel", lockd_pb2.CancelRequest, lockd_pb2.CancelR
 IS_LOCKED = Method(f"{_SERVICE}/IsLocked", lockd_pb2.IsLockedRequest, lockd_pb2.IsLockedResponse, "is_locked")
 GET = Method(f"{_SERVICE}/Get", lockd_pb2.GetRequest, lockd_pb2.GetResponse, "get")
 LIST = Method(f"{_SERVICE}/List", lockd_pb2.ListRequest, lockd_pb2.ListResponse, "list")
+LIST_AWAITED = Method(f"{_SERVICE}/ListAwaited", lockd_pb2.ListAwaitedRequest, lockd_pb2.ListAwaitedResponse)
 HISTORY = Method(f"{_SERVICE}/History", lockd_pb2.HistoryRequest, lockd_pb2.HistoryResponse)
 REPORT = Method(f"{_SERVICE}/Report", lockd_pb2.ReportRequest, lockd_pb2.ReportResponse, is_slow=True)
 RENEW = Method(f"{_SERVICE}/Renew", lockd_pb2.RenewRequest, lockd_pb2.RenewResponse, "renew")

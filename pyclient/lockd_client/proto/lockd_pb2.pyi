@@ -1271,8 +1271,10 @@ class Error(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("brief",)
+    BRIEF_FIELD_NUMBER: _ClassVar[int]
+    brief: bool
+    def __init__(self, brief: bool = ...) -> None: ...
 
 class StatusResponse(_message.Message):
     __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems")
@@ -1708,20 +1710,22 @@ class ListAwaitedResponse(_message.Message):
     def __init__(self, locks: _Optional[_Iterable[_Union[AwaitedLock, _Mapping]]] = ..., next: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class AwaitedLock(_message.Message):
-    __slots__ = ("name", "waiters_count", "since_ms", "holders_count", "holder", "tree")
+    __slots__ = ("name", "waiters_count", "since_ms", "holders_count", "holder", "tree", "waiter")
     NAME_FIELD_NUMBER: _ClassVar[int]
     WAITERS_COUNT_FIELD_NUMBER: _ClassVar[int]
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
     HOLDER_FIELD_NUMBER: _ClassVar[int]
     TREE_FIELD_NUMBER: _ClassVar[int]
+    WAITER_FIELD_NUMBER: _ClassVar[int]
     name: str
     waiters_count: int
     since_ms: int
     holders_count: int
     holder: Holder
     tree: str
-    def __init__(self, name: _Optional[str] = ..., waiters_count: _Optional[int] = ..., since_ms: _Optional[int] = ..., holders_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ..., tree: _Optional[str] = ...) -> None: ...
+    waiter: Waiter
+    def __init__(self, name: _Optional[str] = ..., waiters_count: _Optional[int] = ..., since_ms: _Optional[int] = ..., holders_count: _Optional[int] = ..., holder: _Optional[_Union[Holder, _Mapping]] = ..., tree: _Optional[str] = ..., waiter: _Optional[_Union[Waiter, _Mapping]] = ...) -> None: ...
 
 class SearchRequest(_message.Message):
     __slots__ = ("prefix", "owner", "mode", "session_id", "only_awaited", "group", "order", "reverse", "after", "limit")

@@ -1,0 +1,47 @@
+"""Lets a caller that waits for a lock keep trying through an outage, instead of failing after the client's timeout."""
+
+import math
+from collections.abc import Generator
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class _Session(Protocol):
+    is_lost: bool
+
+
+class Patience:
+    """Says how long the calls of one `acquire()` are retried. It has no effect until the client has reached a node.
+
+    A wait without a time limit is the default, so its caller may not expect to hang while the cluster is down. For such
+    a wait, `is_active` is set only when a node queues the request. A call ends early if its `session` is lost.
+    """
+
+    __slots__ = ("end", "is_active", "session")
+
+    def __init__(self, end: float, *, is_requested: bool = False) -> None:
+        self.end = end
+        self.is_active = is_requested or end < math.inf
+        self.session: _Session | None = None
+
+    @property
+    def has_lost_session(self) -> bool:
+        return self.session is not None and self.session.is_lost
+
+    def apply_to(self, flow: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
+        """Runs a flow that needs no open session, and gives this patience to each of its calls."""
+        self.session = None
+        try:
+            call = next(flow)
+            while True:
+                call.patience = self
+                try:
+                    answer = yield call
+                except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it
+                    call = flow.throw(error)
+                else:
+                    call = flow.send(answer)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result

@@ -1,0 +1,123 @@
+"""Checks that a caller who waits for a lock keeps trying through an outage, on a real node with a manual clock."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from lockd_client import OutcomeUnknown, SessionLost, Unavailable
+
+HOUR, WITHIN_S = 3600, 60
+
+
+@pytest.fixture
+def in_thread(lockd_server):
+    with ThreadPoolExecutor() as pool:
+        yield pool.submit
+        lockd_server.close()
+
+
+@pytest.fixture
+def holder(lockd_server):
+    lock = lockd_server.client().lock("a", ttl=0)
+    lock.acquire()
+    return lock
+
+
+def partition_once_queued(server, client):
+    server.until_waiting("a")
+    server.advance(0)
+    server.partition(client)
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+@pytest.mark.parametrize(
+    ("timeout", "outage"), [(HOUR, 40), (None, 40), pytest.param(HOUR, 700, marks=pytest.mark.slow)]
+)
+def test_wait_survives_an_outage(lockd_server, lockd_client, holder, in_thread, caplog, reentrant, timeout, outage):
+    """The short outage outlasts the session, and the long one also outlasts the request id and its record."""
+    lock = lockd_client.lock("a", ttl=20, reentrant=reentrant)
+    waits = in_thread(lock.acquire, timeout=timeout)
+    partition_once_queued(lockd_server, lockd_client)
+    lockd_server.advance(outage)
+    assert not waits.done()
+    assert 1 <= caplog.text.count("still waiting for a lock") <= 2
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(10)
+    lockd_server.until_waiting("a")
+    holder.release()
+    assert waits.result(WITHIN_S)
+    assert (len(lockd_server.holders("a")), lockd_server.waiters("a")) == (1, ())
+
+
+@pytest.mark.anyio
+async def test_async_wait_survives_an_outage(lockd_server, holder):
+    async with lockd_server.async_client() as client:
+        lock = client.lock("a", ttl=20, reentrant=True)
+        waits = asyncio.ensure_future(lock.acquire(timeout=HOUR))
+        await asyncio.to_thread(partition_once_queued, lockd_server, client)
+        await asyncio.to_thread(lockd_server.advance, 40)
+        holder.release()
+        await asyncio.to_thread(lockd_server.heal, client)
+        await asyncio.to_thread(lockd_server.advance, 10)
+        assert await waits
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_wait_can_begin_during_an_outage(lockd_server, lockd_client, in_thread, reentrant):
+    lockd_client.is_locked("a")
+    lockd_server.partition(lockd_client)
+    lock = lockd_client.lock("a", reentrant=reentrant)
+    waits = in_thread(lock.acquire, timeout=HOUR)
+    lockd_server.until_asking(lockd_client)
+    lockd_server.advance(30)
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(10)
+    assert waits.result(WITHIN_S)
+
+
+def test_client_that_never_reached_a_node_fails_after_its_timeout(lockd_server, lockd_client, in_thread):
+    lockd_server.partition(lockd_client)
+    waits = in_thread(lockd_client.lock("a").acquire, timeout=HOUR)
+    lockd_server.until_asking(lockd_client)
+    lockd_server.advance(11)
+    assert isinstance(waits.exception(WITHIN_S), Unavailable)
+
+
+def test_default_wait_that_was_never_queued_fails_after_the_timeout(lockd_server, lockd_client, in_thread):
+    lockd_client.is_locked("a")
+    lockd_server.partition(lockd_client)
+    waits = in_thread(lockd_client.lock("a").acquire)
+    lockd_server.until_asking(lockd_client)
+    lockd_server.advance(11)
+    assert isinstance(waits.exception(WITHIN_S), OutcomeUnknown)
+
+
+def test_outage_that_outlasts_the_wait_is_an_error(lockd_server, lockd_client, holder, in_thread):
+    waits = in_thread(lockd_client.lock("a").acquire, timeout=30)
+    partition_once_queued(lockd_server, lockd_client)
+    lockd_server.advance(29)
+    assert not waits.done()
+    lockd_server.advance(5)
+    assert isinstance(waits.exception(WITHIN_S), OutcomeUnknown)
+
+
+def test_wait_ends_on_time_although_it_was_queued_late(lockd_server, lockd_client, holder, in_thread):
+    lockd_client.is_locked("a")
+    lockd_server.advance(61)  # The client must fetch the cluster time again before it sends the request.
+    lockd_server.partition(lockd_client)
+    waits = in_thread(lockd_client.lock("a").acquire, timeout=60)
+    lockd_server.until_asking(lockd_client)
+    lockd_server.advance(20)
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(43)
+    assert waits.result(WITHIN_S) is False
+    assert lockd_server.waiters("a") == ()
+
+
+def test_wait_in_the_callers_session_ends_when_that_is_lost(lockd_server, lockd_client, holder, in_thread):
+    with lockd_client.open_session(ttl=20) as session:
+        waits = in_thread(lockd_client.lock("a", session=session).acquire, timeout=HOUR)
+        partition_once_queued(lockd_server, lockd_client)
+        lockd_server.advance(21)
+        assert isinstance(waits.exception(WITHIN_S), SessionLost)
