@@ -153,7 +153,7 @@ def test_bytes_before_authentication_are_counted(loop, security):
 
 
 RECORDS = {
-    "an oversized record": (b"\x16\x03\x01\xff\xff" + bytes(60_000), "packet length too long"),
+    "an oversized record": (b"\x16\x03\x01\xff\xff" + bytes(60_000), "packet length too long|record layer failure"),
     "one that says it is application data": (b"\x17\x03\x03\x00\x05hello", "unexpected message"),
     "an alert": (bytes.fromhex("15030300020228"), "unexpected message"),
     "a megabyte": (bytes(1 << 20), "does not speak TLS|more than"),

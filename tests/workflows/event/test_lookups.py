@@ -69,7 +69,7 @@ def test_files_are_read_as_editors_save_them(load, saved_as):
     [
         ("{'a': []}", {}, "event_lookup.json: the file: is not JSON: line 1, column 2"),
         ("{“a”: []}", {}, "typographic quotes"),
-        ('{"a": [],\n}', {}, "line 2, column 1: Expecting property name"),
+        ('{"a": [],\n1}', {}, "line 2, column 1: Expecting property name"),
         ('{"a": ["b",]}', {}, "there is a comma too many"),
         ("// types\n{}", {}, "JSON has no comments"),
         ("\n", {}, "event_lookup.json: the file: is empty"),

@@ -77,6 +77,7 @@ async def serving(
     finally:
         await server.stop()
         desk.close()
+        jobs.database.close()
 
 
 @contextmanager
