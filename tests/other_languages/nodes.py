@@ -43,14 +43,14 @@ class FakeNode(fake_node.FakeNode):
     """A fake node that also serves HTTP. There, a failure without a reason closes the connection."""
 
     def __init__(self, node_id: int = 1, **options: Any) -> None:
-        self.epoch, self.version_in_force = 1, 7
+        self.machine_version = 7
         super().__init__(node_id, port=free_port(beside=HTTP_OFFSET), cluster_id="original", **options)
         self._gateway = _Gateway(self)
         threading.Thread(target=self._gateway.serve_forever, args=(0.02,), daemon=True).start()
 
     def Status(self, request: lockd_pb2.StatusRequest, context: Any) -> lockd_pb2.StatusResponse:
         status = super().Status(request, context)
-        status.epoch, status.version_in_force = self.epoch, self.version_in_force
+        status.machine_version = status.version_in_force = self.machine_version
         return status
 
     def break_connections(self) -> None:

@@ -417,9 +417,19 @@ def test_a_request_that_is_granted_by_a_new_cluster_belongs_to_it(program: Progr
 
 
 def test_a_new_node_is_not_used_until_it_knows_its_cluster(program: Program, fake: FakeNode) -> None:
-    fake.cluster_id, fake.epoch = "", 0
+    fake.cluster_id, fake.clock_ms = "", 0
     program.tell("lock job 30 0")
     eventually(lambda: len(fake.calls(lockd_pb2.StatusRequest)) > 2, WITHIN_S)
     assert not fake.calls(lockd_pb2.LockRequest)
-    fake.cluster_id, fake.epoch = "original", 1
+    fake.cluster_id = "original"
     token_of(program.says())
+
+
+@pytest.mark.parametrize(("version", "clock_ms"), [(4, 0), (7, 3_600_000)], ids=["old", "partly-upgraded"])
+def test_only_the_grpc_clients_use_a_cluster_that_is_too_old_to_have_an_id(
+    program: Program, fake: FakeNode, version: int, clock_ms: int
+) -> None:
+    fake.cluster_id, fake.machine_version, fake.clock_ms = "", version, clock_ms
+    if program.client.uses_http:
+        program.open(fake.endpoint, timeout=0.2)
+    assert program.ask("many job 1") == ("Unavailable" if program.client.uses_http else "done")

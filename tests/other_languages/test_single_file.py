@@ -198,7 +198,7 @@ def test_invalid_settings_are_rejected_by_name(cluster: Cluster) -> None:
 
 def test_older_nodes_are_not_sent_a_field_that_they_reject() -> None:
     with FakeNode() as node:
-        node.version_in_force = 6
+        node.machine_version = 6
         run("client.acquire('job').release()", node.endpoint)
         assert not node.calls(lockd_pb2.LockRequest)[0].in_use
 

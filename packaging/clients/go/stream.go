@@ -253,9 +253,11 @@ func (s *stream) serves(cluster string) bool {
 	return cluster == "" || cluster == s.node.GetClusterId()
 }
 
-// isReady reports whether a node has a leader, and has applied the entry that gives it its cluster ID.
+// isReady reports whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
+// A cluster with nodes older than lockd 0.5 (machine version 5) never gets one.
 func isReady(report *lockdpb.StatusResponse) bool {
-	return report.GetLeaderId() != 0 && report.GetEpoch() != 0
+	isOld := report.GetMachineVersion() < 5 || report.GetClockMs() > 60_000
+	return report.GetLeaderId() != 0 && (report.GetClusterId() != "" || isOld)
 }
 
 func failureIn(result *lockdpb.Result) *failure {

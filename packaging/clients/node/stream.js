@@ -159,8 +159,14 @@ export class Stream {
   }
 }
 
-/** Returns whether a node has a leader, and has applied the entry that gives it its cluster ID. */
-const isReady = (status) => status?.leader_id > 0 && status.epoch > 0
+/**
+ * Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
+ * A cluster with nodes older than lockd 0.5 (machine version 5) never gets one.
+ */
+function isReady(status) {
+  const isOld = status?.machine_version < 5 || status?.clock_ms > 60_000
+  return status?.leader_id > 0 && (status.cluster_id !== '' || isOld)
+}
 
 function failureIn({ error, status }) {
   if (status && !isReady(status)) return new Failure('the node knows no leader', { reason: 'NO_LEADER' })

@@ -48,9 +48,11 @@ module Lockd
     # The ID of the node's cluster, and then those that it was restored from. It is set once the stream is ready.
     attr_reader :clusters
 
-    # Returns whether a node has a leader, and has applied the entry that gives it its cluster ID.
+    # Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
+    # A cluster with nodes older than lockd 0.5 (machine version 5) never gets one.
     def self.ready?(status)
-      status.leader_id.positive? && status.epoch.positive?
+      is_old = status.machine_version < 5 || status.clock_ms > 60_000
+      status.leader_id.positive? && (!status.cluster_id.empty? || is_old)
     end
 
     def initialize(address, credentials, metadata)

@@ -87,9 +87,13 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
         return cause == null && Clock.now() - clockRead < CLOCK_FRESH ? clock : -1;
     }
 
-    /** Returns whether a node has a leader, and has applied the entry that gives it its cluster ID. */
+    /**
+     * Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
+     * A cluster with nodes older than lockd 0.5 (machine version 5) never gets one.
+     */
     static boolean isReady(StatusResponse status) {
-        return status.getLeaderId() != 0 && status.getEpoch() != 0;
+        boolean isOld = status.getMachineVersion() < 5 || status.getClockMs() > 60_000;
+        return status.getLeaderId() != 0 && (!status.getClusterId().isEmpty() || isOld);
     }
 
     /** Returns the ID of the node's cluster. */
