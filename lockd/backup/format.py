@@ -24,8 +24,9 @@ from lockd.machine import tables as t
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.machine.tables import Change, Scalars
-from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS
+from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, STEPS
 from lockd.machine.wants import PLAIN_MODES, is_plain
+from lockd.proto import log_pb2
 from lockd.raft.codec import STATE, decode_records, encode_change, version_markers
 from lockd.raft.errors import CodecError
 from lockd.raft.ports import View
@@ -45,7 +46,7 @@ _DIGITS = 64
 _END_BYTES = len(_END) + _DIGITS + 1
 
 _COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c"}
-_SCALARS = STATE + b"s"
+_SCALARS, _WAITERS = STATE + b"s", STATE + b"w"
 
 
 class BadBackup(Exception):
@@ -119,6 +120,8 @@ def _version_needed(view: View) -> int:
 def _version_of(row: t.Value | None) -> int:
     """Returns the oldest machine version that understands a row."""
     match row:
+        case Scalars() if row.has_backlog or row.resizing:
+            return STEPS
         case t.Hold() | t.Waiter() if row.in_use or row.global_agent:
             return HOLDERS
         case t.Hold() if row.replaces or row.asked or not is_plain(row.wants):
@@ -143,6 +146,10 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
         if key == _SCALARS:
             _, marked = encode_change(Change("scalars", None, replace(_scalars(view), version=machine)))
             yield key, marked or b""
+        elif key.startswith(_WAITERS) and machine < STEPS:
+            waiter = log_pb2.Waiter.FromString(value)
+            waiter.ClearField("gate")  # the restored cluster finds the gates again when it reaches version 7
+            yield key, waiter.SerializeToString()
         elif key not in newer_markers:
             yield key, value
 

@@ -22,6 +22,9 @@ from lockd.machine.wants import CONFLICTS
 
 _ALL_SLOTS = below(SLOTS_MAX)
 
+FEW_LIMITS = 8
+"""If a semaphore's waiters state more limits than this, one walk along its queue is cheaper than a check for each."""
+
 
 def is_blocked(
     locks: Locks, wants: tuple[Want, ...], slots: tuple[Slots, ...], horizon: int = LATEST, own: int = 0
@@ -33,9 +36,8 @@ def is_blocked(
     if _is_occupied(locks, wants, own):
         return True
     for want in wants:
-        for lock in locks.awaited(want):
-            if lock.first_conflict(want.mode) < horizon:
-                return True
+        if locks.first_conflict(want) < horizon:
+            return True
     return any(lacks_slots(locks, entry, horizon) for entry in slots)
 
 
@@ -64,7 +66,7 @@ def _is_occupied(locks: Locks, wants: tuple[Want, ...], own: int) -> bool:
 
 
 def candidates(locks: Locks, lock: Lock) -> Iterator[Key]:
-    """Yields every waiter in a lock's queue that may be grantable. Other locks may still block it.
+    """Yields every waiter in a lock's queue that may be grantable, before version 7. Other locks may still block it.
 
     These are the waiters that pass others, and those at the head of the queue that can hold the lock together.
     """
@@ -90,7 +92,7 @@ def is_wanted(locks: Locks, hold: Hold) -> bool:
 
     A waiter that lacks slots is blocked by every hold whose slots it, or a waiter ahead of it, could use.
     """
-    if any(lock.first_conflict(want.mode) < LATEST for want in hold.wants for lock in locks.awaited(want)):
+    if any(locks.first_conflict(want) < LATEST for want in hold.wants):
         return True
     return any(_is_slot_wanted(locks, locks.names.by_name[slots.name], slots.held[0]) for slots in hold.slots)
 
@@ -113,6 +115,12 @@ def reserved_count(locks: Locks, lock: Lock) -> int:
     return SLOTS_MAX - lock.semaphore.taken.bit_count() - _unreserved(locks, lock).bit_count()
 
 
+def fully_reserved(locks: Locks, lock: Lock) -> set[int]:
+    """Returns the arrival numbers of the waiters that have reserved all the slots that they want of a semaphore."""
+    reservations = _reservations(locks, lock, LATEST)
+    return {lock.queue[key] for key, slots, reserved in reservations if reserved.bit_count() == slots.take}
+
+
 def widest_bound(locks: Locks, lock: Lock, horizon: int) -> int:
     """Returns the highest bound of any waiter for slots that arrived before the horizon."""
     limits = [limit for limit, queue in lock.semaphore.queues.items() if next(iter(queue.values())) < horizon]
@@ -121,26 +129,20 @@ def widest_bound(locks: Locks, lock: Lock, horizon: int) -> int:
 
 def _available(locks: Locks, slots: Slots, horizon: int) -> int:
     """Returns the set of free slots below a request's bound that no waiter ahead of it has reserved."""
-    lock, usable = locks.names.by_name.get(slots.name, NO_LOCK), below(locks.bound(slots))
-    if not lock.queue or horizon > next(reversed(lock.queue.values())):
-        return _unreserved(locks, lock) & usable
-    free = usable & ~lock.semaphore.taken
-    for _, _, reserved in _reservations(locks, lock, horizon):
-        if not free:
-            break
-        free &= ~reserved
-    return free
+    return _unreserved(locks, locks.names.by_name.get(slots.name, NO_LOCK), horizon) & below(locks.bound(slots))
 
 
-def _unreserved(locks: Locks, lock: Lock) -> int:
-    """Returns the set of free slots that no waiter has reserved.
+def _unreserved(locks: Locks, lock: Lock, horizon: int = LATEST) -> int:
+    """Returns the set of free slots that no waiter before the horizon has reserved.
 
     The order of the waiters decides who reserves which slot, but not which slots are reserved. Waiters with the same
     limit can therefore be treated as one request, which avoids scanning the queue.
     """
     free = _ALL_SLOTS & ~lock.semaphore.taken
-    for limit, take in lock.semaphore.demand.items():
-        free ^= _reservation(locks, Slots(lock.name, take, limit), free)
+    size = locks.sizes[lock.name].size if lock.name in locks.sizes else 0
+    for limit, demand in lock.semaphore.demand.items():
+        if usable := free & below(min(limit, size) or limit or size):
+            free ^= highest(usable, demand.before(horizon, usable.bit_count()))
     return free
 
 
@@ -171,6 +173,15 @@ def _is_slot_wanted(locks: Locks, lock: Lock, number: int) -> bool:
     """Returns whether some waiter lacks slots, and that waiter or one ahead of it could use this slot number."""
     if number >= widest_bound(locks, lock, LATEST):
         return False
+    if len(lock.semaphore.queues) <= FEW_LIMITS:
+        # If any waiter with some limit lacks slots, so does the last one, unless that passes others.
+        lasts = [next(reversed(queue.items())) for queue in lock.semaphore.queues.values()]
+        for key, arrival in lasts:
+            slots, ahead = lock.semaphore.requests[key], lock.passing.get(key, arrival)
+            if number < max(locks.bound(slots), widest_bound(locks, lock, ahead)) and lacks_slots(locks, slots, ahead):
+                return True
+        if not any(key in lock.passing for key, _ in lasts):
+            return False
     free, widest = _ALL_SLOTS & ~lock.semaphore.taken, 0
     for key in lock.queues[Mode.SLOTS]:
         slots = lock.semaphore.requests[key]

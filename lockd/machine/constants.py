@@ -16,6 +16,15 @@ NAMES_PER_ENTRY = 1_000
 WAITERS_PER_ENTRY = 1_000
 """One log entry expires at most this many leases, held names and waiters, so that no entry takes long to apply."""
 
+STEPS_PER_ENTRY = 256
+"""From version 7 on, an entry stops examining waiters after this many steps. A step is about one lock of one waiter."""
+
+SLOTS_PER_STEP = 64
+"""A waiter costs one more step for each this many slots that it wants."""
+
+REMOVALS_PER_ENTRY = 256
+"""From version 7 on, this replaces WAITERS_PER_ENTRY, and also covers the waiters that a lower size refuses."""
+
 RECORDS_PER_ENTRY = 1_000
 NAMES_PER_PAGE = 5_000
 """One page of a listing scans at most this many lock names, whether or not they match its filters."""
@@ -29,6 +38,9 @@ SLOTS_MAX = 4_096
 LOCK_DELAY_MAX_MS = 60_000
 CYCLE_SEARCH_MAX = 20_000
 """Deadlock detection gives up after this many steps, and the request is then allowed to wait."""
+
+CYCLE_SEARCH_MIN = 500
+"""From version 7 on, the searches of an entry share CYCLE_SEARCH_MAX steps, but each may take at least this many."""
 
 MARK_RANGES_MAX = 1_024
 """A client's mark stores at most this many ranges of acknowledged sequence numbers. Records in further ranges stay

@@ -15,7 +15,7 @@ whose Cancel is still in flight) is followed like any other, and does not close 
 from collections.abc import Iterator
 
 from lockd.machine.commands import Agent, Key, Mode, Want
-from lockd.machine.constants import CYCLE_SEARCH_MAX
+from lockd.machine.constants import CYCLE_SEARCH_MAX, CYCLE_SEARCH_MIN
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Link, Waiter
 from lockd.machine.wants import CONFLICTS
@@ -33,35 +33,40 @@ class Budget:
     """Counts the steps of a search."""
 
     def __init__(self) -> None:
-        self._steps_left = CYCLE_SEARCH_MAX
+        self.steps_left = CYCLE_SEARCH_MAX
+
+    def top_up(self) -> None:
+        """Makes sure that the next search has CYCLE_SEARCH_MIN steps, however many the earlier ones took."""
+        self.steps_left = max(self.steps_left, CYCLE_SEARCH_MIN)
 
     def spend(self, steps: int) -> None:
         """Uses up some steps, and raises SearchTooLong if there are not enough."""
-        self._steps_left -= steps
-        if self._steps_left < 0:
+        self.steps_left -= steps
+        if self.steps_left < 0:
             raise SearchTooLong
 
 
-def find_cycle(state: State, request: Waiter) -> tuple[Link, ...]:
+def find_cycle(state: State, request: Waiter, budget: Budget, special: set[Key]) -> tuple[Link, ...]:
     """Returns the deadlock cycle that a new request would close by waiting, or an empty tuple if there is none.
 
     The first link is the request's own. Raises SearchTooLong if the search exceeds its limit, or NotPlain.
+    `special` has the special waiters of the whole state, even if `state` is an excerpt.
     """
     agent = request.agent_id
-    return () if agent is None else _Search(state, agent).run(request)
+    return () if agent is None else _Search(state, agent, budget, special).run(request)
 
 
 class _Search:
     """Runs one depth-first search of the wait-for graph."""
 
-    def __init__(self, state: State, requester: Agent) -> None:
+    def __init__(self, state: State, requester: Agent, budget: Budget, special: set[Key]) -> None:
         self._state, self._requester = state, requester
         self._reached: dict[Agent, tuple[Agent, Link]] = {}
         """For each visited agent, this holds the agent and the wait through which the search first reached it."""
         self._todo: list[Agent] = []
         self._queues: dict[str, tuple[list[Key], dict[Key, int]]] = {}
         self._closing: tuple[Agent, Link] | None = None
-        self._budget = Budget()
+        self._budget, self._special = budget, special
 
     def run(self, request: Waiter) -> tuple[Link, ...]:
         if self._follow(self._requester, request, None):
@@ -109,8 +114,7 @@ class _Search:
 
     def _may_lead_to_special_waiter(self, want: Want) -> bool:
         """Returns whether the queues of a want have a waiter that this search would not follow correctly."""
-        state = self._state
-        special = state.locks.special_waiters
+        state, special = self._state, self._special
         keys = (key for lock in state.locks.enclosing(want) for key in lock.queue) if special else ()
         return any(key in special or len(state.waiters[key].wants) > 1 or not state.waiters[key].agent for key in keys)
 

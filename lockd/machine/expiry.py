@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from lockd.machine.commands import Mode
 from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, WAITERS_PER_ENTRY
 from lockd.machine.outcomes import Closed, EventKind, SessionEnded, Withdrawn
+from lockd.machine.semaphores import continue_resizing
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Transaction
 
@@ -23,8 +24,11 @@ def expire_due(txn: Transaction) -> None:
     state = txn.state
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
         end_node(txn, node)
-    for lease in [state.leases[id] for id in sorted(state.ending_leases)]:
+    for lease in [
+        state.leases[id] for id in sorted(state.ending_leases)[: LEASES_PER_ENTRY if txn.counts_steps else None]
+    ]:
         end_lease(txn, lease)
+    continue_resizing(txn)
     _expire_nodes(txn)
     _expire_waits(txn)
     _expire_delays(txn)
@@ -36,7 +40,7 @@ def expire_due(txn: Transaction) -> None:
 def end_lease(txn: Transaction, lease: Lease) -> None:
     """Continues to end a lease by removing its waiters and then its holds, as far as this entry's budget allows."""
     state, dependents = txn.state, txn.state.on_lease(lease.id)
-    for key in list(dependents.waiters):
+    for key in list(islice(dependents.waiters, txn.waiters_left + 1)):
         if not txn.waiters_left:
             return
         txn.waiters_left -= 1
@@ -56,11 +60,11 @@ def end_lease(txn: Transaction, lease: Lease) -> None:
 def end_node(txn: Transaction, node: NodeLease) -> None:
     """Continues to end a node's lease by withdrawing the waiters without a session whose calls the node holds open."""
     state, key = txn.state, NodeKey(node.node, node.life)
-    for parked in sorted(state.parked_by(key), key=lambda parked: state.waiters[parked].arrival):
+    for waiter in state.parked_by(key, txn.waiters_left + 1):
         if not txn.waiters_left:
             return
         txn.waiters_left -= 1
-        txn.end_wait(state.waiters[parked], Withdrawn(), "node gone")
+        txn.end_wait(waiter, Withdrawn(), "node gone")
     state.drop_node(key)
 
 
@@ -77,7 +81,8 @@ def _expire_waits(txn: Transaction) -> None:
     while txn.waiters_left and (due := state.wait_deadlines.due(txn.now)) is not None:
         txn.waiters_left -= 1
         waiter = state.waiters[due[1]]
-        txn.time_out(waiter)
+        if not (state.scalars.has_backlog and txn.grant_if_unblocked(waiter)):  # a backlog must not cause a timeout
+            txn.time_out(waiter)
 
 
 def _expire_delays(txn: Transaction) -> None:

@@ -1,11 +1,12 @@
 """Applies the commands that acquire, release, cancel, withdraw, renew and ask for locks."""
 
+from bisect import bisect_left
 from collections.abc import KeysView
 from itertools import islice
 
 from msgspec.structs import replace
 
-from lockd.machine import blocking, wait_graph
+from lockd.machine import blocking, gates, wait_graph
 from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
 from lockd.machine.dedup import is_answered, look_up, record_conflict, record_outcome, replay, replay_final
 from lockd.machine.index.locks import NO_LOCK
@@ -106,7 +107,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     if _is_free(state, command):
         return _grant(txn, command, LATEST, {})
     waiter = _new_waiter(txn, command)
-    verdict = wait_graph.examine(state, waiter, may_wait=bool(command.wait_ms))
+    verdict = wait_graph.examine(txn, waiter, may_wait=bool(command.wait_ms))
     if horizon := verdict.passes.pop(waiter.key, 0):
         waiter = replace(waiter, passes=horizon)
         if not blocking.is_blocked(state.locks, waiter.wants, waiter.slots, horizon):
@@ -119,6 +120,8 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         return record_outcome(txn, request, Deadlock(verdict.cycle), cycle=verdict.cycle)
     txn.let_pass(verdict.passes)
     state.set_scalars(last_arrival=waiter.arrival)
+    if txn.counts_steps:
+        waiter = replace(waiter, gate=gates.closed_gate(state.locks, waiter))
     state.put_waiter(waiter)
     txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
     return record_outcome(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
@@ -168,19 +171,9 @@ def _is_free(state: State, command: Acquire) -> bool:
 
 
 def _position(state: State, waiter: Waiter) -> int:
-    """Returns how many waiters are ahead of this one, summed over its queues and those of the trees above it.
-
-    It counts from the tail of each queue, which is fast for a new waiter.
-    """
-    position, horizon = 0, waiter.horizon
-    for want in waiter.wants:
-        for lock in state.locks.enclosing(want):
-            position += len(lock.queue)
-            for arrival in reversed(lock.queue.values()):
-                if arrival < horizon:
-                    break
-                position -= 1
-    return position
+    """Returns how many waiters are ahead of this one, summed over its queues and those of the trees above it."""
+    locks = [lock for want in waiter.wants for lock in state.locks.enclosing(want)]
+    return sum([bisect_left(lock.arrivals, waiter.horizon) for lock in locks])
 
 
 # -- re-entrancy
@@ -263,7 +256,7 @@ def _hold_to_release(state: State, command: Release) -> Hold | None:
     """Returns the hold that a Release identifies, or None if there is none or the caller may not release it."""
     caller = command.request.key.caller
     if command.by_name:
-        held = [state.holds[token] for token in state.lock(command.name).holders]
+        held = (state.holds[token] for token in state.lock(command.name).holders)
         return next((hold for hold in held if hold.by_name and not hold.lease and hold.key.caller == caller), None)
     if command.session:
         return _hold_of(state, Agent(caller, command.session, command.agent), command.name)

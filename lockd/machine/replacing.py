@@ -35,7 +35,7 @@ def convert(txn: Transaction, command: Convert) -> Outcome:
         return record_too_few(txn, request, too_few)
     added, horizon = _additions(txn, command, old), LATEST
     if blocking.is_blocked(state.locks, added.wants, added.slots, own=old.token):
-        horizon = wait_graph.examine(state, added, may_wait=False, converts=old).passes.get(added.key, LATEST)
+        horizon = wait_graph.examine(txn, added, may_wait=False, converts=old).passes.get(added.key, LATEST)
         if blocking.is_blocked(state.locks, added.wants, added.slots, horizon, old.token):
             return record_conflict(txn, request, added.wants, own=old.token)
     if refusal := check_replacement(txn, request, old, command.wants):

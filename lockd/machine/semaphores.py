@@ -1,14 +1,17 @@
 """Sets and lists the sizes of semaphores, and refuses requests for more slots than a semaphore has."""
 
+from contextlib import suppress
+from heapq import merge
 from itertools import islice
 
 from lockd.machine.commands import Key, ListSizes, Mode, Request, SetSize, Slots, Want
 from lockd.machine.constants import SLOTS_MAX
 from lockd.machine.deadlock import Budget, SearchTooLong
 from lockd.machine.dedup import look_up, record_outcome, replay_final
+from lockd.machine.excerpt import Excerpt
 from lockd.machine.outcomes import Deadlock, Outcome, SizeInfo, SizePage, SizeSet, TooFewSlots
 from lockd.machine.state import State
-from lockd.machine.tables import Size
+from lockd.machine.tables import Size, Waiter
 from lockd.machine.transaction import Transaction
 from lockd.machine.wait_graph import WaitGraph
 from lockd.machine.wants import slots_of
@@ -48,31 +51,89 @@ def set_size(txn: Transaction, command: SetSize) -> Outcome:
         state.put_size(Size(name, command.size))
     elif before:
         state.drop_size(before)
-    for key, slots in list(state.lock(name).semaphore.requests.items()):
-        if refusal := check_bounds(state, (slots,)):
-            waiter = state.waiters[key]
-            txn.end_wait(waiter, refusal, "too few slots", token=refusal.bound, count=refusal.take, names=(name,))
-    if command.size and (before is None or command.size < before.size):
-        _end_deadlocks(txn, name)
+    is_lower = command.size > 0 and (before is None or command.size < before.size)
+    if not txn.counts_steps:
+        _refuse(txn, name, _too_large(state, name, len(state.waiters)))
+        if is_lower:
+            _end_deadlocks(txn, state, name, Budget())
+    elif name not in state.scalars.resizing and not _resize(txn, name, is_lower=is_lower):
+        state.set_scalars(resizing=(*state.scalars.resizing, name))
     txn.dirty[Want(name, Mode.SLOTS)] = None
     done = SizeSet(before.size if before else 0)
     return record_outcome(txn, command.request, done, count=done.previous)
 
 
-def _end_deadlocks(txn: Transaction, name: str) -> None:
-    """Resolves the deadlocks that a lower size causes, by reordering waiters or else refusing them, newest first."""
-    state, budget = txn.state, Budget()
-    keys = list(state.lock(name).semaphore.requests)
+def continue_resizing(txn: Transaction) -> None:
+    """Continues with the oldest change of size that earlier entries could not finish."""
+    names = txn.state.scalars.resizing
+    if names and _resize(txn, names[0], is_lower=names[0] in txn.state.sizes):
+        txn.state.set_scalars(resizing=names[1:])
+
+
+def _resize(txn: Transaction, name: str, *, is_lower: bool) -> bool:
+    """Refuses the waiters that a new size cannot serve, within this entry's limits. Returns whether it finished."""
+    state, budget = txn.state, txn.search_budget
+    waiters = _too_large(state, name, txn.waiters_left + 1)
+    refused = waiters[: txn.waiters_left]
+    txn.waiters_left -= len(refused)
+    _refuse(txn, name, refused)
+    if len(refused) < len(waiters):
+        return False
+    if not is_lower or not state.index.waiting_holders:
+        return True
+    budget.top_up()
+    excerpt = Excerpt(state, budget)
     try:
-        everyone = WaitGraph(state, [state.waiters[key] for key in keys], budget)
+        excerpt.follow_semaphore(name)
+        if not excerpt.holds:
+            return True
+        rows = excerpt.as_state()
+    except SearchTooLong:
+        return True  # as with a new request, the waiters may wait unchecked
+    has_changed = _end_deadlocks(txn, rows, name, budget)
+    has_all = len(rows.lock(name).semaphore.requests) == len(state.lock(name).semaphore.requests)
+    return not has_changed or (has_all and budget.steps_left >= 0)
+
+
+def _too_large(state: State, name: str, most: int) -> list[Waiter]:
+    """Returns the first `most` waiters that want more slots of a semaphore than they may use."""
+    semaphore = state.lock(name).semaphore
+    if size := state.sizes.get(name):
+        queues = [queue for take, queue in semaphore.by_take.items() if take > size.size]
+    else:
+        queues = [semaphore.queues[0]] if 0 in semaphore.queues else []
+    return [state.index.by_arrival[arrival] for arrival in islice(merge(*[each.values() for each in queues]), most)]
+
+
+def _refuse(txn: Transaction, name: str, waiters: list[Waiter]) -> None:
+    for waiter in waiters:
+        slots = txn.state.lock(name).semaphore.requests[waiter.key]
+        refusal = TooFewSlots(name, slots.take, txn.state.locks.bound(slots))
+        txn.end_wait(waiter, refusal, "too few slots", token=refusal.bound, count=refusal.take, names=(name,))
+
+
+def _end_deadlocks(txn: Transaction, rows: State, name: str, budget: Budget) -> bool:
+    """Resolves the deadlocks that a lower size causes, by reordering waiters or else refusing them, newest first.
+
+    It searches `rows`, which is the state or an excerpt of it, and returns whether it changed anything.
+    """
+    state, has_changed = txn.state, False
+    keys = list(rows.lock(name).semaphore.requests)
+    with suppress(SearchTooLong):  # as with a new request, the remaining waiters may wait unchecked
+        everyone = WaitGraph(rows, [rows.waiters[key] for key in keys], budget)
         for key in filter(everyone.is_stuck, reversed(keys)):
-            graph, passes = WaitGraph(state, [state.waiters[key]], budget), dict[Key, int]()
+            graph, passes = WaitGraph(rows, [rows.waiters[key]], budget), dict[Key, int]()
             graph.let_pass(key, passes, others=True)
             txn.let_pass(passes)
+            for passer in passes:
+                has_changed = True
+                rows.put_waiter(state.waiters[passer])
             if cycle := graph.cycle(key, through_queues=True):
+                has_changed = True
                 txn.end_wait(state.waiters[key], Deadlock(cycle), "deadlock", cycle=cycle)
-    except SearchTooLong:
-        return  # as with a new request, the remaining waiters may wait unchecked
+                if rows is not state:
+                    rows.drop_waiter(rows.waiters[key])
+    return has_changed
 
 
 def list_sizes(state: State, command: ListSizes) -> SizePage:

@@ -1,19 +1,30 @@
 """Provides the operations that commands share while one log entry is applied: grants, releases, answers and events.
 
 An operation that may unblock a waiter marks the lock as dirty. grant_waiters() then grants what it can, in arrival
-order.
+order, until the entry has used up its steps.
 """
 
 from collections.abc import Iterator
+from functools import cached_property
 from itertools import chain, islice
 from typing import Any
 
 from msgspec.structs import replace
 
-from lockd.machine import blocking
+from lockd.machine import blocking, gates
 from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Slots, Want
-from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
-from lockd.machine.index.locks import Lock
+from lockd.machine.constants import (
+    HOLDERS_REPORTED_MAX,
+    NAMES_PER_ENTRY,
+    RECORD_KEEP_MS,
+    REMOVALS_PER_ENTRY,
+    SLOTS_PER_STEP,
+    STEPS_PER_ENTRY,
+    TOKEN_MAX,
+    WAITERS_PER_ENTRY,
+)
+from lockd.machine.deadlock import Budget
+from lockd.machine.index.locks import NO_LOCK, Lock
 from lockd.machine.outcomes import (
     Answer,
     Applied,
@@ -27,7 +38,8 @@ from lockd.machine.outcomes import (
     TimedOut,
 )
 from lockd.machine.state import State
-from lockd.machine.tables import LATEST, Asked, Delay, Hold, Lease, Mark, Record, Waiter
+from lockd.machine.tables import LATEST, Asked, Delay, Gate, GateKind, Hold, Lease, Mark, Record, Waiter
+from lockd.machine.versions import STEPS
 from lockd.machine.wants import TREE_MODES, slots_of
 
 
@@ -41,7 +53,11 @@ class Transaction:
         """The expiry time of the request records and marks that this entry writes."""
         self.last_mark: Mark | None = None
         """The mark that this entry wrote most recently, if any."""
-        self.names_left, self.waiters_left = NAMES_PER_ENTRY, WAITERS_PER_ENTRY
+        self.counts_steps = state.scalars.version >= STEPS
+        self.steps_left = STEPS_PER_ENTRY
+        """The steps that remain for examining waiters. If there are none at the end, the next entry continues."""
+        self.names_left = NAMES_PER_ENTRY
+        self.waiters_left = REMOVALS_PER_ENTRY if self.counts_steps else WAITERS_PER_ENTRY
         """The remaining budget of this entry: how many more held names, and waiters, it may expire."""
         self.answers: list[Answer] = []
         self._events: list[Event] = []
@@ -52,10 +68,17 @@ class Transaction:
         self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
         """These counters are written back to the state by finish()."""
 
+    @cached_property
+    def search_budget(self) -> Budget:
+        """The steps that this entry's deadlock searches share from version 7 on."""
+        return Budget()
+
     def finish(self) -> Applied:
         """Writes the counters back to the state and returns the entry's results. Call it once, at the end."""
         if self._events or self.last_lease != self.state.scalars.last_lease:
             self.state.set_scalars(revision=self._revision, last_token=self._last_token, last_lease=self.last_lease)
+        if self.state.scalars.has_backlog != (self.steps_left <= 0):
+            self.state.set_scalars(has_backlog=self.steps_left <= 0)
         return Applied(tuple(self.answers), tuple(self._events), tuple(self._ended))
 
     # -- answers, events, records
@@ -193,7 +216,7 @@ class Transaction:
         """Gives queued waiters the earlier horizons that a deadlock search chose."""
         for key, horizon in passes.items():
             waiter = self.state.waiters[key]
-            self.state.put_waiter(replace(waiter, passes=horizon))
+            self.state.put_waiter(replace(waiter, passes=horizon, gate=None))
             self.dirty.update(dict.fromkeys(waiter.wants))
 
     def end_wait(self, waiter: Waiter, outcome: Outcome, reason: str, **recorded: Any) -> None:
@@ -221,9 +244,65 @@ class Transaction:
     # -- the queues
 
     def grant_waiters(self) -> None:
-        """Grants, in arrival order, every waiter that overlaps a dirty want and is no longer blocked.
+        """Grants the waiters that are no longer blocked, in arrival order, as far as this entry's steps allow."""
+        if not self.counts_steps:
+            self._grant_all()
+            return
+        state = self.state
+        if self.steps_left <= 0:
+            self._grant_successor()
+        while True:
+            locks = state.locks  # this indexes the previous grant, which may block the next waiter
+            may_continue = self.steps_left > 0
+            if self.dirty:
+                dirty, self.dirty = self.dirty, {}
+                state.gates.recheck(locks, dirty)
+                self.steps_left -= sum([self._limits_steps(name) for name, mode in dirty if mode is Mode.SLOTS])
+            if not may_continue or (waiter := state.gates.first_due(locks)) is None:
+                return
+            self._examine(waiter)
 
-        Only a grant of slots can unblock another waiter, and so needs a further pass (see apply.py).
+    def _examine(self, waiter: Waiter) -> None:
+        """Grants a due waiter, or else moves it to a gate that is closed."""
+        self.steps_left -= len(waiter.wants)
+        for slots in waiter.slots:
+            self.steps_left -= slots.take // SLOTS_PER_STEP + self._limits_steps(slots.name)
+        if gate := self._closed_gate(waiter):
+            self.state.put_waiter(replace(waiter, gate=gate))
+        else:
+            self._grant_waiter(waiter)
+
+    def _limits_steps(self, name: str) -> int:
+        """Returns the extra steps that it takes to check a semaphore whose waiters state many different limits."""
+        return len(self.state.lock(name).semaphore.queues) // blocking.FEW_LIMITS
+
+    def _closed_gate(self, waiter: Waiter) -> Gate | None:
+        return gates.closed_gate(self.state.locks, waiter) if self._is_alive(waiter) else Gate(GateKind.SESSION)
+
+    def _grant_successor(self) -> None:
+        """Passes a freed lock to a waiter that is first in all its queues, so that no backlog elsewhere delays it."""
+        locks = self.state.locks
+
+        def head(want: Want) -> Key | None:
+            return next(iter(locks.table(want.mode).by_name.get(want.name, NO_LOCK).queue), None)
+
+        if key := next(filter(None, map(head, self.dirty)), None):
+            waiter = self.state.waiters[key]
+            if all(head(want) == key for want in waiter.wants):
+                self.grant_if_unblocked(waiter)
+
+    def grant_if_unblocked(self, waiter: Waiter) -> bool:
+        """Grants one waiter ahead of the backlog, unless something blocks it. Returns whether it was granted."""
+        if self._closed_gate(waiter):
+            return False
+        self._grant_waiter(waiter)
+        return True
+
+    def _grant_all(self) -> None:
+        """Grants every waiter that overlaps a dirty want and is no longer blocked. This is the rule before version 7.
+
+        A grant turns queue positions into holds of the same modes, which unblocks nobody. Slots are the exception, and
+        need a further pass: a waiter reserves the highest but takes the lowest.
         """
         while self.dirty:
             state, locks = self.state, self.state.locks

@@ -27,6 +27,9 @@ MODES = 6
 HOLDERS = 7
 """From this version on, a hold in use is not a ticket, an agent can span sessions, and asks follow conversions."""
 
+STEPS = 7
+"""From this version on, waiters wait at gates (gates.py), and all work on queues is limited for each log entry."""
+
 ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.

@@ -10,7 +10,7 @@ finish. A request is *plain* if it is not for slots or a tree and is not a Conve
 other.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -20,10 +20,15 @@ from msgspec.structs import replace
 from lockd.machine import blocking
 from lockd.machine.commands import Agent, Key, Want
 from lockd.machine.deadlock import Budget, NotPlain, SearchTooLong, find_cycle
+from lockd.machine.excerpt import Excerpt
 from lockd.machine.index.locks import Locks
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Link, Waiter
+from lockd.machine.transaction import Transaction
 from lockd.machine.wants import CONFLICTS, TREE_MODES, conflict, is_plain, overlap, slots_of
+
+FEW_HOLDS = 64
+"""If an agent has more holds than this, a search is cheaper than checking first whether anybody waits for them."""
 
 PartyId = Agent | Key
 """A party is an agent, or a single request that has no agent."""
@@ -41,18 +46,21 @@ class Verdict:
     """True if the search reached its limit, so that there may be a deadlock after all."""
 
 
-def examine(state: State, request: Waiter, *, may_wait: bool, converts: Hold | None = None) -> Verdict:
+def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold | None = None) -> Verdict:
     """Checks a blocked request that is not queued yet. If it may not wait, only the request itself can pass others.
 
     For a Convert, `converts` is its hold, and `request` has only the wants that this hold does not cover.
     """
-    verdict, agent = Verdict(), request.agent_id
+    state, verdict, agent = txn.state, Verdict(), request.agent_id
     if not converts and not (agent and state.of_agent(agent).holds):
         return verdict
     try:
+        if txn.counts_steps:
+            _examine_excerpt(txn, request, verdict, may_wait=may_wait, converts=converts)
+            return verdict
         if not converts and is_plain(request.wants) and (may_wait or not state.locks.special_waiters):
             with suppress(NotPlain):
-                verdict.cycle = find_cycle(state, request) if may_wait else ()
+                verdict.cycle = find_cycle(state, request, Budget(), state.locks.special_waiters) if may_wait else ()
                 return verdict
         _examine(state, request, verdict, may_wait=may_wait, converts=converts)
     except SearchTooLong:
@@ -60,29 +68,83 @@ def examine(state: State, request: Waiter, *, may_wait: bool, converts: Hold | N
     return verdict
 
 
+def _examine_excerpt(
+    txn: Transaction, request: Waiter, verdict: Verdict, *, may_wait: bool, converts: Hold | None
+) -> None:
+    """Searches only the rows that matter (excerpt.py), within the steps that the entry has left."""
+    state, budget, held = txn.state, txn.search_budget, _tokens_of(txn.state, request, converts)
+    is_plain_request = not converts and is_plain(request.wants)
+    if is_plain_request and not may_wait and not state.locks.special_waiters:
+        return
+    blocked = _pass_trees(state, request, verdict, may_wait=may_wait, converts=converts)
+    if blocked is None or (len(held) <= FEW_HOLDS and not _is_awaited(state, request, held)):
+        return
+    budget.top_up()
+    excerpt = Excerpt(state, budget, held)
+    excerpt.follow_request(blocked)
+    verdict.is_unchecked = excerpt.is_partial
+    if not any(token in held for token in excerpt.holds):
+        return
+    if converts:
+        excerpt.holds[converts.token] = converts
+    rows = excerpt.as_state()
+    verdict.is_unchecked = excerpt.is_partial
+    if is_plain_request and may_wait and not blocked.passes:
+        with suppress(NotPlain):
+            verdict.cycle = find_cycle(rows, blocked, budget, state.locks.special_waiters)
+            return
+    _resolve(WaitGraph(rows, [blocked], budget, converts), blocked, verdict, may_wait=may_wait)
+
+
 def _examine(state: State, request: Waiter, verdict: Verdict, *, may_wait: bool, converts: Hold | None) -> None:
+    """Searches the whole state. This is the rule before version 7."""
+    blocked = _pass_trees(state, request, verdict, may_wait=may_wait, converts=converts)
+    if blocked and _is_awaited(state, request, _tokens_of(state, request, converts)):
+        _resolve(WaitGraph(state, [blocked], Budget(), converts), blocked, verdict, may_wait=may_wait)
+
+
+def _pass_trees(
+    state: State, request: Waiter, verdict: Verdict, *, may_wait: bool, converts: Hold | None
+) -> Waiter | None:
+    """Lets a request pass the trees that wait for its agent. Returns it with its horizon if it still needs a search."""
     locks, own = state.locks, converts.token if converts else 0
     if not may_wait and blocking.is_blocked(locks, request.wants, request.slots, horizon=0, own=own):
-        return  # even passing every waiter would not help
-    holds = [state.holds[token] for token in state.of_agent(agent).holds] if (agent := request.agent_id) else []
-    if converts and not agent:
-        holds.append(converts)
-    held = [want for hold in holds for want in hold.wants]
-    if arrival := _first_tree_to_pass(locks, request, held):
+        return None  # even passing every waiter would not help
+    if arrival := _first_tree_to_pass(state, request, _tokens_of(state, request, converts)):
         verdict.passes[request.key] = arrival
         request = replace(request, passes=arrival)
         if not blocking.is_blocked(locks, request.wants, request.slots, arrival, own):
-            return
-    if not any(any(locks.awaited(each)) or any(overlap(each, want) for want in request.wants) for each in held):
-        return  # nobody waits for this agent, so its wait cannot close a cycle
-    graph = WaitGraph(state, [request], Budget(), converts)
+            return None
+    return request
+
+
+def _resolve(graph: "WaitGraph", request: Waiter, verdict: Verdict, *, may_wait: bool) -> None:
     if graph.waits_for_itself(request):
         graph.let_pass(request.key, verdict.passes, others=may_wait)
         if may_wait:
             verdict.cycle = graph.cycle(request.key)
 
 
-def _first_tree_to_pass(locks: Locks, request: Waiter, held: list[Want]) -> int:
+def _tokens_of(state: State, request: Waiter, converts: Hold | None) -> Collection[int]:
+    """Returns the fencing tokens of the holds that last for as long as a request waits."""
+    if agent := request.agent_id:
+        return state.of_agent(agent).holds
+    return [converts.token] if converts else []
+
+
+def _wants_of(state: State, tokens: Collection[int]) -> Iterator[Want]:
+    return (want for token in tokens for want in state.holds[token].wants)
+
+
+def _is_awaited(state: State, request: Waiter, held: Collection[int]) -> bool:
+    """Returns whether anybody may be waiting for these holds. If not, their agent's request cannot close a cycle."""
+    return any(
+        any(state.locks.awaited(each)) or any(overlap(each, want) for want in request.wants)
+        for each in _wants_of(state, held)
+    )
+
+
+def _first_tree_to_pass(state: State, request: Waiter, held: Collection[int]) -> int:
     """Returns the arrival number of the first waiting tree that blocks the request and is blocked by `held`, or 0.
 
     This is the usual case under a freeze. It needs no search, so it works however many requests are waiting.
@@ -90,9 +152,10 @@ def _first_tree_to_pass(locks: Locks, request: Waiter, held: list[Want]) -> int:
     arrivals = [
         next(iter(queue.values()))
         for want in request.wants
-        for tree in locks.trees.above(want.name)
+        for tree in state.trees_above(want.name)
         for mode, queue in tree.queues.items()
-        if mode in CONFLICTS[want.mode] and any(conflict(Want(tree.name, mode), each) for each in held)
+        if mode in CONFLICTS[want.mode]
+        and any(conflict(Want(tree.name, mode), each) for each in _wants_of(state, held))
     ]
     return min(arrivals, default=0)
 
@@ -312,15 +375,20 @@ class WaitGraph:
 
         With `queues_only`, it does not continue from a blocker to the other waiters of the blocker's agent.
         """
-        todo, seen = [start], {start.key}
+        todo, seen, followed = [start], {start.key}, set[PartyId]()
         while todo:
             waiter = todo.pop()
             for want in waiter.wants:
                 for blocker in self._blockers(waiter, want, visited):
                     yield waiter, want.name, blocker
-                    party = self._parties[self._party_of(blocker)]
-                    for other in party.waiters.values():
-                        if other.key not in seen and (not queues_only or other is blocker):
+                    others: Iterable[Waiter] = ()
+                    if queues_only:
+                        others = [blocker] if isinstance(blocker, Waiter) else []
+                    elif (party := self._party_of(blocker)) not in followed:
+                        followed.add(party)
+                        others = self._parties[party].waiters.values()
+                    for other in others:
+                        if other.key not in seen:
                             seen.add(other.key)
                             todo.append(other)
 

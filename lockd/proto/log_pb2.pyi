@@ -631,7 +631,7 @@ class Founder(_message.Message):
     def __init__(self, node: _Optional[int] = ..., disk: _Optional[int] = ...) -> None: ...
 
 class Scalars(_message.Message):
-    __slots__ = ("clock_ms", "epoch", "version", "last_token", "last_lease", "last_arrival", "last_entry_id", "revision", "last_credential", "member_changes", "cluster_id", "cluster_since", "restored_from")
+    __slots__ = ("clock_ms", "epoch", "version", "last_token", "last_lease", "last_arrival", "last_entry_id", "revision", "last_credential", "member_changes", "cluster_id", "cluster_since", "restored_from", "has_backlog", "resizing")
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -645,6 +645,8 @@ class Scalars(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_SINCE_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FROM_FIELD_NUMBER: _ClassVar[int]
+    HAS_BACKLOG_FIELD_NUMBER: _ClassVar[int]
+    RESIZING_FIELD_NUMBER: _ClassVar[int]
     clock_ms: int
     epoch: int
     version: int
@@ -658,7 +660,9 @@ class Scalars(_message.Message):
     cluster_id: int
     cluster_since: int
     restored_from: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ...) -> None: ...
+    has_backlog: bool
+    resizing: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ..., has_backlog: bool = ..., resizing: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("id", "deadline_ms", "ttl_ms", "is_session", "caller", "owner", "ending", "closed", "closer")
@@ -727,7 +731,7 @@ class Hold(_message.Message):
     def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent")
+    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate")
     ARRIVAL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -747,6 +751,7 @@ class Waiter(_message.Message):
     PASSES_FIELD_NUMBER: _ClassVar[int]
     IN_USE_FIELD_NUMBER: _ClassVar[int]
     GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
+    GATE_FIELD_NUMBER: _ClassVar[int]
     arrival: int
     key: Key
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -766,7 +771,18 @@ class Waiter(_message.Message):
     passes: int
     in_use: bool
     global_agent: bool
-    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ...) -> None: ...
+    gate: Gate
+    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ...) -> None: ...
+
+class Gate(_message.Message):
+    __slots__ = ("kind", "name", "mode")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    kind: int
+    name: str
+    mode: Mode
+    def __init__(self, kind: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ...) -> None: ...
 
 class Delay(_message.Message):
     __slots__ = ("name", "mode", "until_ms", "slots")

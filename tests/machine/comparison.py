@@ -16,13 +16,16 @@ from lockd.machine import dedup, expiry, queries, quotas, transaction
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
+from lockd.machine.gates import is_due
 from lockd.machine.state import State
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
 from tests.machine.model_state import Limits
 
-LIMITS = Limits(leases=2, names=3, waiters=1, records=3, holders_shown=2, names_per_page=3, mark_ranges=2, quotas=3)
+LIMITS = Limits(
+    leases=2, names=3, waiters=1, removals=1, records=3, holders_shown=2, names_per_page=3, mark_ranges=2, quotas=3
+)
 KEEP_MS, GRACE_MS = Model.record_keep_ms, Model.wait_grace_ms
 
 # Related values are grouped, and common ones repeated, because every choice that Hypothesis makes takes time.
@@ -84,6 +87,8 @@ WORDS = [
     {"owner": "ann", "reason": "nightly"},
     {"owner": "bob", "metadata": (("k", "v"), ("k", "w"))},
     {"by_name": True},
+    {"in_use": True, "global_agent": True},
+    {"global_agent": True},
 ]
 AGENTS = ["", "t1", "t1", "t2", "t3"]
 JUMPS_MS = [0] * 10 + [1, 5, 6, -3, 20, 21, 1_000, 1_001, GRACE_MS, GRACE_MS + 1, KEEP_MS + 1]
@@ -111,6 +116,7 @@ def small_bounds() -> Iterator[None]:
 
 
 PATCHED = [
+    (transaction, "REMOVALS_PER_ENTRY", LIMITS.removals),
     (transaction, "NAMES_PER_ENTRY", LIMITS.names),
     (transaction, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (transaction, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
@@ -141,6 +147,9 @@ class Comparison:
         self.seen: set[str] = set()
         """The outcomes that have occurred so far."""
         self.replacements: list[c.Convert | c.TakeOver | c.SetSize] = []
+        self.restored: State | None = None
+        """A replica that loaded the state at the last check. It must behave like the one that kept running."""
+        self.version, self.steps = pick([(1, 1), (7, 1), (7, 1), (7, 3), (7, 1_000), (7, 1_000)])
         self.menu = pick(MENUS)
         replacing = pick([[], REPLACING]) if self.menu is WANTS else REPLACING
         self.kinds = [*KINDS, *replacing, *filter(None, pick([QUOTAS[:2], QUOTAS]))]
@@ -149,8 +158,12 @@ class Comparison:
     # -- entries
 
     def apply(self, entry: c.Entry, append_term: int) -> o.Applied:
-        applied = machine.apply(self.state, entry, append_term)
-        expected = self.model.apply(entry, append_term)
+        with patch.object(transaction, "STEPS_PER_ENTRY", self.steps):
+            applied = machine.apply(self.state, entry, append_term)
+            if self.restored:
+                assert machine.apply(self.restored, entry, append_term) == applied
+                assert (self.restored.scalars, self.restored.waiters) == (self.state.scalars, self.state.waiters)
+        expected = self.model.apply(entry, append_term, applied.answers if self.state.scalars.has_backlog else None)
         assert list(map(without_cycle, applied.answers)) == list(map(without_cycle, expected.answers))
         assert applied.events == expected.events
         self.look_at_cycles(applied.answers)
@@ -173,8 +186,9 @@ class Comparison:
             if key is None or not isinstance(answer.outcome, o.Deadlock):
                 continue
             links = answer.outcome.cycle
-            followers = [(link.session, link.agent) for link in (*links[1:], links[0])]
-            assert set(zip(links, followers, strict=True)) <= self.model.edges[key]
+            edges = {(link, agent.session, agent.name) for link, agent in self.model.edges[key] if agent}
+            for link, following in zip(links, (*links[1:], links[0]), strict=True):
+                assert edges & {(link, following.session, following.agent), (link, 0, following.agent)}
             if key in self.model.records:
                 self.model.records[key] = replace(self.model.records[key], cycle=links)
 
@@ -184,7 +198,7 @@ class Comparison:
 
     def begin(self) -> None:
         """Starts with two nodes and a long session that holds two locks, so that queues form from the start."""
-        self.apply(c.BeginEpoch(epoch=1, version=1), 1)
+        self.apply(c.BeginEpoch(epoch=1, version=self.version), 1)
         long = c.OpenSession(call=self.call(1), request=c.Request(free_key(b"long"), b"open", 0), ttl_ms=10**9)
         self.batch(0, [*self.renewals(), long, self.first_lock("a", "t1"), self.first_lock("b", "t2")])
 
@@ -221,7 +235,7 @@ class Comparison:
 
     def begin_epoch(self) -> None:
         epoch = max(0, self.model.scalars.epoch + self.pick([1, 1, 2, 0, -1]))
-        entry = c.BeginEpoch(epoch=epoch, version=self.pick(range(5)))
+        entry = c.BeginEpoch(epoch=epoch, version=self.pick(range(machine.VERSION + 1)))
         self.apply(entry, max(0, epoch + self.pick([0, 0, 0, -1, 1])))
 
     def stale_entry(self) -> None:
@@ -324,6 +338,7 @@ class Comparison:
             owner="worker",
             lock_delay_ms=self.pick([0, 5]),
             heir=self.pick(["", "bo", "ann"]),
+            **self.pick([{}, {"by_holder": True}, {"in_use": True, "global_agent": True}]),
         )
 
     def new_size(self, call: c.CallId) -> c.Command:
@@ -332,7 +347,14 @@ class Comparison:
 
     def new_ask(self, call: c.CallId) -> c.Command:
         return c.Ask(
-            call=call, token=self.some_token(), caller="bo", reason=self.pick(["deploy", "backup"]), owner="ops"
+            call=call,
+            token=self.pick(
+                [self.some_token(), *[hold.replaces for hold in self.model.holds.values() if hold.replaces]]
+            ),
+            name=self.pick(["", self.pick(self.menu)[0].name]),
+            caller="bo",
+            reason=self.pick(["deploy", "backup"]),
+            owner="ops",
         )
 
     def new_repeat(self, call: c.CallId) -> c.Command:
@@ -486,7 +508,10 @@ class Comparison:
         assert state.scalars == model.scalars
         assert state.leases == model.leases
         assert state.holds == model.holds
-        assert sorted(state.waiters.values(), key=lambda waiter: waiter.arrival) == model.waiters
+        waiters = sorted(state.waiters.values(), key=lambda waiter: waiter.arrival)
+        assert [replace(waiter, gate=None) for waiter in waiters] == model.waiters
+        if model.is_v7 and not state.scalars.has_backlog:
+            assert not any(is_due(state.locks, waiter) for waiter in waiters)
         assert state.delays == model.delays
         assert state.records == model.records
         assert state.marks == model.marks
@@ -500,7 +525,7 @@ class Comparison:
 
     def a_store_that_followed_restores_the_same(self) -> None:
         records = whole(self.state)
-        restored = State.restored(iter(records))
+        restored = self.restored = State.restored(iter(records))
         assert whole(restored) == records
         assert restored.next_deadline_ms() == self.state.next_deadline_ms()
         assert restored.next_record_expiry_ms() == self.state.next_record_expiry_ms()
@@ -515,6 +540,7 @@ class Comparison:
         pending += [-1 if lease.ending else lease.deadline_ms for lease in leases]
         pending += [-1 if node.ending else node.deadline_ms for node in nodes]
         pending += [waiter.until_ms for waiter in model.waiters if waiter.until_ms]
+        pending += [-1] if model.scalars.has_backlog or model.scalars.resizing else []
         pending += [delay.until_ms for delay in model.delays.values()]
         assert self.state.next_deadline_ms() == min(pending, default=None)
         assert more_is_due(self.state) == (min(pending, default=model.now) < model.now)

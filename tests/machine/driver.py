@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from lockd.machine import commands as c
-from lockd.machine.apply import apply
+from lockd.machine.apply import VERSION, apply
 from lockd.machine.outcomes import (
     Answer,
     Applied,
@@ -190,7 +190,7 @@ class Machine:
     After each entry, it checks the invariants, and that a store which follows the changes could restore the state.
     """
 
-    def __init__(self, *, epoch: int = 1) -> None:
+    def __init__(self, *, epoch: int = 1, version: int = VERSION) -> None:
         self.state = State()
         for node in (1, 2, 3):
             self.state.put_node(NodeLease(node, LIFE, FOREVER))
@@ -202,7 +202,7 @@ class Machine:
         self.events: list[Event] = []
         """Every event so far."""
         self._follow()
-        self.begin(epoch)
+        self.begin(epoch, version=version)
 
     # -- entries
 

@@ -2,6 +2,9 @@
 
 The model follows the rules in lockd/machine/apply.py. It uses the real outcome and row classes, so the two can be
 compared value by value. For a deadlock it records the whole wait-for graph (`edges`) rather than one cycle.
+
+The model has no gates and counts no steps. If the state machine ran out of steps in an entry, the model is told its
+answers, and grants only those waiters that both the state machine granted and the rules allow.
 """
 
 from typing import Any
@@ -25,42 +28,59 @@ from tests.machine.model_rules import (
     numbers,
     slots_entry,
 )
-from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first
+from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, same_lock
 
 
 class Model(ModelQuotas):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
-        self.edges: dict[c.Key, set[tuple[Link, tuple[int, str]]]] = {}
+        self.cut_short: tuple[o.Answer, ...] | None = None
+        self.edges: dict[c.Key, set[tuple[Link, c.Agent | None]]] = {}
         """The wait-for edges at the time each request was refused as a deadlock, including the request's own."""
 
     # -- entries
 
-    def apply(self, entry: c.Entry, append_term: int) -> o.Applied:
+    def apply(self, entry: c.Entry, append_term: int, cut_short: tuple[o.Answer, ...] | None = None) -> o.Applied:
         if isinstance(entry, c.BeginEpoch):
             if append_term == entry.epoch >= self.scalars.epoch:
+                if self.scalars.version < 7 <= entry.version and self.waiters:
+                    self.set(has_backlog=True)
                 self.set(epoch=entry.epoch, version=max(entry.version, self.scalars.version))
             return o.Applied()
         if not append_term == entry.epoch == self.scalars.epoch:
             return o.Applied(tuple(o.Answer(command.call, o.Refusal.STALE_EPOCH) for command in entry.commands))
         self.set(clock_ms=max(self.now, entry.stamp_ms))
         self.answers, self.events = [], []
-        self.names_left, self.waiters_left = self.limits.names, self.limits.waiters
+        self.names_left, self.waiters_left = (
+            self.limits.names,
+            self.limits.removals if self.is_v7 else self.limits.waiters,
+        )
+        self.cut_short = cut_short
         self.end_due()
         self.serve()
         for command in entry.commands:
             getattr(self, type(command).__name__)(command)
             self.serve()
+        self.set(has_backlog=cut_short is not None)
         return o.Applied(tuple(self.answers), tuple(self.events))
+
+    @property
+    def is_v7(self) -> bool:
+        return self.scalars.version >= 7
 
     # -- expiry
 
     def end_due(self) -> None:
         for node in sorted(key for key in self.nodes if self.nodes[key].ending):
             self.end_node(node)
-        for id in sorted(id for id in self.leases if self.leases[id].ending):
+        for id in sorted(id for id in self.leases if self.leases[id].ending)[
+            : self.limits.leases if self.is_v7 else None
+        ]:
             self.end_lease(id)
+        for name in self.scalars.resizing[:1]:
+            if self.resize(name, is_lower=name in self.sizes):
+                self.set(resizing=self.scalars.resizing[1:])
         late_nodes = [
             key for key in self.nodes if self.now > self.nodes[key].deadline_ms and not self.nodes[key].ending
         ]
@@ -69,7 +89,10 @@ class Model(ModelQuotas):
         late = [waiter for waiter in self.waiters if waiter.until_ms and self.now > waiter.until_ms]
         for waiter in sorted(late, key=lambda waiter: (waiter.until_ms, waiter.arrival))[: self.waiters_left]:
             self.waiters_left -= 1
-            self.leave(waiter, o.TimedOut, "timed out")
+            if self.scalars.has_backlog and self.is_grantable(waiter):
+                self.admit(waiter)
+            else:
+                self.leave(waiter, o.TimedOut, "timed out")
         over = [delay for delay in self.delays.values() if self.now > delay.until_ms]
         over.sort(key=lambda delay: (delay.until_ms, delay.name, delay.mode.name, delay.slots))
         for delay in over[: self.limits.waiters]:
@@ -130,16 +153,43 @@ class Model(ModelQuotas):
     # -- granting
 
     def serve(self) -> None:
+        if not self.is_v7:
+            self.serve_in_passes()
+            return
+        may_skip = True
+        while grantable := list(filter(self.is_grantable, self.waiters)):
+            allowed = grantable[:1]
+            if self.cut_short is not None:
+                allowed += filter(self.is_first_in_its_queues, grantable) if may_skip else []
+                following = self.cut_short[len(self.answers) :][:1]
+                keys = [answer.key for answer in following if isinstance(answer.outcome, o.Granted)]
+                allowed = [waiter for waiter in allowed if waiter.key in keys]
+            if not allowed:
+                return
+            self.admit(allowed[0])
+            may_skip = False
+
+    def is_grantable(self, waiter: t.Waiter) -> bool:
+        is_alive = not waiter.session or not self.leases[waiter.session].ending
+        return is_alive and not self.world().is_blocked(waiter)
+
+    def is_first_in_its_queues(self, waiter: t.Waiter) -> bool:
+        earlier = [want for other in self.waiters if other.arrival < waiter.arrival for want in other.wants]
+        return not any(same_lock(want)(other) for want in waiter.wants for other in earlier)
+
+    def admit(self, waiter: t.Waiter) -> None:
+        self.waiters.remove(waiter)
+        hold = self.grant(waiter)
+        self.records[waiter.key] = replace(self.records[waiter.key], outcome="Granted", token=hold.token)
+        self.answer(waiter.call, self.granted(hold, self.now - waiter.parked_ms), waiter.key)
+
+    def serve_in_passes(self) -> None:
         """Grants, in arrival order, each waiter that nothing blocks. One that lacked slots waits for the next pass."""
         while True:
             count, before = len(self.waiters), self.world()
             for waiter in [waiter for waiter in self.waiters if not before.lacks(waiter)]:
-                is_alive = not waiter.session or not self.leases[waiter.session].ending
-                if is_alive and not self.world().is_blocked(waiter):
-                    self.waiters.remove(waiter)
-                    hold = self.grant(waiter)
-                    self.records[waiter.key] = replace(self.records[waiter.key], outcome="Granted", token=hold.token)
-                    self.answer(waiter.call, self.granted(hold, self.now - waiter.parked_ms), waiter.key)
+                if self.is_grantable(waiter):
+                    self.admit(waiter)
             if len(self.waiters) == count:
                 return
 
@@ -230,7 +280,7 @@ class Model(ModelQuotas):
             self.note(key, "SessionEnded")
             return o.SessionEnded()
         who = c.Agent(key.caller, ask.session, ask.agent)
-        mine = [hold for hold in self.holds.values() if hold.agent_id == who]
+        mine = [hold for hold in self.holds.values() if (hold.key.caller, hold.session, hold.agent) == who]
         mine = [hold for hold in mine if any(is_within(ask.wants[0], held) for held in hold.wants)]
         if ask.reentrant and ask.session and mine:
             return self.reenter(ask, mine)
@@ -285,7 +335,11 @@ class Model(ModelQuotas):
             attempt=ask.attempt or 1,
             parked_ms=self.now,
             **{field: getattr(ask, field) for field in WAITER_AS_ACQUIRE},
+            **self.holder_flags(ask),
         )
+
+    def holder_flags(self, ask: c.Acquire | c.TakeOver) -> dict[str, bool]:
+        return {"in_use": ask.in_use, "global_agent": ask.global_agent} if self.is_v7 else {}
 
     def position(self, waiter: t.Waiter) -> int:
         ahead = [want for other in self.world().ahead(waiter) for want in other.wants]
@@ -304,7 +358,7 @@ class Model(ModelQuotas):
         """Returns the stuck waiters that have agents, and notes their edges for the request with this key."""
         knot = world.knot(agents_only=True)
         self.edges[key] = {
-            (Link(waiter.owner, waiter.session, waiter.agent, name), (blocker.session, blocker.agent))
+            (Link(waiter.owner, waiter.session, waiter.agent, name), blocker.agent_id)
             for waiter in world.waiters
             for name, blocker in knot.get(waiter.key, ())
         }
@@ -323,15 +377,17 @@ class Model(ModelQuotas):
         """Returns whether the request's blockers wait, directly or indirectly, for a hold of the requesting agent."""
         if not any(hold.agent_id == asking.agent_id for hold in self.holds.values()):
             return False
-        edges: set[tuple[Link, tuple[int, str]]] = set()
+        edges: set[tuple[Link, c.Agent | None]] = set()
         followed, closes = [asking], False
         for waiter in followed:
-            for name, blocker in self.in_the_way_of(waiter):
-                edges.add((Link(waiter.owner, waiter.session, waiter.agent, name), (blocker.session, blocker.agent)))
+            for _, blocker in self.in_the_way_of(waiter):
                 closes |= blocker.agent_id == asking.agent_id and isinstance(blocker, t.Hold)
                 followed += [
                     other for other in self.waiters if other.agent_id == blocker.agent_id and other not in followed
                 ]
+            for want in waiter.wants:  # a reported cycle may skip some of the waiters in a queue
+                rows = [row for row in (*self.holds.values(), *self.world().ahead(waiter)) if clash(want, row.wants)]
+                edges |= {(Link(waiter.owner, waiter.session, waiter.agent, want.name), row.agent_id) for row in rows}
         self.edges[asking.key] = edges
         return closes
 
@@ -369,7 +425,11 @@ class Model(ModelQuotas):
                 is_tree = any(name == ask.name and mode in TREES for name, mode in hold.wants)
                 return named and own and hold.by_name and not hold.lease and not is_tree
             if ask.session:
-                return named and hold.agent_id == c.Agent(ask.request.key.caller, ask.session, ask.agent)
+                return (
+                    named
+                    and bool(hold.agent)
+                    and (hold.key.caller, hold.session, hold.agent) == (ask.request.key.caller, ask.session, ask.agent)
+                )
             return hold.token == ask.token and own and (named or not ask.name)
 
         meant = [hold for hold in self.holds.values() if is_meant(hold)]
@@ -427,15 +487,18 @@ class Model(ModelQuotas):
         return self.answer(ask.call, o.Renewed(self.remaining(lease.id)))
 
     def Ask(self, ask: c.Ask) -> None:
-        hold = self.holds.get(ask.token)
-        if hold is None:
+        holds = [hold for hold in self.holds.values() if hold.token == ask.token]
+        if not holds and self.is_v7 and ask.name and ask.token:
+            holds = [hold for hold in self.holds.values() if hold.replaces >= ask.token]
+            holds = [hold for hold in holds if any(map(on(ask.name), hold.wants))]
+        if not holds:
             return self.answer(ask.call, o.NotHeld())
-        asked = hold.asked or t.Asked(ask.reason, ask.owner, ask.caller, self.now)
-        if not hold.asked:
+        asked = t.Asked(ask.reason, ask.owner, ask.caller, self.now)
+        for hold in [hold for hold in holds if not hold.asked]:
             self.holds[hold.token] = replace(hold, asked=asked)
             self.tell(o.EventKind.ASKED, hold, hold.wants, ask.reason, since_ms=hold.acquired_ms)
             self.amend_event(by=ask.owner, by_identity=ask.caller)
-        return self.answer(ask.call, o.HoldAsked(asked))
+        return self.answer(ask.call, o.HoldAsked(holds[0].asked or asked))
 
     def Convert(self, ask: c.Convert) -> None:
         self.answer(ask.call, self.once(ask.request) or self.convert(ask))
@@ -452,7 +515,7 @@ class Model(ModelQuotas):
         added = c.Acquire(
             call=ask.call, request=ask.request, wants=wants, slots=tuple(each for each in more if each.take > 0)
         )
-        request = replace(self.as_waiter(added), session=old.session, agent=old.agent)
+        request = replace(self.as_waiter(added), session=old.session, agent=old.agent, global_agent=old.global_agent)
         world = self.after_passing(request, may_wait=False, own=old)
         request = world.waiters[-1]
         if world.is_blocked(request):
@@ -478,7 +541,7 @@ class Model(ModelQuotas):
             return self.settle(key, old)
         if over := self.over(ask.request, c.QuotaResource.HOLDS, *names_of(old.wants), old=old):
             return over
-        fields = {field: getattr(ask, field) for field in HOLD_AS_TAKE_OVER}
+        fields = {field: getattr(ask, field) for field in HOLD_AS_TAKE_OVER} | self.holder_flags(ask)
         new = replace(old, key=key, lease=ask.session or self.new_lease(ask.ttl_ms), **fields)
         return self.succeed(old, new, "taken over")
 
@@ -488,6 +551,8 @@ class Model(ModelQuotas):
         if old is None or (old.session and self.leases[old.session].ending):
             return "NotHeld"
         if caller != old.key.caller and not (isinstance(ask, c.TakeOver) and caller == old.heir != ""):
+            return "NotHeld"
+        if isinstance(ask, c.TakeOver) and old.in_use and not (ask.by_holder and caller == old.key.caller):
             return "NotHeld"
         return old if old.count == 1 else "HoldBusy"
 
@@ -512,18 +577,28 @@ class Model(ModelQuotas):
         before = self.sizes.pop(ask.name, None)
         if ask.size:
             self.sizes[ask.name] = t.Size(ask.name, ask.size)
+        is_lower = ask.size > 0 and (not before or ask.size < before.size)
+        if ask.name not in self.scalars.resizing and not self.resize(ask.name, is_lower=is_lower):
+            self.set(resizing=(*self.scalars.resizing, ask.name))
+        return self.settle(ask.request.key, "SizeSet", count=before.size if before else 0)
+
+    def resize(self, name: str, *, is_lower: bool) -> bool:
+        """Refuses the waiters that a new size cannot serve, and returns whether this entry got through them all."""
         for waiter in list(self.waiters):
-            if too_few := self.too_few(tuple(slots for slots in waiter.slots if slots.name == ask.name)):
+            if too_few := self.too_few(tuple(slots for slots in waiter.slots if slots.name == name)):
+                if self.is_v7:
+                    if not self.waiters_left:
+                        return False
+                    self.waiters_left -= 1
                 self.leave(waiter, o.TooFewSlots, "too few slots", **too_few)
-        is_lower = ask.size and (not before or ask.size < before.size)
-        for key in [waiter.key for waiter in reversed(self.waiters) if is_lower and slots_entry(waiter, ask.name)]:
+        for key in [waiter.key for waiter in reversed(self.waiters) if is_lower and slots_entry(waiter, name)]:
             world = self.world()
             world.untangle(key, others=True)
             self.waiters, waiter = list(world.waiters), world.waiter(key)
             rows = world.reached(waiter, self.knot_of_agents(world, key))
             if any(world.is_tied(row, waiter) for row in rows) and any(isinstance(row, t.Hold) for row in rows):
                 self.leave(waiter, o.Deadlock, "deadlock")
-        return self.settle(ask.request.key, "SizeSet", count=before.size if before else 0)
+        return True
 
     def OpenSession(self, ask: c.OpenSession) -> None:
         outcome = self.once(ask.request) or self.over(ask.request, c.QuotaResource.SESSIONS)
@@ -559,7 +634,19 @@ class Model(ModelQuotas):
         return self.answer(ask.call, o.Passed())
 
 
-HOLD_AS_WAITER = ("key", "wants", "session", "agent", "owner", "reason", "metadata", "lock_delay_ms", "call")
+HOLD_AS_WAITER = (
+    "key",
+    "wants",
+    "session",
+    "agent",
+    "owner",
+    "reason",
+    "metadata",
+    "lock_delay_ms",
+    "call",
+    "in_use",
+    "global_agent",
+)
 WAITER_AS_ACQUIRE = (
     "call",
     "wants",

@@ -128,10 +128,12 @@ class World:
 
     def knot(self, *, agents_only: bool = False) -> Knot:
         """Returns the waiters that still wait when everybody who can finish has finished."""
-        left = [waiter for waiter in self.waiters if waiter.agent or not agents_only]
+        staying = [waiter for waiter in self.waiters if all(each.take <= self.bound(each) for each in waiter.slots)]
+        staying += [waiter for waiter in self.waiters if waiter.key == self.converting and waiter not in staying]
+        left = [waiter for waiter in staying if waiter.agent or not agents_only]
         while True:
             holds = [hold for hold in self.holds if any(self.is_tied(hold, waiter) for waiter in left)]
-            waiters = [other for other in self.waiters if any(self.is_tied(other, waiter) for waiter in left)]
+            waiters = [other for other in staying if any(self.is_tied(other, waiter) for waiter in left)]
             rest = World(holds, waiters, [], self.sizes, self.own, self.converting)
             if all(map(rest.is_blocked, left)):
                 return {waiter.key: rest.blockers(waiter) for waiter in left}

@@ -18,6 +18,7 @@ class Limits:
     leases: int
     names: int
     waiters: int
+    removals: int
     records: int
     holders_shown: int
     names_per_page: int

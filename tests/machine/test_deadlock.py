@@ -244,6 +244,7 @@ def test_a_lock_delay_is_nobody_to_wait_for(agents):
 
 def test_a_search_that_takes_too_long_admits_the_wait_and_says_so(agents, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 3)
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     for agent, name in zip("abcde", "vwxyz", strict=True):
         agents.holds(agent, name)
     for agent, name in zip("abcd", "wxyz", strict=True):

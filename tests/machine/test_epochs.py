@@ -15,7 +15,8 @@ def test_a_new_machine_takes_no_batch_before_an_epoch_begins():
     assert outcomes(machine.entry(lock("jobs"), at=10, epoch=1)) == [Refusal.STALE_EPOCH]
 
 
-def test_an_epoch_begins_with_the_term_of_its_leader(machine):
+def test_an_epoch_begins_with_the_term_of_its_leader():
+    machine = Machine(version=1)
     machine.begin(7, version=3)
     assert (machine.epoch, machine.state.scalars.version) == (7, 3)
 
@@ -63,7 +64,8 @@ def test_the_leader_of_an_epoch_may_raise_the_version_in_it_and_changes_nothing_
     assert whole(machine.state)[1:] == rows
 
 
-def test_the_version_never_falls(machine):
+def test_the_version_never_falls():
+    machine = Machine(version=1)
     seen = []
     for epoch, version in enumerate((1, 3, 2, 3, 4, 1), start=2):
         machine.begin(epoch, version=version)

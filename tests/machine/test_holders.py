@@ -9,7 +9,7 @@ from tests.machine.driver import Machine, call, convert, granted, lock, request,
 
 
 def machine_at(version):
-    machine = Machine()
+    machine = Machine(version=version)
     machine.begin(2, version=version)
     return machine
 

@@ -280,7 +280,7 @@ def test_a_grant_made_before_the_node_was_gone_can_be_found_by_its_request_id(no
 
 
 def test_the_calls_of_a_node_leave_over_several_entries(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 2)
     machine.run(open_node(4, 40))
     machine.hold("jobs")
     asked = [machine.wait("jobs", call=call(4, 40)) for _ in range(3)]
@@ -293,7 +293,7 @@ def test_the_calls_of_a_node_leave_over_several_entries(machine, monkeypatch):
 
 
 def test_a_node_whose_lease_is_ending_opens_it_again_when_it_has_ended(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     machine.run(open_node(4, 40))
     machine.hold("jobs")
     for _ in range(3):

@@ -141,6 +141,7 @@ def test_a_smaller_size_refuses_the_waiter_that_it_leaves_in_a_deadlock(machine)
 
 def test_a_long_queue_does_not_exhaust_the_search_for_an_agent_that_nobody_waits_for(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10)
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold(slots("gpu", of=1))
     machine.entry(*[lock(slots("gpu", of=1), wait_ms=-1) for _ in range(20)])
     machine.hold("db", agent="p")
@@ -160,6 +161,7 @@ def test_an_unrelated_semaphore_does_not_hide_a_deadlock_of_plain_locks(machine,
 
 def test_a_search_that_reaches_its_limit_lets_the_request_wait(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10)
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold(slots("gpu", of=1), agent="p")
     machine.entry(*[lock(slots("gpu", of=1), wait_ms=-1) for _ in range(20)])
     assert machine.run(lock(slots("gpu", of=1), agent="p", wait_ms=-1)) == Queued(20, unchecked=True)

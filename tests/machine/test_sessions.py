@@ -164,7 +164,7 @@ def test_a_session_of_another_caller_is_as_if_it_did_not_exist(machine):
 @pytest.fixture
 def small_bounds(monkeypatch):
     """Lets one entry expire at most two waiters and two held names."""
-    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 2)
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 2)
 
 

@@ -225,7 +225,7 @@ def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
 
 def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     """The lease of the node with the higher ID ended first."""
-    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for node, at in ((3, 0), (2, 1)):
         call = c.CallId(node, 7, 1)
@@ -241,7 +241,7 @@ def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
 
 def test_lives_of_a_node_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     """The incarnation with the higher number ran first."""
-    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for life in (9, 8, 10):
         call = c.CallId(2, life, 1)

@@ -55,6 +55,7 @@ def test_a_freeze_drains_while_holders_finish_and_newcomers_queue(machine):
 
 def test_a_holder_passes_a_freeze_without_a_search(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 0)
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold("db/1", agent="p")
     machine.wait(tree("db/"))
     assert granted(machine.run(lock("db/2", agent="p")))

@@ -83,7 +83,7 @@ def test_a_wait_whose_bound_has_passed_is_not_granted_in_the_same_entry(machine)
 
 
 def test_one_entry_ends_a_bounded_number_of_waits(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 2)
     machine.hold("jobs", ttl_ms=100)
     asked = [machine.wait("jobs", wait_ms=wait_ms) for wait_ms in (10, 20, 30, 40)]
     machine.entry(at=50)

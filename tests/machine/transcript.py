@@ -73,7 +73,7 @@ OF_ATTEMPT = ("id", "caller", "not-after", "attempt", "node", "life")
 
 class Play:
     def __init__(self) -> None:
-        self._machine = Machine(epoch=0)
+        self._machine = Machine(epoch=0, version=1)
         self._calls: dict[c.CallId, str] = {}
 
     def block(self, block: str) -> str:

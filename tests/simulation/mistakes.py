@@ -10,6 +10,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from lockd.machine import commands as c
+from lockd.machine.constants import VERSION
 from lockd.machine.tables import RegistryEntry
 from lockd.machine.versions import IDENTITY
 from lockd.persistence.memory import MemoryStore
@@ -59,7 +60,7 @@ class Mistakes:
 
     def _upgrade(self, node: SimNode) -> None:
         self._counts["upgraded"] += 1
-        node.machine_version = IDENTITY
+        node.machine_version = VERSION
         self._sim._restart(node)
 
     def _next(self) -> None:

@@ -42,6 +42,8 @@ class ModesClient(SimClient):
 
     def __init__(self, world: World, network: Network, referee: Referee, name: str, tickets: list[int]) -> None:
         self._tickets = tickets
+        self._is_recent = ord(name[-1]) % 2 == 0
+        """Whether this client sets the fields of machine version 7. About half of them do."""
         super().__init__(world, network, referee, name)
 
     def _some_wants(self) -> list[pb.Want]:
@@ -69,6 +71,8 @@ class ModesClient(SimClient):
             return
         del ask.wants[:]
         ask.wants.extend(self._some_wants())
+        if self._is_recent:
+            ask.in_use, ask.global_agent, ask.agent = True, True, ask.agent and f"{self.name}/{ask.agent}"
         belief = await (self._receive(ask) if self._tickets and not held else self._acquire(ask))
         if belief is None:
             return
@@ -124,7 +128,9 @@ class ModesClient(SimClient):
     async def _hand_over(self, belief: Belief) -> bool:
         """Stops using a lock and queues its ticket. Returns False if the lock was not detached."""
         self._referee.given_up(belief)
-        ask = pb.TakeOverRequest(token=belief.token, ttl_ms=TICKET_TTL_MS, owner="ticket", request=self._request())
+        ask = pb.TakeOverRequest(
+            token=belief.token, ttl_ms=TICKET_TTL_MS, owner="ticket", by_holder=self._is_recent, request=self._request()
+        )
         answer = await self._send_or_cancel("TakeOver", ask)
         if answer and answer.message.acquired:
             self._tickets += [answer.message.token] * 2
@@ -138,6 +144,8 @@ class ModesClient(SimClient):
             ttl_ms=like.ttl_ms,
             session_id=like.session_id,
             agent=like.agent,
+            in_use=like.in_use,
+            global_agent=like.global_agent,
             owner=self.name,
             lock_delay_ms=like.lock_delay_ms,
             request=like.request,
@@ -167,5 +175,6 @@ class SizeOperator(SimClient):
             self._tell(ask.request)
             self._referee.counts["sizes changed"] += isinstance(await self._ask("SetSize", ask), Answer)
             self._is_answered(ask.request)
-            await self._ask_once("Ask", pb.AskRequest(token=self._referee.last_token or 1, reason="deploy"))
+            token = max(1, self._referee.last_token - size % 3)  # an older token may have been converted since
+            await self._ask_once("Ask", pb.AskRequest(token=token, name=ask.name if size % 2 else "", reason="deploy"))
         self.is_done = True

@@ -17,7 +17,7 @@ class Queues:
     def problem(self, applied: Applied, state: State) -> str:
         """Returns a description of what is wrong, or an empty string."""
         before, self._before = self._before, dict(state.waiters)
-        return self._passed(before, applied, state) or self._kept_waiting(state)
+        return self._passed(before, applied, state) or ("" if state.scalars.has_backlog else self._kept_waiting(state))
 
     def _passed(self, before: dict[Key, Waiter], applied: Applied, state: State) -> str:
         """Finds a grant that passed an incompatible waiter who came first and still waits."""

@@ -33,7 +33,7 @@ from tests.simulation.network import Network
 from tests.simulation.node import SimNode
 from tests.simulation.quota_operator import QuotaOperator
 from tests.simulation.referee import Referee, Violation
-from tests.simulation.reference import Reference
+from tests.simulation.reference import Reference, tiny_limits
 from tests.simulation.world import Process, World
 
 SETTLE_S = 16.0
@@ -482,7 +482,8 @@ def run_simulation(
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
     try:
-        return Result(seed, simulation.run())
+        with tiny_limits(seed):
+            return Result(seed, simulation.run())
     except Exception as error:
         where = f"seed {seed}, {nodes} nodes, at {simulation.world.now:.3f} s: {type(error).__name__}: {error}"
         return Result(seed, simulation.referee.counts, where + "\n" + traceback.format_exc())

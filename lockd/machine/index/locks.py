@@ -1,14 +1,20 @@
 """Indexes holds, waiters and lock delays by lock name and by tree prefix."""
 
+from bisect import bisect_left
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping
 
 from lockd.machine.commands import Key, Mode, Slots, Want
+from lockd.machine.index.minima import PrefixMinima
 from lockd.machine.index.names import SortedNames
 from lockd.machine.index.slots import Queue, Semaphore, slot_set
 from lockd.machine.tables import LATEST, Delay, DelayKey, Hold, Size, Waiter
 from lockd.machine.wants import CONFLICTS, EXCLUSIVE_MODES, SHARED_MODES, TREE_MODES, is_plain
 
+STALE_HEADS_MAX = 32
+"""The index of first waiters is updated when it is read, or when more than this many queues have changed."""
+
+_NO_ARRIVALS: list[int] = []
 _EMPTY_QUEUE: Queue = OrderedDict()
 _NO_QUEUES: dict[Mode, Queue] = {}
 _NO_PASSING: dict[Key, int] = {}
@@ -20,7 +26,7 @@ _NO_SEMAPHORE = Semaphore()
 class Lock:
     """Tracks the holders, waiters and lock delays of one lock name or one tree. It exists only while there are any."""
 
-    __slots__ = ("delays", "holders", "mode", "name", "passing", "queue", "queues", "semaphore")
+    __slots__ = ("arrivals", "delays", "holders", "mode", "name", "passing", "queue", "queues", "semaphore")
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -31,6 +37,8 @@ class Lock:
         self.delays = _NO_DELAYS
         """The end time of each lock delay."""
         self.queue = _EMPTY_QUEUE
+        self.arrivals = _NO_ARRIVALS
+        """The arrival numbers in `queue`, as a list in which a position can be found by bisection."""
         self.queues = _NO_QUEUES
         """The part of `queue` that waits for each mode. None of these parts is empty."""
         self.passing = _NO_PASSING
@@ -84,6 +92,9 @@ class LockTable:
         """The locks with waiters."""
         self._others: dict[str, Lock] = {}
         """The locks that have had anything other than a single hold. Every other lock has one hold and no waiters."""
+        self._heads = {mode: PrefixMinima() for mode in TREE_MODES}
+        """For each mode of a tree, this has the first waiter of each lock that conflicts with it."""
+        self._stale_heads: set[str] = set()
 
     def get_or_create(self, name: str, *, by_hold: bool = False) -> Lock:
         """Returns the lock to which a hold, waiter or delay is about to be added, and creates it if necessary."""
@@ -112,15 +123,17 @@ class LockTable:
     def enqueue(self, want: Want, waiter: Waiter) -> None:
         lock = self.get_or_create(want.name)
         if not lock.queue:
-            lock.queue, lock.queues, lock.passing = OrderedDict(), {}, {}
+            lock.queue, lock.queues, lock.passing, lock.arrivals = OrderedDict(), {}, {}, []
             self.awaited.add(want.name)
         if want.mode not in lock.queues:
             lock.queues[want.mode] = OrderedDict()
         lock.queue[waiter.key] = lock.queues[want.mode][waiter.key] = waiter.arrival
+        lock.arrivals.append(waiter.arrival)
+        self._note_queue_changed(want.name)
 
     def dequeue(self, want: Want, key: Key) -> None:
         lock = self.by_name[want.name]
-        del lock.queue[key], lock.queues[want.mode][key]
+        del lock.arrivals[bisect_left(lock.arrivals, lock.queue.pop(key))], lock.queues[want.mode][key]
         lock.passing.pop(key, None)
         if not lock.queues[want.mode]:
             del lock.queues[want.mode]
@@ -128,6 +141,23 @@ class LockTable:
             self.awaited.remove(want.name)
             if lock.mode is None:
                 self._forget(want.name)
+        self._note_queue_changed(want.name)
+
+    def first_conflict_beneath(self, tree: Want) -> int:
+        """Returns the arrival number of the first waiter that conflicts with a tree and has its prefix, or LATEST."""
+        self._update_heads()
+        return self._heads[tree.mode].minimum(tree.name)
+
+    def _note_queue_changed(self, name: str) -> None:
+        self._stale_heads.add(name)
+        if len(self._stale_heads) > STALE_HEADS_MAX:
+            self._update_heads()
+
+    def _update_heads(self) -> None:
+        while self._stale_heads:
+            name = self._stale_heads.pop()
+            for mode, heads in self._heads.items():
+                heads.put(name, self.by_name.get(name, NO_LOCK).first_conflict(mode))
 
     def beneath(self, names: SortedNames, prefix: str, *, strictly: bool = False) -> Iterator[Lock]:
         """Yields the locks in one of the three sets that start with the prefix. `strictly` omits the prefix itself."""
@@ -228,6 +258,22 @@ class Locks:
         if want.mode in TREE_MODES:
             for table in self.names, self.trees:
                 yield from table.beneath(table.awaited, want.name, strictly=table is self.trees)
+
+    def first_conflict(self, want: Want) -> int:
+        """Returns the arrival number of the first waiter that conflicts with a want, or LATEST."""
+        first = self.first_conflict_beneath(want) if want.mode in TREE_MODES else LATEST
+        for lock in self.enclosing(want):
+            first = min(first, lock.first_conflict(want.mode))
+        return first
+
+    def first_conflict_beneath(self, tree: Want) -> int:
+        """Returns the same as first_conflict() for a tree, but ignores the trees with shorter prefixes."""
+        return min(self.names.first_conflict_beneath(tree), self.trees.first_conflict_beneath(tree))
+
+    def is_blocked_beneath(self, tree: Want, horizon: int) -> bool:
+        """Returns whether a hold, a lock delay or an earlier waiter that has a tree's prefix blocks that tree."""
+        is_occupied = any(lock.name.startswith(tree.name) for lock in self.occupying(tree))
+        return is_occupied or self.first_conflict_beneath(tree) < horizon
 
     def count(self, prefix: str) -> tuple[int, int]:
         """Returns the numbers of holds and waiters on the names and trees that start with the prefix."""

@@ -4,13 +4,14 @@ from collections import defaultdict
 from typing import TypeVar
 
 from lockd.machine import sizes
-from lockd.machine.commands import Key
+from lockd.machine.commands import Agent, Key
+from lockd.machine.index.cohorts import Cohorts
 from lockd.machine.index.locks import Locks
 from lockd.machine.tables import Hold, Waiter
 
 KeyT = TypeVar("KeyT")
 
-_NO_WAITERS: dict[Key, None] = {}
+_NO_WAITERS: dict[Key, int] = {}
 """This empty container is shared by all leases and agents without waiters, which is most. Never modify it."""
 
 
@@ -23,10 +24,10 @@ class Dependents:
         self.holds: dict[int, None] = {}
         self.waiters = _NO_WAITERS
 
-    def add_waiter(self, key: Key) -> None:
+    def add_waiter(self, waiter: Waiter) -> None:
         if self.waiters is _NO_WAITERS:
             self.waiters = {}
-        self.waiters[key] = None
+        self.waiters[waiter.key] = waiter.arrival
 
     @property
     def is_empty(self) -> bool:
@@ -66,6 +67,10 @@ class Index:
         self.locks = locks
         self.leases: dict[int, Dependents] = {}
         self.agents: dict[tuple[str, int, str], Dependents] = {}
+        self.waiting_holders: set[Agent] = set()
+        """The agents that have both holds and waiters. Only their holds can be part of a deadlock."""
+        self.by_arrival: dict[int, Waiter] = {}
+        self.cohorts = Cohorts()
         self.owners: dict[str, int] = {}
         """The number of holds and waiters of each owner label that has any."""
         self.names_held: defaultdict[str, int] = defaultdict(int)
@@ -82,7 +87,10 @@ class Index:
             dependents_of(self.leases, hold.lease).holds[hold.token] = None
         if hold.agent:
             agent = (hold.key.caller, 0 if hold.global_agent else hold.session, hold.agent)
-            dependents_of(self.agents, agent).holds[hold.token] = None
+            dependents = dependents_of(self.agents, agent)
+            dependents.holds[hold.token] = None
+            if dependents.waiters:
+                self.waiting_holders.add(Agent(*agent))
         self.owners[hold.owner] = self.owners.get(hold.owner, 0) + 1
         self.names_held[hold.key.caller] += len(hold.wants)
 
@@ -94,6 +102,8 @@ class Index:
         if hold.agent:
             agent = (hold.key.caller, 0 if hold.global_agent else hold.session, hold.agent)
             remove_dependent(self.agents, agent, hold.token)
+            if agent in self.waiting_holders and not self.agents[agent].holds:
+                self.waiting_holders.remove(Agent(*agent))
         self._disown(hold.owner)
         self.names_held[hold.key.caller] -= len(hold.wants)
 
@@ -102,9 +112,17 @@ class Index:
         self.bytes += sizes.of_waiter(waiter)
         self.locks.add_waiter(waiter)
         if waiter.session:
-            dependents_of(self.leases, waiter.session).add_waiter(waiter.key)
+            dependents_of(self.leases, waiter.session).add_waiter(waiter)
+        self.by_arrival[waiter.arrival] = waiter
+        others = 0
         if agent := waiter.agent_id:
-            dependents_of(self.agents, agent).add_waiter(waiter.key)
+            dependents = dependents_of(self.agents, agent)
+            if (others := len(dependents.waiters)) == 1:
+                self._regroup(dependents, None, agent)
+            dependents.add_waiter(waiter)
+            if dependents.holds:
+                self.waiting_holders.add(agent)
+        self.cohorts.add(waiter, agent if others else None)
         self.owners[waiter.owner] = self.owners.get(waiter.owner, 0) + 1
         self.names_awaited[waiter.key.caller] += len(waiter.wants)
 
@@ -113,10 +131,33 @@ class Index:
         self.locks.remove_waiter(waiter)
         if waiter.session:
             remove_dependent(self.leases, waiter.session, waiter.key)
+        others = 0
         if agent := waiter.agent_id:
+            dependents = self.agents[agent]
             remove_dependent(self.agents, agent, waiter.key)
+            if (others := len(dependents.waiters)) == 1:
+                self._regroup(dependents, agent, None)
+            elif not others:
+                self.waiting_holders.discard(agent)
+        self.cohorts.remove(self.by_arrival.pop(waiter.arrival), agent if others else None)
         self._disown(waiter.owner)
         self.names_awaited[waiter.key.caller] -= len(waiter.wants)
+
+    def update_waiter(self, waiter: Waiter) -> None:
+        """Replaces the row of a queued waiter, which keeps its positions."""
+        before, self.by_arrival[waiter.arrival] = self.by_arrival[waiter.arrival], waiter
+        if waiter.passes != before.passes:
+            self.locks.note_passing(waiter)
+            agent = waiter.agent_id
+            label = agent if agent and len(self.agents[agent].waiters) > 1 else None
+            self.cohorts.remove(before, label)
+            self.cohorts.add(waiter, label)
+
+    def _regroup(self, dependents: Dependents, before: Agent | None, after: Agent | None) -> None:
+        """Moves an agent's only waiter to another cohort, when a second one arrives or has left."""
+        (arrival,) = dependents.waiters.values()
+        self.cohorts.remove(self.by_arrival[arrival], before)
+        self.cohorts.add(self.by_arrival[arrival], after)
 
     def _disown(self, owner: str) -> None:
         self.owners[owner] -= 1
