@@ -187,7 +187,8 @@ class ClientClosed(LockdError):
 class ForkError(ClientClosed):
     """No client can be used in this process, and nothing was changed.
 
-    gRPC does not survive every kind of fork. The message names the setting that helps.
+    gRPC does not survive every kind of fork, or work in every embedded interpreter. The message names the setting that
+    helps.
     """
 
 

@@ -11,6 +11,7 @@ Python discards exceptions from fork hooks, so signal handlers are deferred unti
 """
 
 import os
+import sys
 import time
 import weakref
 from abc import ABC, abstractmethod
@@ -41,6 +42,10 @@ _WITHOUT_HOOKS = (
 _WITHOUT_SUPPORT = (
     "This process was forked while a client was connected and gRPC's fork support was off, so gRPC does not work here. "
     "Set GRPC_ENABLE_FORK_SUPPORT=1, or use multiprocessing's 'spawn' or 'forkserver' start method."
+)
+_IN_SUBINTERPRETER = (
+    "mod_wsgi runs this application in a sub-interpreter, where gRPC deadlocks before Python 3.12. Add "
+    "WSGIApplicationGroup %{GLOBAL} to Apache's configuration."
 )
 
 
@@ -149,6 +154,8 @@ class _Forks:
 
 
 _FORKS = _Forks()
+if sys.version_info < (3, 12) and getattr(sys.modules.get("mod_wsgi"), "application_group", ""):
+    _FORKS.problem = _IN_SUBINTERPRETER
 process.after_fork(_FORKS.in_child)
 _registering = greenlets.threads().Lock()
 _is_registered = False
@@ -161,7 +168,7 @@ def disable_grpc(problem: str) -> None:
 
 
 def check_usable() -> None:
-    """Notices a fork, and raises ForkError if gRPC has not survived it."""
+    """Notices a fork, and raises ForkError if gRPC does not work in this process."""
     process.notice_fork()
     if _FORKS.problem:
         raise ForkError(_FORKS.problem)

@@ -40,7 +40,9 @@ _NAMES = (
     *("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGBREAK", "SIGUSR1", "SIGUSR2", "SIGCHLD", "SIGTSTP", "SIGCONT"),
     *("SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU"),
 )
-_SIGNALS = tuple(int(getattr(signal, name)) for name in _NAMES if hasattr(signal, name))
+# uWSGI stops and reloads its workers with C-level handlers for these, which Python does not know of and would replace.
+_TAKEN = ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(sys.modules.get("uwsgi"), "opt") else ()
+_SIGNALS = tuple(int(getattr(signal, name)) for name in _NAMES if hasattr(signal, name) and name not in _TAKEN)
 
 
 class _SignalDeferral:
