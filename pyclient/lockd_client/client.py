@@ -3,7 +3,6 @@
 """Defines the blocking client, which is the entry point for all calls to a cluster."""
 
 import logging
-import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial, wraps
@@ -14,8 +13,8 @@ from typing import ParamSpec, TypeVar
 from lockd_client import locks
 from lockd_client._compat import Self, Unpack
 from lockd_client._config.credentials import Credentials
-from lockd_client._config.settings import ClientArguments, resolve
-from lockd_client._core import freezes
+from lockd_client._config.settings import ClientArguments
+from lockd_client._core import freezes, registry
 from lockd_client._core.copies import _Picklable, portable_arguments
 from lockd_client._core.elections import VALUE, concerns, leader_in
 from lockd_client._core.hold_changes import checked_ticket, convert_token
@@ -129,7 +128,7 @@ class LockdClient(_Queries, _Administration, _Picklable):
             key=key,
             insecure=insecure,
         )
-        settings = resolve(given, os.environ)
+        settings = registry.settings_for(self, given)
         self._endpoints = settings.endpoints
         self._credentials = Credentials(settings)
         self._transport = Transport(self._endpoints, self._credentials, self._timeout)
@@ -138,6 +137,7 @@ class LockdClient(_Queries, _Administration, _Picklable):
         self._issued = IssuedTokens()
         self._arguments = portable_arguments(given, settings, self._timeout)
         self._own_attributes = frozenset(vars(self).keys() - inherited)
+        registry.add(self)
 
     @property
     def endpoints(self) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd_client._config.settings import ClientArguments, Settings
+from lockd_client._core import registry
 from lockd_client._core.session_state import Driver
 
 _originals: dict[object, "_Picklable"] = {}
@@ -43,9 +44,12 @@ class _Picklable:
         original = _originals.get(key) or _originals.setdefault(key, kind(**arguments))
         vars(self).update(vars(original), **added)
         self._is_copy = True
+        registry.add(self)
 
     def __copy__(self) -> Any:
-        return shallow_copy(self)
+        copy = shallow_copy(self)
+        registry.add(copy)
+        return copy
 
 
 def shallow_copy(original: object) -> Any:
