@@ -1,6 +1,8 @@
 """Creates virtual environments from the lock files in requirements/, and checks every package against its hash."""
 
-import platform
+from __future__ import annotations  # Python 3.9, which macOS ships, must get as far as set_up's version check.
+
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -23,9 +25,32 @@ def version_in(venv: Path) -> str | None:
     return asked.stdout.strip() if asked.returncode == 0 else None
 
 
+def find_python(*versions: str) -> str:
+    """Returns an interpreter with one of the given versions, such as "3.10", or exits with advice.
+
+    If PATH has none, and micromamba is available, the first version is installed from conda-forge into .pythons/.
+    """
+    if "{}.{}".format(*sys.version_info) in versions:
+        return sys.executable
+    prefix = ROOT / ".pythons" / versions[0]
+    own = str(prefix / "bin" / "python")
+    for found in map(shutil.which, [*(f"python{version}" for version in versions), own]):
+        if found and subprocess.run([found, "-c", "import venv, ensurepip"], capture_output=True).returncode == 0:
+            return found
+    if shutil.which("micromamba") is None:
+        raise SystemExit(
+            f"This needs Python {' or '.join(versions)} with its venv module. Put python{versions[0]} in PATH, or "
+            "install micromamba, which will then fetch it."
+        )
+    create = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(prefix), "--channel", "conda-forge"]
+    subprocess.run([*create, f"python={versions[0]}"], check=True)
+    return own
+
+
 def make(venv: Path, base: str = sys.executable) -> str:
     """Creates an environment unless one exists with this interpreter's version, and returns the path of its Python."""
-    if base != sys.executable or version_in(venv) != platform.python_version():
+    wanted = subprocess.check_output([base, "-c", "import platform; print(platform.python_version())"], text=True)
+    if version_in(venv) != wanted.strip():
         subprocess.run([base, "-m", "venv", "--clear", str(venv)], check=True)
     return str(venv / "bin" / "python")
 

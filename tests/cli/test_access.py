@@ -276,6 +276,7 @@ def test_no_file_is_left_where_no_token_was_made(node: FakeNode, tmp_path: Path)
     assert not out.exists()
 
 
+@pytest.mark.linux
 def test_a_secret_that_cannot_be_printed(node: FakeNode) -> None:
     with (
         open("/dev/full", "w") as full,

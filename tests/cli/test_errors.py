@@ -140,6 +140,7 @@ def test_a_reader_that_has_enough_is_no_error_to_tell_of(node: FakeNode) -> None
         assert process.end() == (74, "", "")
 
 
+@pytest.mark.linux
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code"),
@@ -155,6 +156,7 @@ def test_errors_that_cannot_be_told_are_in_the_exit_code(
         assert process.end() == (code, "", "")
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("arguments", [("--version",), ("--help",), ("lock", "--help"), ("list",)])
 def test_output_that_cannot_be_written(node: FakeNode, arguments: tuple[str, ...]) -> None:
     run(node, "lock", "a")

@@ -198,6 +198,7 @@ def test_unlocking_what_is_not_held(node: FakeNode) -> None:
     assert "a is held by ann" in refused.stderr
 
 
+@pytest.mark.linux
 def test_a_token_that_cannot_be_printed_is_not_lost(node: FakeNode, tmp_path: Path) -> None:
     with open("/dev/full", "wb") as full, Process(node, "lock", "a", "b", stdout=full) as process:
         code, _, err = process.end()

@@ -132,6 +132,7 @@ def test_so_is_that_it_was_interrupted_while_it_waited(node: FakeNode) -> None:
             assert terminal.ends_with() == 130
 
 
+@pytest.mark.linux
 def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: FakeNode) -> None:
     """The exit code also stays the same if the failure cannot be printed."""
     with Started(node, *redirected(lockd_run("echo; read x; exit 5", "--timeout", "1"), "2>/dev/full")) as process:
@@ -241,6 +242,7 @@ def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
 # ---- files that are closed, or cannot be written to
 
 
+@pytest.mark.linux
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1), (0, 1, 2)])
 def test_what_is_closed_is_closed_for_the_command_too(node: FakeNode, closed: tuple[int, ...]) -> None:
@@ -250,6 +252,7 @@ def test_what_is_closed_is_closed_for_the_command_too(node: FakeNode, closed: tu
     assert not node.holds
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("how", ["2>&-", "2>/dev/full"])
 def test_a_file_that_is_no_program_where_nobody_can_be_told(node: FakeNode, tmp_path: Path, how: str) -> None:
     program = tmp_path / "program"

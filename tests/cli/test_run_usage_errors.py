@@ -1,14 +1,17 @@
 """Tests that `lockd run` answers a mistaken command line with the complete, corrected command."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 from click.testing import Result
-from structlog.testing import capture_logs
 
 from lockd.testing import InProcessLockd
 from tests.cli.command import run
 
 
-def typed(result: Result) -> str:
+def typed(result: Result | subprocess.CompletedProcess[str]) -> str:
     """Returns the command that the error message suggests."""
     said, _, command = result.stderr.rpartition("Try:\n  ")
     assert said, result.stderr
@@ -63,8 +66,10 @@ def test_the_commands_own_dashes_were_taken_for_those_after_the_names() -> None:
     ],
 )
 def test_a_time_out_of_its_bounds(lockd_server: InProcessLockd, given: str, text: str, meant: str) -> None:
-    with capture_logs():  # The in-process node may log in the meantime.
-        result = run(lockd_server.endpoint, "run", *given.split(), "x", "--", "echo", "a b")
-    assert (result.exit_code, result.stdout) == (65, "")
+    # The command forks before it connects, which is only safe in a process without the node's threads.
+    command = [sys.executable, "-m", "lockd", "run", *given.split(), "x", "--", "echo", "a b"]
+    environment = os.environ | {"LOCKD_ENDPOINTS": lockd_server.endpoint}
+    result = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert (result.returncode, result.stdout) == (65, "")
     assert text in result.stderr
     assert typed(result) == f"lockd run {meant} x -- echo 'a b'"

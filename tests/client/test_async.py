@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from lockd_client import AsyncLockdClient, LockLost, LockTimeout, NotOwned, OutcomeUnknown, SessionLost
+from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
@@ -29,7 +30,7 @@ async def connected(streams: bool) -> AsyncIterator[tuple[FakeNode, AsyncLockdCl
 def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
     def run(body: Body) -> None:
         async def main() -> None:
-            async with connected(request.param) as (node, client), asyncio.timeout(30):
+            async with connected(request.param) as (node, client), timeouts.timeout(30):
                 await body(node, client)
 
         asyncio.run(main())
@@ -133,11 +134,12 @@ def test_a_wait_that_is_over(run: Callable[[Body], None]) -> None:
             await async_eventually(lambda: bool(node.state.waiters), 10)
             node.time_out()
 
-        async with client.lock("a"), asyncio.TaskGroup() as group:
-            group.create_task(end())
+        async with client.lock("a"):
+            ending = asyncio.create_task(end())
             with pytest.raises(LockTimeout):
                 async with client.lock("a", wait=5):
                     pytest.fail("the body ran")
+            await ending
 
     run(body)
 

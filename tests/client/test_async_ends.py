@@ -11,6 +11,7 @@ import uvloop
 
 from lockd_client import AsyncLockdClient, ClientClosed
 from lockd_client._core import links, operation
+from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually
@@ -28,21 +29,19 @@ def node(request: pytest.FixtureRequest) -> Iterator[FakeNode]:
         yield node
 
 
-@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def run(request: pytest.FixtureRequest, node: FakeNode) -> Callable[[Body], None]:
     """Runs a coroutine with a client that is never closed, and checks that no task is left and nothing was logged."""
     said: list[dict[str, Any]] = []
 
     def run(body: Body) -> None:
-        async def main() -> object:
+        async def main() -> tuple[object, asyncio.AbstractEventLoop]:
             loop = asyncio.get_running_loop()
             loop.set_exception_handler(lambda _, context: said.append(context))
             loop.call_later(WITHIN_S, loop.stop)  # a task that waits indefinitely is told
-            return await body(node, AsyncLockdClient(port=node.port))
+            return await body(node, AsyncLockdClient(port=node.port)), loop
 
-        with asyncio.Runner(loop_factory=request.param) as runner:
-            kept = runner.run(main())
-            loop = runner.get_loop()
+        kept, loop = request.param(main())
         assert not asyncio.all_tasks(loop)
         del kept, loop
         gc.collect()
@@ -258,11 +257,10 @@ def test_a_client_ends_that_has_given_a_node_up_before_it_was_connected(
         monkeypatch.setattr(module, "CONNECT_S", 0.3)
 
     async def main(silent: str) -> None:
-        async with asyncio.timeout(WITHIN_S):
-            async with AsyncLockdClient(endpoints=[silent, f"127.0.0.1:{node.port}"]) as client:
-                assert not await client.is_locked("a")
-                own = {asyncio.current_task()}
-                await async_eventually(lambda: len(asyncio.all_tasks() - own) <= TASKS_OF_A_STREAM, WITHIN_S)
+        async with timeouts.timeout(WITHIN_S), AsyncLockdClient(endpoints=[silent, f"127.0.0.1:{node.port}"]) as client:
+            assert not await client.is_locked("a")
+            own = {asyncio.current_task()}
+            await async_eventually(lambda: len(asyncio.all_tasks() - own) <= TASKS_OF_A_STREAM, WITHIN_S)
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         asyncio.run(main(f"127.0.0.1:{listener.getsockname()[1]}"))

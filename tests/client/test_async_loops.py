@@ -5,7 +5,7 @@ import gc
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 
 import pytest
 
@@ -277,8 +277,8 @@ def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient) -
         await lock.acquire()
         await async_eventually(called.is_set, WITHIN_S)
 
-    with asyncio.Runner() as stopped:
-        stopped.run(set_up())
+    with closing(asyncio.new_event_loop()) as stopped:
+        stopped.run_until_complete(set_up())
         asyncio.run(main())
 
 

@@ -9,6 +9,7 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, Mode, OutcomeUnknown
 from lockd_client._core import links, operation
 from lockd_client._rpc import channels
+from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually, eventually
@@ -151,7 +152,7 @@ def test_a_watch_hears_what_happens(node: FakeNode, proxy: Proxy, client: LockdC
 
 def test_the_asyncio_client_does_the_same(node: FakeNode, proxy: Proxy) -> None:
     async def main() -> None:
-        async with AsyncLockdClient(port=proxy.port, timeout=WITHIN_S) as client, asyncio.timeout(2 * WITHIN_S):
+        async with AsyncLockdClient(port=proxy.port, timeout=WITHIN_S) as client, timeouts.timeout(2 * WITHIN_S):
             lock = client.lock("a", ttl=6)
             await lock.acquire()
             events = client.watch(from_revision=1)

@@ -8,6 +8,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from scripts.floors import FLOORS, lowest
 from tests.conventions.sources import ROOT
 
 PROJECTS = ("pyproject.toml", "pyclient/pyproject.toml")
@@ -48,7 +49,8 @@ def unmet(requirements, versions):
 
 
 def test_the_locked_versions_are_such_as_pyproject_asks_for():
-    assert unmet(needs(), locked("dev")) == [], STALE
+    for_the_server = [each for each in needs() if str(each.marker) != 'python_version < "3.11"']
+    assert unmet(for_the_server, locked("dev")) == [], STALE
 
 
 def test_nothing_is_locked_that_pyproject_asks_for_no_more():
@@ -60,12 +62,20 @@ def test_the_build_backends_are_locked():
     assert unmet(backends, locked("build")) == [], STALE
 
 
-def test_the_floor_is_the_oldest_that_the_client_allows():
-    oldest = dict(re.findall(r"^(\w+)>=([^,]+)", "\n".join(project(PROJECTS[1])["project"]["dependencies"]), re.M))
-    assert oldest.items() <= locked("floor").items(), STALE
+@pytest.mark.parametrize("name", FLOORS)
+def test_each_floor_is_locked_at_its_lower_bounds(name):
+    assert unmet(map(Requirement, FLOORS[name].pins()), locked(f"floor-{name}")) == [], STALE
 
 
-@pytest.mark.parametrize("name", ["build", "dev", "floor", "proto", "site"])
+def test_every_lower_bound_is_in_a_floor():
+    tested = {pin for floor in FLOORS.values() for pin in floor.pins()}
+    for path in PROJECTS:
+        declared = project(path)["project"]
+        extras = [group for name, group in declared["optional-dependencies"].items() if name not in ("dev", "test")]
+        assert {lowest(each) for group in (declared["dependencies"], *extras) for each in group} <= tested
+
+
+@pytest.mark.parametrize("name", ["build", "dev", "proto", "site", *(f"floor-{name}" for name in FLOORS)])
 def test_each_package_has_hashes_and_no_address(name):
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
     assert "://" not in text

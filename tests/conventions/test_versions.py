@@ -1,7 +1,9 @@
+import re
 import tomllib
 from typing import Any
 
 import pytest
+from packaging.requirements import Requirement
 
 import lockd
 from tests.conventions.sources import ROOT
@@ -20,7 +22,10 @@ def test_both_distributions_and_the_module_have_one_version():
 def test_lockd_needs_all_that_the_client_needs_which_it_brings():
     """docs/adr/0024"""
     daemon, client = project("pyproject.toml"), project("pyclient/pyproject.toml")
-    assert set(client["dependencies"]) <= set(daemon["dependencies"])
+    floors = dict(re.findall(r"^([\w-]+)>=([\d.]+)", "\n".join(daemon["dependencies"]), re.MULTILINE))
+    for need in map(Requirement, client["dependencies"]):
+        if need.marker is None or need.marker.evaluate():
+            assert floors[need.name] in need.specifier
     assert client["optional-dependencies"].items() <= daemon["optional-dependencies"].items()
     assert client["entry-points"].items() <= daemon["entry-points"].items()
 

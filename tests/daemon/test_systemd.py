@@ -12,6 +12,8 @@ import pytest
 from lockd.daemon.systemd import SystemdNotifier
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.linux
+
 WITHIN_S = 60.0
 
 

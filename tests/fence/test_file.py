@@ -143,6 +143,7 @@ def test_a_mark_that_cannot_be_written_lets_nobody_in(path, mark):
     FileFence(path).check(7)
 
 
+@pytest.mark.linux
 def test_the_mark_is_on_the_disk_before_the_body_runs(path, mark, monkeypatch):
     done: list[str] = []
     synced = os.fsync

@@ -4,14 +4,16 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
 import pytest
-from sqlalchemy import Connection, Engine, MetaData, create_engine, event, inspect, make_url, select, text
+from sqlalchemy import Column, Integer, MetaData, Table, create_engine, event, inspect, select, text
+from sqlalchemy.engine import Connection, Engine, make_url
 from sqlalchemy.exc import DBAPIError, OperationalError
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
+from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
 from sqlalchemy.pool import NullPool
 
 from lockd_client import InvalidArgument
@@ -37,7 +39,7 @@ def name() -> str:
 
 
 def engine_of(url: str, **options: Any) -> Engine:
-    engine = create_engine(url, poolclass=NullPool, **options)
+    engine = create_engine(url, poolclass=NullPool, future=True, **options)
     METADATA.create_all(engine)
     return engine
 
@@ -130,32 +132,33 @@ def test_what_is_no_name_is_refused(engine, bad):
 # ---- the ways in
 
 
-class Base(DeclarativeBase):
-    pass
+@dataclass
+class Report:
+    id: int
+    token: int
 
 
-class Report(Base):
-    __tablename__ = "report"
-    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    token: Mapped[int]
-
-
-MAPPED = SqlFence(Base.metadata, table="report_fence")
+ORM = registry()
+REPORTS = Table(
+    "report", ORM.metadata, Column("id", Integer, primary_key=True, autoincrement=False), Column("token", Integer)
+)
+ORM.map_imperatively(Report, REPORTS)
+MAPPED = SqlFence(ORM.metadata, table="report_fence")
 
 
 def test_an_orm_session_is_checked_and_written_as_one_transaction(engine, name):
-    Base.metadata.create_all(engine)
+    ORM.metadata.create_all(engine)
     number = next(_numbers)
     with Session(engine) as session, session.begin():
         MAPPED.check(session, name, 7)
         session.add(Report(id=number, token=7))
     stale = scoped_session(sessionmaker(engine))
     with pytest.raises(StaleToken), stale.begin():
-        stale.get_one(Report, number).token = 5
+        stale.query(Report).filter_by(id=number).one().token = 5
         MAPPED.check(stale, name, 5)
     stale.remove()
     with Session(engine) as session:
-        assert session.get_one(Report, number).token == 7
+        assert session.query(Report).filter_by(id=number).one().token == 7
 
 
 def test_a_session_of_several_databases_asks_the_one_that_the_table_is_bound_to(engine, name):
@@ -225,11 +228,21 @@ def test_a_transaction_that_the_caller_begins_is_one_whatever_the_drivers_settin
     check(engine_of(database), name, 5)
 
 
+def test_a_check_outside_a_transaction_is_never_committed_on_its_own(database, engine, name):
+    """SQLAlchemy 2 begins a transaction implicitly. By default, 1.4 commits each statement, so the fence refuses."""
+    default_engine = create_engine(database, poolclass=NullPool)
+    with default_engine.begin() as connection:
+        FENCE.check(connection, name, 5)
+    with default_engine.connect() as connection, suppress(InvalidArgument):
+        FENCE.check(connection, name, 7)
+    assert highest(engine, name) == 5
+
+
 def test_a_database_that_it_was_not_made_for_is_refused(name):
     class Stranger:
         name = "oracle"
 
-    engine = create_engine("sqlite://")
+    engine = create_engine("sqlite://", poolclass=NullPool)
     with engine.connect() as connection:
         connection.dialect = Stranger()  # type: ignore[assignment]  # there is no Oracle here
         with pytest.raises(InvalidArgument, match="the database is oracle"):

@@ -118,6 +118,7 @@ def await_replaced(cluster: Cluster, node: int) -> None:
     eventually(lambda: len(votes(cluster)) == 5, PATIENCE_S)
 
 
+@pytest.mark.linux
 def test_a_member_gets_another_address(tmp_path: Path) -> None:
     """Follows docs/members.md. Every node must report the new address, and `lockd doctor` must accept it."""
     with running(tmp_path, tls="none") as cluster:

@@ -156,6 +156,7 @@ def test_a_full_disk_of_the_leader_costs_the_cluster_no_call(tmp_path):
         assert all(held(cluster, id) == set(names) for id in cluster.nodes)
 
 
+@pytest.mark.linux
 @pytest.mark.external
 def test_a_disk_without_room_to_begin(tmp_path):
     with Cluster(tmp_path, 1, under=lambda _: ["prlimit", "--fsize=10"]) as cluster:

@@ -12,10 +12,12 @@ import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from sqlalchemy import create_engine, make_url, text
+from sqlalchemy import create_engine, text
+from sqlalchemy.engine import make_url
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.pool import NullPool
 
@@ -38,7 +40,8 @@ def postgresql() -> Iterator[str]:
         _run(create, folder, **as_user)
         server = [str(Path(initdb).with_name("postgres")), "-D", data, "-k", folder]
         server += ["-c", "listen_addresses=", "-c", "fsync=off"]
-        url = f"postgresql+psycopg://lockd@/postgres?host={folder}"
+        driver = "psycopg" if find_spec("psycopg") else "psycopg2"  # The tests with SQLAlchemy 1.4 use psycopg2.
+        url = f"postgresql+{driver}://lockd@/postgres?host={folder}"
         with _serving(server, folder, f"{folder}/.s.PGSQL.5432", url, **as_user):
             yield url
 

@@ -2,10 +2,12 @@
 
 `make test` must work with nothing but Python, so it leaves out the tests that are marked `external`. This plugin sets
 that marker on every test that uses a server's fixture, and fails a quick test that starts another program anyway.
+It also skips the tests that are marked `linux` on other systems.
 """
 
 import os
 import subprocess
+import sys
 from collections.abc import Generator
 from typing import Any
 
@@ -32,6 +34,11 @@ def is_quick(item: pytest.Item) -> bool:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in filter(uses_external_fixture, items):
         item.add_marker("external")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("linux") and sys.platform != "linux":
+        pytest.skip("needs Linux")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -24,8 +24,9 @@ from lockd_client.errors import InvalidArgument
 from lockd_client.fence.values import check_not_stale, checked_token, mark_key
 
 try:
-    from sqlalchemy import BigInteger, Column, Connection, Engine, MetaData, String, Table, case, select
+    from sqlalchemy import BigInteger, Column, MetaData, String, Table, case, select
     from sqlalchemy.dialects import mysql, postgresql, sqlite
+    from sqlalchemy.engine import Connection, Engine
     from sqlalchemy.exc import DBAPIError
     from sqlalchemy.orm import Session, scoped_session
 except ImportError as error:
@@ -43,7 +44,8 @@ _MYSQL = ("mysql", "mariadb")
 _DIALECTS = ("sqlite", "postgresql", *_MYSQL)
 
 # Most MySQL collations ignore case and trailing spaces, so names are stored as binary.
-_NAME = String(NAME_CHARACTERS_MAX).with_variant(mysql.VARBINARY(NAME_CHARACTERS_MAX), *_MYSQL)
+_BINARY = mysql.VARBINARY(NAME_CHARACTERS_MAX)
+_NAME = String(NAME_CHARACTERS_MAX).with_variant(_BINARY, "mysql").with_variant(_BINARY, "mariadb")
 
 
 class SqlFence:
@@ -67,7 +69,7 @@ class SqlFence:
 
     def check(
         self,
-        connection: Connection | Session | scoped_session[Any],
+        connection: "Connection | Session | scoped_session[Any]",
         name: str,
         token: int,
         *,
@@ -118,6 +120,9 @@ class SqlFence:
         row = (sqlite.insert if dialect == "sqlite" else postgresql.insert)(table).values(values)
         highest = case((table.c.token > row.excluded.token, table.c.token), else_=row.excluded.token)
         upsert = row.on_conflict_do_update(index_elements=[table.c.name], set_={"token": highest})
+        if dialect == "sqlite":  # RETURNING needs SQLAlchemy 2 and SQLite 3.35. The write locks the whole database.
+            connection.execute(upsert)
+            return self._read(connection, key)
         return int(connection.execute(upsert.returning(table.c.token)).scalar_one())
 
 
@@ -138,6 +143,9 @@ class SqlMarks:
 
 def _refuse_autocommit(connection: Connection, dialect: str) -> None:
     """Raises InvalidArgument if the connection is in autocommit mode, unless the caller has sent an explicit BEGIN."""
+    # Outside a transaction, SQLAlchemy 1.4 commits each statement, unless the engine was created with future=True.
+    if not hasattr(connection, "commit") and not connection.in_transaction():
+        raise InvalidArgument(_AUTOCOMMIT)
     driver: Any = connection.connection.driver_connection
     if dialect == "sqlite":
         is_autocommit = getattr(driver, "isolation_level", "") is None or getattr(driver, "autocommit", None) is True

@@ -1,0 +1,78 @@
+"""Defines the environments that test the lower bounds in both pyproject.toml files.
+
+There are three, because the server needs a newer Python and gRPC than the client, and the workflow services need a
+newer Celery, click and SQLAlchemy than the rest.
+"""
+
+import re
+import tomllib
+from dataclasses import dataclass
+from pathlib import Path
+
+TOOLS = ("anyio", "cryptography", "httpx", "hypothesis", "psutil", "pytest", "pytest-timeout", "pytest-xdist", "uvloop")
+DRIVERS = ("psycopg2-binary", "pymysql")
+CLIENT_EXTRAS = ("celery", "distributed-lock", "django", "fence", "redis", "tooz")
+
+
+def lowest(requirement: str) -> str:
+    """Turns a requirement such as "grpcio>=1.62,<2" into "grpcio==1.62", and keeps its marker."""
+    return re.sub(r"^([^;>]+)>=([^,;]+)[^;]*", r"\1==\2", requirement)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Floor:
+    """An environment in which a project's direct dependencies have their lowest allowed versions.
+
+    With `only_extras`, that applies to the extras alone. `tests` and the shorter `sample` are paths below tests/.
+    """
+
+    python: str
+    project: str
+    extras: tuple[str, ...]
+    only_extras: bool = False
+    tools: tuple[str, ...]
+    tests: tuple[str, ...]
+    sample: tuple[str, ...]
+
+    def pins(self) -> list[str]:
+        """Returns the requirements of the project and its extras, with each lower bound as an exact version."""
+        path = Path(__file__).resolve().parent.parent / self.project / "pyproject.toml"
+        project = tomllib.loads(path.read_text())["project"]
+        needs = [each for extra in self.extras for each in project["optional-dependencies"][extra]]
+        base = project["dependencies"] if self.only_extras else map(lowest, project["dependencies"])
+        return sorted({*base, *map(lowest, needs)})
+
+
+FLOORS = {
+    "client": Floor(
+        python="3.10",
+        project="pyclient",
+        extras=CLIENT_EXTRAS,
+        tools=(*TOOLS, "eventlet", "gevent"),
+        tests=("client",),
+        sample=("client/test_async.py", "client/test_locks.py", "client/test_platforms.py", "client/test_settings.py"),
+    ),
+    "server": Floor(
+        python="3.11",
+        project=".",
+        extras=(*CLIENT_EXTRAS, "otel", "testing"),
+        tools=(*TOOLS, *DRIVERS, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools"),
+        tests=(
+            *("cli", "config", "daemon", "dropins", "fence", "gateway", "pki", "server", "testing"),
+            *("frameworks/test_celery.py", "frameworks/test_django.py"),
+        ),
+        sample=(
+            *("cli/test_certs.py", "daemon/test_systemd.py", "dropins/test_redis_lock.py", "fence/test_sql.py"),
+            *("frameworks/test_django.py", "gateway/test_api.py", "gateway/test_metrics_spans.py"),
+        ),
+    ),
+    "workflows": Floor(
+        python="3.11",
+        project=".",
+        extras=("workflows",),
+        only_extras=True,
+        tools=TOOLS,
+        tests=("workflows",),
+        sample=("workflows/jobs/test_store.py", "workflows/serving/test_rest_handovers.py"),
+    ),
+}
