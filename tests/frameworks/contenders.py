@@ -65,7 +65,7 @@ def run_jobs(starmap, count):
         try:
             starmap(with_lock, [(client.lock("busy", wait=0), 0)])
         except LockTimeout as error:
-            print("held by", error.holders[0].owner)
+            sys.stdout.write(f"held by {error.holders[0].owner}\n")
 
 
 def main(kind, workers, count):

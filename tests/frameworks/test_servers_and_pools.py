@@ -47,7 +47,7 @@ WSGIScriptAlias / {program}
 @pytest.fixture
 def folder(endpoints, monkeypatch):
     with tempfile.TemporaryDirectory() as name:
-        os.chmod(name, 0o777)  # noqa: S103  # Apache's workers never run as root.
+        os.chmod(name, 0o777)  # Apache's workers never run as root.
         monkeypatch.setenv("CONTENDERS_FOLDER", name)
         monkeypatch.setenv("LOCKD_ENDPOINTS", endpoints)
         yield Path(name)
