@@ -40,6 +40,13 @@ set-up: $(STAMP)  ## make the virtual environment and install both distributions
 	@command -v micromamba >/dev/null || { echo "MySQL 8 is installed with micromamba, which is not in PATH." >&2; exit 1; }
 	micromamba create --quiet --yes --prefix $(CURDIR)/.mysql8 --channel conda-forge 'mysql-server=8.*' 'mysql-client=8.*'
 
+.mysql57/bin/mysqld:
+	@command -v micromamba >/dev/null || { echo "MySQL 5.7 is installed with micromamba, which is not in PATH." >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(CURDIR)/.mysql57 --channel conda-forge 'mysql=5.7'
+
+.PHONY: mysql57
+mysql57: $(if $(MYSQLD57),,.mysql57/bin/mysqld)  ## install MySQL 5.7 into .mysql57 for the tests, unless MYSQLD57 names a server
+
 .PHONY: mysql8
 mysql8: $(if $(MYSQLD),,.mysql8/bin/mysqld)  ## install MySQL 8 into .mysql8 for the tests, unless MYSQLD names a server
 
@@ -105,7 +112,7 @@ frameworks: $(STAMP) $(VENV)/frameworks  ## run the framework guides, applicatio
 		tests/frameworks/test_celery_workers.py tests/frameworks/test_servers_and_pools.py $(ARGS)
 
 .PHONY: copies
-copies: $(STAMP) mysql8  ## copy, verify and damage 300 random databases for each pair of MariaDB and MySQL 8
+copies: $(STAMP) mysql57 mysql8  ## copy, verify and damage 300 random databases for each pair of MariaDB, MySQL 5.7 and MySQL 8
 	@COPY_EXAMPLES=300 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_copy_across_servers.py -k random $(ARGS)
 
 .PHONY: trial
@@ -206,7 +213,7 @@ try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three 
 
 .PHONY: clean
 clean:  ## remove the environments, the state of make run, and caches
-	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian .mysql8 .python38
+	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian .mysql57 .mysql8 .python38
 	rm -rf build dist pyclient/build pyclient/dist *.egg-info pyclient/*.egg-info
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .import_linter_cache
 	find lockd pyclient tests -name __pycache__ -type d -prune -exec rm -rf {} +
