@@ -13,7 +13,17 @@ from typing import Any
 
 import pytest
 
-EXTERNAL_FIXTURES = {"chromium", "code_of", "mariadb", "mysql8", "one_redis", "postgresql", "redis", "zookeeper"}
+EXTERNAL_FIXTURES = {
+    "chromium",
+    "code_of",
+    "mariadb",
+    "mysql57",
+    "mysql8",
+    "one_redis",
+    "postgresql",
+    "redis",
+    "zookeeper",
+}
 """The fixtures that need an external program. A test also needs one if a parameter in its ID has such a name."""
 
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
