@@ -102,6 +102,9 @@ class Admission:
         self._revoked_waiters = RevokedWaiters(replica, policy)
         self._deferred: dict[Pending, asyncio.Task[None]] = {}
         """The commands that are waiting for a prerequisite, with the tasks that will submit them."""
+        self._awaiting_version: dict[Pending, Callable[[], None]] = {}
+        """Those of them that wait for a machine version, in arrival order, with the functions that submit them."""
+        self._submitted_version = 0
 
     @property
     def clock_ms(self) -> int:
@@ -155,6 +158,8 @@ class Admission:
         The callback receives all answers. It is called immediately for the commands that are refused here. A command
         with an unmet prerequisite is submitted later, with `is_prepared` set.
         """
+        if self._awaiting_version and not is_prepared:
+            self._submit_enabled()
         caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.policy, self.caller_limits
         version = self.replica.state.scalars.version or FIRST
         admitted: dict[int, P] = {}
@@ -190,12 +195,17 @@ class Admission:
         Meanwhile it counts as one of the caller's calls in flight.
         """
 
-        def resume(task: "asyncio.Task[None]") -> None:
-            if task.cancelled():
+        def on_done(task: "asyncio.Task[None]") -> None:
+            if not task.cancelled():
+                error = task.exception()
+                self._submit_enabled()
+                resume(error)
+
+        def resume(error: BaseException | None = None) -> None:
+            if (task := self._deferred.pop(pending, None)) is None:  # it was submitted, or its caller has left
                 return
-            error = task.exception()
-            if self._deferred.pop(pending, None) is None:  # the caller left just as the task finished
-                return
+            task.cancel()
+            self._awaiting_version.pop(pending, None)
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=False)
             if isinstance(error, Exception):
                 on_answers([_failed(pending, error)])
@@ -206,9 +216,19 @@ class Admission:
             prerequisite = catch_up(self.replica, timeout.work_s)
         else:
             prerequisite = enable_version(self.replica, required_version(pending.command), timeout.work_s)
+            self._awaiting_version[pending] = resume
         self.caller_limits.reserve(pending.caller.key, pending.weight)
         self._deferred[pending] = asyncio.get_running_loop().create_task(prerequisite)
-        self._deferred[pending].add_done_callback(resume)
+        self._deferred[pending].add_done_callback(on_done)
+
+    def _submit_enabled(self) -> None:
+        """Submits the commands whose machine version has taken effect, in arrival order, so that none is overtaken."""
+        version = self.replica.state.scalars.version
+        if version > self._submitted_version:
+            self._submitted_version = version
+            for pending, resume in list(self._awaiting_version.items()):
+                if required_version(pending.command) <= version:
+                    resume()
 
     def _send(self, admitted: dict[int, P], caller: Caller, timeout: Timeout, on_answers: OnAnswers[P]) -> None:
         """Hands admitted commands, keyed by call number, to the replica."""
@@ -264,6 +284,7 @@ class Admission:
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
         """
         if task := self._deferred.pop(pending, None):
+            self._awaiting_version.pop(pending, None)
             task.cancel()
         if pending.outcome is None:
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)

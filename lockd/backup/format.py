@@ -122,6 +122,8 @@ def _version_of(row: t.Value | None) -> int:
     match row:
         case Scalars() if row.has_backlog or row.resizing:
             return STEPS
+        case t.Waiter(needs_search=True):
+            return STEPS
         case t.Hold() | t.Waiter() if row.in_use or row.global_agent:
             return HOLDERS
         case t.Hold() if row.replaces or row.asked or not is_plain(row.wants):

@@ -42,6 +42,9 @@ CYCLE_SEARCH_MAX = 20_000
 CYCLE_SEARCH_MIN = 500
 """From version 7 on, the searches of an entry share CYCLE_SEARCH_MAX steps, but each may take at least this many."""
 
+SEARCHES_REPEATED_PER_ENTRY = 64
+"""An entry repeats at most this many searches for which earlier entries had too few steps left."""
+
 MARK_RANGES_MAX = 1_024
 """A client's mark stores at most this many ranges of acknowledged sequence numbers. Records in further ranges stay
 until the mark covers them.

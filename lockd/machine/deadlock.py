@@ -35,6 +35,11 @@ class Budget:
     def __init__(self) -> None:
         self.steps_left = CYCLE_SEARCH_MAX
 
+    @property
+    def is_low(self) -> bool:
+        """Whether earlier searches have used more than half of the steps."""
+        return 2 * self.steps_left < CYCLE_SEARCH_MAX
+
     def top_up(self) -> None:
         """Makes sure that the next search has CYCLE_SEARCH_MIN steps, however many the earlier ones took."""
         self.steps_left = max(self.steps_left, CYCLE_SEARCH_MIN)
@@ -69,7 +74,7 @@ class _Search:
         self._budget, self._special = budget, special
 
     def run(self, request: Waiter) -> tuple[Link, ...]:
-        if self._follow(self._requester, request, None):
+        if self._follow(self._requester, request, request.key if request.key in self._state.waiters else None):
             return self._cycle()
         while self._todo:
             agent = self._todo.pop()

@@ -10,9 +10,10 @@ Steps must be counted alike on all replicas, so anything that comes from an unor
 """
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator, Reversible
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
+from lockd.machine.blocking import widest_bound
 from lockd.machine.commands import Agent, Key, Mode, Want
 from lockd.machine.deadlock import Budget
 from lockd.machine.index.cohorts import Cohort
@@ -27,7 +28,7 @@ SAMPLE = 3
 ROW_STEPS = 4
 """Following or copying one lock of a row counts as this many steps."""
 
-BRANCH_STEPS = 32
+BRANCH_STEPS = 64
 """All branches at one point of the search are followed only if the budget has this many steps for each."""
 
 
@@ -39,6 +40,8 @@ class Excerpt:
         self._state, self._index, self._budget, self._own = state, state.index, budget, own
         self.holds: dict[int, Hold] = {}
         """The blocking holds of the requester and of agents that wait. Any other hold will be released."""
+        self.reaches_own = False
+        """Whether `holds` includes one of the requester's, without which there can be no deadlock."""
         self.is_partial = False
         """Whether rows that might matter were left out for lack of steps."""
         self._waiters: dict[int, Waiter] = {}
@@ -49,7 +52,9 @@ class Excerpt:
         self._wants: set[Want] = set()
 
     def follow_request(self, request: Waiter) -> None:
-        """Collects what a request that is not queued yet would wait for."""
+        """Collects what a request waits for, or would wait for if it is not queued yet."""
+        if request.key in self._state.waiters:
+            self._waiters[request.arrival] = request
         self._roots.append(request)
         self._add_agent(request.agent_id)
         self._follow_roots()
@@ -76,7 +81,11 @@ class Excerpt:
 
     def _follow_roots(self) -> None:
         """Follows the queues from each root separately, because each may be stuck behind other members of a cohort."""
+        reserve = self._budget.steps_left * 2 // 3  # copying and searching the rows takes longer than finding them
         while self._roots:
+            if self._budget.steps_left < reserve and (self.reaches_own or not self._own):
+                self.is_partial = True
+                return
             todo, horizons = [self._roots.pop()], dict[Want, int]()
             while todo:
                 waiter = todo.pop()
@@ -112,7 +121,7 @@ class Excerpt:
             hold = self._state.holds[token]
             if any(conflict(want, held) or (held == want and want.mode is Mode.SLOTS) for held in hold.wants):
                 if token in self._own:
-                    self.holds[token] = hold
+                    self.holds[token], self.reaches_own = hold, True
                 elif hold.agent_id in self._index.waiting_holders:
                     others.append(hold)
         for hold in others if self._affords(len(others)) else others[:SAMPLE]:
@@ -160,12 +169,14 @@ class Excerpt:
         self._budget.spend(len(found))
         return found if is_affordable else found[: len(enclosing) + SAMPLE]
 
-    def _representatives(self, label: Want | Agent, keys: Reversible[Key], horizon: int) -> list[Waiter]:
+    def _representatives(self, label: Want | Agent, keys: dict[Key, int], horizon: int) -> list[Waiter]:
         """Takes the last member before the horizon of each cohort of a want or agent, whose waiters are `keys`."""
         cohorts = self._index.cohorts.of(label)
         if not self._affords(len(cohorts)):
-            ends = {*islice(keys, SAMPLE), *islice(reversed(keys), SAMPLE)}
-            cohorts = [[self._state.waiters[key].arrival] for key in ends]
+            sample = {keys[key] for key in (*islice(keys, SAMPLE), *islice(reversed(keys), SAMPLE))}
+            if isinstance(label, Want) and label.mode is Mode.SLOTS:
+                sample.update(self._likely_to_reserve(self._state.lock(label.name), horizon))
+            cohorts = [[arrival] for arrival in sample]
         self._budget.spend(len(cohorts))
         last = []
         for cohort in cohorts:
@@ -174,6 +185,14 @@ class Excerpt:
                 last.append(cohort[count - 1])
         return self._take(sorted(last))
 
+    def _likely_to_reserve(self, lock: Lock, horizon: int) -> list[int]:
+        """Returns enough waiters to reserve all slots from a queue's start, middle and end, and from after a freeze."""
+        width = min(widest_bound(self._state.locks, lock, horizon), self._budget.steps_left // (2 * BRANCH_STEPS))
+        ahead = bisect_left(lock.arrivals, horizon)
+        freeze = self._state.locks.trees.first_conflict_beneath(Want("", Mode.EXCLUSIVE_TREE))
+        starts = 0, len(lock.arrivals) // 2, max(0, ahead - width), bisect_left(lock.arrivals, freeze)
+        return [arrival for start in starts for arrival in lock.arrivals[start : start + width]]
+
     def _widen(self) -> None:
         """Adds the members of each cohort that may have to be passed, or whose reserved slots may add up."""
         firsts = sorted({first for first, _ in self._cuts})
@@ -181,7 +200,7 @@ class Excerpt:
             waiter, width = self._index.by_arrival[first], SAMPLE
             if len(waiter.wants) > 1 or waiter.passes or self._state.trees or waiter.agent_id in self._agents:
                 filling = max([self._state.locks.bound(slots) // slots.take + 1 for slots in waiter.slots], default=0)
-                if filling > width and self._affords(min(count, filling)):
+                if filling > width and self._affords(min(count, filling), BRANCH_STEPS // 2):
                     width = filling
             members = cohort[: min(SAMPLE, count)] + cohort[max(SAMPLE, count - width) : count]
             if len(members) < count and self._affords(len(firsts)):

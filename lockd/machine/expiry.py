@@ -1,7 +1,8 @@
 """Expires leases, waiters, lock delays and request records, doing a limited amount of work in each log entry.
 
-An entry first continues with the leases that began to end in earlier entries. It then expires node leases, waits and
-lock delays, and then other leases in order of their deadlines. An overdue lease stays fully valid until it is reached.
+An entry first continues with the leases and changes of size that earlier entries left unfinished. It then expires node
+leases, waits and lock delays, and then other leases in order of their deadlines. An overdue lease stays fully valid
+until it is reached. Repeated deadlock searches and the backlog of grants come last.
 
 Every order must derive from values in the state, never from dict order: a replica that was restored from disk has its
 tables in a different order than one that kept running.
@@ -17,6 +18,7 @@ from lockd.machine.outcomes import Closed, EventKind, SessionEnded, Withdrawn
 from lockd.machine.semaphores import continue_resizing
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Transaction
+from lockd.machine.wait_graph import repeat_searches
 
 
 def expire_due(txn: Transaction) -> None:
@@ -34,6 +36,7 @@ def expire_due(txn: Transaction) -> None:
     _expire_delays(txn)
     _expire_leases(txn)
     _expire_records(txn)
+    repeat_searches(txn)
     txn.grant_waiters()
 
 

@@ -81,7 +81,8 @@ def _resize(txn: Transaction, name: str, *, is_lower: bool) -> bool:
         return False
     if not is_lower or not state.index.waiting_holders:
         return True
-    budget.top_up()
+    if budget.is_low:
+        return False
     excerpt = Excerpt(state, budget)
     try:
         excerpt.follow_semaphore(name)

@@ -14,14 +14,17 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import islice
 
 from msgspec.structs import replace
 
 from lockd.machine import blocking
 from lockd.machine.commands import Agent, Key, Want
+from lockd.machine.constants import SEARCHES_REPEATED_PER_ENTRY
 from lockd.machine.deadlock import Budget, NotPlain, SearchTooLong, find_cycle
 from lockd.machine.excerpt import Excerpt
 from lockd.machine.index.locks import Locks
+from lockd.machine.outcomes import Deadlock
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Link, Waiter
 from lockd.machine.transaction import Transaction
@@ -44,10 +47,12 @@ class Verdict:
     """The deadlock that remains after passing, if there is one."""
     is_unchecked: bool = False
     """True if the search reached its limit, so that there may be a deadlock after all."""
+    had_few_steps: bool = False
+    """True if the entry's other searches had used most of its steps, so that a later entry could search further."""
 
 
 def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold | None = None) -> Verdict:
-    """Checks a blocked request that is not queued yet. If it may not wait, only the request itself can pass others.
+    """Checks a blocked request. If it may not wait, only the request itself can pass others.
 
     For a Convert, `converts` is its hold, and `request` has only the wants that this hold does not cover.
     """
@@ -68,6 +73,23 @@ def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold
     return verdict
 
 
+def repeat_searches(txn: Transaction) -> None:
+    """Checks the waiters whose searches were cut short by those of others, in arrival order, while steps last."""
+    state = txn.state
+    for key in list(islice(state.unsearched, SEARCHES_REPEATED_PER_ENTRY)):
+        if txn.search_budget.is_low:
+            return
+        waiter = replace(state.waiters[key], needs_search=False)
+        state.put_waiter(waiter)
+        if any(slots.take > state.locks.bound(slots) for slots in waiter.slots):
+            continue  # a lower size is about to refuse it
+        verdict = examine(txn, waiter, may_wait=True)
+        if verdict.cycle:
+            txn.end_wait(waiter, Deadlock(verdict.cycle), "deadlock", cycle=verdict.cycle)
+        else:
+            txn.let_pass(verdict.passes)
+
+
 def _examine_excerpt(
     txn: Transaction, request: Waiter, verdict: Verdict, *, may_wait: bool, converts: Hold | None
 ) -> None:
@@ -79,11 +101,12 @@ def _examine_excerpt(
     blocked = _pass_trees(state, request, verdict, may_wait=may_wait, converts=converts)
     if blocked is None or (len(held) <= FEW_HOLDS and not _is_awaited(state, request, held)):
         return
+    verdict.had_few_steps = budget.is_low
     budget.top_up()
     excerpt = Excerpt(state, budget, held)
     excerpt.follow_request(blocked)
     verdict.is_unchecked = excerpt.is_partial
-    if not any(token in held for token in excerpt.holds):
+    if not excerpt.reaches_own:
         return
     if converts:
         excerpt.holds[converts.token] = converts
@@ -157,7 +180,7 @@ def _first_tree_to_pass(state: State, request: Waiter, held: Collection[int]) ->
         if mode in CONFLICTS[want.mode]
         and any(conflict(Want(tree.name, mode), each) for each in _wants_of(state, held))
     ]
-    return min(arrivals, default=0)
+    return min([arrival for arrival in arrivals if arrival < request.horizon], default=0)
 
 
 @dataclass(slots=True)

@@ -731,7 +731,7 @@ class Hold(_message.Message):
     def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate")
+    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search")
     ARRIVAL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -752,6 +752,7 @@ class Waiter(_message.Message):
     IN_USE_FIELD_NUMBER: _ClassVar[int]
     GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
     GATE_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_SEARCH_FIELD_NUMBER: _ClassVar[int]
     arrival: int
     key: Key
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -772,7 +773,8 @@ class Waiter(_message.Message):
     in_use: bool
     global_agent: bool
     gate: Gate
-    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ...) -> None: ...
+    needs_search: bool
+    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: bool = ...) -> None: ...
 
 class Gate(_message.Message):
     __slots__ = ("kind", "name", "mode")

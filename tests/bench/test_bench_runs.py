@@ -113,6 +113,14 @@ def test_beside(tmp_path):
         assert all(float(cell) > 0 for cell in table[f"{kind}: 100 tree locks elsewhere"]), text
 
 
+@pytest.mark.long_bench
+def test_job_arrays(tmp_path):
+    table = rows(printed("job_arrays.py", "--jobs", "60", "--no-targets", "--folder", str(tmp_path)))
+    for shape in ("shared lock and slot", "two semaphores", "a name each"):
+        assert int(table[f"{shape}: all"][2]) > 0
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_trees():
     table = rows(printed("trees.py", "--names", "200", "--rounds", "1", "--calls", "3"))
     assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])

@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -348,3 +349,16 @@ def test_a_caller_that_leaves_while_the_version_is_being_enabled_leaves_nothing_
         assert not node.admission.caller_limits.in_flight
 
     on_a_node(scenario, leads=False)
+
+
+def test_requests_that_wait_for_the_machine_version_keep_their_order():
+    async def scenario(node: Node) -> None:
+        gate, calls = node.replica.version_gate, []
+        with patch.object(gate, "agreed", lambda _: IDENTITY):
+            for _ in range(12):
+                calls.append(asyncio.ensure_future(node.lock("gpu", mode=pb.SLOTS, slots=12)))
+                in_flight = node.admission.caller_limits.in_flight.values()
+                await async_eventually(lambda found=in_flight: sum(found) == len(calls), WITHIN_S, every_s=0.003)
+        assert [response.token for response in await asyncio.gather(*calls)] == list(range(1, 13))
+
+    on_a_node(scenario, machine_version=MODES, default_deadline_ms=60_000)

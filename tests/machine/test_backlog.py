@@ -1,0 +1,262 @@
+"""Tests work that continues over several entries, and that long queues change no answer."""
+
+from random import Random
+
+import pytest
+from hypothesis import settings
+
+from lockd.backup import format as backup
+from lockd.backup.rebase import rebase_state
+from lockd.machine import versions
+from lockd.machine.constants import STEPS_PER_ENTRY
+from lockd.machine.index.minima import PrefixMinima
+from lockd.machine.outcomes import Deadlock, HeldByOther
+from lockd.machine.state import State
+from lockd.machine.tables import LATEST
+from lockd.persistence.memory import MemoryStore
+from lockd.raft import codec
+from tests.machine import driver as d
+from tests.machine.driver import granted, grants, lock, shared, shared_tree, slots, tree, unlock, whole
+from tests.machine.expiry import more_is_due
+from tests.machine.farm import Farm
+
+
+@pytest.fixture
+def small_limits(monkeypatch):
+    monkeypatch.setattr("lockd.machine.transaction.STEPS_PER_ENTRY", 4)
+    monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 4)
+
+
+def frozen(farm, jobs, **how):
+    return farm.hold(tree("db/")), [farm.wait(f"db/{number}", **how) for number in range(jobs)]
+
+
+def reloaded(farm):
+    """Returns a replica that has decoded the stored records of this one."""
+    replica = Farm()
+    replica.state = State.restored(codec.decode_records(iter(sorted(map(codec.encode_change, whole(farm.state))))))
+    return replica
+
+
+def test_thaw_continues_in_arrival_order():
+    farm = Farm()
+    freeze, jobs = frozen(farm, 600)
+    assert len(grants(farm.entry(unlock(freeze)))) == STEPS_PER_ENTRY
+    assert isinstance(farm.run(lock("db/599")), HeldByOther)
+    farm.settle()
+    assert [farm.last_answer(job).token for job in jobs] == list(range(2, 602))
+
+
+def test_thaw_under_version_6_takes_one_entry():
+    farm = Farm(version=versions.MODES)
+    freeze, _ = frozen(farm, 300)
+    assert len(grants(farm.entry(unlock(freeze)))) == 300
+    assert not more_is_due(farm.state)
+
+
+def test_waiters_of_version_6_are_served_after_an_upgrade(small_limits):
+    farm = Farm(version=versions.MODES)
+    freeze, jobs = frozen(farm, 20)
+    farm.begin(1, version=versions.STEPS)
+    farm.entry()
+    farm.entry(unlock(freeze))
+    farm.settle()
+    assert [farm.last_answer(job).token for job in jobs] == list(range(2, 22))
+
+
+def test_backlog_does_not_delay_the_next_waiter_of_another_lock(machine, small_limits):
+    freeze, jobs = frozen(machine, 20)
+    token, waiter = machine.hold("other"), machine.wait("other")
+    machine.entry(unlock(freeze), unlock(token))
+    assert granted(machine.last_answer(waiter))
+    assert machine.waits(jobs[-1])
+
+
+def test_waiter_in_the_backlog_does_not_time_out(small_limits):
+    farm = Farm()
+    freeze, jobs = frozen(farm, 20, wait_ms=100)
+    farm.entry(unlock(freeze), at=99)
+    farm.entry(at=101)
+    farm.settle()
+    assert all(granted(farm.last_answer(job)) for job in jobs)
+
+
+def thaw(farm, jobs):
+    return unlock(frozen(farm, jobs)[0])
+
+
+def resize(size):
+    def prepare(farm, jobs):
+        farm.entry(d.set_size("gpu", 2), *[lock(slots("gpu", 2), wait_ms=-1) for _ in range(jobs)])
+        return d.set_size("gpu", size)
+
+    return prepare
+
+
+def close_session(farm, jobs):
+    frozen(farm, jobs, session=(session := farm.session()))
+    return d.close(session)
+
+
+def restart_node(farm, jobs):
+    frozen(farm, jobs)
+    return d.open_node(1, d.LIFE + 1)
+
+
+def release_one_of_two_blockers(farm, jobs):
+    token, _ = farm.hold("a"), farm.hold("b")
+    farm.entry(*[lock(shared("a"), shared("b"), wait_ms=-1) for _ in range(jobs)])
+    return unlock(token)
+
+
+MASS_CHANGES = [thaw, resize(4_096), resize(1), resize(0), close_session, restart_node, release_one_of_two_blockers]
+
+
+@pytest.mark.parametrize("prepare", MASS_CHANGES)
+def test_work_of_an_entry_does_not_grow_with_the_queue(prepare, small_limits):
+    small, large = Farm(), Farm()
+    few, many = small.lines(prepare(small, 70)), large.lines(prepare(large, 700))
+    assert len(many) > 100
+    assert max(many) <= 2 * max(few)
+
+
+@pytest.mark.parametrize("prepare", MASS_CHANGES)
+def test_replica_that_loads_the_state_during_continued_work_agrees(prepare, small_limits):
+    farm = Farm()
+    farm.entry(prepare(farm, 20))
+    assert more_is_due(farm.state)
+    while more_is_due(farm.state):
+        replica = reloaded(farm)
+        assert more_is_due(replica.state)
+        assert replica.entry() == farm.entry()
+        assert whole(replica.state) == whole(farm.state)
+
+
+def test_waiters_with_many_different_limits_are_all_served():
+    farm = Farm()
+    token = farm.hold(slots("gpu", 20, of=20))
+    jobs = [farm.wait(slots("gpu", of=limit)) for limit in range(1, 21)]
+    farm.entry(unlock(token))
+    assert [farm.slots_of(job) for job in jobs] == [(number,) for number in range(20)]
+
+
+@pytest.mark.parametrize("wanted", [["b"], [slots("b", of=2)], [shared("b"), slots("gpu", of=8)], ["b", "out/{}"]])
+def test_deadlock_is_found_behind_a_queue_that_is_longer_than_the_search(wanted, monkeypatch):
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 1_000)
+    farm = Farm()
+    farm.hold("a", agent="p")
+    farm.hold("b", agent="q")
+    for number in range(1_100):
+        farm.wait(*[each.format(number) if isinstance(each, str) else each for each in wanted], agent=str(number))
+    farm.wait("a", agent="q")
+    assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
+
+
+def test_holders_pass_a_freeze_even_if_their_entry_has_too_few_steps_for_all_searches():
+    farm, gpu = Farm(), slots("gpu", of=16)
+    for number in range(60):
+        farm.hold(f"db/held/{number}", agent=f"holder {number}")
+    freeze = farm.wait(tree("db/"), agent="operator")
+    farm.entry(*[lock(f"db/{number}", gpu, agent=str(number), wait_ms=-1) for number in range(400)])
+    requests = [lock(gpu, agent=f"holder {number}", wait_ms=-1) for number in range(60)]
+    farm.entry(*requests)
+    assert farm.state.unsearched
+    assert reloaded(farm).entry() == farm.entry()
+    farm.settle()
+    for token, request in enumerate(requests, 1):
+        farm.entry(unlock(farm.last_answer(request).token), unlock(token))
+    assert granted(farm.last_answer(freeze))
+
+
+def test_deadlock_is_found_later_if_its_entry_has_too_few_steps(monkeypatch):
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 400)
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
+    farm = Farm()
+    for number in range(30):
+        farm.hold(f"a{number}", agent=f"p{number}")
+        farm.hold(f"b{number}", agent=f"q{number}")
+        farm.wait(f"a{number}", agent=f"q{number}")
+    farm.hold("c", agent="r")
+    farm.hold("d")
+    farm.wait("c")
+    closing = [lock(f"b{number}", agent=f"p{number}", wait_ms=-1) for number in range(30)]
+    farm.entry(*closing, harmless := lock("d", agent="r", wait_ms=-1), lock("c", "d", agent="later", wait_ms=-1))
+    assert farm.waits(closing[-1])
+    farm.settle()
+    assert all(isinstance(farm.last_answer(request), Deadlock) for request in closing)
+    assert farm.waits(harmless)
+
+
+@pytest.mark.parametrize(("is_thawed", "version"), [(False, versions.MODES), (True, versions.STEPS)])
+def test_restored_backup_serves_all_waiters(is_thawed, version, small_limits):
+    farm = Farm()
+    freeze, _ = frozen(farm, 20, session=farm.session())
+    if is_thawed:
+        farm.entry(unlock(freeze))
+    store = MemoryStore(dict(map(codec.encode_change, whole(farm.state))))
+    assert backup.header_fields(store)["machine"] == version
+    farm.state = State.restored(codec.decode_records(backup._records(store, version)))
+    assert all(bool(waiter.gate) == is_thawed for waiter in farm.state.waiters.values())
+    rebase_state(farm.state, 0, 0, keeps_tokens=True)
+    farm.begin(2, version=versions.STEPS)
+    farm.entry(unlock(freeze))
+    farm.settle()
+    assert [hold.wants[0].name for hold in farm.state.holds.values()] == [f"db/{number}" for number in range(20)]
+
+
+def test_reader_upgrades_past_a_queue_that_is_longer_than_the_search(monkeypatch):
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 0)
+    farm = Farm()
+    token = farm.hold(shared("a"))
+    farm.entry(*[lock("a", agent=str(number), wait_ms=-1) for number in range(600)])
+    assert granted(farm.run(d.convert(token, "a")))
+
+
+def test_shared_tree_is_granted_when_another_request_makes_it_pass(machine):
+    machine.hold(shared_tree("db/"), agent="p")
+    machine.hold("b", agent="q")
+    machine.wait(tree("db/"), agent="operator")
+    reader = machine.wait(shared_tree("db/"), agent="q")
+    machine.wait("b", agent="p")
+    assert granted(machine.last_answer(reader))
+
+
+GPU = slots("gpu", of=6)
+MENU = [
+    *[[each] for each in ("a", "b", "db/1", shared("a"), shared("db/2"), tree("db/"), shared_tree("db/"), GPU)],
+    [slots("gpu", 2, of=6)],
+    [shared("a"), GPU],
+    [shared("db/1"), GPU],
+    [slots("licence", of=9), GPU],
+    ["a", "b"],
+]
+
+
+@pytest.mark.parametrize("seed", range(settings().max_examples // 10))
+def test_search_of_an_excerpt_gives_the_answers_of_a_full_search(seed, monkeypatch):
+    monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10**9)
+    # Without this, version 6 overlooks the waiter of the previous test.
+    monkeypatch.setattr("lockd.machine.transaction.Transaction._is_still_taken", lambda *_: False)
+    chance, farms = Random(seed), (Farm(), Farm(version=versions.MODES))
+    menu = chance.sample(MENU, 5)
+    for step in range(30):
+        idle = sorted(set("pqrstuvw") - {waiter.agent for waiter in farms[0].state.waiters.values()})
+        agents = [f"{step}/{number}" for number in range(chance.choice([1, 12]))]
+        if idle and (step < 5 or chance.random() < 0.6):
+            agents = [chance.choice(idle)]
+        wanted = chance.choice(menu)
+        requests = [lock(*wanted, agent=agent, wait_ms=-1 if step >= 5 else 0) for agent in agents]
+        new, old = ([type(outcome) for outcome in d.outcomes(farm.entry(*requests))] for farm in farms)
+        assert new == old
+        new, old = ({key: waiter.passes for key, waiter in farm.state.waiters.items()} for farm in farms)
+        assert new == old
+
+
+def test_prefix_minima_agree_with_a_scan(monkeypatch):
+    monkeypatch.setattr("lockd.machine.index.minima.CHUNK_SIZE", 2)
+    chance, minima, expected = Random(1), PrefixMinima(), {}
+    for _ in range(2_000):
+        name, prefix = ("".join(chance.choices("abc", k=chance.randint(1, most))) for most in (4, 3))
+        expected[name] = chance.choice([LATEST, chance.randrange(1_000)])
+        minima.put(name, expected[name])
+        assert minima.minimum(prefix) == min([LATEST, *[expected[key] for key in expected if key.startswith(prefix)]])
