@@ -1,6 +1,8 @@
 """Tests lockd_client.django in this process, with SQLite and an in-process node."""
 
+import asyncio
 import io
+import pickle
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -8,15 +10,17 @@ from typing import Any
 
 import django
 import pytest
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError, call_command
-from django.db import IntegrityError, connection, transaction
+from django.db import IntegrityError, connection, connections, transaction
 from django.test import override_settings
 
 from lockd.testing import InProcessLockd
-from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
+from lockd_client import DeadlockError, InvalidArgument, LockdClient, LockLost, LockTimeout, Unavailable
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
+from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
 COMMAND_LOCK = "django/command/test_django"
@@ -26,7 +30,8 @@ COMMAND_LOCK = "django/command/test_django"
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessLockd]:
     if not settings.configured:
         database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path_factory.mktemp("django") / "db")}
-        settings.configure(INSTALLED_APPS=["lockd_client.django"], DATABASES={"default": database}, LOGGING_CONFIG=None)
+        databases = {"default": database, "archive": database | {"NAME": database["NAME"] + "2"}}
+        settings.configure(INSTALLED_APPS=["lockd_client.django"], DATABASES=databases, LOGGING_CONFIG=None)
         django.setup()
     with InProcessLockd() as server:
         yield server
@@ -39,7 +44,7 @@ def project(server: InProcessLockd) -> Iterator[None]:
     with override_settings(LOCKD={"ENDPOINTS": server.endpoint}):
         yield
         assert list(get_client().list()) == []
-    connection.close()
+    connections.close_all()
 
 
 @pytest.fixture
@@ -178,6 +183,133 @@ def test_a_timeout_leaves_the_outer_transaction_usable(other: LockdClient) -> No
             pytest.fail("the block ran")
         insert()
     assert rows() == 1
+
+
+@pytest.mark.parametrize("tree", [False, True])
+def test_break_that_the_client_has_not_noticed_prevents_the_commit(other, tree):
+    with pytest.raises(LockLost), atomic_lock("a", tree=tree) as lock:
+        insert()
+        other.break_hold(lock.token, reason="slow")
+    assert rows() == 0
+
+
+def test_transaction_is_rolled_back_if_the_cluster_cannot_confirm_its_lock(monkeypatch):
+    def fail(*_):
+        raise Unavailable
+
+    monkeypatch.setattr(get_client(), "check_token", fail)
+    with pytest.raises(Unavailable), atomic_lock("a"):
+        insert()
+    assert rows() == 0
+
+
+REQUESTS = [
+    {"name": name, "tree": tree, "shared": shared}
+    for name, tree in (("a/", True), ("a/b", True), ("a/b", False))
+    for shared in (False, True)
+]
+
+
+@pytest.mark.parametrize("first", REQUESTS, ids=str)
+def test_transaction_holds_both_of_two_overlapping_locks(other, first):
+    for second in REQUESTS:
+        with transaction.atomic():
+            for request in (first, second):
+                with atomic_lock(**request, wait=0):
+                    insert()
+            for request in (first, second):
+                name = request["name"] + ("x" if request["tree"] else "")
+                assert not other.lock(name, shared=not request["shared"]).acquire(blocking=False)
+    assert rows() == 2 * len(REQUESTS)
+
+
+def test_tree_lock_over_several_held_locks_is_refused_with_advice():
+    with atomic_lock("a/1"), atomic_lock("a/2"), pytest.raises(DeadlockError, match="tree lock first"):
+        atomic_lock("a/", tree=True).__enter__()
+
+
+def test_lock_of_two_databases_lasts_until_both_transactions_end(server):
+    with transaction.atomic("archive"):
+        with atomic_lock("a"), atomic_lock("a", using="archive", wait=0):
+            insert()
+        assert server.holders("a")
+    assert not server.holders("a")
+
+
+def test_upgrade_that_times_out_keeps_the_shared_lock(server, other):
+    with other.lock("a", shared=True), atomic_lock("a", shared=True):
+        with pytest.raises(LockTimeout), atomic_lock("a", wait=0):
+            pytest.fail("the block ran")
+        assert len(server.holders("a")) == 2
+
+
+def test_first_of_two_upgrades_waits_and_the_second_is_refused(other):
+    def read_then_write():
+        with atomic_lock("a", shared=True), atomic_lock("a"):
+            insert()
+        connection.close()
+
+    with ThreadPoolExecutor(1) as pool:
+        with pytest.raises(DeadlockError, match="Two transactions"), atomic_lock("a", shared=True):
+            first = pool.submit(read_then_write)
+            eventually(lambda: list(other.list("django/upgrade/")), 60)
+            read_then_write()
+        first.result(60)
+    assert rows() == 1
+
+
+# ---- async views
+
+IN_THREAD = {
+    "sync_to_async": lambda work: sync_to_async(work)(),
+    "another thread": lambda work: sync_to_async(work, thread_sensitive=False)(),
+    "to_thread": asyncio.to_thread,
+    "shielded task": lambda work: asyncio.shield(sync_to_async(work)()),
+    "queued call": lambda work: asyncio.gather(sync_to_async(work)(), sync_to_async(work)()),
+}
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("in_thread", IN_THREAD.values(), ids=IN_THREAD)
+@pytest.mark.parametrize("kind", ["lock", "reentrant", "semaphore"])
+async def test_lock_outlasts_the_blocking_work_of_a_cancelled_view(in_thread, kind):
+    client, started, may_end = get_async_client(), threading.Event(), threading.Event()
+    lock = client.semaphore("a", slots=1) if kind == "semaphore" else client.lock("a", reentrant=kind == "reentrant")
+
+    def work():
+        started.set()
+        may_end.wait(60)
+
+    async def view():
+        async with lock:
+            await in_thread(work)
+
+    async with client:
+        task = asyncio.create_task(view())
+        assert await asyncio.to_thread(started.wait, 60)
+        try:
+            for _ in range(3):
+                task.cancel()
+                assert not await client.lock("a").acquire(blocking=False)
+        finally:
+            may_end.set()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert not await client.is_locked("a")
+
+
+@pytest.mark.anyio
+async def test_block_that_ends_normally_does_not_wait_for_background_work():
+    may_end = threading.Event()
+    async with get_async_client() as client, client.lock("a"):
+        background = asyncio.get_running_loop().run_in_executor(None, may_end.wait, 60)
+    may_end.set()
+    assert await background
+
+
+def test_pickled_async_lock_keeps_its_class():
+    lock = get_async_client().lock("a")
+    assert type(pickle.loads(pickle.dumps(lock))) is type(lock)  # The data is the test's own.
 
 
 # ---- management commands

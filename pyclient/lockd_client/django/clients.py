@@ -8,6 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient
+from lockd_client.django.blocking_work import ViewClient
 
 C = TypeVar("C", LockdClient, AsyncLockdClient)
 
@@ -29,10 +30,12 @@ def get_client() -> LockdClient:
 def get_async_client() -> AsyncLockdClient:
     """Return the asyncio client that `settings.LOCKD` describes, for async views under ASGI or WSGI.
 
+    If a view is cancelled, its locks stay held until its blocking calls, such as ORM queries, have returned.
+
     Raises:
         ImproperlyConfigured: A setting is invalid.
     """
-    return _get(AsyncLockdClient)
+    return _get(ViewClient)
 
 
 def read_settings() -> Mapping[str, Any]:

@@ -8,12 +8,12 @@ from functools import partial, wraps
 from inspect import iscoroutinefunction
 from typing import Any, ParamSpec, TypeVar
 
-from django.db import transaction
+from django.db import connections, transaction
 
-from lockd_client import InvalidArgument, Lock, LockdError, LockLost
+from lockd_client import InvalidArgument, Lock, LockdError
 from lockd_client._compat import Unpack
 from lockd_client._core.options import LockOptions, check_decorated, checked_result
-from lockd_client.django.clients import get_client
+from lockd_client.django.holds import Hold, acquire
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -27,7 +27,9 @@ def atomic_lock(
     """Acquire a lock, run the block in `transaction.atomic()`, and release the lock when the transaction has ended.
 
     Inside another atomic block, such as that of `ATOMIC_REQUESTS`, the lock stays held until the outermost block has
-    committed or rolled back. One transaction can take the same lock several times. This also works as a decorator.
+    committed or rolled back. One transaction can take the same lock several times, in either mode: a shared lock is
+    upgraded if necessary. The cluster is asked before the commit whether the lock is still held. This also works as a
+    decorator.
 
     Args:
         name: The name of the lock.
@@ -38,6 +40,8 @@ def atomic_lock(
     Raises:
         LockTimeout: The lock was not acquired within `wait`, and the block did not run.
         LockLost: The lock was lost before the commit, and the transaction was rolled back.
+        Unavailable: No node responded. If that happened at the commit, the transaction was rolled back.
+        DeadlockError: Waiting would cause a deadlock, as when two transactions upgrade the same lock.
     """
     return AtomicLock(partial(_atomic_lock, name, ttl, using, options))
 
@@ -75,10 +79,11 @@ class AtomicLock:
 def _atomic_lock(name: str, ttl: float | timedelta, using: str | None, options: LockOptions) -> Iterator[Lock]:
     connection = transaction.get_connection(using)
     locks = _TransactionLocks.of(connection)
-    key = (name, options.get("shared", False))
-    if key not in locks.held:
-        locks.held[key] = get_client().lock(name, ttl, **options).__enter__()
-    lock = locks.held[key]
+    hold = acquire(name, ttl, options, _TransactionLocks.in_all_databases())
+    if hold not in locks.held:
+        locks.held.add(hold)
+        hold.transactions += 1
+    lock = hold.lock
     locks.open_blocks += 1
     try:
         lock.check()
@@ -98,7 +103,7 @@ class _TransactionLocks:
     """
 
     def __init__(self, connection: Any) -> None:
-        self.held: dict[tuple[str, bool], Lock] = {}
+        self.held: set[Hold] = set()
         self.open_blocks = 0
         self._connection = connection
         self._commit, self._rollback = connection.commit, connection.rollback
@@ -112,6 +117,12 @@ class _TransactionLocks:
             connection._lockd_locks = cls(connection)
         locks: _TransactionLocks = connection._lockd_locks
         return locks
+
+    @staticmethod
+    def in_all_databases() -> set[Hold]:
+        """Returns the holds of all the transactions that the caller has open."""
+        used = (each for each in connections.all(initialized_only=True) if hasattr(each, "_lockd_locks"))
+        return {hold for connection in used for hold in connection._lockd_locks.held}
 
     def release_if_ended(self) -> None:
         """Releases the locks if no block uses them and the connection has no transaction that could commit."""
@@ -130,9 +141,11 @@ class _TransactionLocks:
     def _checked_commit(self) -> None:
         self._connection.validate_no_atomic_block()
         try:
-            for lock in self.held.values():
-                lock.check()
-        except LockLost:
+            for hold in self.held:
+                hold.confirm()
+            for hold in self.held:  # A lease may have ended while the cluster was being asked.
+                hold.lock.check()
+        except BaseException:  # Django rolls back only after a DatabaseError, and enabling autocommit could commit.
             self._connection.rollback()
             raise
         self._commit()  # If this fails, the locks are released by the rollback that follows.
@@ -141,11 +154,13 @@ class _TransactionLocks:
     def _release(self) -> None:
         """Releases the locks. A failure is only logged, because an exception would suggest that nothing committed."""
         while self.held:
-            (name, _), lock = self.held.popitem()
+            hold = self.held.pop()
+            hold.transactions -= 1
             try:
-                lock.release()
+                if not hold.transactions:
+                    hold.lock.release()
             except LockdError as error:
-                _log.warning("Could not release the lock %r at the end of its transaction: %s", name, error)
+                _log.warning("Could not release the lock %r at the end of its transaction: %s", hold.scope.name, error)
 
 
 def _followed_by(method: Callable[..., None], then: Callable[[], None]) -> Callable[..., None]:
