@@ -8,7 +8,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -29,7 +29,7 @@ from lockd.cli.run.loss_reason import describe_loss
 from lockd.cli.run.minimum_hold import MinimumHold
 from lockd.cli.run.nesting import Nesting
 from lockd.cli.run.notices import Notices
-from lockd.cli.run.signals import Signals
+from lockd.cli.run.signals import Recipients, Signals
 from lockd.cli.run.supervisor import Supervisor, Termination
 from lockd.cli.wants import mode_options
 from lockd.escape import escaped
@@ -112,6 +112,14 @@ class _WithCommand(click.Command):
 )
 @click.option("--when-asked", type=SIGNAL, help="Send this signal to COMMAND, once, when someone asks for the lock.")
 @click.option(
+    "--forward-to",
+    type=click.Choice(get_args(Recipients)),
+    default="all",
+    metavar="WHOM",
+    help="Who gets the signals that are sent to lockd: `all` of COMMAND's processes (the default), only the `command` "
+    "if it stops its own workers, or `none` if the sender signals every process itself.",
+)
+@click.option(
     "--independent",
     is_flag=True,
     help="Inside another `lockd run`, do not assume that it waits for this one. Use this if a wait is wrongly refused "
@@ -143,6 +151,7 @@ def run_command(
     close: bool,
     when_wanted: signal.Signals | None,
     when_asked: signal.Signals | None,
+    forward_to: Recipients,
     independent: bool,
     ttl: float | None,
     grace: float | None,
@@ -191,7 +200,7 @@ def run_command(
         ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else TTL_S
     given = _grace(ctx, ttl, grace)
     child = Child(command)
-    signals = Signals(child)
+    signals = Signals(child, forward_to)
     nesting = Nesting(independent=independent, may_keep_hold=at_least > 0)
     attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait)
     try:

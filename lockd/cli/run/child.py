@@ -16,6 +16,7 @@ the command is stopped.
 
 import contextlib
 import os
+import select
 import signal
 import stat
 import struct
@@ -24,6 +25,7 @@ from collections.abc import Callable, Mapping, Set
 from typing import NoReturn
 
 from lockd.cli.run import watchdog
+from lockd.cli.run.inherited import restore_locale
 from lockd.cli.run.processes import Process, attached, descendants, group_of
 from lockd.escape import escaped
 
@@ -32,6 +34,14 @@ NOT_FOUND = 127
 BY_SIGNAL = 128
 """A command that is killed by signal N has the exit code BY_SIGNAL + N, as in a shell."""
 
+_NOTIFYING_NAMES = ("QUIT", "USR1", "USR2", "ALRM", "VTALRM", "PROF", "XCPU", "URG", "WINCH", "PWR")
+NOTIFYING: tuple[int, ...] = (
+    *(getattr(signal, f"SIG{name}") for name in _NOTIFYING_NAMES if hasattr(signal, f"SIG{name}")),
+    *range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1),
+)
+"""These signals are forwarded to a running command, and have no effect before it has started."""
+
+_START_WAIT_S = 1.0
 _IS_LINUX = sys.platform == "linux"
 _ENVIRONMENT_MAX = 1 << 20
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
@@ -43,7 +53,7 @@ class Child:
 
     def __init__(self, command: list[str]) -> None:
         # Some parents leave SIGCHLD ignored, which would discard the exit code.
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        ignores_children = signal.signal(signal.SIGCHLD, signal.SIG_DFL) is signal.SIG_IGN
         self._foreign_groups = {os.getpgrp()} | {process.group for process in _own_descendants()}
         """These process groups are not the command's: our own, and those that a shell started before it exec'd us.
         """
@@ -53,14 +63,18 @@ class Child:
         # In a pipeline, another process such as a pager may need the terminal too.
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
         self._read_fd, self._write_fd = os.pipe()
+        self._started_fd, closed_at_exec = os.pipe()
 
         def run_child(parent: int) -> NoReturn:
             os.close(self._write_fd)
+            if ignores_children:
+                signal.signal(signal.SIGCHLD, signal.SIG_IGN)
             _run_child(command, self._read_fd, parent)
 
         self._watchdog = watchdog.Watchdog(run_child) if watchdog.is_supported() else None
         self.pid = self._watchdog.command_pid if self._watchdog else _fork(run_child)
         os.close(self._read_fd)
+        os.close(closed_at_exec)
         self.is_started = False
         self.is_stopped = False
         self.code: int | None = None
@@ -77,9 +91,12 @@ class Child:
         # A signal may already have killed the child.
         with contextlib.suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
             pipe.write(text + _packed(""))
+        is_readable(self._started_fd, _START_WAIT_S)  # Until then, it would ignore the signal of --when-wanted.
+        os.close(self._started_fd)
 
     def abandon(self) -> None:
         """Makes the child exit without executing the command, and reaps it."""
+        os.close(self._started_fd)
         os.close(self._write_fd)
         with contextlib.suppress(ChildProcessError):
             os.waitpid(self._watchdog.pid if self._watchdog else self.pid, 0)
@@ -97,6 +114,10 @@ class Child:
         if self.code is not None:  # The group may be gone, and its ID may have been reused.
             return False not in [_try_signal(os.kill, process.pid, number) for process in self.tracked()]
         return _try_signal(os.killpg, self.pid, number)
+
+    def signal_command(self, number: int) -> bool:
+        """Sends a signal to the command alone or, once it has exited, to the processes that it has left behind."""
+        return _try_signal(os.kill, self.pid, number) if self.code is None else self.signal(number)
 
     def signal_all(self, number: int) -> bool:
         """Works like `signal()`, but also reaches tracked processes that have left the group, as `timeout` does."""
@@ -266,6 +287,13 @@ class Child:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
+def is_readable(fd: int, seconds: float) -> bool:
+    """Waits until a pipe has data or is closed. Unlike select(), it works if a thousand descriptors were inherited."""
+    poll = select.poll()
+    poll.register(fd, select.POLLIN)
+    return bool(poll.poll(max(0.0, seconds) * 1000))
+
+
 def _fork(run_child: Callable[[int], NoReturn]) -> int:
     """Forks a child in its own process group, which calls `run_child` with our process ID. Returns the child's ID."""
     parent, pid = os.getpid(), os.fork()
@@ -335,12 +363,17 @@ def _unpacked(text: bytes) -> list[str]:
 def _run_child(command: list[str], read_fd: int, parent: int) -> NoReturn:
     """Runs in the forked child: waits for the environment on a pipe, and then executes the command."""
     try:
+        # A batch scheduler signals every process of a job, including this one while it waits for the lock.
+        muted = [number for number in NOTIFYING if signal.signal(number, signal.SIG_IGN) is not signal.SIG_IGN]
         _detach(parent)
+        restore_locale()
         with open(read_fd, "rb") as pipe:
             parts = _unpacked(pipe.read(_ENVIRONMENT_MAX))
         if not parts:  # The parent closed the pipe without starting the command.
             os._exit(0)
         os.environ.update(zip(parts[:-1:2], parts[1:-1:2], strict=True))
+        for number in muted:
+            signal.signal(number, signal.SIG_DFL)
         _exec(command)
     except BaseException as error:  # noqa: BLE001  # The parent's code must never run in the child.
         _exit(escaped(repr(error)), CANNOT_RUN)

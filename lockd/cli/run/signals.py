@@ -2,18 +2,19 @@
 
 import contextlib
 import os
-import select
 import signal
 import threading
 import time
 from collections.abc import Iterator
 from types import FrameType
-from typing import Any, Self
+from typing import Any, Literal, Self
 
-from lockd.cli.run.child import Child
+from lockd.cli.run.child import NOTIFYING, Child, is_readable
+
+Recipients = Literal["all", "command", "none"]
 
 _TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-_FORWARDED = (*_TERMINATING, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_FORWARDED = (*_TERMINATING, *NOTIFYING)
 _STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
 UNSTOPPED_S = 0.1
@@ -24,10 +25,10 @@ class Signals:
     """A context manager that installs the signal handlers of `lockd run`.
 
     Before the command starts, a terminating signal interrupts the wait for the lock. Afterwards, signals are forwarded
-    to the command or, once it has exited, to its background processes.
+    to the command or, once it has exited, to its background processes. `recipients` is the value of --forward-to.
     """
 
-    def __init__(self, child: Child) -> None:
+    def __init__(self, child: Child, recipients: Recipients = "all") -> None:
         self.ended_by = 0
         """The terminating signal that arrived after the command had exited, or 0 if there was none."""
         self.is_over = False
@@ -35,6 +36,8 @@ class Signals:
         self.pending_stop = 0
         """The stop signal that arrived inside `job_control()` and has not been handled yet, or 0."""
         self._child = child
+        self._recipients = recipients
+        self._ignored = {each for each in _FORWARDED if signal.getsignal(each) is signal.SIG_IGN}
         self._was_continued = False
         self._previous_handlers: dict[int, Any] = {}
         self._writing = threading.Lock()
@@ -45,13 +48,16 @@ class Signals:
 
     def __enter__(self) -> Self:
         for each in _FORWARDED:
-            if signal.getsignal(each) is not signal.SIG_IGN:  # An ignored signal stays ignored, as under nohup.
+            if signal.getsignal(each) is not None:  # A handler that C code has installed could not be restored.
                 self._previous_handlers[each] = signal.signal(each, self._forward)
         self._previous_handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
         self._wakeup = signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)
+        # The command has inherited the mask, and decides for itself when to unblock a signal.
+        self._mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {*_FORWARDED, signal.SIGCHLD, signal.SIGCONT})
         return self
 
     def __exit__(self, *_exception: object) -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
         signal.set_wakeup_fd(self._wakeup)
         for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
@@ -62,7 +68,7 @@ class Signals:
 
     def sleep(self, seconds: float) -> None:
         """Sleeps until a signal arrives, `wake()` is called, or `seconds` have passed."""
-        if select.select([self._read_fd], [], [], max(0.0, seconds))[0]:
+        if is_readable(self._read_fd, seconds):
             os.read(self._read_fd, 4096)
 
     def wake(self) -> None:
@@ -116,21 +122,32 @@ class Signals:
         os.kill(0, signal.SIGCONT)
 
     def send(self, number: int) -> None:
-        """Sends a signal to the command. A terminating signal also reaches processes that have left its group."""
-        if self._child.code is not None and number in _TERMINATING:
+        """Sends a signal to the command and, by default, to its group. A terminating one also reaches other groups."""
+        if self._child.code is not None and self._terminates(number):
             self.ended_by = number
         if not self.is_over:
             forward = self._child.signal_all if number in (*_TERMINATING, signal.SIGKILL) else self._child.signal
+            if self._recipients != "all" and number != signal.SIGKILL:
+                forward = self._child.signal_command
             forward(number)
             if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if not self._child.is_started:
-            if number in _TERMINATING:
+            if self._terminates(number):
                 raise KeyboardInterrupt
-            return
-        self.send(number)
+        elif self._recipients != "none":
+            self.send(number)
+        elif self._child.code is not None and self._terminates(number):
+            self.ended_by = number
+
+    def _terminates(self, number: int) -> bool:
+        """Returns whether a signal ends the run. One that was ignored at the start, as under nohup, does not.
+
+        It is still forwarded, because the command ignores it too unless it has installed a handler.
+        """
+        return number in _TERMINATING and number not in self._ignored
 
     def _on_stop(self, number: int, _frame: FrameType | None) -> None:
         self.pending_stop = number

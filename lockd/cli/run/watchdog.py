@@ -159,7 +159,8 @@ def _is_in_group(pid: int, group: int) -> bool:
 
 def _set_title(title: str) -> None:
     """Changes the name and the command line that `ps` and `pkill` see for this process."""
-    _prctl(_PR_SET_NAME, title.encode())
+    # Slurm's proctrack/linuxproc overlooks a process with a space in its name, and all its descendants.
+    _prctl(_PR_SET_NAME, title.replace(" ", "-").encode())
     start, end = title_area()
     if start and end > start:
         size = end - start

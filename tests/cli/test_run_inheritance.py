@@ -1,0 +1,110 @@
+"""Tests that a command inherits the same state with and without `lockd run`, and gets the signals meant for it."""
+
+import shlex
+import signal
+import sys
+
+import psutil
+import pytest
+
+from tests.cli.shell import finish
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the tests read /proc")
+
+SUPERVISOR = """
+import signal, subprocess, sys
+worker = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+print(flush=True)
+number = signal.sigwait(signal.valid_signals() - {signal.SIGCHLD})
+worker.communicate()
+print(int(number), worker.returncode)
+"""
+
+
+def python(program):
+    return shlex.join([sys.executable, "-c", program])
+
+
+def after(setup):
+    """Returns a command that runs a Python statement, and then executes its arguments."""
+    defaults = "signal(SIGPIPE, SIG_DFL); signal(SIGXFSZ, SIG_DFL)"
+    return python(f"import os, sys; from signal import *; {defaults}; {setup}; os.execvp(sys.argv[1], sys.argv[1:])")
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+@pytest.mark.parametrize(
+    "variables", ["", *map(slow, ["LC_CTYPE=C", "LC_CTYPE=", "LC_CTYPE=C.UTF-8", "LANG=xx_XX", "A=$(printf '\\366')"])]
+)
+def test_only_lockd_variables_are_added(sh, variables):
+    def environment(run):
+        script = (
+            f"env -u LANG -u LC_ALL -u LC_CTYPE -u GRPC_ENABLE_FORK_SUPPORT -u GRPC_VERBOSITY {variables} {run} env"
+        )
+        return sh.run(f"{script} | cat -v | grep -v ^LOCKD_ | sort")
+
+    assert environment("lockd run a --slots 2 --") == environment("")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "pass",
+        "[signal(each, SIG_IGN) for each in (SIGCHLD, SIGINT, SIGHUP, SIGUSR1, SIGTSTP)]",
+        "pthread_sigmask(SIG_BLOCK, {SIGCHLD, SIGTERM, SIGUSR2}); os.umask(0o27); os.close(0)",
+        "import resource as r; r.setrlimit(r.RLIMIT_NOFILE, (2000, 2048)); [os.dup2(1, n) for n in range(3, 1100)]",
+    ],
+)
+@pytest.mark.parametrize(
+    "probe", ["grep -E '^(Sig(Blk|Ign)|Umask|Max)' /proc/self/status /proc/self/limits", "ls /proc/self/fd"]
+)
+def test_signal_state_limits_and_descriptors_are_inherited(sh, setup, probe):
+    code, expected, _ = sh.run(f"{after(setup)} {probe}")
+    assert code == 0
+    assert sh.run(f"{after(setup)} lockd run a -- {probe}") == (0, expected, "")
+
+
+@pytest.mark.parametrize(
+    ("name", "setup"),
+    [
+        ("SIGTERM", "pass"),
+        *(slow(name, "pass") for name in ("SIGXCPU", "SIGALRM", "SIGURG", "SIGRTMIN")),
+        slow("SIGHUP", "signal(SIGHUP, SIG_IGN)"),
+        slow("SIGTERM", "pthread_sigmask(SIG_BLOCK, {SIGTERM})"),
+    ],
+)
+def test_forward_to_command_spares_its_workers(sh, lockd_server, name, setup):
+    process = sh.start(f"exec {after(setup)} lockd run a --forward-to command -- {python(SUPERVISOR)}")
+    process.stdout.readline()
+    process.send_signal(signal.Signals[name])
+    assert finish(process) == (0, f"{signal.Signals[name]:d} 0\n", "")
+    assert not lockd_server.holders("a")
+
+
+@pytest.mark.slow
+def test_forward_to_none_sends_only_the_signal_of_when_asked(sh, lockd_client):
+    process = sh.start(f"exec lockd run a --forward-to none --when-asked TERM -- {python(SUPERVISOR)}")
+    process.stdout.readline()
+    process.send_signal(signal.SIGHUP)
+    lockd_client.ask("a")
+    assert finish(process)[:2] == (0, f"{signal.SIGTERM:d} 0\n")
+
+
+@pytest.mark.slow
+def test_waiting_run_survives_a_checkpoint_signal_to_all_its_processes(sh, lockd_server, lockd_client):
+    with lockd_client.lock("a"):
+        process = sh.start("exec lockd run a -- echo ran")
+        lockd_server.until_waiting("a")
+        for each in (process, *psutil.Process(process.pid).children(recursive=True)):
+            each.send_signal(signal.SIGUSR1)
+    assert finish(process) == (0, "ran\n", "")
+
+
+@pytest.mark.slow
+def test_watchdog_name_has_no_space_that_would_hide_the_command_from_slurm(sh):
+    (name,) = sh.run("lockd run a -- sh -c 'cat /proc/$PPID/comm'")[1].split()
+    assert name.startswith("watchdog")
