@@ -17,6 +17,7 @@ trap 'echo wanted; touch wanted' USR1
 trap 'echo asked; touch asked' USR2
 touch listening
 until [ -e go ]; do sleep 0.05; done 2>/dev/null
+exit 0  # The status of the loop is that of its last sleep, which a signal may have killed.
 """
 
 USE_SLOTS = """
