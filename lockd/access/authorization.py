@@ -204,6 +204,11 @@ class AccessPolicy:
         if not self.is_open:
             self._require_role(credential, Role.READ)
 
+    def check_role(self, credential: str, role: Role) -> None:
+        """Raises Refused unless the credential has this role or a higher one."""
+        if not self.is_open:
+            self._require_role(credential, role)
+
     def check_operator(self, credential: str) -> None:
         """Raises Refused unless the credential is an unrestricted admin, as operations on the cluster
         itself require.

@@ -3,6 +3,7 @@
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
+from functools import partial
 
 from google.protobuf.descriptor import ServiceDescriptor
 
@@ -15,6 +16,7 @@ from lockd.access.limits.send_buffers import SendBuffers
 from lockd.access.limits.shared import SharedLimits
 from lockd.access.read_barrier import ReadBarrier
 from lockd.config import Config, NodeAddress, address
+from lockd.daemon.precheck import precheck
 from lockd.gateway.application import application
 from lockd.gateway.calls import HttpContext
 from lockd.machine.outcomes import Event
@@ -140,7 +142,15 @@ class Services:
             )
         )
         self.http_context = HttpContext(
-            services, authentication, refusals, shared, limits.message_bytes, calls, monitor, lambda: replica.cluster_id
+            services,
+            authentication,
+            refusals,
+            shared,
+            limits.message_bytes,
+            calls,
+            monitor,
+            lambda: replica.cluster_id,
+            precheck=partial(precheck, self.admission),
         )
         self.web = application(
             self.http_context, _host_names(config), config.http_origins, requires_tokens=config.auth is not None

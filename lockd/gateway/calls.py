@@ -79,8 +79,11 @@ class HttpContext:
     calls: CallMetrics = field(default_factory=CallMetrics)
     exporter: MetricsSource | None = None
     """The source of /metrics and the health probes. If it is None, those paths are not served."""
+    precheck: Callable[[str, Caller, bytes], None] | None = field(default=None, kw_only=True)
+    """A function that may refuse a call, given its name, caller and JSON body, before the body is converted."""
     cluster_id: Callable[[], str] = str
     """This function returns the node's cluster ID, which is empty while it has none."""
+    _parsing: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     def method(self, service: str, call: str) -> tuple[MethodDescriptor, Any]:
         """Returns the descriptor of an RPC and the function that implements it."""
@@ -102,6 +105,14 @@ class HttpContext:
         if any(expected != self.cluster_id() for expected in headers.getlist(CLUSTER_HEADER)):
             raise Refused(Reason.CLUSTER_MISMATCH)
         return Caller(f"http:{host}:{port}", None, identity.name, identity.credential)
+
+    async def json_body(self, scope: Scope, receive: Receive, bytes_max: int) -> bytes:
+        """Reads a JSON body. Long ones are returned one at a time, so that other work runs between their parsing."""
+        body = await requests.json_body(scope, receive, bytes_max)
+        if len(body) > messages.STEP_BYTES:
+            async with self._parsing:
+                await asyncio.sleep(0)
+        return body
 
     async def invoke(self, service: str, call: str, message: Message, caller: Caller) -> Any:
         """Calls a unary RPC within the caller's limits and returns the response message. May raise Refused."""
@@ -182,7 +193,7 @@ class UnaryEndpoint:
 
         async def handler(caller: Caller) -> Response:
             with context.calls.count_refusals(route.call):
-                message = await self._message(scope, receive)
+                message = await self._message(caller, scope, receive)
             reply = await requests.cancel_on_disconnect(
                 context.invoke(route.service, route.call, message, caller), receive
             )
@@ -191,12 +202,14 @@ class UnaryEndpoint:
 
         await context.serve(handler, scope, receive, send)
 
-    async def _message(self, scope: Scope, receive: Receive) -> Message:
+    async def _message(self, caller: Caller, scope: Scope, receive: Receive) -> Message:
         """Builds the request message from the path and the body or query. Raises Refused or Problem for bad input."""
         route, kind = self._route, self._method.input_type
         fields = fields_of_path(scope, route)
         if route.verb == "POST":
-            body = await requests.json_body(scope, receive, self._context.message_bytes)
+            body = await self._context.json_body(scope, receive, self._context.message_bytes)
+            if self._context.precheck:
+                self._context.precheck(route.call, caller, body)
             return messages.from_json(kind, body, fields)
         await requests.body(receive, 0)
         return messages.from_query(kind, query(scope), fields)

@@ -8,11 +8,13 @@ from json.encoder import encode_basestring_ascii
 from operator import attrgetter, call
 from typing import Any
 
+import msgspec
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from lockd.access.errors import Reason, Refused
+from lockd.machine.constants import NAMES_PER_REQUEST_MAX
 
 _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 
@@ -22,6 +24,9 @@ _SCALAR_ENCODERS: dict[int, Callable[[Any], str]] = {
     FieldDescriptor.TYPE_UINT32: str,
     FieldDescriptor.TYPE_UINT64: '"%d"'.__mod__,
 }
+
+SPARE_VALUES = 1024
+"""No valid request to a node has this many JSON values outside its metadata."""
 
 STEP_BYTES = 2048
 """About this much of a large message is converted to JSON in one iteration of the event loop."""
@@ -35,7 +40,7 @@ def to_json(message: Message) -> str:
 async def to_json_in_steps(message: Message) -> str:
     """Returns the same JSON as to_json(), apart from the order of keys, and lets other calls run meanwhile.
 
-    The message's lists of messages are emptied. It must contain no maps or well-known types.
+    The message's lists of messages are emptied. It must contain no well-known types.
     """
     parts: list[str] = []
     await _append_json(message, parts)
@@ -48,7 +53,7 @@ async def _append_json(message: Message, parts: list[str]) -> None:
         return
     lists: dict[str, list[str]] = {}
     for field, elements in message.ListFields():
-        if field.is_repeated and field.message_type is not None:
+        if field.is_repeated and field.message_type is not None and not field.message_type.GetOptions().map_entry:
             lists[field.json_name] = await _list_parts(elements, field.message_type)
             message.ClearField(field.name)
     others = json_format.MessageToDict(message, always_print_fields_with_no_presence=True)
@@ -97,6 +102,29 @@ def _scalar_encoder(field: Any) -> Callable[[Any], str] | None:
         names = {value.number: f'"{value.name}"' for value in field.enum_type.values}
         return lambda number: names.get(number) or str(number)
     return _SCALAR_ENCODERS.get(field.type)
+
+
+def check_size(body: bytes, metadata_bytes: int) -> None:
+    """Raises Refused if a JSON body has more values than any valid request, because each is slow to convert."""
+    values_max = SPARE_VALUES + metadata_bytes // 2  # Few metadata keys can be shorter than two bytes.
+    if len(body) <= values_max or _count_values(body) <= values_max:
+        return
+    try:
+        members = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        members = {}
+    largest = max(members, key=lambda name: len(members[name])) if 0 < len(members) < SPARE_VALUES else "the body"
+    raise _invalid(
+        f"{largest[:100]} has too many items; the limit is {NAMES_PER_REQUEST_MAX} for a list, "
+        f"and {metadata_bytes} bytes for metadata"
+    )
+
+
+def _count_values(body: bytes) -> int:
+    """Estimates the number of values in JSON from the punctuation outside its strings, without parsing it."""
+    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
+    outside = b"".join(unescaped.split(b'"')[::2])
+    return sum(map(outside.count, (b",", b"[", b"{")))
 
 
 def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Message:

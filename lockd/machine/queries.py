@@ -2,17 +2,21 @@
 
 from collections.abc import Iterator
 from heapq import merge
-from itertools import chain, islice, repeat
+from itertools import chain, islice, repeat, takewhile
 from operator import itemgetter
 
 from lockd.machine import blocking
-from lockd.machine.commands import CheckToken, Get, IsLocked, ListHolds, Mode, Want
+from lockd.machine.commands import CheckToken, Get, IsLocked, Key, ListHolds, Mode, Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_PAGE
 from lockd.machine.index.locks import Lock
 from lockd.machine.outcomes import Holder, HoldPage, LockState, TokenState, WaiterInfo
 from lockd.machine.state import State
+from lockd.machine.tables import Waiter
 from lockd.machine.transaction import holder, holders
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
+
+ROWS_PER_PAGE = 10_000
+"""A page of a listing ends after the lock at which its filters have examined this many holds and waiters."""
 
 
 def is_locked(state: State, command: IsLocked) -> LockState:
@@ -49,16 +53,17 @@ def list_holds(state: State, command: ListHolds) -> HoldPage:
         return _names_of_hold(state, command)
     found: list[Holder] = []
     waiting: list[WaiterInfo] = []
-    last = ""
+    last, rows = "", 0
     above = [tree.name for tree in state.trees_above(command.prefix[:-1]) if tree.name > command.after]
     for scanned, name in enumerate(chain(above, state.names_after(command.prefix, command.after))):
-        if len(found) + len(waiting) >= command.limit or scanned == NAMES_PER_PAGE:
+        if len(found) + len(waiting) >= command.limit or scanned == NAMES_PER_PAGE or rows >= ROWS_PER_PAGE:
             return HoldPage(tuple(found), tuple(waiting), next=last)
         locks = [state.tree(name), state.lock(name)] if name.startswith(command.prefix) else [state.tree(name)]
         found += islice(_matching_holders(state, command, locks), command.limit)
         if command.with_waiters and any(lock.queue for lock in locks):
-            matching = (each for each in _waiters(state, locks, name) if _matches(command, each.owner, each.mode))
-            waiting += islice(matching, command.limit)
+            waiting += islice(_matching_waiters(state, command, locks, name), command.limit)
+        for lock in locks:
+            rows += len(lock.holders) + (len(lock.queue) if command.with_waiters else 0)
         last = name
     return HoldPage(tuple(found), tuple(waiting))
 
@@ -84,6 +89,15 @@ def _matching_holders(state: State, command: ListHolds, locks: list[Lock]) -> It
                 yield holder(state, hold, Want(lock.name, mode), lock.name)
 
 
+def _matching_waiters(state: State, command: ListHolds, locks: list[Lock], name: str) -> Iterator[WaiterInfo]:
+    if not any(_matches(command, command.owner, mode) for lock in locks for mode in lock.queues):
+        return
+    for position, (_, key, lock) in enumerate(_merged_queue(locks)):
+        waiter = state.waiters[key]
+        if command.owner in ("", waiter.owner) and _matches(command, waiter.owner, lock.mode_of(key)):
+            yield _waiter_info(waiter, lock, name, position)
+
+
 def _matches(command: ListHolds, owner: str, mode: Mode) -> bool:
     """Applies the filters of a listing. Slots count as shared, and a tree as exclusive or shared."""
     is_exclusive = command.mode is Mode.EXCLUSIVE
@@ -101,23 +115,45 @@ def check_token(state: State, command: CheckToken) -> TokenState:
 
 def _waiters(state: State, locks: list[Lock], name: str) -> Iterator[WaiterInfo]:
     """Yields the waiters of these locks as one queue for the lock `name`, in arrival order."""
-    queues = [zip(lock.queue.values(), lock.queue, repeat(lock)) for lock in locks]
-    for position, (_, key, lock) in enumerate(merge(*queues, key=itemgetter(0))):
-        waiter, mode = state.waiters[key], lock.mode_of(key)
-        yield WaiterInfo(
-            name=name,
-            mode=mode,
-            position=position,
-            owner=waiter.owner,
-            session=waiter.session,
-            agent=waiter.agent,
-            since_ms=waiter.since_ms,
-            until_ms=waiter.until_ms,
-            reason=waiter.reason,
-            metadata=waiter.metadata,
-            identity=waiter.key.caller,
-            tree=lock.name if mode in TREE_MODES else "",
-            slots=slots_of(waiter.slots, lock.name),
-            arrival=waiter.arrival,
-            passes=waiter.passes,
-        )
+    for position, (_, key, lock) in enumerate(_merged_queue(locks)):
+        yield _waiter_info(state.waiters[key], lock, name, position)
+
+
+def awaited_locks(state: State) -> list[Lock]:
+    """Returns the locks and trees that have waiters."""
+    if not state.waiters:
+        return []  # This avoids building the lazy index.
+    return [lock for table in (state.locks.names, state.locks.trees) for lock in table.beneath(table.awaited, "")]
+
+
+def describe_waiter(state: State, waiter: Waiter, want: Want) -> WaiterInfo:
+    """Describes a waiter's request for one of its locks, as a listing of that lock would."""
+    tree, plain = state.tree(want.name), state.lock(want.name)
+    position = sum(len(list(takewhile(waiter.arrival.__gt__, lock.queue.values()))) for lock in (tree, plain))
+    return _waiter_info(waiter, tree if want.mode in TREE_MODES else plain, want.name, position)
+
+
+def _merged_queue(locks: list[Lock]) -> Iterator[tuple[int, Key, Lock]]:
+    """Returns the arrival number, key and lock of each waiter of these locks, in arrival order."""
+    return iter(merge(*[zip(lock.queue.values(), lock.queue, repeat(lock)) for lock in locks], key=itemgetter(0)))
+
+
+def _waiter_info(waiter: Waiter, lock: Lock, name: str, position: int) -> WaiterInfo:
+    mode = lock.mode_of(waiter.key)
+    return WaiterInfo(
+        name=name,
+        mode=mode,
+        position=position,
+        owner=waiter.owner,
+        session=waiter.session,
+        agent=waiter.agent,
+        since_ms=waiter.since_ms,
+        until_ms=waiter.until_ms,
+        reason=waiter.reason,
+        metadata=waiter.metadata,
+        identity=waiter.key.caller,
+        tree=lock.name if mode in TREE_MODES else "",
+        slots=slots_of(waiter.slots, lock.name),
+        arrival=waiter.arrival,
+        passes=waiter.passes,
+    )

@@ -87,7 +87,7 @@ class CompatEndpoint:
         bytes_max = 0 if verb == "GET" else self._context.message_bytes
 
         async def handler(caller: Caller) -> Response:
-            body = await requests.json_body(scope, receive, bytes_max)
+            body = await self._context.json_body(scope, receive, bytes_max)
             return await requests.cancel_on_disconnect(
                 self._handlers[verb](CompatRequest(self._context, caller, scope, body)), receive
             )

@@ -17,6 +17,7 @@ from lockd.machine.commands import Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX
 from lockd.machine.index.locks import Lock
 from lockd.machine.outcomes import Holder
+from lockd.machine.queries import awaited_locks, describe_waiter
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
 from lockd.machine.transaction import holder, holders
@@ -47,7 +48,7 @@ class Overview:
         else:
             policy.check_read(caller.credential, message.prefix)
         may_see = policy.name_filter(caller.credential)
-        waiters = _waits_of_holder(state, message.token) if message.token else state.waiters.values()
+        waiters = _waits_of_holder(state, message.token) if message.token else await _first_waiters(state)
         found = [] if message.token or message.after else _awaited_above(state, message.prefix)
         last = next_ = 0
         async for waiter in _in_chunks(waiters):
@@ -61,6 +62,10 @@ class Overview:
                 if is_first and want.name.startswith(message.prefix) and may_see(want.name):
                     found.append(_awaited(state, want, waiter))
                     last = waiter.arrival  # the cursor must not reveal a hidden waiter
+                    if message.token and waiter.key in state.waiters:
+                        (fields,) = translate.waiters([describe_waiter(state, waiter, want)])
+                        found[-1].waiter.CopyFrom(pb.Waiter(**fields))
+                        await asyncio.sleep(0)  # Finding its position takes a pass over the queue.
         return pb.ListAwaitedResponse(locks=found, next=next_, clock_ms=admission.clock_ms, staleness=self._staleness())
 
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
@@ -102,6 +107,15 @@ async def _in_chunks(rows: Iterable[Row]) -> AsyncIterator[Row]:
             yield row
         if len(chunk) == ROWS_PER_CHUNK:
             await asyncio.sleep(0)
+
+
+async def _first_waiters(state: State) -> list[Waiter]:
+    """Returns the waiters that are first in some queue, in arrival order."""
+    firsts: dict[int, Waiter] = {}
+    async for lock in _in_chunks(awaited_locks(state)):
+        for key, arrival in islice(lock.queue.items(), 1):
+            firsts[arrival] = state.waiters[key]
+    return [firsts[arrival] for arrival in sorted(firsts)]
 
 
 def _waits_of_holder(state: State, token: int) -> list[Waiter]:

@@ -20,6 +20,7 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import FairSlots
 from lockd.machine.commands import Want
+from lockd.machine.queries import awaited_locks
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Waiter
 from lockd.machine.transaction import holder, holders
@@ -144,7 +145,8 @@ async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tup
     owner, session, modes = message.owner, message.session_id, _MODES[message.mode]
     rows: dict[str, _Row] = {}
     holds = await _awaited_holds(state) if message.only_awaited else state.holds.values()
-    requests: list[Hold | Waiter] = [*holds, *state.waiters.values()]
+    needs_each_waiter = bool(owner or session)
+    requests: list[Hold | Waiter] = [*holds, *(state.waiters.values() if needs_each_waiter else ())]
     async for chunk in _chunks((request, want) for request in requests for want in request.wants):
         for request, want in chunk:
             name, mode = want
@@ -161,19 +163,31 @@ async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tup
                 row.waiters += 1
                 row.awaited_since_ms = min(row.awaited_since_ms, request.since_ms)
             row.matches |= matches
+    if not needs_each_waiter:
+        await _add_queues(state, rows, prefixes, modes)
     found: list[_Row] = []
     async for part in _chunks(rows.values()):
         found += (row for row in part if row.matches and (row.waiters or not message.only_awaited))
     return found
 
 
+async def _add_queues(state: State, rows: dict[str, _Row], prefixes: tuple[str, ...], modes: tuple[int, ...]) -> None:
+    """Adds the figures of each queue to its lock's row, without visiting the waiters."""
+    async for chunk in _chunks(awaited_locks(state)):
+        for lock in chunk:
+            name = lock.name
+            if lock.queue and (name.startswith(prefixes) or (lock is state.tree(name) and _is_above(name, prefixes))):
+                row = rows.get(name) or rows.setdefault(name, _Row(name))
+                row.waiters += len(lock.queue)
+                row.awaited_since_ms = min(row.awaited_since_ms, state.waiters[next(iter(lock.queue))].since_ms)
+                row.matches |= any(translate.mode_number(mode) in modes for mode in lock.queues)
+
+
 async def _awaited_holds(state: State) -> list[Hold]:
     """Returns the holds of the locks that have waiters, without visiting the others, which are usually far more."""
-    names: set[str] = set()
     holds: dict[int, Hold] = {}
-    async for chunk in _chunks(list(state.waiters.values())):
-        for name in {want.name for waiter in chunk for want in waiter.wants} - names:
-            names.add(name)
+    async for chunk in _chunks(awaited_locks(state)):
+        for name in {lock.name for lock in chunk}:
             holds |= {
                 token: state.holds[token] for lock in (state.lock(name), state.tree(name)) for token in lock.holders
             }

@@ -186,7 +186,7 @@ class _Stream:
             while not self._is_read_to_end and (message := await self._receive()):
                 if isinstance(message, Refused):
                     raise message
-                await self._begin_all(message.operations[:])
+                await self._begin_all(message.operations)
         except Exception as error:  # noqa: BLE001  # run() raises it
             self.end(error)
         self._is_read_to_end = True

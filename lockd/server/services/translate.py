@@ -6,7 +6,7 @@ another.
 """
 
 import hashlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any, TypeVar
 
@@ -18,12 +18,16 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.constants import NAMES_PER_REQUEST_MAX
 from lockd.machine.tables import Asked, Link
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
 
 LIST_PAGE = 100
+
+METADATA_ENTRIES_MAX = 32 * 1024
+"""More distinct keys than this exceed every permitted value of `limits.metadata_bytes`."""
 
 Value = TypeVar("Value")
 Fields = dict[str, Any]
@@ -80,7 +84,10 @@ def request(message: Any, call: c.CallId, context: RequestContext) -> c.Request:
     id = message.request
     answered = None
     if id.client:
-        ranges = tuple([(span.first, span.last) for span in id.answered[:]]) if id.answered else ()
+        if (count := len(id.answered)) > validation.ANSWERED_RANGES_MAX:
+            problem = f"has {count} ranges; the limit is {validation.ANSWERED_RANGES_MAX}"
+            raise validation.invalid("request.answered", problem)
+        ranges = tuple([(span.first, span.last) for span in id.answered[:]]) if count else ()
         answered = c.Answered(id.answered_below, ranges)
     return c.Request(key(id, context.identity), digest(message), id.not_after_ms, answered)
 
@@ -117,6 +124,7 @@ def _digest_prefix(descriptor: Any) -> "hashlib.blake2b":
 
 def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) -> c.Acquire:
     wants, slots = _requested(message)
+    metadata = _metadata(message.metadata) if message.metadata else ()
     return c.Acquire(
         call=call,
         request=request(message, call, context),
@@ -133,7 +141,7 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
         global_agent=message.global_agent,
         owner=message.owner,
         reason=message.reason,
-        metadata=tuple(sorted(message.metadata.items())) if message.metadata else (),
+        metadata=metadata,
     )
 
 
@@ -151,7 +159,16 @@ def _requested(message: pb.LockRequest) -> Wants:
     return wanted, ()
 
 
-def _wants(messages: Iterable[pb.Want]) -> Wants:
+def _metadata(entries: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    if len(entries) > METADATA_ENTRIES_MAX:
+        problem = f"has {len(entries)} entries, which do not fit in limits.metadata_bytes"
+        raise validation.invalid("metadata", problem, "metadata_bytes")
+    return tuple([(key, entries[key]) for key in sorted(entries)])
+
+
+def _wants(messages: Sequence[pb.Want]) -> Wants:
+    if len(messages) > NAMES_PER_REQUEST_MAX:
+        raise validation.invalid("wants", f"has {len(messages)} names; it must have 1 to {NAMES_PER_REQUEST_MAX}")
     wants: list[c.Want] = []
     slots: list[c.Slots] = []
     for index, message in enumerate(messages):
@@ -182,6 +199,7 @@ def convert(message: pb.ConvertRequest, call: c.CallId, context: RequestContext)
 
 
 def take_over(message: pb.TakeOverRequest, call: c.CallId, context: RequestContext) -> c.TakeOver:
+    metadata = _metadata(message.metadata)
     return c.TakeOver(
         call=call,
         request=request(message, call, context),
@@ -191,7 +209,7 @@ def take_over(message: pb.TakeOverRequest, call: c.CallId, context: RequestConte
         agent=message.agent,
         owner=message.owner,
         reason=message.reason,
-        metadata=tuple(sorted(message.metadata.items())),
+        metadata=metadata,
         lock_delay_ms=message.lock_delay_ms,
         heir=message.heir,
         in_use=message.in_use,

@@ -2,17 +2,19 @@
 
 from collections import deque
 
-from lockd_client._rpc import calls
-from lockd_client._rpc.calls import Flow
-from lockd_client.errors import PermissionDenied
+from lockd_client._core.retry import Repeat
+from lockd_client._rpc import calls, methods, translate
+from lockd_client._rpc.calls import Call, Flow
+from lockd_client.errors import CallFailed, PermissionDenied
+from lockd_client.proto import lockd_pb2
 from lockd_client.values import Explanation, Holder, LockInfo, Mode, Passing, Waiter, WaitingHolder
 
 SHOWN_MAX = 100
 """The maximum number of holders, and of waiters, that are fetched for each lock."""
 HOLDERS_MAX = 64
 """The maximum number of holders whose own waits are searched for."""
-PAGES_MAX = 20
-"""The maximum number of pages of waiters that are searched for each holder."""
+WAITS_MAX = 64
+"""The maximum number of locks that are followed from one holder."""
 RUN_AGENT_PREFIX = "run/"
 """Nested `lockd run` commands share an agent whose label begins with this, but each has its own owner."""
 TREES_MAX = 8
@@ -22,7 +24,7 @@ TREES_MAX = 8
 def explain(name: str) -> Flow[Explanation]:
     lock = yield calls.get(name, SHOWN_MAX)
     beneath, has_all_beneath = yield from _beneath(lock)
-    chain, has_whole_chain = yield from _chain(name, (*lock.holders, *beneath))
+    chain, has_whole_chain = yield from _chain(lock, (*lock.holders, *beneath))
     return Explanation(
         lock=lock,
         chain=chain,
@@ -33,9 +35,9 @@ def explain(name: str) -> Flow[Explanation]:
     )
 
 
-def _chain(name: str, holders: tuple[Holder, ...]) -> Flow[tuple[tuple[WaitingHolder, ...], bool]]:
+def _chain(lock: LockInfo, holders: tuple[Holder, ...]) -> Flow[tuple[tuple[WaitingHolder, ...], bool]]:
     """Follows holders to the locks that they are waiting for. Also returns whether the search was complete."""
-    todo, seen, chain = deque(holders), {name}, list[WaitingHolder]()
+    todo, seen, chain = deque(holders), {lock.name: lock}, list[WaitingHolder]()
     asked: set[tuple[int, str]] = set()
     is_whole = True
     while todo:
@@ -49,13 +51,15 @@ def _chain(name: str, holders: tuple[Holder, ...]) -> Flow[tuple[tuple[WaitingHo
         waits, all_seen = yield from _waits_of(holder)
         is_whole = is_whole and all_seen
         for waiter in waits:
-            behind: LockInfo = yield calls.get(waiter.name, SHOWN_MAX)
-            chain.append(WaitingHolder(holder=holder, waits=waiter, lock=behind))
             if waiter.name not in seen:
-                seen.add(waiter.name)
+                behind = seen[waiter.name] = yield calls.get(waiter.name, SHOWN_MAX)
                 beneath, all_seen = yield from _beneath(behind)
                 is_whole = is_whole and all_seen
                 todo += (*behind.holders, *beneath)
+            chain.append(WaitingHolder(holder=holder, waits=waiter, lock=seen[waiter.name]))
+    if asked and is_whole:
+        status = yield calls.status()
+        is_whole = not status.prefixes  # The node leaves out the waits that the caller may not see.
     return tuple(chain), is_whole
 
 
@@ -100,17 +104,29 @@ def _passing(lock: LockInfo) -> tuple[Passing, ...]:
 
 def _waits_of(holder: Holder) -> Flow[tuple[list[Waiter], bool]]:
     """Returns the requests that a holder is waiting on, and whether the search was complete."""
-    found, after = list[Waiter](), ""
+    request = lockd_pb2.ListAwaitedRequest(token=holder.token, limit=WAITS_MAX)
+    try:
+        page = yield Call(methods.LIST_AWAITED, request, lambda answer, _: answer, Repeat.READ)
+    except CallFailed as error:
+        if error.reason != "UNIMPLEMENTED":
+            raise
+        return (yield from _listed_waits(holder, ""))
+    found, is_whole = list[Waiter](), not page.next
+    found += translate.waiters_of([each.waiter for each in page.locks if each.HasField("waiter")], page.clock_ms)
+    for name in dict.fromkeys(each.name for each in page.locks if not each.HasField("waiter")):
+        listed, _ = yield from _listed_waits(holder, name)
+        waits = [waiter for waiter in listed if waiter.name == name]
+        found += waits
+        is_whole = is_whole and bool(waits)
+    return sorted(found, key=lambda waiter: waiter.name), is_whole
+
+
+def _listed_waits(holder: Holder, prefix: str) -> Flow[tuple[list[Waiter], bool]]:
+    """Looks for a holder's waits in the first page of a listing, because an older node does not describe them."""
     owner = "" if holder.agent.startswith(RUN_AGENT_PREFIX) else holder.owner
-    for _ in range(PAGES_MAX):
-        try:
-            page = yield calls.page("", after, owner=owner, mode=None, waiters=True)
-        except PermissionDenied:  # the caller is restricted to some prefixes
-            return found, False
-        found += [
-            waiter for waiter in page.waiters if (waiter.session_id, waiter.agent) == (holder.session_id, holder.agent)
-        ]
-        after = page.next
-        if not after:
-            return found, True
-    return found, False
+    try:
+        page = yield calls.page(prefix, "", owner=owner, mode=None, waiters=True)
+    except PermissionDenied:  # the caller is restricted to some prefixes
+        return [], False
+    agent = (holder.session_id, holder.agent)
+    return [waiter for waiter in page.waiters if (waiter.session_id, waiter.agent) == agent], not page.next
