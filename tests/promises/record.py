@@ -46,10 +46,13 @@ def record_data(commit: str, code: Path, folder: Path) -> None:
     for kind in data.KINDS:
         data.make(commit, kind, code, folder / kind)
     data.make_backup(commit, code, folder / "backup")
+
+
+def record_workflows(commit: str, code: Path, folder: Path) -> None:
     workflows.make(commit, code, folder / "workflows")
 
 
-PARTS = {"interfaces": record_interfaces, "data": record_data}
+PARTS = {"interfaces": record_interfaces, "data": record_data, "workflows": record_workflows}
 
 
 def record(commit: str, *parts: str) -> None:

@@ -207,7 +207,7 @@ def _submit_events(site: Site, events: EventClient) -> None:
     for id, process, condition in (
         ("succeeded", "list", "state = 'SUCCEEDED'"),
         ("failed", "fail", "state = 'FAILED'"),
-        ("running", "gated", "message = 'gated runs'"),
+        ("running", "gated", "message IN ('gated runs', 'gated is running')"),
         ("waiting", "gated", "state = 'WAITING'"),
         ("in-ehive", "dump_dna", "message LIKE '%in eHive'"),
     ):
