@@ -14,6 +14,7 @@ from typing import Self
 import structlog
 
 from lockd import logs
+from lockd.testing.capture import Capture
 from lockd.testing.clients import Clients, running_loop
 from lockd.testing.manual_clock import ManualClock
 from lockd.testing.node import IdleState, NodeThread
@@ -64,15 +65,19 @@ class InProcessLockd:
     only one instance can be open in a process at a time. LOCKD_ENDPOINTS is set to its endpoint and the other client
     settings in the environment are hidden, so that a plain LockdClient() finds it.
 
+    Shared clients use this node too, whatever their settings: those that exist already, those that an import creates,
+    unpickled ones, Django's and Celery's. They return to their own cluster afterwards. `capture=False` turns that off.
+
     Nothing expires in real time. `patience` is the real-time timeout, in seconds, for things that should be immediate,
     such as the response to a call. When it runs out, a TimeoutError says what is stuck. It may be infinite.
     """
 
-    def __init__(self, *, patience: float = PATIENCE_S) -> None:
+    def __init__(self, *, patience: float = PATIENCE_S, capture: bool = True) -> None:
         """Creates the server without starting it. Raises ValueError unless `patience` is positive."""
         if not patience > 0:
             raise ValueError(f"patience must be a positive number of seconds, not {patience}")
         self._patience = min(patience, threading.TIMEOUT_MAX)
+        self._captures = capture
         self._moving = threading.Lock()
         self._open: ExitStack | None = None
 
@@ -90,6 +95,8 @@ class InProcessLockd:
             self._async_clients: list[AsyncLockdClient] = []
             self._proxies: dict[str, TcpProxy] = {}
             self._delivered = -1  # The clients have received the node's responses up to this revision.
+            capture = Capture(self._proxies.__contains__)
+            stack.callback(capture.stop)
             self._clock = ManualClock()
             stack.enter_context(_clients_follow(self._clock))
             stack.enter_context(_logs_go_to_logging())
@@ -100,6 +107,8 @@ class InProcessLockd:
             stack.callback(self._node.stop)
             self._proxies[self._node.main_proxy.endpoint] = self._node.main_proxy
             stack.enter_context(_environment(LOCKD_ENDPOINTS=self.endpoint, LOCKD_CONFIG=os.devnull))
+            if self._captures:
+                capture.start(self.endpoint)
             self._inspector = LockdClient(endpoints=[self._node.endpoint])
             stack.callback(self._close_clients)
             self._open = stack.pop_all()
