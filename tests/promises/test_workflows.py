@@ -43,7 +43,11 @@ def test_every_stored_job_and_report_is_there(commit: str, kind: str, tmp_path: 
             assert list(job.done) == json.loads(row["done"])
             assert job.created == row["created_ms"] / 1000
             assert job.ended == (row["ended_ms"] and row["ended_ms"] / 1000)
-            assert job.memory.items() >= json.loads(row["memory"]).items()
+            memory = json.loads(row["memory"])
+            trace = memory.pop("engine.trace", {"steps": {}, "locks": []})  # Releases from 0.6.0 store this.
+            assert job.memory.items() >= memory.items()
+            assert {step: [time.began_ms, time.ended_ms] for step, time in job.trace.steps.items()} == trace["steps"]
+            assert list(job.trace.locks) == trace["locks"]
             assert job.spec.keys() >= json.loads(row["spec"]).keys()
             assert job in jobs.list(kind=kind, labels=json.loads(row["labels"])).jobs
             assert [(each.id, each.level, each.message, each.time) for each in jobs.reports(kind, job.id)] == [
