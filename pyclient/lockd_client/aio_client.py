@@ -750,7 +750,7 @@ class AsyncLockdClient(_Queries, _Administration, _Picklable):
         if wants.has_slots and all(isinstance(item, Slots) for item in wants.items):
             from lockd_client._async.semaphores import AsyncSemaphore  # Most programs start faster without it.
 
-            return AsyncSemaphore(partial(self._single_lock, *arguments))
+            return AsyncSemaphore(partial(self._single_lock, *arguments), self._agents.label)
         return self._single_lock(*arguments)
 
     def _single_lock(

@@ -750,7 +750,7 @@ class LockdClient(_Queries, _Administration, _Picklable):
         if wants.has_slots and all(isinstance(item, Slots) for item in wants.items):
             from lockd_client._sync.semaphores import Semaphore  # Most programs start faster without it.
 
-            return Semaphore(partial(self._single_lock, *arguments))
+            return Semaphore(partial(self._single_lock, *arguments), self._agents.label)
         return self._single_lock(*arguments)
 
     def _single_lock(

@@ -23,7 +23,6 @@ from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client._runtime import greenlets
-from lockd_client._runtime.agents import keep_label_while_held
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client._sync.hold_watch import follow_hold_in_thread
@@ -304,7 +303,8 @@ class Lock(_Lock):
         if acquired:
             before.append((count, holding.token))
             if self._reentrant:
-                keep_label_while_held(self._mutex)
+                client, _ = self._recipe
+                client._agents.keep_label_while_held(self._mutex)
         return acquired
 
     def _roll_back(self, before: list[tuple[int, int]]) -> None:

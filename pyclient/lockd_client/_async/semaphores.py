@@ -2,11 +2,13 @@
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
 from datetime import timedelta
 from types import TracebackType
+from typing import Any
 
-from lockd_client._async.any_loop import TaskMutex
+from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.semaphore_base import Acquisition, _Semaphore, block_of, noting_release_failure
 from lockd_client._rpc.arguments import acquire_timeout
@@ -17,8 +19,9 @@ from lockd_client.clock import now
 class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
     """A lock object for slots, which as many tasks can hold at once as the slots allow."""
 
-    def __init__(self, new_lock: Callable[[], AsyncLock]) -> None:
-        super().__init__(new_lock)
+    def __init__(self, new_lock: Callable[[], AsyncLock], caller: Callable[[], str]) -> None:
+        self._lost = Event()
+        super().__init__(new_lock, caller, self._lost)
         self._transport, self.in_session = self._first._transport, self._first.in_session
         self._lanes: dict[int, TaskMutex] = {}
 
@@ -27,20 +30,26 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
 
     @property
     def lost(self) -> asyncio.Event:  # type: ignore[override]  # Nothing assigns it in this class.
-        return self._current().lost
+        own = self._own()
+        return self._lost if own is None else own.lock.lost
 
     @property
     def wanted(self) -> asyncio.Event:
         return self._current().wanted
 
-    async def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
-        return await self._take(acquire_timeout(blocking, timeout), None) is not None
+    # These two note the calling task at once, because wait_for() and shield() run the coroutine in another one.
 
-    async def release(self) -> None:
-        await self._give_back(None, None)
+    def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> Coroutine[Any, Any, bool]:
+        async def acquire(caller: str) -> bool:
+            return await self._take(caller, acquire_timeout(blocking, timeout), None) is not None
+
+        return acquire(self._caller())
+
+    def release(self) -> Coroutine[Any, Any, None]:
+        return self._give_back(self._caller(), None, None)
 
     async def __aenter__(self) -> AsyncLock:  # type: ignore[override]  # Each block gets its own acquisition's object.
-        lock = await self._take(self._first._wait, block_of(sys._getframe(1)))
+        lock = await self._take(self._caller(), self._first._wait, block_of(sys._getframe(1)))
         if lock is None:
             raise lock_timeout(self.names, None, "other tasks are waiting for this semaphore")
         return lock
@@ -48,10 +57,10 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._give_back(block_of(sys._getframe(1)), error)
+        await self._give_back(self._caller(), block_of(sys._getframe(1)), error)
 
-    async def _take(self, wait: float, block: object) -> AsyncLock | None:
-        acquisition, acquired = self._start(block), False
+    async def _take(self, caller: str, wait: float, block: object) -> AsyncLock | None:
+        acquisition, acquired = self._start(caller, block), False
         try:
             acquired = await self._acquire_in_lane(acquisition, wait)
         finally:
@@ -66,17 +75,16 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         if wait and acquisition.lane is not None:
             lane = self._lanes.setdefault(acquisition.lane, lane)
             lane.reset_if_inherited()
-        if not await lane.acquire(acquisition.agent, wait):
+        if not await lane.acquire(str(id(acquisition)), wait):
             return False
         try:
             return await acquisition.lock._acquire(max(0.0, end - now()), must_succeed=acquisition.block is not None)
         finally:
             lane.release()
 
-    async def _give_back(self, block: object, error: BaseException | None) -> None:
+    async def _give_back(self, caller: str, block: object, error: BaseException | None) -> None:
         with noting_release_failure(error):
-            acquisition = self._take_for_release(block)
-            try:
-                await acquisition.lock.release()
-            finally:
-                self._finish(acquisition)
+            async with AsyncExitStack() as releases:
+                for acquisition in self._take_for_release(caller, block):
+                    releases.callback(self._finish, acquisition)
+                    releases.push_async_callback(acquisition.lock.release)

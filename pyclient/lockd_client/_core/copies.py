@@ -31,20 +31,22 @@ class _Picklable:
     _own_attributes: frozenset[str]
     _is_copy = False
 
-    def __getstate__(self) -> tuple[dict[str, Any], dict[str, Any]]:
+    def __reduce__(self) -> tuple[object, ...]:
         own = self._own_attributes | {"_own_attributes"}
-        return self._arguments, {name: value for name, value in vars(self).items() if name not in own}
+        added = {name: value for name, value in vars(self).items() if name not in own}
+        return self._unpickled, (self._arguments,), added
 
-    def __setstate__(self, state: tuple[dict[str, Any], dict[str, Any]]) -> None:
-        arguments, added = state
-        kind = next(base for base in type(self).__mro__ if _Picklable in base.__bases__)
+    @classmethod
+    def _unpickled(cls, arguments: dict[str, Any]) -> "_Picklable":
+        kind = next(base for base in cls.__mro__ if _Picklable in base.__bases__)
         key = (kind, *arguments.items())
         if key in _originals and _is_closed(vars(_originals[key])["_transport"]):  # A test fixture has closed it.
             _originals.pop(key, None)
         original = _originals.get(key) or _originals.setdefault(key, kind(**arguments))
-        vars(self).update(vars(original), **added)
-        self._is_copy = True
-        registry.add(self)
+        copy = object.__new__(cls)
+        vars(copy).update(vars(original), _is_copy=True)
+        registry.add(copy)
+        return copy
 
     def __copy__(self) -> Any:
         copy = shallow_copy(self)

@@ -1,8 +1,9 @@
 """Lets one semaphore object have several holds at once, for both the blocking and asyncio clients.
 
 Each acquisition has an ordinary lock object of its own. Slots have numbers, so it matters which of them a caller means.
-The end of a `with` block means the acquisition that began it, wherever it runs. Anything else means the latest
-acquisition of the calling thread or task, or of the task that created it.
+The end of a `with` block means the acquisition that began it, wherever it runs. Anything else means that of the calling
+thread or task. A `release()` that could mean several acquisitions frees the oldest, unless somebody has read their slot
+numbers or tokens. It is then only counted, and all of them are freed together after the last such release.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dataclasses import dataclass
 from itertools import count
 from operator import methodcaller
 from types import FrameType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from lockd_client._compat import add_note
 from lockd_client._core.hold_changes import ChangeableLockState
@@ -38,6 +39,16 @@ _AMBIGUOUS = (
 )
 
 
+class LostEvent(Protocol):
+    """The event that a lock object offers as `lost`."""
+
+    def notify(self, in_child: bool) -> None:
+        """Sets the event from any thread."""
+
+    def clear(self) -> None:
+        """Clears the event."""
+
+
 @dataclass(eq=False)
 class Acquisition(Generic[L]):
     """One use of a semaphore object, from its request until its release."""
@@ -45,18 +56,23 @@ class Acquisition(Generic[L]):
     lock: L
     block: object
     """Identifies the frame whose `with` block this is for. It is None after `acquire()`."""
-    agent: str
+    caller: str
     lane: int | None
     """The local queue to pass through first, or None for a caller that has slots already and might deadlock there."""
-    has_shown_slots: bool = False
+    is_identified: bool = False
+    """Whether its slot numbers or token have been read, so that it is no longer interchangeable with the others."""
 
 
-_inherited: ContextVar[tuple[weakref.ref[Acquisition[Any]], ...]] = ContextVar("lockd_acquisitions", default=())
-"""The acquisitions of the calling thread or task, and of those whose context it has copied, oldest first."""
+_blocks: ContextVar[tuple[weakref.ref[Acquisition[Any]], ...]] = ContextVar("lockd_blocks", default=())
+"""The `with` blocks around the caller, including those of the task that started it, outermost first."""
+
+_WRAPPERS = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"})
 
 
 def block_of(frame: FrameType) -> object:
-    """Identifies a running function call without keeping its variables alive."""
+    """Identifies the function call, or the wrapper such as an ExitStack, that enters or leaves a block."""
+    if frame.f_code.co_name in _WRAPPERS and (wrapper := frame.f_locals.get("self")) is not None:
+        return id(wrapper), type(wrapper)
     return id(frame), frame.f_code
 
 
@@ -74,76 +90,108 @@ def noting_release_failure(error: BaseException | None) -> Iterator[None]:
 class _Semaphore(_Lock, Generic[L]):
     """A lock object that passes each call on to the lock object of the caller's acquisition."""
 
-    def __init__(self, new_lock: Callable[[], L]) -> None:
-        self._new_lock = new_lock
-        self._first = first = new_lock()  # It is reused when it is free, so that a sole user keeps the same events.
-        self._agent, self._recipe = first._agent, first._recipe
+    def __init__(self, new_lock: Callable[[], L], caller: Callable[[], str], any_lost: LostEvent) -> None:
+        self._new_lock, self._caller, self._any_lost = new_lock, caller, any_lost
         self._registrations: list[Callable[[L], object]] = []
-        self._is_dispatching = False
+        self._first = first = self._another()  # It is reused when it is free, so that a sole user keeps its events.
+        self._agent, self._recipe = first._agent, first._recipe
         self._arrivals = count()
         self._guards: dict[int, threading.RLock] = {}
         self._begin()
+
+    def _begin(self) -> None:
+        self._busy: set[L] = set()
+        self._held: dict[Acquisition[L], None] = {}
+        self._releasing: set[Acquisition[L]] = set()
+        self._counted_releases = 0
+        self._released_blocks: list[object] = []  # Their callers have called release() inside the block.
+        self._process = os.getpid()
 
     @property
     def _guard(self) -> threading.RLock:
         """The lock that protects the acquisitions. Each process has its own, because an inherited one may be held."""
         return self._guards.setdefault(os.getpid(), threading.RLock())
 
-    def _begin(self) -> None:
-        self._busy: set[L] = set()
-        self._held: dict[Acquisition[L], None] = {}
-        self._process = os.getpid()
+    def _another(self) -> L:
+        lock = self._new_lock()
+        lock._holding.add_signal(self._any_lost.notify)
+        for register in self._registrations:
+            register(lock)
+        return lock
 
-    def _start(self, block: object) -> Acquisition[L]:
+    def _start(self, caller: str, block: object) -> Acquisition[L]:
         """Begins an acquisition. The caller must end it with `_finish()`, and call `_granted()` if it succeeds."""
-        agent = self._agent()
         with self._guard:
             if self._process != os.getpid():
                 self._begin()
-            while (own := self._own()) and own.agent == agent and not own.lock._holding.is_taken:
-                self._finish(own)  # The caller has released the object that `__enter__()` returned.
-            is_nested = own is not None and own.agent == agent
-            self._is_dispatching |= is_nested and block is None
-            lock = self._first
-            if lock in self._busy or lock.owned:
-                lock = self._new_lock()
-                for register in self._registrations:
-                    register(lock)
+            for each in self._of(caller):
+                if not each.lock._holding.is_taken:  # The caller has released the object that `__enter__()` returned.
+                    self._finish(each)
+            if not self._held:
+                self._any_lost.clear()
+            lock = self._another() if self._first in self._busy or self._first.owned else self._first
             # A dispatcher leaves the release to others, so it cannot deadlock with the slots that it has taken.
-            lock._agent = independent_label if self._is_dispatching and block is None else self._agent
+            has_slots = any(each.caller == caller for each in (*self._held, *self._releasing))
+            lock._agent = independent_label if has_slots and block is None else self._agent
             self._busy.add(lock)
-            return Acquisition(lock, block, agent, None if is_nested else next(self._arrivals) % LANES)
+            return Acquisition(lock, block, caller, None if has_slots else next(self._arrivals) % LANES)
 
     def _granted(self, acquisition: Acquisition[L]) -> None:
         with self._guard:
             self._held[acquisition] = None
-        _inherited.set((*(each for each in _inherited.get() if each() is not None), weakref.ref(acquisition)))
+        if acquisition.block is not None:
+            _blocks.set((*(each for each in _blocks.get() if each() is not None), weakref.ref(acquisition)))
 
     def _finish(self, acquisition: Acquisition[L]) -> None:
         with self._guard:
             self._held.pop(acquisition, None)
+            self._releasing.discard(acquisition)
             self._busy.discard(acquisition.lock)
 
-    def _take_for_release(self, block: object) -> Acquisition[L]:
-        """Chooses the acquisition to release, which no other caller can choose afterwards."""
+    def _take_for_release(self, caller: str, block: object) -> list[Acquisition[L]]:
+        """Chooses the acquisitions to release now, which no other caller can choose afterwards."""
         with self._guard:
-            in_block = (each for each in reversed(list(self._held)) if block is not None and each.block == block)
-            chosen = next(in_block, None) or self._own() or self._left_to_others(is_block=block is not None)
-            del self._held[chosen]
+            meant = self._meant_by_release(caller) if block is None else self._meant_by_exit(caller, block)
+            if not meant:
+                raise NotOwned(self._first_name())
+            chosen = meant[:1]
+            if len(meant) > 1 and any(each.is_identified for each in meant):
+                chosen = []
+                self._counted_releases += 1
+            rest = [each for each in self._without_blocks() if each not in chosen]
+            if len(rest) <= self._counted_releases:
+                chosen, self._counted_releases = chosen + rest, 0
+            for each in chosen:
+                del self._held[each]
+                self._releasing.add(each)
+                if block is None and each.block is not None:
+                    self._released_blocks.append(each.block)
             return chosen
 
-    def _left_to_others(self, *, is_block: bool) -> Acquisition[L]:
-        """Returns the oldest acquisition that a caller without one of its own may release."""
-        found = [each for each in list(self._held) if (each.block is not None) == is_block or len(self._held) == 1]
-        if not found:
-            raise NotOwned(self._first_name())
-        if len(found) > 1 and any(each.has_shown_slots for each in found):
-            raise InvalidArgument(_AMBIGUOUS)
-        self._is_dispatching |= not is_block
-        return found[0]
+    def _meant_by_release(self, caller: str) -> list[Acquisition[L]]:
+        own, only = self._of(caller), list(self._held) if len(self._held) == 1 else []
+        return [each for each in own if each.block is None] or own[-1:] or self._without_blocks() or only
+
+    def _meant_by_exit(self, caller: str, block: object) -> list[Acquisition[L]]:
+        if block in self._released_blocks:
+            self._released_blocks.remove(block)
+            return [each for each in self._of(caller) if each.block is None][-1:]
+        blocks = [each for each in list(self._held) if each.block is not None]
+        found = [each for each in blocks if each.block == block] or self._of(caller)
+        return found[-1:] or blocks[:1] or self._without_blocks()
+
+    def _of(self, caller: str) -> list[Acquisition[L]]:
+        return [each for each in list(self._held) if each.caller == caller]
+
+    def _without_blocks(self) -> list[Acquisition[L]]:
+        return [each for each in list(self._held) if each.block is None]
 
     def _own(self) -> Acquisition[L] | None:
-        return next((each for reference in reversed(_inherited.get()) if (each := reference()) in self._held), None)
+        """Returns the caller's latest acquisition, or that of the `with` block in which the caller was started."""
+        own = self._of(self._caller()) if self._held else []
+        if own or self._without_blocks():
+            return own[-1] if own else None
+        return next((each for reference in reversed(_blocks.get()) if (each := reference()) in self._held), None)
 
     def _candidates(self) -> list[Acquisition[L]]:
         """Returns the caller's acquisition, or else all of them."""
@@ -154,13 +202,13 @@ class _Semaphore(_Lock, Generic[L]):
         """Returns the lock object of the caller's acquisition, or else of the oldest one."""
         return next((each.lock for each in self._candidates()), self._first)
 
-    def _exact(self, *, shows_slots: bool = False) -> L:
+    def _exact(self) -> L:
         """Returns the lock object of the caller's acquisition, or of the only one."""
         found = self._candidates()
         if len(found) > 1:
             raise InvalidArgument(_AMBIGUOUS)
         for each in found:
-            each.has_shown_slots |= shows_slots
+            each.is_identified = True
         return found[0].lock if found else self._first
 
     @property
@@ -179,11 +227,11 @@ class _Semaphore(_Lock, Generic[L]):
 
     @property
     def slots(self) -> tuple[int, ...]:
-        return self._exact(shows_slots=True).slots
+        return self._exact().slots
 
     @property
     def held_slots(self) -> Mapping[str, tuple[int, ...]]:
-        return self._exact(shows_slots=True).held_slots
+        return self._exact().held_slots
 
     def check(self) -> None:
         self._for_each_candidate(_Lock.check)

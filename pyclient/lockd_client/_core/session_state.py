@@ -38,10 +38,14 @@ class LeaseOwner:
 
     def __init__(self, driver: Driver, signal: Callable[[bool], object]) -> None:
         self.driver = driver
-        self._signal = signal
+        self._signals: tuple[Callable[[bool], object], ...] = (signal,)
         self._callbacks: tuple[Callable[[], object], ...] = ()
         self._observers: tuple[Callable[[State], object], ...] = ()
         self._was_lost = False
+
+    def add_signal(self, signal: Callable[[bool], object]) -> None:
+        """Adds a function that is called like the constructor's `signal`."""
+        self._signals += (signal,)
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         with self.driver.locked_engine():
@@ -62,7 +66,8 @@ class LeaseOwner:
         """Schedules the user's callbacks for a new state of the lease. The engine must be locked."""
         if state is State.LOST:
             self._was_lost = True
-            self._signal(lease.is_inherited)
+            for signal in self._signals:
+                signal(lease.is_inherited)
         if lease.is_inherited:
             return
         for observer in self._observers:

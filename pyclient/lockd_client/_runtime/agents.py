@@ -40,14 +40,6 @@ class Mutex(Protocol):
     agent: str
 
 
-class _ThreadAgent(threading.local):
-    """The calling thread's current label, and the job of a thread pool that it is for."""
-
-    def __init__(self) -> None:
-        self.label = ""
-        self.job = 0
-
-
 class ThreadAgents:
     """Gives each thread that uses a client its own label, and a new one for each job if it is in a thread pool.
 
@@ -57,47 +49,56 @@ class ThreadAgents:
     """
 
     def __init__(self) -> None:
-        self._agent = _ThreadAgent()
+        self._local = threading.local()  # gevent may have replaced this class since the module was imported.
 
     def label(self) -> str:
         """Returns the label of the calling thread."""
-        agent, job, prefix = self._agent, _POOL_THREAD.current_job(), _prefix()
-        if not agent.label.startswith(prefix) or (
-            agent.job != job and not any(mutex.agent == agent.label for mutex in _POOL_THREAD.reentrant)
-        ):
-            agent.label = f"{prefix}/thread-{next(_numbers)}"
-        agent.job = job
-        return agent.label
+        return self._agent().current_label()
+
+    def keep_label_while_held(self, mutex: Mutex) -> None:
+        """Keeps the label of the calling thread for as long as it holds the re-entrant lock with this mutex."""
+        self._agent().reentrant.add(mutex)
+
+    def _agent(self) -> "_ThreadAgent":
+        if not hasattr(self._local, "agent"):
+            self._local.agent = _ThreadAgent()
+        agent: _ThreadAgent = self._local.agent
+        return agent
 
 
-def keep_label_while_held(mutex: Mutex) -> None:
-    """Keeps the label of the calling thread for as long as it holds the re-entrant lock with this mutex."""
-    _POOL_THREAD.reentrant.add(mutex)
+class _Job:
+    """Stands for one job of an AnyIO worker thread."""
 
 
-_context_job: ContextVar[int] = ContextVar("lockd_job", default=0)
+_anyio_job: ContextVar[_Job | None] = ContextVar("lockd_job", default=None)
 
 
-class _PoolThread(threading.local):
-    """Tells the jobs of a thread apart, if it works for `concurrent.futures` (and thus asyncio) or AnyIO."""
+class _ThreadAgent:
+    """The label of one thread, which may work for a pool of `concurrent.futures` (and thus asyncio) or of AnyIO."""
 
     def __init__(self) -> None:
+        self.reentrant: weakref.WeakSet[Mutex] = weakref.WeakSet()
         self._is_in_executor = _work_item() is not None
         self._is_in_anyio = type(threading.current_thread()).__module__.startswith("anyio.")
-        self._item: weakref.ref[object] | None = None
-        self._number = 0
-        self.reentrant: weakref.WeakSet[Mutex] = weakref.WeakSet()
+        self._job: weakref.ref[object] | None = None
+        self._label = ""
 
-    def current_job(self) -> int:
-        """Returns a number that changes whenever the thread starts another job."""
-        if self._is_in_anyio and not 0 < _context_job.get() == self._number:  # Each job has a copy of a context.
-            self._number = next(_numbers)
-            _context_job.set(self._number)
-        elif self._is_in_executor:
-            item = _work_item()
-            if item is not None and (self._item is None or self._item() is not item):
-                self._item, self._number = weakref.ref(item), next(_numbers)
-        return self._number
+    def current_label(self) -> str:
+        prefix = _prefix()
+        has_moved_on = self._has_new_job() and not any(mutex.agent == self._label for mutex in self.reentrant)
+        if has_moved_on or not self._label.startswith(prefix):
+            self._label = f"{prefix}/thread-{next(_numbers)}"
+        return self._label
+
+    def _has_new_job(self) -> bool:
+        """Returns whether the thread has started another job since the last call."""
+        job = _work_item() if self._is_in_executor else None
+        if self._is_in_anyio and (job := _anyio_job.get()) is None:  # Each job runs in a new copy of a context.
+            _anyio_job.set(job := _Job())
+        if job is None or (self._job is not None and self._job() is job):
+            return False
+        self._job = weakref.ref(job)
+        return True
 
 
 def _work_item() -> object:
@@ -110,9 +111,6 @@ def _work_item() -> object:
     return None
 
 
-_POOL_THREAD = _PoolThread()
-
-
 class TaskAgents:
     """Gives each asyncio task that uses a client its own label."""
 
@@ -122,6 +120,8 @@ class TaskAgents:
 
     def label(self) -> str:
         """Returns the label of the running task."""
+        if asyncio._get_running_loop() is None:  # The caller is a worker thread, which holds nothing itself.
+            return independent_label()
         task = asyncio.current_task()
         if task is not None and task not in self._numbers:
             self._numbers[task] = next(_numbers)

@@ -3,6 +3,7 @@
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from datetime import timedelta
 from types import TracebackType
 
@@ -12,20 +13,22 @@ from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.clock import now
-from lockd_client.locks import Lock
+from lockd_client.locks import Lock, _LostEvent
 
 
 class Semaphore(_Semaphore[Lock], Lock):
     """A lock object for slots, which as many threads can hold at once as the slots allow."""
 
-    def __init__(self, new_lock: Callable[[], Lock]) -> None:
-        super().__init__(new_lock)
+    def __init__(self, new_lock: Callable[[], Lock], caller: Callable[[], str]) -> None:
+        self._lost = _LostEvent()
+        super().__init__(new_lock, caller, self._lost)
         self._transport, self.in_session = self._first._transport, self._first.in_session
         self._lanes: dict[int, FifoMutex] = {}
 
     @property
     def lost(self) -> threading.Event:  # type: ignore[override]  # Nothing assigns it in this class.
-        return self._current().lost
+        own = self._own()
+        return self._lost if own is None else own.lock.lost
 
     @property
     def wanted(self) -> threading.Event:
@@ -54,7 +57,7 @@ class Semaphore(_Semaphore[Lock], Lock):
         before: list[tuple[int, int]] = []
         try:
             with defer_signals:
-                acquisition = self._start(block)
+                acquisition = self._start(self._caller(), block)
                 if self._acquire_in_lane(acquisition, wait, before):
                     self._granted(acquisition)
                     return acquisition.lock
@@ -72,7 +75,7 @@ class Semaphore(_Semaphore[Lock], Lock):
         lane, end = FifoMutex(), now() + wait
         if wait and acquisition.lane is not None:
             lane = self._lanes.setdefault(acquisition.lane, lane)
-        if not lane.acquire(acquisition.agent, wait):
+        if not lane.acquire(str(id(acquisition)), wait):
             return False
         try:
             return acquisition.lock._acquire(max(0.0, end - now()), before, must_succeed=acquisition.block is not None)
@@ -80,9 +83,7 @@ class Semaphore(_Semaphore[Lock], Lock):
             lane.release()
 
     def _give_back(self, block: object, error: BaseException | None) -> None:
-        with defer_signals, noting_release_failure(error):
-            acquisition = self._take_for_release(block)
-            try:
-                acquisition.lock.release()
-            finally:
-                self._finish(acquisition)
+        with defer_signals, noting_release_failure(error), ExitStack() as releases:
+            for acquisition in self._take_for_release(self._caller(), block):
+                releases.callback(self._finish, acquisition)
+                releases.callback(acquisition.lock.release)

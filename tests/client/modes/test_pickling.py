@@ -20,6 +20,7 @@ class NamedClient(LockdClient):
     def __init__(self, name, endpoint):
         self.name = name
         super().__init__(endpoint)
+        self.own_lock = self.lock(name)
 
 
 @pytest.mark.parametrize("names", [["a"], [Slots("a", 2)], [Tree("a"), "b"]])
@@ -47,6 +48,7 @@ def test_unpickled_clients_share_a_connection_that_closing_one_leaves_open(clien
 def test_subclass_keeps_its_attributes(lockd_server):
     with NamedClient("billing", lockd_server.endpoint) as client:
         assert (sent(sent(client)).name, sent(client).is_locked("a")) == ("billing", False)
+        assert sent(client).own_lock.acquire()
 
 
 def test_shallow_copy_of_a_client_uses_the_same_connection(client):

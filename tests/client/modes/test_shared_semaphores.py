@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import ExitStack
 
 import pytest
 
@@ -63,18 +64,37 @@ def test_dispatcher_waits_for_slots_that_other_threads_release(lockd_server, cli
 
 
 @pytest.mark.anyio
-async def test_task_releases_the_slot_that_was_taken_just_before_it_was_created(lockd_server, other):
-    async def job(go):
-        await go.wait()
-        await gpus.release()
+async def test_task_keeps_its_own_slot_when_another_task_awaits_its_calls(lockd_server, other):
+    async def job():
+        await asyncio.shield(gpus.acquire())
+        slots = gpus.slots
+        await asyncio.shield(gpus.release())
+        return slots
 
     async with lockd_server.async_client() as client:
-        gpus, events = client.semaphore("gpu", slots=3), [asyncio.Event() for _ in range(3)]
-        jobs = [asyncio.create_task(job(go)) for go in events if await gpus.acquire()]
-        for index, left in (1, [0, 2]), (2, [0]), (0, []):
-            events[index].set()
-            await jobs[index]
-            assert held(other) == left
+        gpus = client.semaphore("gpu", slots=3)
+        async with gpus:
+            assert await asyncio.create_task(job()) == (1,)
+            assert held(other) == [0]
+
+
+def test_exit_stacks_release_their_own_slots_in_any_order(client):
+    gpus = client.semaphore("gpu", slots=2)
+    with ExitStack() as first, ExitStack() as second:
+        assert [stack.enter_context(gpus).slots for stack in (first, second)] == [(0,), (1,)]
+        first.close()
+        assert held(client) == [1]
+
+
+def test_block_that_was_released_early_does_not_release_another(client, in_thread):
+    def job():
+        with gpus:
+            gpus.release()
+
+    gpus = client.semaphore("gpu", slots=2)
+    with gpus:
+        assert isinstance(in_thread(job).exception(WITHIN_S), NotOwned)
+        assert held(client) == [0]
 
 
 def test_block_that_ends_in_another_thread_releases_its_own_slot(client, in_thread):
@@ -89,13 +109,15 @@ def test_block_that_ends_in_another_thread_releases_its_own_slot(client, in_thre
         assert held(client) == left
 
 
-def test_other_thread_cannot_read_or_release_one_of_several_numbered_slots(client, in_thread):
+def test_numbered_slots_that_other_threads_release_stay_held_until_the_last_release(client, in_thread):
     gpus = client.semaphore("gpu", slots=2)
     assert [gpus.acquire() and gpus.slots for _ in range(2)] == [(0,), (1,)]
-    for call in gpus.release, lambda: gpus.slots, lambda: gpus.token:
+    for call in lambda: gpus.slots, lambda: gpus.token:
         with pytest.raises(InvalidArgument, match="independent=True"):
             in_thread(call).result(WITHIN_S)
-    assert held(client) == [0, 1]
+    for left in [0, 1], []:
+        in_thread(gpus.release).result(WITHIN_S)
+        assert held(client) == left
 
 
 def test_nested_blocks_that_need_more_slots_than_exist_are_a_deadlock(client):
@@ -108,8 +130,9 @@ def test_nested_blocks_that_need_more_slots_than_exist_are_a_deadlock(client):
 def test_losing_one_slot_runs_the_callback_and_spares_the_others(lockd_server, client):
     gpus, lost = client.semaphore("gpu", slots=2), threading.Event()
     gpus.on_lost(lost.set)
+    any_lost = gpus.lost
     with gpus:
         with pytest.raises(LockLost), gpus as second:
             lockd_server.lose(second)
         assert lost.wait(WITHIN_S)
-        assert (gpus.owned, gpus.lost.is_set()) == (True, False)
+        assert (gpus.owned, gpus.lost.is_set(), any_lost.is_set()) == (True, False, True)
