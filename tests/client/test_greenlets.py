@@ -92,3 +92,19 @@ def test_the_asyncio_client_says_that_it_cannot(patch: str) -> None:
     with FakeNode() as node:
         said = run(f"{patch}\nfrom lockd_client import AsyncLockdClient\nAsyncLockdClient()", node)
     assert "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient" in said
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_greenlets_are_separate_agents_if_the_client_was_imported_before_patching(library: str) -> None:
+    program = f"""
+from lockd_client import LockdClient
+{PATCH[library]}
+lock, labels = LockdClient().lock("a"), []
+for _ in range(2):
+    spawn(lambda: labels.append(lock.agent))
+while len(labels) < 2:
+    sleep(0.01)
+print(len(set(labels)))
+"""
+    with FakeNode() as node:
+        assert run(program, node).strip() == "2"
