@@ -1,5 +1,7 @@
 """Checks when the client replaces a gRPC channel, so that the node's name is resolved again."""
 
+from unittest.mock import patch
+
 import pytest
 
 from lockd_client._config.credentials import Credentials
@@ -36,6 +38,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     ],
     ids=["unreachable", "looked up just now", "reached", "IPv4", "IPv6"],
 )
+@patch.object(channels, "RECONNECTS_WHILE_IDLE", True)
 def test_a_node_that_cannot_be_reached_may_have_moved(
     clock: Clock, endpoint: str, after: float, failure: dict[str, object], is_another: bool
 ) -> None:

@@ -364,12 +364,12 @@ def test_child_forked_without_hooks_from_a_holder_holds_nothing_and_fails_at_onc
 
 def test_child_fails_at_once_if_fork_support_is_off(node: FakeNode) -> None:
     script = """
-    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     client = LockdClient()
     client.status()
     in_child(client.status, os.fork)
     """
-    assert "Set GRPC_ENABLE_FORK_SUPPORT=1" in run(WITHOUT_HOOKS + script, node)
+    turn_off = '    import os; os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"'  # gRPC reads this on import.
+    assert "Set GRPC_ENABLE_FORK_SUPPORT=1" in run(turn_off + WITHOUT_HOOKS + script, node)
 
 
 def test_unused_client_has_drawn_no_random_identity(node: FakeNode) -> None:

@@ -1,4 +1,4 @@
-"""Tests the client on an imitation of Windows, and the parts of it that differ on Python 3.10."""
+"""Tests the client on an imitation of Windows, and the parts of it that differ with an old Python or gRPC."""
 
 import asyncio
 import importlib
@@ -10,9 +10,12 @@ from pathlib import Path
 import pytest
 
 import lockd_client
-from lockd_client import Mode, handover, services
+from lockd_client import LockdClient, Mode, Unavailable, handover, services
 from lockd_client._runtime import timeouts
+from tests.client.fake_node import FakeNode
+from tests.client.guard import Guard
 from tests.client.secured import TOKEN
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -93,3 +96,13 @@ def test_an_asyncio_timeout_raises_the_built_in_error():
 @pytest.mark.parametrize("name", ["Conflict", "NoAnswer", "NotFound", "NotTaken", "ServiceError"])
 def test_services_exports_the_exceptions_of_the_handover_client(name):
     assert getattr(services, name) is getattr(handover, name)
+
+
+def test_the_blocking_client_reconnects_over_tls_to_a_node_that_was_down(authority):
+    """Older versions of gRPC never finish a TLS handshake on a channel that has no call in flight."""
+    port = free_port()
+    with LockdClient(endpoints=[f"127.0.0.1:{port}"], cacert=authority.ca, token=TOKEN, timeout=60) as client:
+        with pytest.raises(Unavailable):
+            client.status(f"127.0.0.1:{port}")
+        with FakeNode(port=port, guard=Guard(tokens={TOKEN}, tls=authority.node(1))):
+            assert not client.is_locked("report")

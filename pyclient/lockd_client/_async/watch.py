@@ -45,6 +45,7 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIt
             finally:
                 if call is not None:
                     call.cancel()
+                del call  # Python 3.10 keeps a closed generator's frame in a cycle. See channels.failure_of().
             failure = transport.classify(pooled, version, failure)
         if failure.reason == MISMATCH and await _cluster_id(transport, asks=True) != cluster_id:
             raise Compacted(f"cluster {cluster_id} was restored or replaced", endpoints=(endpoint,))

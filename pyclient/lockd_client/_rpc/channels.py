@@ -19,6 +19,9 @@ RESOLVE_AGAIN_S = 1.0
 """The minimum time between two DNS lookups of an unreachable node."""
 GIVE_UP_AFTER_S = 2.0
 """A server that closes connections during the handshake is retried for this long, since it may be starting."""
+RECONNECTS_WHILE_IDLE = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 85)
+"""Whether gRPC is known to reconnect without a call in flight. Older versions, such as 1.73, poll an idle blocking
+channel so rarely that every TLS handshake times out."""
 
 OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # connect directly, whatever http_proxy says
@@ -167,13 +170,14 @@ class PooledChannel:
         self.calls = 0
         self.has_responded = False
 
-    def may_have_moved(self, failure: Failure) -> bool:
-        """Returns whether the node's host name should be resolved again, which requires a new channel.
+    def needs_replacing(self, failure: Failure) -> bool:
+        """Returns whether a new channel may reach a node that this one cannot.
 
-        A channel caches an address for 30 s, and may wait two minutes after a failed lookup.
+        A channel caches a host name's address for 30 s, and may wait two minutes after a failed lookup.
         """
         is_unreachable = failure.code == "UNAVAILABLE" and not failure.sent
-        return is_unreachable and now() - self.created >= RESOLVE_AGAIN_S and has_name(self.endpoint)
+        may_be_stuck = has_name(self.endpoint) or not RECONNECTS_WHILE_IDLE
+        return is_unreachable and may_be_stuck and now() - self.created >= RESOLVE_AGAIN_S
 
 
 class Channels:
@@ -212,7 +216,7 @@ class Channels:
         moved.
         """
         pooled.has_responded |= failure.from_node
-        is_over = failure.reason == RECONNECT or failure.is_unusable or pooled.may_have_moved(failure)
+        is_over = failure.reason == RECONNECT or failure.is_unusable or pooled.needs_replacing(failure)
         if is_over and self._current.get(pooled.endpoint) is pooled:
             del self._current[pooled.endpoint]
             if failure.is_unusable:
