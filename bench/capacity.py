@@ -4,6 +4,7 @@ Each client has its own connection and renews one lock. Three nodes and all clie
 
 idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (110 s)
 failover  the locks that are kept when the leader is killed, and when the next leader is frozen (130 s)
+waiting   the CPU time of waiting clients beside idle ones, and the places that they keep when a node freezes (75 s)
 silence   how long one busy client goes without a lock when the leader is frozen, beside etcd (45 s)
 single    the throughput of single gRPC calls and of a stream, beside etcd (45 s)
 """
@@ -30,11 +31,12 @@ import uvloop  # noqa: E402
 
 from bench.compare import rates  # noqa: E402
 from bench.etcd import Etcd  # noqa: E402
-from bench.farm import Farm, Plan, etcd_holder, lockd_holder, running_farm  # noqa: E402
+from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm  # noqa: E402
 from bench.figures import load, machine, table  # noqa: E402
 from bench.gaps import silent_gaps  # noqa: E402
 from bench.loops import in_rounds, own_names  # noqa: E402
 from bench.services import EtcdService, Lockd, LockdSingleCalls  # noqa: E402
+from lockd.machine.constants import NODE_LEASE_MS  # noqa: E402
 from tests.support.cluster import Cluster, running  # noqa: E402
 
 STARTS_PER_S = 100
@@ -164,9 +166,12 @@ def failover(folder: Path, options: Options) -> str:
     with (
         running(folder / "lockd") as cluster,
         running_farm(Plan(lockd_holder, cluster.endpoints(), clients, ttl_s, start_s(clients, ttl_s))) as farm,
+        contextlib.ExitStack() as stack,
     ):
         time.sleep(ttl_s / 3)  # The last clients move to their nodes.
         columns = [observed(cluster, farm, ttl_s / 3)]
+        if options.client_cores:
+            stack.enter_context(cpu_limit(farm.pids, options.client_cores))
         with killed(cluster, cluster.wait_for_leader()):
             columns.append(observed(cluster, farm, ttl_s + 2))
         with cluster.paused(cluster.wait_until_healthy()):
@@ -185,6 +190,43 @@ def failover(folder: Path, options: Options) -> str:
     return table(head, zip(titles, *columns, strict=True))
 
 
+def waiting(folder: Path, options: Options) -> str:
+    """Runs a cluster with waiting clients beside one with idle clients, and then freezes a node of the first."""
+    clients, ttl_s = options.clients or 1000, options.ttl
+    with contextlib.ExitStack() as stack:
+        kinds = {"waiting": lockd_waiter, "idle": lockd_holder}
+        clusters = {kind: stack.enter_context(running(folder / kind)) for kind in kinds}
+        pids: dict[str, Sequence[int]] = {kind: [node.pid for node in clusters[kind].nodes.values()] for kind in kinds}
+        observer = clusters["waiting"].client(2, 3)
+        observer.try_lock(AWAITED, ttl=0)
+        for kind, start in kinds.items():
+            plan = Plan(start, clusters[kind].endpoints(), clients, ttl_s, start_s(clients, ttl_s))
+            pids[f"{kind} clients"] = stack.enter_context(running_farm(plan)).pids
+        time.sleep(ttl_s / 3)
+        rounds = [cpu_shares(pids, ttl_s / 3) for _ in range(options.rounds)]
+
+        def row(title: str, suffix: str, total: Callable[[list[float]], float]) -> list[str]:
+            waits, idles = ([total(window[kind + suffix]) for window in rounds] for kind in kinds)
+            ratios = [one / other for one, other in zip(waits, idles, strict=True) if other]
+            ratio = f"{min(ratios):.2f} to {max(ratios):.2f}" if ratios else ""
+            return [title, percent(statistics.median(waits)), percent(statistics.median(idles)), ratio]
+
+        def places() -> set[int]:
+            return {waiter.arrival for waiter in observer.get(AWAITED, limit=1000).waiters}
+
+        rows = [
+            row("CPU of all three nodes, in cores", "", sum),
+            row("CPU of the busiest node", "", max),
+            row("CPU of the clients", " clients", sum),
+            ["connections, by node", *map(connections, clusters.values()), ""],
+        ]
+        before = places()
+        with clusters["waiting"].paused(1):
+            time.sleep(1.3 * NODE_LEASE_MS / 1000)
+            rows.append(["places kept when a node freezes", f"{len(before & places())} of {len(before)}", "", ""])
+        return table([f"{clients:,} clients, TTL {ttl_s} s", *kinds, "ratio"], rows)
+
+
 def silence(folder: Path, options: Options) -> str:
     with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
         return uvloop.run(silent_gaps(cluster, etcd, 3 * options.rounds))
@@ -198,7 +240,7 @@ def single(folder: Path, options: Options) -> str:
         return rates(uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names)), services, tasks)
 
 
-PARTS = {"idle": idle, "failover": failover, "silence": silence, "single": single}
+PARTS = {"idle": idle, "failover": failover, "waiting": waiting, "silence": silence, "single": single}
 
 
 def main() -> int:
@@ -206,7 +248,8 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
     )
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
-    parser.add_argument("--clients", type=int, help="default: 2000 for idle, and 4000 for failover")
+    parser.add_argument("--clients", type=int, help="default: 2000 for idle, 4000 for failover, 1000 for waiting")
+    parser.add_argument("--client-cores", type=float, help="limit the CPU of all clients during the failovers")
     parser.add_argument("--ttl", type=int, default=30, help="in seconds; default: 30")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
@@ -214,7 +257,7 @@ def main() -> int:
     if options.rounds < 1 or options.ttl < 2 or (options.clients is not None and options.clients < 1):
         parser.error("at least 1 round, 1 client and a TTL of 2 seconds")
     parts = options.part or list(PARTS)
-    if parts != ["failover"] and shutil.which("etcd") is None:
+    if set(parts) - {"failover", "waiting"} and shutil.which("etcd") is None:
         parser.error("etcd is not installed; Debian has it in etcd-server")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     for part in parts:

@@ -9,17 +9,20 @@ import contextlib
 import gc
 import multiprocessing
 import resource
+import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 
+import psutil
 import uvloop
 
 from bench.etcd import EtcdClient
 from lockd_client import AsyncLockdClient, State
 
+AWAITED = "farm/awaited"
 CLIENTS_PER_WORKER = 2000
 START_WITHIN_S = 60.0
 """The time limit for one client to connect and take its lock."""
@@ -35,6 +38,14 @@ async def lockd_holder(endpoints: Sequence[str], number: int, ttl_s: int) -> Con
     lock.on_state(states.append)
     await lock.acquire()
     return lambda: "lost" if not lock.owned else "suspended" if states else "held"
+
+
+async def lockd_waiter(endpoints: Sequence[str], _number: int, ttl_s: int) -> Condition:
+    """Starts a client that waits for the lock AWAITED. Its condition is "lost" once the wait has ended."""
+    client = AsyncLockdClient(endpoints=endpoints, timeout=START_WITHIN_S)
+    waiting = asyncio.create_task(client.lock(AWAITED, ttl=ttl_s).acquire())
+    await client.is_locked(AWAITED)
+    return lambda: "lost" if waiting.done() else "held"
 
 
 async def etcd_holder(endpoints: Sequence[str], number: int, ttl_s: int) -> Condition:
@@ -88,6 +99,33 @@ def running_farm(plan: Plan) -> Iterator[Farm]:
         farm = Farm(pids, pipes)
         farm.conditions()
         yield farm
+
+
+@contextlib.contextmanager
+def cpu_limit(pids: Sequence[int], cores: float) -> Iterator[None]:
+    """Pauses processes whenever they have together used more than this share of a core, as a CPU quota does."""
+    processes, done = [psutil.Process(pid) for pid in pids], threading.Event()
+
+    def used() -> float:
+        return sum(sum(process.cpu_times()[:2]) for process in processes)
+
+    def enforce() -> None:
+        allowed, checked = used(), time.monotonic()
+        while not done.wait(0.01):
+            now, spent = time.monotonic(), used()
+            allowed, checked = min(allowed + cores * (now - checked), spent + 0.02), now
+            for process in processes:
+                (process.suspend if spent > allowed else process.resume)()
+
+    thread = threading.Thread(target=enforce)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+        for process in processes:
+            process.resume()
 
 
 def _work(plan: Plan, numbers: range, pipe: Connection) -> None:

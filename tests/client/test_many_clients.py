@@ -572,3 +572,29 @@ def test_long_wait_retries_slowly_during_an_outage() -> None:
     client.response_s = dict.fromkeys(NODES, 0.001)
     client.run(6)
     assert waiter.is_parked
+
+
+# ---- an overloaded client process
+
+
+def run_lagging(client: Client, seconds: int) -> None:
+    for _ in range(seconds):
+        client.engine.note_lag(0.5, client.time)
+        client.run(1)
+
+
+def test_lagging_client_does_not_reconnect_because_responses_are_late() -> None:
+    (client,) = idle_clients(1)
+    client.opened.clear()
+    client.response_s = dict.fromkeys(NODES, 7.0)
+    run_lagging(client, 60)
+    assert (client.opened, client.states) == ([], [])
+
+
+@pytest.mark.parametrize("ttl", [3, 6, 10, 30])
+def test_lagging_client_leaves_a_silent_node_before_its_lease_ends(ttl: int) -> None:
+    client = Client()
+    lease = client.hold(ttl)
+    client.response_s[client.node] = SILENT
+    run_lagging(client, 2 * ttl)
+    assert not lease.is_lost

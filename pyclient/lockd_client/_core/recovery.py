@@ -14,13 +14,22 @@ from lockd_client._core.links import Links, Warn
 from lockd_client._core.operation import Answer, Link, Operation, least_slack
 from lockd_client._core.renewals import LeaseRenewer
 from lockd_client._core.request_ids import RequestIds, cancel
-from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
+from lockd_client._core.retry import ATTEMPT_S, NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
 from lockd_client._rpc.calls import Call, unlock
 from lockd_client.errors import ClientClosed, LockdError, RequestTooOld, SessionLost
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
 Done = Callable[[Operation], None]
+
+LAG_MIN_S, LAG_FACTOR, GRACE_SHARE = 0.05, 20, 0.5
+"""If timers fire more than LAG_MIN_S late, attempts get LAG_FACTOR times that delay as extra time, because connecting
+takes many iterations of an event loop. The extra time is at most GRACE_SHARE of a call's timeout beyond one attempt.
+"""
+LAG_HALF_LIFE_S = 2.0
+"""A timer's delay is remembered with this half-life, because even a busy loop runs some timers on time."""
+RECHECK_S = 1.0
+"""An attempt that is using its extra time is checked this often."""
 
 
 class Recovery(ABC):
@@ -35,6 +44,8 @@ class Recovery(ABC):
     _operations: dict[Operation, None]
     _queue: deque[Operation]
     _outage_reported = -math.inf
+    _lag = _lag_noted = 0.0
+    is_lagging = False  # as of the latest timer
 
     @abstractmethod
     def submit(self, call: Call[Any], done: Done, time: float) -> Operation: ...
@@ -55,21 +66,47 @@ class Recovery(ABC):
         """Runs the timers that are due: link and call timeouts, renewals and lease expiries."""
         self._requests.expire(time)
         self.links.refresh(time, may_open=not self.is_paused)
+        grace = self._grace(time)
         for link in [link for link in self.links.all if link.due() <= time]:
             if link.closes_at:
                 self.links.drop(link)
-            elif link.is_pinged:
-                self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
-            else:
+            elif not link.is_pinged:
                 self.links.ping_for_waiters(link, time)
+            elif link.due() + grace <= time:
+                self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
         for operation in [operation for operation in self._operations if operation.due() <= time]:
-            self._on_timeout(operation, time)
-        if not self.is_paused:
+            if min(operation.deadline, operation.due() + grace) <= time:
+                self._on_timeout(operation, time)
+        if not (self.is_paused or grace):
             self.links.check_silence(time)
         self._dispatch(time)
         self.leases.process_due(time)
         self._review_patient_calls(time)
         self._alarm = self._next_due(time)
+        if grace and self._alarm <= time:
+            self._alarm = min([time + min(grace, RECHECK_S), *(operation.deadline for operation in self._operations)])
+
+    def note_lag(self, seconds: float, time: float) -> None:
+        """Records that the transport's event loop ran a timer this late."""
+        if seconds >= LAG_MIN_S:
+            self._lag, self._lag_noted = max(seconds, self._recent_lag(time)), time
+        self.is_lagging = self._lag > 0 and self._recent_lag(time) >= LAG_MIN_S
+
+    def forget_lag(self) -> None:
+        self._lag, self.is_lagging = 0.0, False
+
+    def _recent_lag(self, time: float) -> float:
+        return self._lag * math.pow(0.5, max(0.0, time - self._lag_noted) / LAG_HALF_LIFE_S)
+
+    def _grace(self, time: float) -> float:
+        """Returns the extra time that nodes get because this process is too busy to read their responses promptly.
+
+        Reconnecting would make it busier still, until all its clients did nothing else. Deadlines are not extended.
+        """
+        if (lag := self._recent_lag(time)) < LAG_MIN_S:
+            return 0.0
+        timeout = min((operation.timeout for operation in self._operations), default=math.inf)
+        return max(0.0, min(LAG_FACTOR * lag, GRACE_SHARE * (timeout - ATTEMPT_S)))
 
     def _review_patient_calls(self, time: float) -> None:
         """Ends the unanswered waits whose session is lost, and warns once if others have outlasted their timeout."""

@@ -7,7 +7,7 @@ const HOLDERS_MAX = 32; // The chain is followed through at most this many holde
 /** Returns a map from the fencing token of each holder in the chain to the locks it is waiting for: [{name, lock}]. */
 export async function chainOf(name, lock) {
   const found = new Map();
-  const seen = new Set([name]);
+  const seen = new Map([[name, lock]]);
   const todo = [lock];
   while (todo.length) {
     for (const { agent, token } of todo.shift().holders) {
@@ -15,10 +15,11 @@ export async function chainOf(name, lock) {
       const waits = [];
       found.set(token, waits);
       for (const each of (await awaited({ token })).locks) {
-        const behind = await get(each.name);
-        waits.push({ name: each.name, lock: behind });
-        if (!seen.has(each.name)) todo.push(behind);
-        seen.add(each.name);
+        if (!seen.has(each.name)) {
+          seen.set(each.name, await get(each.name));
+          todo.push(seen.get(each.name));
+        }
+        waits.push({ name: each.name, lock: seen.get(each.name) });
       }
     }
   }
