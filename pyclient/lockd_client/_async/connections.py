@@ -11,10 +11,11 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, TypeVar
 
+from lockd_client._async.connect_queue import queue_of
 from lockd_client._config.credentials import Credentials, Pem
 from lockd_client._core.engine import Engine
 from lockd_client._core.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
-from lockd_client._core.operation import Link
+from lockd_client._core.operation import Link, LinkState
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
@@ -71,21 +72,26 @@ class LoopConnections:
         self._credentials = credentials
         self._on_activity = on_activity
         self._streams: dict[Link, _Stream] = {}
+        self._connect_queue = queue_of(loop)
         self._unary: dict[int, Any] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_closed = False
 
-    def perform(self, actions: list[Action]) -> None:
+    def perform(self, actions: list[Action], *, is_overloaded: bool = False) -> None:
         """Performs the engine's actions in order, and closes the channels that are no longer needed."""
         for action in actions:
             match action:
                 case Link():
                     if action in self._streams:
                         self._streams[action].wake()
+                case Open(link) if is_overloaded:
+                    self._connect_queue.add(link, self._open)
                 case Open(link):
                     self._open(link)
                 case Close(link):
-                    self._streams.pop(link).close()
+                    if stream := self._streams.pop(link, None):
+                        stream.close()
+                    self._connect_queue.discard(link)
                 case Replace(endpoint):
                     self.channels.replace(endpoint)
                 case KeepOnly(endpoint):
@@ -157,6 +163,8 @@ class LoopConnections:
             while (response := await stream.call.read()) is not grpc.aio.EOF:
                 self._on_activity()
                 stream.pooled.has_responded = True
+                if link.state is LinkState.OPENING:
+                    self._connect_queue.discard(link)
                 with self._locked_engine as engine:
                     engine.received(link, response, now())
         except grpc.RpcError as error:

@@ -23,6 +23,7 @@ import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
+from time import monotonic
 from typing import Any, TypeVar
 
 from lockd_client._async import any_loop
@@ -252,6 +253,7 @@ class AioTransport:
             with threads.locked_engine() as engine:
                 self.threads = threads
                 engine.pause()  # so that the actions taken here concern only the old connections
+                engine.forget_lag()
                 engine.disconnect(now())
                 for operation in list(engine.unfinished):
                     if operation.key and operation.call.method in RENEWALS:  # A unary call would stay on the loop.
@@ -293,14 +295,15 @@ class AioTransport:
             with suppress(RuntimeError):  # The loop is closed.
                 loop.call_soon_threadsafe(self._catch_up)
             return
-        connections.perform(engine.take_actions())
+        connections.perform(engine.take_actions(), is_overloaded=engine.is_lagging)
         moment = -math.inf if self._callbacks_due else math.inf if engine.is_closed else engine.alarm
         if moment < self._wakes_at:
             if self._timer is not None:
                 self._timer.cancel()
             self._wakes_at = moment
             left = max(0.0, moment - now())
-            self._timer = loop.call_later(min(left, SLEEP_MAX_S) if engine.leases else left, self._on_timer)
+            delay = min(left, SLEEP_MAX_S) if engine.leases else left
+            self._timer = loop.call_later(delay, self._on_timer, monotonic() + delay)
         if engine.is_ending:
             self._progress.set()
 
@@ -308,7 +311,7 @@ class AioTransport:
         with self:
             pass
 
-    def _on_timer(self) -> None:
+    def _on_timer(self, planned: float) -> None:
         if (watch := self._watch) is not None:
             watch.watchdog.note_activity()
         try:
@@ -316,7 +319,10 @@ class AioTransport:
         finally:
             with self as engine:
                 self._wakes_at = math.inf
-                if engine.alarm <= (time := now()):  # The timer also fires every SLEEP_MAX_S while leases are held.
+                time = now()
+                if self.threads is None:
+                    engine.note_lag(monotonic() - planned, time)
+                if engine.alarm <= time:  # The timer also fires every SLEEP_MAX_S while leases are held.
                     engine.due(time)
 
     def _run_callbacks(self) -> None:
