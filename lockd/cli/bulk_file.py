@@ -1,9 +1,11 @@
 """Parses the file of `lockd handover bulk`: plain lines, JSON, or a table saved from a spreadsheet."""
 
 import csv
+import difflib
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import takewhile
 from typing import Any
 
 FIELDS = ("src_uri", "tgt_uri", "contact", "comment")
@@ -20,6 +22,7 @@ _URI_AND_SEPARATOR = re.compile(
     r"([\s,;]|$)"
 )
 _DATABASE_URI = re.compile(r"(?:mysql|mariadb|sqlite)[+\w]*://\S*", re.IGNORECASE)
+_NAMES_A_DATABASE = re.compile(r"(?i)(?:mysql|mariadb|sqlite)\S*/|_[a-z]+_\d")  # also if its URI is mistyped
 _UNSENDABLE = re.compile("[\ud800-\udfff]")
 _USE_A_HEADER = f"to give a target or a contact, start the file with a header row of {', '.join(FIELDS)}"
 
@@ -28,25 +31,26 @@ class BadLine(ValueError):
     """Reports a line that cannot be parsed. The message never quotes a value, because it may contain a password."""
 
 
-def entries(text: str) -> Iterator[Entry]:
+def entries(text: str, note: Callable[[str], None] = lambda _message: None) -> Iterator[Entry]:
     """Yields the handovers in the text of a bulk file, which must have Unix line endings.
 
-    A line that cannot be parsed raises `BadLine`.
+    A line that cannot be parsed raises `BadLine`. `note` is told of each title row and column that is skipped.
     """
-    return _Parser(text).entries()
+    return _Parser(text, note).entries()
 
 
 class _Parser:
     """Parses a bulk file, and tracks the position and the line number in its text."""
 
-    def __init__(self, text: str) -> None:
-        self._text = text
+    def __init__(self, text: str, note: Callable[[str], None]) -> None:
+        self._text, self._note = text, note
         self._position = 0
         self._number = 1
-        self._columns: list[str] = []  # from the header row, if there is one
+        self._columns: list[str] = []  # from the header row, if there is one; empty for an extra column
         self._delimiter = ","
 
     def entries(self) -> Iterator[Entry]:
+        self._skip_titles()
         while line := self._next_line():
             number = self._number
             if line.lstrip().startswith(("{", "[")):
@@ -57,6 +61,18 @@ class _Parser:
                 found = [self._table_row() if self._columns else self._plain(line)]
             for fields in found:
                 yield number, fields
+
+    def _skip_titles(self) -> None:
+        """Skips the lines above the header row or the first URI. A line that may be a handover is never a title."""
+        above = list(takewhile(lambda line: not _DATABASE_URI.search(line), self._lines(0)))
+        header = min((number for number, line in enumerate(above, 1) if _header_cells(line)), default=0)
+        if not header and not _DATABASE_URI.search(self._text):
+            return
+        while (line := self._next_line()) and self._number < (header or len(above) + 1):
+            if line.startswith(("{", "[")) or (not header and ("://" in line or _NAMES_A_DATABASE.search(line))):
+                return
+            self._note(f"line {self._number} is taken for a title, and skipped")
+            self._advance(self._position + len(line))
 
     def _next_line(self) -> str:
         """Skips comments, code fences and empty rows, and returns the next line without consuming it."""
@@ -112,28 +128,42 @@ class _Parser:
         names = list(map(_field_name, written))
         for name, original in zip(names, written, strict=True):
             if name not in FIELDS:
-                shown = original if re.fullmatch(r"[\w .-]{1,40}", original) else "one of the names"
-                raise self._bad(f": {shown} is not a handover field; the fields are {', '.join(FIELDS)}")
+                raise self._bad(f": {_shown(original)} is not a handover field; the fields are {', '.join(FIELDS)}")
             if names.count(name) > 1:
                 raise self._bad(f": {name} is given twice")
         return names
 
     def _read_header(self, line: str) -> bool:
         """Consumes the line if it is a table's header row, and returns whether it was."""
-        delimiter = next((each for each in _DELIMITERS if each in line), ",")
-        cells = [cell.strip().strip("\"'") for cell in line.rstrip(f" {delimiter}").split(delimiter)]
-        if "://" in line or "src_uri" not in map(_field_name, cells):
+        start = self._text.rfind("\n", 0, self._position) + 1  # The first columns may have no names.
+        whole = self._text[start : self._position] + line
+        if not (cells := _header_cells(whole)):
             return False
-        self._columns, self._delimiter = self._field_names(cells), delimiter
+        names = list(map(_field_name, cells))
+        absent = [name for name in (*FIELDS, *_ALIASES) if _field_name(name) not in names]
+        # A name that resembles an absent field is a typing error, which _field_names() reports.
+        extra = [
+            cell
+            for cell, name in zip(cells, names, strict=True)
+            if name not in FIELDS and not difflib.get_close_matches(name, absent, cutoff=0.8)
+        ]
+        self._field_names([cell for cell in cells if cell not in extra])
+        if any(extra):
+            self._note(f"line {self._number}: these columns are ignored: {', '.join(map(_shown, filter(None, extra)))}")
+        self._columns, self._delimiter = [name if name in FIELDS else "" for name in names], _delimiter_of(whole)
         self._advance(self._position + len(line))
         return True
 
     def _table_row(self) -> dict[str, str]:
         too_many = self._bad(f" has more cells than the header; put quotes around a cell with {self._delimiter!r}")
+        stray_uri = self._bad(" has a URI in a column that would be ignored; name it tgt_uri, or remove it")
         cells = self._cells(self._delimiter)
         if len(cells) > len(self._columns):
             raise too_many
-        return {name: cell for name, cell in zip(self._columns, cells, strict=False) if cell}
+        row = list(zip(self._columns, cells, strict=False))
+        if "tgt_uri" not in self._columns and any(not name and _DATABASE_URI.match(cell) for name, cell in row):
+            raise stray_uri
+        return {name: cell for name, cell in row if name and cell}
 
     def _plain(self, line: str) -> dict[str, str]:
         """Reads a URI and an optional comment, separated by white space, a comma or a semicolon."""
@@ -175,6 +205,28 @@ class _Parser:
         while cells and not cells[-1]:
             cells.pop()
         return cells
+
+
+def _delimiter_of(header: str) -> str:
+    unquoted = re.sub(r'"[^"]*"', "", header)
+    return next((each for each in _DELIMITERS if each in unquoted), ",")
+
+
+def _header_cells(line: str) -> list[str]:
+    """Returns the cells of a header row, or an empty list for any other line."""
+    if "://" in line or line.lstrip().startswith(("#", "//")):
+        return []
+    delimiter = _delimiter_of(line)
+    try:
+        row = next(csv.reader([line.rstrip(f" \n{delimiter}")], delimiter=delimiter, skipinitialspace=True))
+    except csv.Error:
+        return []
+    cells = [cell.strip().strip("\"'") for cell in row]
+    return cells if "src_uri" in map(_field_name, cells) else []
+
+
+def _shown(name: str) -> str:
+    return name if re.fullmatch(r"[\w .,?()-]{1,40}", name) else "one of the names"
 
 
 def _field_name(written: str) -> str:

@@ -69,3 +69,20 @@ def test_an_unclear_file_is_refused_with_the_cause(text: str, reason: str) -> No
     with pytest.raises(BadLine, match=reason) as error:
         read(text)
     assert "p,w;d" not in str(error.value)
+
+
+def test_title_rows_and_extra_columns_are_skipped_with_a_note() -> None:
+    notes: list[str] = []
+    text = f'Release 100,,\n\n,Species,Source,"Done, by",Comment\n1,mouse,{MOUSE},Ann,new\n'
+    assert list(entries(text, notes.append)) == [(4, {"src_uri": MOUSE, "comment": "new"})]
+    assert notes == ["line 1 is taken for a title, and skipped", "line 3: these columns are ignored: Species, Done, by"]
+    assert read(f"Handovers for Friday\n{HUMAN}\n") == [{"src_uri": HUMAN}]
+
+
+def test_mistyped_uri_is_not_taken_for_a_title() -> None:
+    assert len(read(f"db1/danio_rerio_core_100_11\n{HUMAN}\n")) == 2
+
+
+def test_target_in_an_unknown_column_is_not_ignored() -> None:
+    with pytest.raises(BadLine, match="line 2 has a URI in a column that would be ignored"):
+        read(f"source,destination\n{MOUSE},sqlite:////staging/\n")

@@ -119,7 +119,7 @@ def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
     except files.BadFile as error:
         exits.fail(f"{escaped(str(file))} {error}", exits.DATA)
     try:
-        found = list(entries(text))
+        found = list(entries(text, lambda note: print_stderr(escaped(note))))
     except BadLine as error:
         exits.fail(f"{escaped(str(error))}; nothing was submitted", exits.DATA)
     for number, given in found:
