@@ -9,7 +9,7 @@ import difflib
 import os
 import re
 import stat
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -42,6 +42,25 @@ NAMES: Final[Mapping[str, str]] = {
 }
 """Maps the name of each setting that both services have to its help text."""
 
+_RESTRICTIONS: Final = (
+    "allowed_database_types",
+    "allowed_divisions",
+    "allowed_sources",
+    "allowed_targets",
+    "ask_tokens",
+    "dispatch_species",
+)
+"""These settings permit more if they are unset, so an empty value is an error instead of selecting the default."""
+
+_DEPENDENCIES: Final[Mapping[str, tuple[str, ...]]] = {
+    "smtp_server": ("mail_from", "smtp_security", "smtp_cacert", "smtp_user"),
+    "report_server": ("report_exchange",),
+    "event_uri": ("event_token_file",),
+    "copy_uri": ("copy_job_user", "production_email"),
+    "dispatch_targets": ("dispatch_species",),
+}
+"""Maps a setting to those that have no effect without it."""
+
 _PASSWORD = re.compile(r"://(?!USER:PASSWORD@)[^/\s]*:[^/\s]*@")  # matches comments too, but not the help's placeholder
 _FAILOVER = re.compile(r";(?=\w+://)")  # Kombu takes several brokers, separated by semicolons
 
@@ -56,16 +75,43 @@ def gather(
     options: Mapping[str, object],
     environ: Mapping[str, str],
     file: Path | None = None,
+    warn: Callable[[str], None] = lambda _message: None,
 ) -> dict[str, Any]:
-    """Collects the settings from the file, the environment and the options. Empty values count as unset.
+    """Collects the settings from the file, the environment and the options.
 
-    `names` lists the valid settings. Scalars from the file and the environment are returned as strings. Raises
-    BadSetting if the file cannot be used.
+    `names` lists the valid settings. Scalars from the file and the environment are returned as strings. `warn` is
+    called for each value that has no effect. Raises BadSetting if the file cannot be used or a restriction is empty.
     """
-    found = {} if file is None else _read(file, names)
-    found |= {name: environ[name.upper()] for name in names if environ.get(name.upper())}
-    found |= {name: value for name, value in options.items() if name in names and value not in (None, "", ())}
+    places: list[tuple[str, Mapping[str, Any]]] = [
+        (str(file), {} if file is None else _read(file, names)),
+        ("the environment", {name: environ[name.upper()] for name in names if name.upper() in environ}),
+        ("--set", {name: value for name, value in options.items() if name in names and value not in (None, ())}),
+    ]
+    found = {name: value for _, values in places for name, value in values.items() if not _is_empty(value)}
+    for place, values in places:
+        for name in (name for name, value in values.items() if _is_empty(value)):
+            if name in _RESTRICTIONS and name not in found:
+                raise BadSetting(f"{name} is empty in {place}; give it a value, or remove it to lift the restriction")
+            warn(f"{name} is empty in {place}, so {'its other value' if name in found else 'its default'} applies")
+    for warning in _ineffective(names, found, environ):
+        warn(warning)
     return found
+
+
+def _is_empty(value: object) -> bool:
+    return value in (None, [], {}) or (isinstance(value, str) and not value.strip())
+
+
+def _ineffective(names: Mapping[str, str], values: Mapping[str, Any], environ: Mapping[str, str]) -> Iterator[str]:
+    """Describes the settings that depend on a missing one, and the variables that look like misspelled settings."""
+    for needed, dependents in _DEPENDENCIES.items():
+        if needed not in values:
+            yield from (f"{name} has no effect, because {needed} is not set" for name in dependents if name in values)
+    variables = [name.upper() for name in names]
+    for variable in sorted(environ.keys() - variables):
+        for spelling in dict.fromkeys([variable.upper(), variable.upper().removeprefix("LOCKD_")]):
+            if near := difflib.get_close_matches(spelling, variables, n=1, cutoff=0.92):
+                yield f"the environment variable {variable} is not a setting of this service; did you mean {near[0]}?"
 
 
 def get_int(values: Mapping[str, Any], name: str, default: int, least: int, most: int) -> int:
@@ -104,10 +150,15 @@ def get_text(values: Mapping[str, Any], name: str, default: str = "") -> str:
 
 
 def get_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
-    """Returns a setting that is given either as a YAML list or as a comma-separated string."""
+    """Returns a setting that is a YAML list or a comma-separated string. Raises BadSetting if it has no entries."""
     value = values.get(name, "")
-    parts = [str(part) for part in value] if isinstance(value, list | tuple) else get_text(values, name).split(",")
-    return tuple(part.strip() for part in parts if part.strip())
+    parts = value if isinstance(value, list | tuple) else get_text(values, name).split(",")
+    if any(part is None or isinstance(part, list | Mapping) for part in parts):
+        raise BadSetting(f"{name} has an entry that is empty or not a string")
+    found = tuple(filter(None, (str(part).strip() for part in parts)))
+    if name in values and not found:
+        raise BadSetting(f"{name} is empty; list at least one entry, or remove the setting")
+    return found
 
 
 def get_file(values: Mapping[str, Any], name: str) -> str:
@@ -262,4 +313,4 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
             f"{path} contains a password and is accessible to all users (mode {mode:04o}); "
             f"{files.permission_hint(path)}"
         )
-    return {name: value for name, value in found.items() if value not in (None, "")}
+    return found

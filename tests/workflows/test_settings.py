@@ -69,3 +69,29 @@ def test_what_both_services_have(tmp_path: Path) -> None:
 def test_an_invalid_value_is_reported_with_its_limits(tmp_path: Path, values: dict[str, object], message: str) -> None:
     with pytest.raises(BadSetting, match=message):
         CommonSettings.of(values, tmp_path)
+
+
+@pytest.mark.parametrize("value", ["\n# - plants", "''", "' '", "[]", "null"])
+def test_restriction_without_a_value_is_refused(tmp_path: Path, value: str) -> None:
+    file = tmp_path / "handover.yml"
+    file.write_text(f"allowed_targets: {value}\n")
+    with pytest.raises(BadSetting, match="allowed_targets is empty in .*handover.yml"):
+        gather({"allowed_targets": ""}, options={}, environ={}, file=file)
+
+
+def test_empty_restriction_is_refused_in_the_environment_and_in_an_option() -> None:
+    with pytest.raises(BadSetting, match="allowed_divisions is empty in the environment"):
+        gather(NAMES, options={}, environ={"ALLOWED_DIVISIONS": ""})
+    with pytest.raises(BadSetting, match="allowed_divisions is empty in --set"):
+        gather(NAMES, options={"allowed_divisions": ""}, environ={})
+
+
+def test_values_without_effect_cause_warnings() -> None:
+    warnings: list[str] = []
+    environ = {"STAGING_URI": "", "MAIL_FROM": "a@b", "ALLOWED_DIVISION": "plants", "LOCKD_TOKEN": "x", "HOME": "/"}
+    gather(NAMES, options={}, environ=environ, warn=warnings.append)
+    assert warnings == [
+        "staging_uri is empty in the environment, so its default applies",
+        "mail_from has no effect, because smtp_server is not set",
+        "the environment variable ALLOWED_DIVISION is not a setting of this service; did you mean ALLOWED_DIVISIONS?",
+    ]

@@ -102,6 +102,9 @@ class _Reader:
         comparisons = [comparison for comparison in _COMPARISONS if comparison in self._given]
         if bool(comparisons) != (kinds == ["value"]):
             raise self._bad(f"value requires at least one of {', '.join(_COMPARISONS)}, and these require value")
+        least, most = self._number("at_least"), self._number("at_most")
+        if least is not None and most is not None and least > most:
+            raise self._bad("at_least is greater than at_most, so no value can pass")
         return Datacheck(
             name=self._text("name"),
             expects=self._text("expects").rstrip("."),
@@ -109,8 +112,8 @@ class _Reader:
             no_rows=self._text("no_rows", ""),
             value=self._text("value", ""),
             equals=self._text("equals") if "equals" in self._given else None,
-            at_least=self._number("at_least"),
-            at_most=self._number("at_most"),
+            at_least=least,
+            at_most=most,
             command=self._list("command"),
             seconds=self._seconds(),
             folder=self._path.absolute().parent,
@@ -118,10 +121,10 @@ class _Reader:
 
     def _text(self, field: str, default: str | None = None) -> str:
         value = self._given.get(field, default)
-        if value == default == "":
+        if field not in self._given and default == "":
             return ""
         if not isinstance(value, str) or not value.strip():
-            raise self._bad(f"{field} is {'missing' if field not in self._given else 'not a string'}")
+            raise self._bad(f"{field} is {'missing' if field not in self._given else 'not a string, or empty'}")
         return re.sub(r"\s+", " ", value).strip() if field == "expects" else value.strip()
 
     def _list(self, field: str) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ process_lookup.json defines each process as an analysis of an eHive pipeline or 
 `events` lists the types of the follow-up events that are submitted when the process succeeds.
 """
 
+import difflib
 import json
 import re
 import shlex
@@ -31,6 +32,7 @@ TYPE_MAX: Final = 200
 
 _PROCESS: Final = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9_.+-]{{0,{PROCESS_MAX - 1}}}")
 _HIVE_FIELDS: Final = ("analysis", "hive_uri")
+_FIELDS: Final = (*_HIVE_FIELDS, "command", "events")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,9 +63,20 @@ class Lookups:
 def load(event_lookup: Path, process_lookup: Path) -> Lookups:
     """Reads and validates both lookup files. Raises ConfigError if one of them is invalid."""
     types = dict(_types(_read(event_lookup, "the event types"), event_lookup.name))
-    processes = dict(_processes(_read(process_lookup, "the processes"), process_lookup.name))
+    entries = _read(process_lookup, "the processes")
+    processes = dict(_processes(entries, process_lookup.name))
     _refuse_cycles(types, processes, process_lookup.name)
-    return Lookups(types, processes, tuple(_warnings(types, processes, event_lookup.name, process_lookup.name)))
+    warnings = _warnings(types, processes, event_lookup.name, process_lookup.name)
+    return Lookups(types, processes, (*warnings, *_unknown_fields(entries, process_lookup.name)))
+
+
+def _unknown_fields(entries: Mapping[str, Any], source: str) -> Iterator[str]:
+    """Yields a warning for each unknown field of a process. Raises ConfigError if it looks like a misspelled one."""
+    for name, entry in entries.items():
+        for key in (key for key in entry if key not in _FIELDS):
+            if near := difflib.get_close_matches(key.lower().strip(), _FIELDS, n=1, cutoff=0.8):
+                raise ConfigError(f"{name}.{key}", f"is not a field; did you mean {near[0]}?", source)
+            yield f"{source}: {name}.{key} is ignored; the fields are {', '.join(_FIELDS)}"
 
 
 def _read(path: Path, what: str) -> Mapping[str, Any]:
@@ -175,6 +188,8 @@ def _warnings(
     types: Mapping[str, tuple[str, ...]], processes: Mapping[str, Process], event_source: str, process_source: str
 ) -> Iterator[str]:
     for type, names in types.items():
+        if not names:
+            yield f"{event_source}: {type} has no processes, so such events start nothing"
         for name in names:
             if name not in processes:
                 yield f"{event_source}: {type}: {process_source} has no process {name!r}, so such events are refused"

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,6 +41,9 @@ class Settings:
             found = lookups.load(_file(values, "event_lookup"), _file(values, "process_lookup"))
         except ConfigError as error:
             raise BadSetting(str(error)) from None
+        overridden = [name for name in ("event_lookup", "process_lookup") if {name, f"{name}_file"} <= values.keys()]
+        ignored = (f"{name} has no effect, because {name}_file is set too" for name in overridden)
+        found = replace(found, warnings=(*found.warnings, *ignored))
         at_once = get_int(values, "commands_at_once", os.cpu_count() or 1, 1, 1000)
         credentials = ServiceCredentials.of(values)
         return cls(lookups=found, event_uri=event_uri, commands_at_once=at_once, credentials=credentials)

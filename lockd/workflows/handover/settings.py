@@ -1,8 +1,9 @@
 """The settings that only the handover service has. All of them are optional."""
 
+import os
 import re
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -45,6 +46,7 @@ RETRY_WAIT_S = 60.0
 SERVICE_MAX_S = 72 * 3600.0
 COPY_JOB_USER = "ensprod"
 COPIES_PER_SERVER_MAX = 4096  # the size of lockd's largest semaphore
+DIVISIONS = ("vertebrates", "plants", "metazoa", "fungi", "protists", "bacteria", "viruses", "pan")
 
 LOCAL_METADATA_WARNING = (
     "meta_uri is not set, so metadata are stored in a local file; workers on several machines need a shared "
@@ -112,12 +114,12 @@ class Settings:
         """
         checks, metadata = get_text(values, "dc_uri"), get_text(values, "meta_uri")
         shares_jobs = get_text(values, "jobs_uri").startswith("postgresql")
-        return cls(
+        settings = cls(
             release=get_int(values, "ens_release", 0, 1, 999_999) if values.get("ens_release") else None,
             staging=_location(values, "staging_uri"),
             secondary_staging=_location(values, "secondary_staging_uri") or _location(values, "staging_uri"),
             types=_types(values),
-            divisions=tuple(division.lower() for division in get_list(values, "allowed_divisions")),
+            divisions=tuple(map(_division, _names(values, "allowed_divisions", "vertebrates,plants"))),
             datachecks=_url(checks, "dc_uri") if _is_url(checks) else "",
             datachecks_file="" if _is_url(checks) else _datachecks(checks),
             copies=_url(get_text(values, "copy_uri"), "copy_uri"),
@@ -132,13 +134,46 @@ class Settings:
             read_only_user=get_text(values, "read_only_user"),
             credentials=ServiceCredentials.of(values),
             dispatch=_dispatch(values),
-            dispatch_species=get_list(values, "dispatch_species"),
+            dispatch_species=_names(values, "dispatch_species", "homo_sapiens,mus_musculus"),
             copy_user=get_text(values, "copy_job_user", COPY_JOB_USER),
             copy_email=get_text(values, "production_email"),
             retry_wait_s=get_seconds(values, "retry_wait", RETRY_WAIT_S, 0.1, 3600),
             warnings=(LOCAL_METADATA_WARNING,) if shares_jobs and not metadata else (),
             service_max_s=get_seconds(values, "service_max", SERVICE_MAX_S, 60, 10 * 86_400),
         )
+        return replace(settings, warnings=(*settings.warnings, *_unlikely_to_apply(settings)))
+
+
+def _unlikely_to_apply(settings: Settings) -> Iterator[str]:
+    """Describes the values that are valid, but that no handover is likely to match."""
+    for division in sorted(set(settings.divisions) - set(DIVISIONS)):
+        yield f"allowed_divisions has {division}, which is none of Ensembl's divisions: {', '.join(DIVISIONS)}"
+    for species in settings.dispatch_species:
+        if species != species.lower() or "_" not in species or set(species.split("_")) & set(SPECIES_TYPES):
+            yield f"dispatch_species has {species}, but database names start with a species such as homo_sapiens"
+    for of_type, location in settings.dispatch.items():
+        if of_type not in settings.types:
+            yield f"dispatch_targets has {of_type}, which allowed_database_types excludes"
+        if settings.staging and settings.staging.engine != location.engine:
+            yield f"dispatch_targets has another engine for {of_type} than staging_uri, whose databases will skip it"
+    for name, locations in (("allowed_sources", settings.sources), ("allowed_targets", settings.targets)):
+        for location in locations:
+            if location.engine == "sqlite" and not os.path.isdir(location.path):
+                yield f"{name} has {location}, which is not a folder on this machine"
+    if settings.read_only_user and not (settings.datachecks or settings.metadata):
+        yield "read_only_user has no effect, because neither dc_uri nor meta_uri is the URL of a service"
+
+
+def _names(values: Mapping[str, Any], name: str, example: str) -> tuple[str, ...]:
+    found = get_list(values, name)
+    if bad := [entry for entry in found if not re.fullmatch(r"\w+", entry)]:
+        raise BadSetting(f"{name} has {bad[0]!r}, which can never match; write names such as {example}")
+    return found
+
+
+def _division(name: str) -> str:
+    """Returns a division as it is compared. A meta table spells it EnsemblPlants, so that is accepted too."""
+    return name.lower().removeprefix("ensembl") or "vertebrates"
 
 
 def _copy_options(values: Mapping[str, Any]) -> CopyOptions:
@@ -163,8 +198,8 @@ def _location(values: Mapping[str, Any], name: str) -> Address | None:
 
 def _allowed_locations(values: Mapping[str, Any], name: str) -> tuple[Address, ...]:
     locations = tuple(Address.of_location(uri, name) for uri in get_list(values, name))
-    if name in values and not locations:  # an empty list would otherwise mean the opposite of what it says
-        raise BadSetting(f"{name} is empty; list servers and folders, or remove the setting to allow any")
+    if any(re.search(r"[*]|^%|%$", location.host) or "*" in location.path for location in locations):
+        raise BadSetting(f"{name} has a wildcard, which can never match; list each server and folder")
     return locations
 
 

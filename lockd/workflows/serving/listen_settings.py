@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lockd.config.cluster_file import PORT_MAX, split_address
-from lockd.config.validate import is_loopback
+from lockd.config.validate import ORIGIN, is_loopback
 from lockd.config.values import ConfigError, address
 from lockd.private_files import NotPrivate, load_chain, read_private
 from lockd.workflows.settings import BadSetting, get_bool, get_list, get_text
@@ -70,7 +70,7 @@ class ListenSettings:
             grpc=grpc,
             http=http,
             tls=(Path(cert), Path(key)) if cert else None,
-            origins=get_list(values, "http_origins"),
+            origins=_origins(values),
             requires_tokens=requires_tokens,
             warnings=_warnings(remote, has_tls=bool(cert), requires_tokens=requires_tokens),
         )
@@ -94,6 +94,13 @@ class ListenSettings:
         except OSError as error:
             raise BadSetting(f"tls_cert or tls_key: {error.filename or cert}: {error.strerror or error}") from None
         return found
+
+
+def _origins(values: Mapping[str, Any]) -> tuple[str, ...]:
+    origins = get_list(values, "http_origins")
+    if any(not ORIGIN.fullmatch(origin.lower().rstrip("/")) for origin in origins):
+        raise BadSetting("http_origins must list origins without paths or wildcards, such as https://app.example.org")
+    return origins
 
 
 def _address(values: Mapping[str, Any], name: str) -> tuple[str, int] | None:

@@ -119,7 +119,9 @@ def _read_settings(
             near = get_close_matches(name, known, n=1)
             hint = f"did you mean {near[0]}?" if near else f"`lockd {kind} serve --settings` shows all"
             raise BadSetting(f"there is no setting {name}; {hint}")
-    values = settings.gather(known, options=options, environ=os.environ, file=config)
+    values = settings.gather(
+        known, options=options, environ=os.environ, file=config, warn=lambda message: _warn((message,))
+    )
     folder = data_dir or settings.default_data_dir(os.environ, kind)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

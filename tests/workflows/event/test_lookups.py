@@ -123,7 +123,9 @@ def test_settings_name_the_files(load, tmp_path, monkeypatch):
     expected = Settings.of({})  # both files exist under their default names
     (tmp_path / "event_lookup.json").rename("types.json")
     assert Settings.of({"event_lookup": "types.json"}) == expected
-    assert Settings.of({"event_lookup_file": "types.json", "event_lookup": "other.json"}) == expected
+    both = Settings.of({"event_lookup_file": "types.json", "event_lookup": "other.json"})
+    assert both.lookups.types == expected.lookups.types
+    assert both.warnings == ("event_lookup has no effect, because event_lookup_file is set too",)
     with pytest.raises(BadSetting, match=r"^event_lookup.json: the file: does not exist"):
         Settings.of({})
 
@@ -131,3 +133,10 @@ def test_settings_name_the_files(load, tmp_path, monkeypatch):
 def test_a_service_for_the_events_that_follow_speaks_http():
     with pytest.raises(BadSetting, match="event_uri must begin with http:// or https://"):
         Settings.of({"event_uri": "ftp://ada:S3cret@x/"})
+
+
+def test_misspelled_field_is_refused_and_any_other_causes_a_warning(load):
+    with pytest.raises(ConfigError, match="dump.event.* did you mean events"):
+        load({"new": ["dump"]}, {"dump": {**HIVE, "event": ["dumped"]}})
+    [warning] = load({"new": ["dump"]}, {"dump": {**HIVE, "comment": "Dumps DNA"}}).warnings
+    assert "dump.comment is ignored" in warning

@@ -101,3 +101,45 @@ def test_copies_per_server_is_off_by_default_and_has_a_range():
 def test_all_spellings_of_a_server_share_one_semaphore():
     uris = ("mysql://ro@127.0.0.1/one", "mariadb://rw:pw@localhost:3306/other")
     assert {semaphore_of(Address.of(uri)) for uri in uris} == {"mysql://localhost:3306/.copies"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("allowed_database_types", ","),
+        ("allowed_divisions", "plants fungi"),
+        ("allowed_divisions", ["plants,fungi"]),
+        ("dispatch_species", "Homo sapiens"),
+        ("dispatch_species", [None]),
+        ("allowed_sources", "sqlite:////data/*/"),
+    ],
+)
+def test_list_that_can_never_match_is_refused(name, value):
+    with pytest.raises(BadSetting, match=name):
+        of(**{name: value})
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("allowed_divisions", "plant"),
+        ("dispatch_species", "Homo_sapiens"),
+        ("dispatch_targets", "variation=mysql://web/"),
+        ("allowed_sources", "sqlite:////no/such/folder/"),
+        ("read_only_user", "ensro"),
+    ],
+)
+def test_value_that_is_unlikely_to_apply_causes_a_warning(name, value):
+    [warning] = of(allowed_database_types="core", **{name: value}).warnings
+    assert warning.startswith(name)
+
+
+def test_division_may_be_spelled_as_in_a_meta_table():
+    assert of(allowed_divisions="EnsemblPlants").divisions == ("plants",)
+
+
+@pytest.mark.parametrize("fields", ["no_rows: ''", "value: SELECT 1, at_least: 2, at_most: 1"])
+def test_datacheck_that_can_never_pass_is_refused(tmp_path, fields):
+    (tmp_path / "checks.yml").write_text(f"- {{name: Odd, expects: something, {fields}}}")
+    with pytest.raises(BadSetting, match="datacheck Odd: (no_rows|at_least) is"):
+        of(dc_uri=str(tmp_path / "checks.yml"))
