@@ -23,6 +23,7 @@
   value: SELECT COUNT(*) FROM coord_system
   at_least: 1
 
+# Without the CAST, MySQL 5.7 refuses to compare a latin1 column with this list of keys.
 - name: RequiredMetaKeys
   groups: [core]
   expects: every species has exactly one value for each required meta key
@@ -40,7 +41,8 @@
     ) required
     WHERE 1 <> (
       SELECT COUNT(*) FROM meta
-      WHERE meta.species_id = species.species_id AND meta.meta_key = required.meta_key AND meta.meta_value <> ''
+      WHERE meta.species_id = species.species_id AND meta.meta_value <> ''
+        AND CAST(meta.meta_key AS CHAR) = required.meta_key
     )
 
 # ---- genes

@@ -89,6 +89,10 @@ class Run(Protocol):
         """Raises Stopped if this worker must stop running the job. Call it before every irreversible action."""
         ...
 
+    def is_halted(self) -> bool:
+        """Returns whether this worker has been told to stop running the job. Any thread may call it."""
+        ...
+
     def pause(self, seconds: float) -> None:
         """Sleeps between two polls, and raises Stopped as soon as this worker must stop running the job.
 

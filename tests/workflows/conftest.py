@@ -1,4 +1,4 @@
-"""Fixtures that start a MariaDB server on loopback for the test session, and provide empty databases on it."""
+"""Fixtures that start MariaDB and MySQL servers on loopback for the test session, and name databases on them."""
 
 import itertools
 from collections.abc import Callable, Iterator
@@ -32,7 +32,19 @@ def mysql8() -> Iterator[Address]:
     """Yields the address of a MySQL 8 server, with the user root."""
     if not mysql_server.PROGRAM.exists():
         pytest.skip("MySQL 8 is not installed: run `make mysql8`, or set MYSQLD")
-    with mysql_server.running() as server:
+    # These are the defaults of Oracle's builds, but not of conda-forge's.
+    stock = "--character-set-server=utf8mb4", "--collation-server=utf8mb4_0900_ai_ci"
+    with mysql_server.running(mysql_server.PROGRAM, *stock) as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def mysql57() -> Iterator[Address]:
+    """Yields the address of a MySQL 5.7 server, with the user root."""
+    program = mysql_server.PROGRAM_57
+    if not program.exists():
+        pytest.skip("MySQL 5.7 is not installed: run `make mysql57`, or set MYSQLD57")
+    with mysql_server.running(program, f"--lc-messages-dir={program.parents[1]}/share/mysql") as server:
         yield server
 
 

@@ -1,4 +1,4 @@
-"""Starts a throw-away MySQL 8 server on loopback."""
+"""Starts a throw-away MySQL 8 or 5.7 server on loopback."""
 
 import contextlib
 import getpass
@@ -14,13 +14,14 @@ from tests.support.ports import free_port
 from tests.support.servers import serving
 
 PROGRAM = Path(os.environ.get("MYSQLD") or Path(__file__).parents[2] / ".mysql8" / "bin" / "mysqld")
+PROGRAM_57 = Path(os.environ.get("MYSQLD57") or Path(__file__).parents[2] / ".mysql57" / "bin" / "mysqld")
 
 _FAST = ("--innodb-flush-log-at-trx-commit=0", "--innodb-doublewrite=OFF", "--innodb-flush-method=nosync")
 
 
 @contextlib.contextmanager
-def running() -> Iterator[Address]:
-    """Yields the address of a new server, on which root has no password. Its binary log is on, as by default."""
+def running(program: Path, *options: str) -> Iterator[Address]:
+    """Yields the address of a new server, on which root has no password. MySQL 8 has its binary log on."""
     port = free_port()
 
     def answers() -> bool:
@@ -29,9 +30,9 @@ def running() -> Iterator[Address]:
         return False
 
     with tempfile.TemporaryDirectory(prefix="mysql-") as folder:
-        common = [str(PROGRAM), "--no-defaults", f"--datadir={folder}/data", f"--tmpdir={folder}", *_FAST]
+        common = [str(program), "--no-defaults", f"--datadir={folder}/data", f"--tmpdir={folder}", *_FAST]
         common += [f"--user={getpass.getuser()}", "--performance-schema=OFF"]
         subprocess.run([*common, "--initialize-insecure"], check=True, capture_output=True)
-        network = ["--bind-address=127.0.0.1", f"--port={port}", f"--socket={folder}/s", "--mysqlx=OFF"]
-        with serving([*common, *network, "--sync-binlog=0"], Path(folder), answers):
+        network = ["--bind-address=127.0.0.1", f"--port={port}", f"--socket={folder}/s", "--loose-mysqlx=OFF"]
+        with serving([*common, *network, "--sync-binlog=0", *options], Path(folder), answers):
             yield Address.of_location(f"mysql://root@127.0.0.1:{port}/")

@@ -6,7 +6,8 @@ Errors are raised as TryAgain if they may be temporary, and as Failed otherwise.
 import os
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 from urllib.parse import quote
@@ -17,10 +18,15 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.interruption import current_scope, shut_down
 from lockd.workflows.steps import Failed, TryAgain
 
 CONNECT_S = 10
 BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite file.
+INTERRUPTIBLE_BUSY_S = 5.0  # Nothing can interrupt that wait, so a job waits less, and then retries its step.
+INTERRUPT_TIMEOUT_S = 3
+INSTRUCTIONS_PER_CHECK = 100_000  # SQLite asks this often whether it should stop.
+SERVER_IDENTITY = "SELECT @@hostname, @@port, @@datadir, @@server_id"
 SQLITE_JOURNALS = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
 
 _EXPLANATIONS = {  # These explain the error codes whose own messages are unclear.
@@ -38,6 +44,11 @@ _LOCKED = (1205, 1213, 1290, 1836)  # The last two mean that the server is read-
 _ALREADY_EXISTS = (1007, 1050, 1304, 1359, 1537)  # An earlier attempt may still be creating the same thing.
 _TRANSIENT = frozenset({*_DISCONNECTED, *_FULL, *_LOCKED, *_ALREADY_EXISTS})
 _CLIENT_CODES = range(2000, 3000)
+# Short statements are left to finish. So is a DROP or RENAME that has got its locks, and could otherwise stop halfway.
+_IS_INTERRUPTIBLE = (
+    "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = %s AND COMMAND = 'Query' AND TIME >= 2"
+    " AND (LEFT(INFO, 4) NOT IN ('DROP', 'RENA') OR STATE LIKE 'Waiting for%%lock')"
+)
 
 
 class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  # PyMySQL has no type annotations
@@ -54,6 +65,19 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
         if _MySQLConnection._default_context is None:
             _MySQLConnection._default_context = super()._create_ssl_ctx(options)
         return _MySQLConnection._default_context
+
+    def interrupt(self, server: Address) -> None:
+        """Kills a long statement, from another thread. If the server cannot be asked to, the socket is shut down."""
+        if (own_socket := self._sock) is None:
+            return
+        timeouts: dict[str, Any] = dict.fromkeys(("connect_timeout", "read_timeout"), INTERRUPT_TIMEOUT_S)
+        try:
+            with closing(raw_connection(server, **timeouts)) as other, other.cursor() as cursor:
+                connection_id = getattr(self, "server_thread_id", [0])[0]  # It has none before the server's greeting.
+                if cursor.execute(_IS_INTERRUPTIBLE, [connection_id]):
+                    cursor.execute("KILL QUERY %s", [connection_id])
+        except (pymysql.err.Error, OSError):
+            shut_down(own_socket)
 
 
 def exists(address: Address) -> bool:
@@ -131,19 +155,23 @@ def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
         yield connection
 
 
-def raw_connection(address: Address, *, write: bool = False, **options: Any) -> Any:
+def raw_connection(address: Address, *, write: bool = False, is_interruptible: bool = True, **options: Any) -> Any:
     """Returns a connection of the driver. SQLite's is in autocommit mode. The options are passed to PyMySQL."""
+    scope = current_scope.get() if is_interruptible else None
     if address.engine == "sqlite":
         if not os.path.exists(address.path):
             raise Failed(f"{address}: there is no such file on the machine that runs the job")
         mode = "rw" if write else "ro"
-        return sqlite3.connect(
-            f"file:{quote(address.path)}?mode={mode}", uri=True, timeout=BUSY_S, isolation_level=None
-        )
+        uri, timeout = f"file:{quote(address.path)}?mode={mode}", min(INTERRUPTIBLE_BUSY_S, BUSY_S) if scope else BUSY_S
+        file = sqlite3.connect(uri, uri=True, timeout=timeout, isolation_level=None)
+        if scope:
+            file.set_progress_handler(scope.should_stop, INSTRUCTIONS_PER_CHECK)
+        return file
     tls: dict[str, Any] = dict(address.options)
     if tls:
         tls |= {"ssl_verify_cert": True, "ssl_verify_identity": True}  # PyMySQL checks neither by default.
-    return _MySQLConnection(
+    connection = _MySQLConnection(
+        defer_connect=True,
         **{
             "host": address.host,
             "port": address.port,
@@ -155,8 +183,12 @@ def raw_connection(address: Address, *, write: bool = False, **options: Any) -> 
             "init_command": "SET SESSION sql_select_limit = 18446744073709551615",  # A server may set a lower default.
             **tls,
             **options,
-        }
+        },
     )
+    if scope:
+        scope.interrupts[connection] = partial(connection.interrupt, address.location)
+    connection.connect()
+    return connection
 
 
 def quoted(name: str) -> str:

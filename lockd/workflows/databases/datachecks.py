@@ -1,5 +1,6 @@
 """Runs lockd's own datachecks, which test a database before it is handed over and never change it."""
 
+import math
 import os
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -13,6 +14,7 @@ from lockd.workflows import subprocesses
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, translate_error
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
+from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.steps import TryAgain
 from lockd_client._config.strict_yaml import as_number
 
@@ -21,7 +23,7 @@ __all__ = ["BadDatachecks", "Datacheck", "problems", "read"]
 SHOWN = 3  # the most rows that a message quotes
 COUNTED = 1000  # the most rows that are counted
 TEXT_MAX = 300  # characters of a value or of a command's output
-TIMEOUT_CHECK_EVERY = 10_000  # SQLite instructions between two checks of the timeout
+MAX_EXECUTION_TIME_SINCE = (5, 7, 8)
 TIMEOUT_ERRORS = (1969, 3024, "interrupted")  # the timeout errors of MariaDB, MySQL and SQLite
 
 
@@ -30,7 +32,7 @@ def problems(
 ) -> list[str]:
     """Runs the datachecks that apply to `groups`, and returns a description of each one that fails.
 
-    `check` is called before each datacheck and while a command runs, and may raise to stop the work. Raises TryAgain,
+    `check` is called around each query and while a command runs, and may raise to stop the work. Raises TryAgain,
     or Failed if the database cannot be read at all.
     """
     found = []
@@ -47,20 +49,25 @@ def _problem(address: Address, datacheck: Datacheck, check: Callable[[], None]) 
     """Runs one datacheck and describes its failure. Returns an empty string if it passes."""
     if datacheck.command:
         return _check_command(address, datacheck, check)
-    with connected(address) as connection:
+    end = math.inf
+    with interrupting(lambda: time.monotonic() > end), connected(address) as connection:
         _restrict(connection, datacheck.seconds)
         connection.execution_options(no_parameters=True)  # a % in the query is not a placeholder
+        end = time.monotonic() + datacheck.seconds
         try:
-            if datacheck.no_rows:
-                return _check_rows(connection, datacheck.no_rows)
-            return _check_value(connection, datacheck)
+            query = datacheck.no_rows
+            problem = _check_rows(connection, query) if query else _check_value(connection, datacheck)
         except ResourceClosedError:
-            return "the query fails: the statement returns no result set"
+            problem = "the query fails: the statement returns no result set"
         except DBAPIError as error:
             translated = translate_error(address, error.orig or error)
-            if isinstance(translated, TryAgain):
+            if isinstance(translated, TryAgain) and time.monotonic() <= end:
                 raise translated from None
-            return _describe_error(error, datacheck)
+            problem = _describe_error(error, datacheck)
+        is_late = time.monotonic() > end
+        connection.rollback()
+    check()  # An interrupted query may return a wrong result instead of an error.
+    return _timed_out(datacheck) if is_late else problem
 
 
 def _check_rows(connection: Connection, query: str) -> str:
@@ -147,23 +154,29 @@ def _check_command(address: Address, datacheck: Datacheck, check: Callable[[], N
 
 
 def _restrict(connection: Connection, seconds: float) -> None:
-    """Sets the query timeout of a connection, and makes it read-only on MySQL. On SQLite it already is."""
+    """Makes a MySQL connection read-only, as a SQLite one already is.
+
+    A server that has a query timeout also gets this one, so that it ends the query even if this process is killed.
+    """
     dialect: Any = connection.dialect
     if dialect.name == "sqlite":
-        end = time.monotonic() + seconds
-        driver: Any = connection.connection.driver_connection
-        driver.set_progress_handler(lambda: time.monotonic() > end, TIMEOUT_CHECK_EVERY)
         return
     connection.exec_driver_sql("SET SESSION TRANSACTION READ ONLY")
-    limit = f"max_statement_time = {seconds:f}" if dialect.is_mariadb else f"max_execution_time = {seconds * 1000:.0f}"
-    connection.exec_driver_sql(f"SET SESSION {limit}")
+    if dialect.is_mariadb:
+        connection.exec_driver_sql(f"SET SESSION max_statement_time = {seconds:f}")
+    elif dialect.server_version_info >= MAX_EXECUTION_TIME_SINCE:
+        connection.exec_driver_sql(f"SET SESSION max_execution_time = {seconds * 1000:.0f}")
+
+
+def _timed_out(datacheck: Datacheck) -> str:
+    return f"the query did not finish within {datacheck.seconds:g} s"
 
 
 def _describe_error(error: DBAPIError, datacheck: Datacheck) -> str:
     """Describes why a datacheck's query failed, for example because of a timeout or a missing table."""
     arguments: Sequence[Any] = error.orig.args if error.orig else ()
     if arguments and arguments[0] in TIMEOUT_ERRORS:
-        return f"the query did not finish within {datacheck.seconds:g} s"
+        return _timed_out(datacheck)
     return f"the query fails: {_short(arguments[-1] if arguments else error)}"
 
 

@@ -1,14 +1,15 @@
-"""The checks that run before a copy. They take seconds and change nothing, so a dry run can use them too."""
+"""The checks that run before a copy. They take seconds and leave nothing behind, so a dry run can use them too."""
 
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists
 from lockd.workflows.databases.fingerprint import listed
-from lockd.workflows.databases.mysql import preflight, swap
+from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.mysql import preflight, rehearsal, swap
 from lockd.workflows.databases.sqlite import copy
 from lockd.workflows.steps import Failed
 
@@ -38,14 +39,25 @@ class Preflight:
     tables: int = 0
     size: int = 0
     """An estimate of the source's data size in bytes."""
+    is_rehearsed: bool = False
+    """Whether the schema was tried out on the target server."""
 
     def raise_for_problems(self, source: Address, target: Address) -> None:
         if self.problems:
             raise Failed(f"{source} cannot be copied to {target}: {listed(self.problems)}")
 
 
-def check_copy(source: Address, target: Address, options: CopyOptions = CopyOptions()) -> Preflight:
+def check_copy(
+    source: Address,
+    target: Address,
+    options: CopyOptions = CopyOptions(),
+    check: Callable[[], None] = lambda: None,
+    *,
+    rehearse: bool = True,
+) -> Preflight:
     """Runs all checks for a copy of `source` to `target`, and returns every problem that they find.
+
+    If the other checks pass, the schema of a MySQL or MariaDB database is rehearsed. `check` may raise to stop that.
 
     Raises TryAgain if a server does not answer, and Failed if it refuses the login or the source is unreadable.
     """
@@ -57,7 +69,9 @@ def check_copy(source: Address, target: Address, options: CopyOptions = CopyOpti
     scratch = swap.scratch(target, "0" * swap.OWNER_LENGTH)
     found = preflight.inspect(source, target, scratch, options.definer, needs_client=not options.is_external)
     tables = found.schema.tables.values()
-    return Preflight(found.problems, found.warnings, len(tables), sum(table.size for table in tables))
+    rehearse = rehearse and not found.problems
+    problems = rehearsal.rehearse(target, found.schema, found.objects, Heartbeat(check)) if rehearse else found.problems
+    return Preflight(problems, found.warnings, len(tables), sum(table.size for table in tables), rehearse)
 
 
 def pairing_problem(source: Address, target: Address) -> str:

@@ -20,7 +20,7 @@ from lockd.workflows.steps import Failed
 SOURCE, TARGET = "src_uri", "tgt_uri"
 
 _OWN_TABLES = frozenset({"lockd_jobs", "lockd_loads"})
-_WORK_IN_PROGRESS = re.compile(r"(_lockd_[0-9a-f]{8}_(new|old)|\.lockd-[0-9a-f]{8}-(new|old|none).*)$")
+_WORK_IN_PROGRESS = re.compile(r"(_lockd_[0-9a-f]{8}_(new|old|try)|\.lockd-[0-9a-f]{8}-(new|old|none).*)$")
 
 
 def is_covered(prefixes: Sequence[str], database: Address) -> bool:

@@ -1,4 +1,4 @@
-"""Runs the checks of a handover and predicts its effects, without taking locks or changing a database."""
+"""Runs the checks of a handover and predicts its effects, without taking locks or leaving anything behind."""
 
 import threading
 import uuid
@@ -8,13 +8,14 @@ from typing import Any
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import datachecks
 from lockd.workflows.handover.steps.drop_superseded import would_drop
-from lockd.workflows.steps import Failed, Stopped, TryAgain
+from lockd.workflows.steps import Failed, Run, Stopped, TryAgain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,20 +36,29 @@ def dry_run(settings: Settings, spec: Mapping[str, Any], abort: threading.Event)
 
     Raises Failed or TryAgain if a target or the metadata cannot be read.
     """
-    plan = Plan.of(settings, spec)
+    with interrupting(abort.is_set):
+        return _forecast(settings, _TransientRun(spec, abort))
+
+
+def _forecast(settings: Settings, run: Run) -> Forecast:
+    plan = Plan.of(settings, run.spec)
     problems: list[str] = []
     notes: list[str] = []
     for target in plan.targets:
         try:
             check_access(settings, plan, target)
-            found = check_copy(plan.source, target, settings.copy_options)
+            found = check_copy(plan.source, target, settings.copy_options, run.check)
         except (Failed, TryAgain) as error:
             problems.append(str(error))
         else:
             problems += [f"cannot copy to {target}: {problem}" for problem in found.problems]
             notes += found.warnings
+            if found.is_rehearsed:
+                notes.append(f"The schema was rehearsed in a temporary database on {target.location}, now dropped")
+            elif target.engine == "mysql":
+                notes.append(f"The schema can be rehearsed on {target.location} only once the problems are solved")
     try:
-        notes.append(datachecks.run_checks(settings, _TransientRun(spec, abort), plan))
+        notes.append(datachecks.run_checks(settings, run, plan))
     except (Failed, TryAgain) as error:
         problems.append(str(error))
     drops = would_drop(settings, plan)
@@ -92,6 +102,9 @@ class _TransientRun:
     def take_slots(self, names: Collection[str], size: int) -> None: ...
 
     def unlock(self, *names: str) -> None: ...
+
+    def is_halted(self) -> bool:
+        return self._abort.is_set()
 
     def check(self) -> None:
         self.pause(0)

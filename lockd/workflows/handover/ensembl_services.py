@@ -9,7 +9,7 @@ import ssl
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 from urllib.parse import quote
 
@@ -17,6 +17,7 @@ import httpx
 
 from lockd.workflows.credentials import ServiceCredentials, is_local
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.interruption import current_scope, shut_down
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
@@ -186,6 +187,12 @@ def call(service: Service, method: str, url: str, body: Mapping[str, Any] | None
     raise (ServerError if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR else TryAgain)(reason)
 
 
+def _make_interruptible(event: str, details: Mapping[str, Any]) -> None:
+    """Lets a cancellation shut down the socket that httpx has just connected."""
+    if event.endswith(("connect_tcp.complete", "start_tls.complete")) and (scope := current_scope.get()):
+        scope.interrupts["http"] = partial(shut_down, details["return_value"].get_extra_info("socket"))
+
+
 def _send(
     service: Service, method: str, url: str, body: Mapping[str, Any] | None, authorization: str = ""
 ) -> tuple[httpx.Response, str]:
@@ -194,6 +201,8 @@ def _send(
     if authorization:
         headers["Authorization"] = authorization
     content = None if body is None else json.dumps(body).encode()
+    # A POST is left to finish, because a rollback must know whether it has started a job.
+    extensions = {"trace": _make_interruptible} if method == "GET" else {}
     try:
         with (
             httpx.Client(
@@ -202,7 +211,7 @@ def _send(
                 verify=service.credentials.tls_context() if url.lower().startswith("https:") else _default_tls(),
                 trust_env=not is_local(url),  # a request to this machine must not go through a proxy
             ) as client,
-            client.stream(method, url, content=content, headers=headers) as response,
+            client.stream(method, url, content=content, headers=headers, extensions=extensions) as response,
         ):
             return response, _read(response)
     except httpx.HTTPError as error:

@@ -8,6 +8,7 @@ from typing import Any
 from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases.connections import SERVER_IDENTITY
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import Failed, TryAgain
 
@@ -46,4 +47,4 @@ def with_known_host(settings: Settings, address: Address) -> Address:
 
 def _identity(address: Address) -> tuple[Any, ...]:
     with connected(address.location) as connection:
-        return tuple(connection.execute(text("SELECT @@hostname, @@port, @@datadir, @@server_id")).one())
+        return tuple(connection.execute(text(SERVER_IDENTITY)).one())

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
+from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.settings import Settings
@@ -20,13 +21,13 @@ KIND = "handover"
 
 
 def _check(settings: Settings, run: Run) -> None:
-    """Runs the datachecks, which may take hours, once the quick checks have shown that the copy can be made."""
+    """Runs the datachecks, which may take hours, once the checks and the rehearsal have passed."""
     plan = Plan.of(settings, run.spec)
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
     for target in plan.targets:
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
-            check_copy(plan.source, target, settings.copy_options).raise_for_problems(plan.source, target)
+            check_copy(plan.source, target, settings.copy_options, run.check).raise_for_problems(plan.source, target)
     check_data(settings, run)
 
 
@@ -68,8 +69,14 @@ STEP_NAMES = tuple(_STEPS)
 
 
 def build_workflow(settings: Settings) -> Workflow:
-    steps = tuple(Step(name, partial(act, settings)) for name, act in _STEPS.items())
+    steps = tuple(Step(name, partial(_run_step, act, settings)) for name, act in _STEPS.items())
     return Workflow(KIND, steps, rollback=partial(_roll_back, settings))
+
+
+def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:
+    """Runs a step, and interrupts whichever statement it is waiting for if the handover is cancelled."""
+    with interrupting(run.is_halted):
+        action(settings, run)
 
 
 def _roll_back(settings: Settings, run: Run, _reason: str) -> None:

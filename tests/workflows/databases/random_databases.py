@@ -49,6 +49,7 @@ _VALUES = {
     "CHAR(8) CHARACTER SET latin1": _strings("latin1"),
     "VARCHAR(8) CHARACTER SET cp1251": _strings("cp1251"),
     "VARCHAR(8) COLLATE utf8mb4_bin": _strings("utf8mb4"),
+    "TINYTEXT COLLATE utf8mb4_general_ci": _strings("utf8mb4"),
     "VARCHAR(8) CHARACTER SET utf8mb3": _strings("utf8mb3"),
     "TEXT CHARACTER SET utf16": _strings("utf16"),
     "TEXT CHARACTER SET sjis": _literals("_sjis X'955C'", "_sjis X'815F27'", "''"),
@@ -127,9 +128,12 @@ def dump(database: Address) -> dict[str, object]:
     with open_session(database) as execute:
         for table in set(first_column(execute, "SHOW TABLES")) - {"_lockd_copy"}:
             described = execute(f"SHOW FULL COLUMNS FROM {quoted(table)}")
-            columns = [(name, kind.split("(")[0].split()[0], *rest[:2]) for name, kind, *rest in described]
+            columns = [
+                (name, kind.split("(")[0].split()[0], str(collation).replace("utf8mb3", "utf8"), nullable)
+                for name, kind, collation, nullable, *_ in described
+            ]
             exact = ", ".join(
-                f"CAST({quoted(name)} AS DOUBLE)" if kind in ("float", "double") else f"CAST({quoted(name)} AS BINARY)"
+                f"{quoted(name)} * 1e0" if kind in ("float", "double") else f"CAST({quoted(name)} AS BINARY)"
                 for name, kind, *_ in columns
             )
             indexes = sorted(row[2] for row in execute(f"SHOW INDEX FROM {quoted(table)}"))

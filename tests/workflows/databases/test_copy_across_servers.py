@@ -1,9 +1,11 @@
-"""Tests copies between MariaDB and MySQL 8, in all four directions."""
+"""Tests copies between MariaDB, MySQL 5.7 and MySQL 8."""
 
 import os
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace as changed
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, Phase, event, given, settings
@@ -13,7 +15,7 @@ from lockd.workflows.databases import Address, copy, drop, finalize, fingerprint
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import CopyDiffers
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.mysql.connection import first_column, open_session
+from lockd.workflows.databases.mysql.connection import first_column, open_session, version_of
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.databases.swap import plan_mysql_copy
 from lockd.workflows.steps import Failed
@@ -43,7 +45,11 @@ CREATE EVENT tidy ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM exo
 """
 
 
-@pytest.fixture(params=["mariadb-mariadb", "mariadb-mysql8", "mysql8-mariadb", "mysql8-mysql8"])
+PAIRS = ["mariadb-mariadb", "mariadb-mysql8", "mysql8-mariadb", "mysql8-mysql8", "mysql57-mysql57", "mysql57-mysql8"]
+RARE_PAIRS = ["mysql57-mariadb", "mariadb-mysql57", "mysql8-mysql57"]
+
+
+@pytest.fixture(params=PAIRS + RARE_PAIRS if EXAMPLES else PAIRS)
 def servers(request: pytest.FixtureRequest) -> list[Address]:
     return [request.getfixturevalue(name) for name in request.param.split("-")]
 
@@ -58,12 +64,13 @@ def servers(request: pytest.FixtureRequest) -> list[Address]:
 def test_a_random_database_is_copied_exactly_and_any_damage_is_caught(servers, new_name, tables, damages):
     source, target = (server.with_name(new_name()) for server in servers)
     build(source, tables)
+    assert check_copy(source, target).problems == []
     job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Heartbeat())
     job.fill()
     original = dump(source)
     if dump(job.scratch) != original:
         event("refused")
-        assert source.port != target.port
+        assert source.port != target.port, "a copy within one version must succeed"
         assert "-0.0" in repr(original), "MySQL's negative zero is the only value here that MariaDB cannot store"
         with pytest.raises(CopyDiffers, match="has different values in"):
             job.verify()
@@ -170,17 +177,19 @@ def test_a_change_is_noticed_despite_cached_statistics(mysql8: Address, new_name
 
 
 def test_what_the_other_server_lacks_is_named(mariadb: Address, mysql8: Address, new_name: Callable[[], str]) -> None:
-    script = "CREATE TABLE t (j JSON, name CHAR(1) COLLATE utf8mb4_ja_0900_as_cs);"
+    script = "CREATE TABLE t (j JSON); CREATE TABLE u (name CHAR(1) COLLATE utf8mb4_ja_0900_as_cs);"
     source = create(mysql8.with_name(new_name()), script, PORTABLE)
-    collation, json = check_copy(source, mariadb.with_name(new_name())).problems
-    assert "lacks the collation utf8mb4_ja_0900_as_cs (column t.name)" in collation
-    assert "lacks the type json of column t.j" in json
-    script = "CREATE TABLE a (id UUID) ENGINE=Aria; CREATE TABLE h (id INT) WITH SYSTEM VERSIONING;"
+    collation, json, *_ = check_copy(source, mariadb.with_name(new_name())).problems
+    assert "refuses table u: Unknown collation: 'utf8mb4_ja_0900_as_cs'" in collation
+    assert "column j of table t: (longtext" in json
+    script = """CREATE TABLE a (id INT) ENGINE=Aria; CREATE TABLE h (id INT) WITH SYSTEM VERSIONING;
+        CREATE TABLE n (note TEXT DEFAULT 'none'); CREATE TABLE u (id UUID);"""
     source = create(mariadb.with_name(new_name()), script)
-    engine, uuid, history = check_copy(source, mysql8.with_name(new_name())).problems
-    assert "lacks the engine aria of table a" in engine
-    assert "lacks the type uuid of column a.id" in uuid
-    assert "the history of the system-versioned table h" in history
+    engine, history, default, uuid = check_copy(source, mysql8.with_name(new_name())).problems
+    assert "refuses table a: " in engine
+    assert "refuses table h: Unknown system variable 'system_versioning_insert_history'" in history
+    assert "column 'note' can't have a default value" in default
+    assert "near 'uuid" in uuid
 
 
 def test_a_value_that_the_target_would_alter_is_refused(mariadb, mysql8, new_name) -> None:
@@ -190,23 +199,38 @@ def test_a_value_that_the_target_would_alter_is_refused(mariadb, mysql8, new_nam
         copy(source, mariadb.with_name(new_name()), TOKEN)
 
 
-def test_users_with_passwords_and_the_documented_privileges(mysql8: Address, new_name) -> None:
-    source, target = create(mysql8.with_name(new_name()), COMMON, PORTABLE), mysql8.with_name(new_name())
-    with open_session(mysql8) as execute:
-        execute("CREATE USER ro@localhost IDENTIFIED BY 'a\\nb#', rw@localhost IDENTIFIED BY 'c'")
-        execute(f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON {source.name}.* TO ro@localhost")
-        execute("GRANT SHOW_ROUTINE ON *.* TO ro@localhost")
-        execute(f"GRANT ALL ON `{target.name}%`.* TO rw@localhost")
+def documented_privileges(user: str) -> str:
+    """Returns the privileges on a database that the manual's table lists for the source's or the target's user."""
+    manual = (Path(__file__).parents[3] / "docs" / "copying.md").read_text()
+    cells = re.findall(rf"(?m)^\| {user}\b[^|]*\|([^|]*)\| the ", manual)
+    return ", ".join(dict.fromkeys(re.findall(r"`([A-Z ]+)`", "".join(cells))))
+
+
+def test_the_privileges_in_the_manual_are_enough(servers: list[Address], new_name) -> None:
+    source, target = (server.with_name(new_name()) for server in servers)
+    create(source, COMMON, PORTABLE)
+    reader = changed(source, user=source.name, password="a\nb#")
+    writer = changed(target, user=target.name, password="c")
+    with open_session(source) as execute:
+        execute(f"CREATE USER {reader.user}@'127.0.0.1' IDENTIFIED BY %s", reader.password)
+        execute(f"GRANT {documented_privileges('source')} ON {source.name}.* TO {reader.user}@'127.0.0.1'")
+        routines = "SHOW_ROUTINE ON *.*" if version_of(execute).series[0] == 8 else "SELECT ON mysql.proc"
+        execute(f"GRANT {routines} TO {reader.user}@'127.0.0.1'")
+    with open_session(target.location) as execute:
+        execute(f"CREATE USER {writer.user}@'127.0.0.1' IDENTIFIED BY %s", writer.password)
+        for pattern in (target.name, f"{target.name}_lockd_%"):
+            execute(f"GRANT {documented_privileges('target')} ON `{pattern}`.* TO {writer.user}@'127.0.0.1'")
         execute("SET GLOBAL log_bin_trust_function_creators = 1")
         try:
-            source, target = changed(source, user="ro", password="a\nb#"), changed(target, user="rw", password="c")
-            [warning] = check_copy(source, target).warnings
-            assert warning.startswith("On the target, ")
-            copy(source, target, TOKEN)
-            replace(target, TOKEN)
+            found = check_copy(reader, writer)
+            assert (found.problems, [warning[:14] for warning in found.warnings]) == ([], ["On the target,"])
+            for finish in (finalize, restore):  # The second copy replaces a target that has objects, and is undone.
+                copy(reader, writer, TOKEN)
+                replace(writer, TOKEN)
+                finish(writer, TOKEN)
         finally:
             execute("SET GLOBAL log_bin_trust_function_creators = 0")
-    assert rows(target, "SELECT * FROM sizes") == [(20, "aé")]
+    assert rows(writer, "SELECT * FROM sizes") == [(20, "aé")]
 
 
 def test_binary_log_restrictions_are_found_before_the_copy(mariadb, mysql8, new_name) -> None:
@@ -220,5 +244,5 @@ def test_binary_log_restrictions_are_found_before_the_copy(mariadb, mysql8, new_
         execute("CREATE USER staging@localhost")
         execute("GRANT ALL ON `x%`.* TO staging@localhost")
     function, trigger = check_copy(source, changed(mysql8.with_name(new_name()), user="staging")).problems
-    assert "function undeclared is not declared DETERMINISTIC" in function
-    assert "may not create trigger added: set log_bin_trust_function_creators = 1" in trigger
+    assert "refuses function undeclared: This function has none of DETERMINISTIC" in function
+    assert re.search("refuses trigger added: .*log_bin_trust_function_creators", trigger)

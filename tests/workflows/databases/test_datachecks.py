@@ -70,7 +70,7 @@ def test_a_group_has_its_own_datachecks_and_those_of_all(database: Address, tmp_
     asked: list[None] = []
     found = checks(tmp_path, CHECKS)
     assert len(problems(database, found, ["corelike"], lambda: asked.append(None))) == 1
-    assert len(asked) == 2
+    assert len(asked) == 4  # before and after each query
     assert problems(database, found, ["variation"]) == []
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from lockd.workflows.databases import Address, copy, exists, finalize, replace
 from lockd.workflows.databases.mysql.connection import first_column, open_session
-from lockd.workflows.databases.mysql.definers import escape_of
 from lockd.workflows.databases.mysql.objects import StoredObject
+from lockd.workflows.databases.mysql.reach import escape_of
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.steps import Failed
 from tests.workflows.databases.rich import create, described, rows
@@ -182,6 +182,35 @@ def test_a_definer_on_the_same_server_is_kept_if_it_may_use_the_target(source: A
     assert rows(target, query) == [("ada@127.0.0.1", "INVOKER"), ("either@127.0.0.1", "DEFINER")]
 
 
+def test_a_trigger_that_would_write_into_the_source_is_refused(source: Address, target: Address) -> None:
+    script = f"""
+        CREATE TABLE log (id INT);
+        CREATE PROCEDURE wipe() DELETE FROM {source.name}.log;
+        CREATE TRIGGER direct AFTER INSERT ON gene FOR EACH ROW INSERT INTO `{source.name}`.log SELECT NEW.gene_id;
+        CREATE TRIGGER indirect AFTER DELETE ON gene FOR EACH ROW CALL wipe();
+        CREATE TRIGGER reader AFTER UPDATE ON gene FOR EACH ROW INSERT INTO log SELECT 1 FROM {source.name}.gene;
+    """
+    create(source, TABLES + script)
+    for found in (
+        check_copy(source, target),
+        check_copy(elsewhere(source), target, CopyOptions(definer="ada@127.0.0.1")),
+    ):
+        direct, indirect = found.problems
+        assert direct.startswith("the copy of trigger direct could write into the source database")
+        assert "because it uses procedure wipe" in indirect
+        assert "trigger reader" in found.warnings[0]
+
+
+def test_select_is_enough_to_copy_a_foreign_key_and_an_srid(source: Address, target: Address) -> None:
+    script = """CREATE TABLE exon (gene INT, place POINT REF_SYSTEM_ID=4326,
+        FOREIGN KEY (gene) REFERENCES gene (gene_id) ON DELETE CASCADE);"""
+    create(source, TABLES + script)
+    hand_over(user(source, "reader", f"SELECT ON {source.name}.*"), target)
+    assert described(target) == described(source)
+    query = "SELECT SRID FROM information_schema.GEOMETRY_COLUMNS WHERE F_TABLE_SCHEMA = DATABASE()"
+    assert rows(target, query) == [(4326,)]
+
+
 def trigger(body: str, sql_mode: str = "") -> StoredObject:
     statement = f"CREATE DEFINER=`a`@`b` TRIGGER t AFTER INSERT ON gene FOR EACH ROW {body}"
     return StoredObject("TRIGGER", "t", "a@b", "DEFINER", body, statement, sql_mode=sql_mode)
@@ -194,6 +223,11 @@ def trigger(body: str, sql_mode: str = "") -> StoredObject:
         "BEGIN IF NEW.start > OLD.stop THEN CALL fix(NEW.id); END IF; END",
         "UPDATE own.gene g JOIN exon e ON e.gene = g.id SET g.n = REPLACE(e.a, 'x', e.b) WHERE g.id IN (e.a, e.b)",
         "SELECT g.name, g.id INTO @name, @id FROM gene g ORDER BY g.id LIMIT 1",
+        "INSERT INTO audit (role, password, global) VALUES (NEW.role, NEW.password, 1)",
+        "UPDATE account SET password = '', role = CASE WHEN role THEN NEW.a ELSE OLD.a END, persist = 1 WHERE role",
+        "BEGIN DECLARE role INT; SET role = 1; DELETE FROM cache; INSERT INTO backup SET dumpfile = role; END",
+        "SET NEW.year = EXTRACT(YEAR FROM NEW.made), NEW.name = TRIM(' ' FROM NEW.name)",
+        "INSERT INTO total VALUES (1) ON DUPLICATE KEY UPDATE total.n = total.n + 1",
     ],
 )
 def test_code_that_stays_in_its_database_is_accepted(body: str) -> None:
@@ -223,6 +257,16 @@ def test_code_that_stays_in_its_database_is_accepted(body: str) -> None:
         ("DO 1 /*!50000 , other.f() */", ""),
         (r"SET @a = '\', @b = other.f(), @c = '\'", "NO_BACKSLASH_ESCAPES"),
         ('DELETE FROM "other"."t"', "ANSI_QUOTES"),
+        ("SET ROLE admin", ""),
+        ("SET DEFAULT ROLE admin FOR ann", ""),
+        ("BEGIN UPDATE t SET a = 1; SET @a = 1, PASSWORD = 'x'; END", ""),
+        ("IF REPLACE(@a, 'a', '') THEN SET PASSWORD FOR ann = 'x'; END IF", ""),
+        ("SET @a = CASE WHEN 1 THEN 2 END, GLOBAL read_only = 1", ""),
+        ("SELECT 1 INTO DUMPFILE '/x'", ""),
+        ("INSERT INTO trim (SELECT * FROM other.t)", ""),
+        ("SET @a = (SELECT 1 FROM a JOIN b ON a.where = 1, other.t)", ""),
+        ("KILL !1 + 7", ""),
+        ("CACHE INDEX t IN hot", ""),
         ("BEGIN NULL; END", "ORACLE"),
     ],
 )

@@ -77,6 +77,9 @@ class SmallRun:
         if lost := [name for name, lock in self._locks.items() if not lock.owned]:
             raise Stopped(f"{lost[0]} is lost")
 
+    def is_halted(self) -> bool:
+        return False
+
     def pause(self, seconds: float) -> None:
         self.pauses.append(seconds)
         self.check()

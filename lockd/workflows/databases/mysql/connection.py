@@ -10,6 +10,7 @@ from pymysql.converters import encoders
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import raw_connection, translate_error
+from lockd.workflows.steps import TryAgain
 
 SQL_MODE = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION"
 
@@ -19,14 +20,17 @@ COPY_SETTINGS = (
     " /*M!100101 , max_statement_time = 0 */ /*M!101000 , explicit_defaults_for_timestamp = 1 */"
     " /*!50708 , max_execution_time = 0 */"
     " /*!80003 , explicit_defaults_for_timestamp = 1, information_schema_stats_expiry = 0 */"
+    " /*!80030 , show_gipk_in_create_table_and_information_schema = 1 */"
 )
 """The statement that overrides server defaults which would alter a value, shorten a result, or end a long copy."""
 
+_PERMANENT_IN_DEFINITIONS = (1050, 1290, 1836)  # Two table names differ only in case, or the server is read-only.
+
 
 class Execute(Protocol):
-    """A function that runs one SQL statement and returns its rows."""
+    """A function that runs one SQL statement and returns its rows, or with `header` one row of column names."""
 
-    def __call__(self, statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]: ...
+    def __call__(self, statement: str | bytes, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]: ...
 
 
 class Version(NamedTuple):
@@ -45,10 +49,10 @@ def open_session(server: Address, **options: Any) -> Iterator[Execute]:
     try:
         with closing(raw_connection(server, autocommit=True, **options)) as connection:
 
-            def execute(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
+            def execute(statement: str | bytes, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
                 with connection.cursor() as cursor:
                     cursor.execute(statement, values or None)
-                    return list(cursor.fetchall())
+                    return [tuple(column[0] for column in cursor.description)] if header else list(cursor.fetchall())
 
             yield execute
     except pymysql.err.Error as error:
@@ -64,10 +68,10 @@ def copy_session(server: Address) -> Iterator[Execute]:
     """
     with open_session(server, use_unicode=False, conv=encoders) as execute_bytes:
 
-        def execute(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
+        def execute(statement: str | bytes, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
             if isinstance(statement, str) and not values:
                 statement = statement.encode(errors="surrogateescape")
-            return [tuple(map(_decoded, row)) for row in execute_bytes(statement, *values)]
+            return [tuple(map(_decoded, row)) for row in execute_bytes(statement, *values, header=header)]
 
         execute(COPY_SETTINGS + ", character_set_results = binary")
         yield execute
@@ -85,6 +89,24 @@ def labelling_errors(server: Address, what: str) -> Iterator[None]:
     except pymysql.err.Error as error:
         translated = translate_error(server, error)
         raise type(translated)(f"{what}: {translated}") from None
+
+
+@contextmanager
+def noting_refusal(server: Address, what: str, problems: list[str]) -> Iterator[None]:
+    """Adds to `problems` if the server refuses to create something. Temporary errors are raised as usual."""
+    try:
+        yield
+    except pymysql.err.Error as error:
+        if isinstance(translate_error(server, error), TryAgain) and error.args[0] not in _PERMANENT_IN_DEFINITIONS:
+            raise
+        message = " ".join(str(error.args[-1]).split())
+        problems.append(f"the target server refuses {what}: {message} (error {error.args[0]})")
+
+
+def default_collations(execute: Execute) -> dict[str, str]:
+    """Returns the collation that each character set has on this server, unless a definition names another."""
+    found = {charset: collation for charset, _, collation, *_ in execute("SHOW CHARACTER SET")}
+    return found | dict.fromkeys(("utf8", "utf8mb3"), found.get("utf8mb3", "utf8mb3_general_ci"))
 
 
 def first_column(execute: Execute, statement: str, *values: object) -> list[str]:

@@ -10,21 +10,15 @@ from dataclasses import dataclass
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.fingerprint import CopyDiffers, Fingerprint, SourceChanged, content_difference
+from lockd.workflows.databases.fingerprint import CopyDiffers, Fingerprint, SourceChanged, content_difference, listed
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.mysql import swap
-from lockd.workflows.databases.mysql.connection import copy_session, labelling_errors, open_session, version_of
-from lockd.workflows.databases.mysql.objects import (
-    StoredObject,
-    create_objects,
-    drop_objects,
-    object_differences,
-    read_objects,
-)
+from lockd.workflows.databases.mysql import json_values, rehearsal, swap
+from lockd.workflows.databases.mysql.connection import copy_session, open_session, version_of
+from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.databases.mysql.rows import RowCopier, content_of
 from lockd.workflows.databases.mysql.schema import Schema, contents, largest_first, read_schema
-from lockd.workflows.databases.mysql.tables import Table, read_tables, table_differences
+from lockd.workflows.databases.mysql.tables import Table
 from lockd.workflows.steps import Failed
 
 DIAGNOSED_BYTES_MAX = 64 << 20
@@ -50,37 +44,22 @@ class Copy:
             with open_session(self.scratch.location) as execute:
                 execute(f"CREATE DATABASE {quoted(self.scratch.name)} COLLATE {quoted(self.schema.collation)}")
             swap.mark_unverified(self.scratch)
-            with copy_session(self.scratch) as execute:
-                for table in self.schema.tables.values():
-                    with labelling_errors(self.scratch, f"table {table.name}"):
-                        execute(table.statement)
-                    self.heartbeat.beat()
-            self._compare_tables()
+            self._refuse(rehearsal.try_tables(self.scratch, self.schema, self.heartbeat))
             self.try_objects()
             self._copy_rows()
 
     def try_objects(self) -> None:
-        """Creates the stored objects beside the target, compares them with the source's, and drops them again.
-
-        Objects cannot move between databases, so the real ones are created after the swap. This shows that it works.
-        """
-        # A view's definer may have privileges on the target only, which would make the view unreadable here.
-        harmless = [item.as_invoker() if item.kind == "VIEW" else item.disabled() for item in self.objects]
-        with copy_session(self.scratch) as execute:
-            drop_objects(execute, self.scratch.name)
-            create_objects(self.scratch, self.schema.collation, harmless)
-            found = read_objects(execute, self.scratch.name)
-            drop_objects(execute, self.scratch.name)
-            differences = list(object_differences(harmless, found, version_of(execute) == self.schema.version))
-        if differences:
-            raise CopyDiffers(self.source, differences)
+        """Raises Failed unless the target server creates the stored objects exactly."""
+        self._refuse(rehearsal.try_objects(self.scratch, self.schema, self.objects, self.heartbeat))
 
     def verify(self) -> None:
         """Compares each table's definition, row count and checksum, and then allows the copy to replace the target."""
         with self._watching_definitions():
-            self._compare_tables()
+            if differences := rehearsal.compare_tables(self.scratch, self.schema):
+                raise CopyDiffers(self.source, differences)
             found = contents(self.scratch, self.schema.tables.values(), self.threads, self.heartbeat)
             wrong = [self.schema.tables[name] for name in sorted(found) if found[name] != self.expected.tables[name]]
+            wrong = [table for table in wrong if not self._has_equal_json(table)]
             for name, content in contents(self.source, wrong, self.threads, self.heartbeat).items():
                 if content != self.expected.tables[name]:
                     raise SourceChanged(self.source, f"the rows of table {name}")
@@ -102,13 +81,19 @@ class Copy:
             self.scratch, copier.copy, tables, self.threads, self.heartbeat, share=share, interrupt=copier.interrupt
         )
 
-    def _compare_tables(self) -> None:
-        with copy_session(self.scratch) as execute:
-            tables = read_tables(execute)
-            same_version = version_of(execute) == self.schema.version
-        tables.pop(swap.NOTES, None)
-        if differences := list(table_differences(self.schema.tables, tables, same_version)):
-            raise CopyDiffers(self.source, differences)
+    def _refuse(self, problems: Sequence[str]) -> None:
+        if problems:
+            raise Failed(f"{self.source} cannot be copied to {self.scratch.location}: {listed(problems)}")
+
+    def _has_equal_json(self, table: Table) -> bool:
+        """Returns whether a copied table differs from the checked source only in how JSON numbers are spelled."""
+        if not json_values.json_columns(table):
+            return False
+        with open_session(self.scratch) as execute:
+            marks_doubles = min(version_of(execute).series, self.schema.version.series) >= (8, 0)
+        content, original = json_values.checksums(self.source, table, marks_doubles, self.heartbeat)
+        _, copied = json_values.checksums(self.scratch, table, marks_doubles, self.heartbeat)
+        return content == self.expected.tables[table.name] and copied == original
 
     def _describe(self, table: Table, rows: int) -> str:
         """Says how the rows of a copied table differ, and in which columns if that is cheap to find out."""

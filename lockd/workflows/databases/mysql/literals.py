@@ -101,6 +101,9 @@ def _evaluate(execute: Execute, expression: str, table: str, column: str, is_mar
         rows = execute(f"SELECT {expression} FROM (SELECT 1) AS one LEFT JOIN {empty} t ON 1")  # noqa: S608 - quoted names
     elif not rows:
         rows = execute(f"SELECT {expression}, COUNT(*) FROM {name} AS t")  # noqa: S608 - quoted names
+    if rows[0][0] is None:  # MySQL 5.7 needs a real row for a NOT NULL column. A materialised subquery has one.
+        one_row = f"(SELECT e.{column} FROM (SELECT 1) AS one LEFT JOIN {name} AS e ON 1 LIMIT 1)"  # noqa: S608 - quoted names
+        rows = execute(f"SELECT {expression} FROM {one_row} AS t")  # noqa: S608 - quoted names
     if rows[0][0] is None:
         raise Failed(f"the server does not reveal the exact default of column {column} in table {name}")
     return str(rows[0][0])

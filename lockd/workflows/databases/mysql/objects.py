@@ -5,7 +5,7 @@ therefore run as a statement of its own, as it could in a script with delimiters
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Self
 
@@ -13,11 +13,12 @@ import pymysql
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql.connection import Execute, copy_session, first_column, labelling_errors, version_of
+from lockd.workflows.databases.mysql.connection import COPY_SETTINGS, Execute, first_column, noting_refusal, version_of
 from lockd.workflows.databases.mysql.tables import portable_name
-from lockd.workflows.databases.mysql.tokens import Token, tokens, without
+from lockd.workflows.databases.mysql.tokens import Token, tokens, with_insertions, without
 
 _ACCESS_DENIED = (1044, 1142, 1143, 1227)
+_EXECUTE_DENIED = 1370
 _NO_SUCH_TABLE = 1146
 _VIEW_INVALID = 1356
 _ACCOUNT_PART = r"""(?:`(?:[^`]|``)*`|"(?:[^"]|"")*"|'(?:[^']|'')*'|[^\s@]+)"""
@@ -57,7 +58,7 @@ class StoredObject:
     security: str
     """Either DEFINER or INVOKER, which selects whose privileges the object runs with."""
     body: str
-    """The part that every server version reports alike: the code of a stored program, or the column names of a view."""
+    """The column names of a view, or the code of a stored program as information_schema approximates it."""
     statement: str = ""
     """The CREATE statement. It is empty if the user may not read it."""
     charset: str = "utf8mb4"
@@ -93,11 +94,27 @@ class StoredObject:
             old = next(words[index + 1] for index, token in enumerate(words) if token.key == "SECURITY")
             statement = f"{self.statement[: old.start]}INVOKER{self.statement[old.end :]}"
         else:
-            characteristics = _BEFORE_SECURITY.search(self.statement, _end_of_signature(self.statement, words))
+            characteristics = _BEFORE_SECURITY.search(self.statement, end_of_signature(self.statement, words))
             assert characteristics is not None
             at = characteristics.end()
             statement = f"{self.statement[:at]}    SQL SECURITY INVOKER\n{self.statement[at:]}"
         return replace(self, security="INVOKER", statement=statement)
+
+    def with_collations(self, collations: Mapping[str, str]) -> Self:
+        """Returns this routine with a COLLATE clause wherever its signature names only one of these character sets."""
+        if self.kind not in ("FUNCTION", "PROCEDURE") or "ORACLE" in self.sql_mode or not self.statement:
+            return self
+        words = self.tokens
+        end = end_of_signature(self.statement, words)
+        additions = []
+        for index, token in enumerate(words[:-1]):
+            keys = [word.key for word in words[max(index - 3, 0) : index]]
+            is_charset = token.end <= end and keys[-1:] in (["CHARSET"], ["SET"])
+            has_collation = "BINARY" in keys or words[index + 1].key in ("COLLATE", "BINARY")
+            charset = token.text.strip("`'\"").lower()
+            if is_charset and not has_collation and charset in collations:
+                additions.append((token, f"COLLATE {collations[charset]}"))
+        return replace(self, statement=with_insertions(self.statement, additions))
 
     def disabled(self) -> Self:
         """Returns this event in a form that never runs. Other objects are returned as they are."""
@@ -116,44 +133,37 @@ def read_objects(execute: Execute, database: str) -> list[StoredObject]:
     ]
 
 
-def create_objects(database: Address, collation: str, objects: Sequence[StoredObject]) -> None:
-    """Creates views, routines, triggers and events in a database that has none yet.
+def try_to_create(
+    execute: Execute,
+    database: Address,
+    collation: str,
+    objects: Sequence[StoredObject],
+    check: Callable[[], None] = lambda: None,
+) -> list[str]:
+    """Creates objects in a database that has none yet, and describes those that the server refuses.
 
-    Creating one may change the database's default collation, which is set to `collation` again afterwards.
+    `execute` must be a copy_session() on this database. Creating an object may change the database's default collation,
+    which is set to `collation` again afterwards.
     """
-    with copy_session(database) as execute:
-        is_mariadb = version_of(execute).is_mariadb
-        waiting = list(objects)
-        postponed = 0
-        while waiting:
-            item = waiting.pop(0)
-            with labelling_errors(database, str(item)):
-                try:
-                    _create(execute, item, collation, is_mariadb)
-                    postponed = 0
-                except pymysql.err.Error as error:
-                    # A view may select from a view that has not been created yet.
-                    if item.kind != "VIEW" or error.args[0] != _NO_SUCH_TABLE or postponed > len(waiting):
-                        raise
-                    waiting.append(item)
-                    postponed += 1
-        _set_collation(execute, collation)
-
-
-def object_differences(
-    expected: Sequence[StoredObject], found: Sequence[StoredObject], same_version: bool
-) -> Iterator[str]:
-    """Describes each way in which the objects that were found differ from the expected ones."""
-    old, new = ({str(item): item for item in objects} for objects in (expected, found))
-    for name in sorted(old.keys() ^ new.keys()):
-        yield f"{name} is missing" if name in old else f"{name} is not in the source"
-    for name in sorted(old.keys() & new.keys()):
-        if new[name].is_broken:
-            yield f"{name} does not work, perhaps because its definer {new[name].definer} may not read its tables"
-            continue
-        before, after = _compared(old[name], same_version), _compared(new[name], same_version)
-        if aspects := [aspect for aspect in before if before[aspect] != after[aspect]]:
-            yield f"{name} has a different {' and '.join(aspects)}"
+    is_mariadb = version_of(execute).is_mariadb
+    problems: list[str] = []
+    waiting = list(objects)
+    postponed = 0
+    while waiting:
+        check()
+        item = waiting.pop(0)
+        with noting_refusal(database, str(item), problems):
+            try:
+                _create(execute, item, collation, is_mariadb)
+                postponed = 0
+            except pymysql.err.Error as error:
+                # A view may select from a view that has not been created yet.
+                if item.kind != "VIEW" or error.args[0] != _NO_SUCH_TABLE or postponed > len(waiting):
+                    raise
+                waiting.append(item)
+                postponed += 1
+    _set_collation(execute, collation)
+    return problems
 
 
 def portable_mode(sql_mode: str, is_mariadb: bool) -> str:
@@ -181,7 +191,7 @@ def view_names(execute: Execute, database: str) -> list[str]:
 def _with_statement(execute: Execute, item: StoredObject, database: str) -> StoredObject:
     try:
         if item.kind == "VIEW":
-            item = replace(item, body=", ".join(first_column(execute, f"SHOW FIELDS FROM {quoted(item.name)}")))
+            item = replace(item, body=", ".join(_view_columns(execute, item.name)))
         row = execute(f"SHOW CREATE {item.kind} {quoted(item.name)}")[0]
     except pymysql.err.Error as error:
         if error.args[0] not in (*_ACCESS_DENIED, _VIEW_INVALID):
@@ -198,6 +208,16 @@ def _with_statement(execute: Execute, item: StoredObject, database: str) -> Stor
     return replace(item, statement=without(item.statement, _own_qualifiers(item, database)))
 
 
+def _view_columns(execute: Execute, view: str) -> Sequence[str]:
+    """Returns a view's column names. Except on MySQL 8, SHOW FIELDS needs EXECUTE on the functions that it calls."""
+    try:
+        return first_column(execute, f"SHOW FIELDS FROM {quoted(view)}")
+    except pymysql.err.Error as error:
+        if error.args[0] != _EXECUTE_DENIED:
+            raise
+        return execute(f"SELECT * FROM {quoted(view)} LIMIT 0", header=True)[0]  # noqa: S608 - a quoted name
+
+
 def _own_qualifiers(item: StoredObject, database: str) -> Iterator[Token]:
     """Yields the tokens that tie a view, or the header of a trigger, to the database that it was read from."""
     words = item.tokens if item.kind in ("VIEW", "TRIGGER") else []
@@ -209,7 +229,7 @@ def _own_qualifiers(item: StoredObject, database: str) -> Iterator[Token]:
             yield from (token, words[index + 1])
 
 
-def _end_of_signature(statement: str, words: Sequence[Token]) -> int:
+def end_of_signature(statement: str, words: Sequence[Token]) -> int:
     """Returns where the parameters and the return type of a routine end. The server prints a newline there."""
     depth, has_parameters = 0, False
     for token in words:
@@ -227,25 +247,10 @@ def _create(execute: Execute, item: StoredObject, default_collation: str, is_mar
     try:
         execute(item.statement)
     finally:
-        execute("SET SESSION sql_mode = DEFAULT, character_set_client = utf8mb4, character_set_connection = utf8mb4")
+        execute(f"{COPY_SETTINGS}, character_set_client = utf8mb4, character_set_connection = utf8mb4")
 
 
 def _set_collation(execute: Execute, collation: str) -> None:
     query = "SELECT DEFAULT_COLLATION_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = DATABASE()"
     if portable_name(first_column(execute, query)[0]) != portable_name(collation):
         execute(f"ALTER DATABASE COLLATE {quoted(collation)}")
-
-
-def _compared(item: StoredObject, same_version: bool) -> dict[str, object]:
-    """Returns the properties that must be equal in an object and its copy.
-
-    A server rewrites a view each time it is created, adding parentheses and character set introducers.
-    """
-    words = [token.text for token in item.tokens if token.key not in ("(", ")") and not token.key.startswith("_")]
-    return {
-        "definer": (item.definer, item.security),
-        "definition": (item.body, words if same_version else None),
-        "sql_mode": portable_mode(item.sql_mode, is_mariadb=False),
-        "collation": portable_name(item.collation),
-        "time zone": item.time_zone,
-    }

@@ -1,16 +1,23 @@
-"""Checks, without changing anything, that a MySQL or MariaDB database can be copied exactly."""
+"""Finds the obstacles to a MySQL or MariaDB copy that a rehearsal cannot find, or must not try. It changes nothing."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 import pymysql
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import exists, quoted
+from lockd.workflows.databases.connections import SERVER_IDENTITY, exists, quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.mysql import swap, tools
-from lockd.workflows.databases.mysql.connection import Execute, copy_session, first_column, open_session, version_of
+from lockd.workflows.databases.mysql.connection import (
+    Execute,
+    copy_session,
+    default_collations,
+    first_column,
+    open_session,
+    version_of,
+)
 from lockd.workflows.databases.mysql.definers import (
     SET_DEFINER,
     Adoption,
@@ -21,9 +28,10 @@ from lockd.workflows.databases.mysql.definers import (
 )
 from lockd.workflows.databases.mysql.grants import Grants
 from lockd.workflows.databases.mysql.literals import doubtful_labels, is_printed_exactly
-from lockd.workflows.databases.mysql.objects import StoredObject, portable_mode
+from lockd.workflows.databases.mysql.objects import StoredObject
+from lockd.workflows.databases.mysql.reach import references, with_callers
 from lockd.workflows.databases.mysql.schema import Schema, read_schema
-from lockd.workflows.databases.mysql.tables import MERGE_ENGINE, Table, portable_name
+from lockd.workflows.databases.mysql.tables import MERGE_ENGINE, Table
 from lockd.workflows.databases.mysql.tokens import tokens
 from lockd.workflows.steps import Failed
 
@@ -34,19 +42,6 @@ _OBJECT_PRIVILEGES = {
     "EVENT": ("EVENT",),
 }
 _ROUTINE_PRIVILEGES = ("CREATE ROUTINE", "ALTER ROUTINE")
-_ONLY_IN_MARIADB = ("inet4", "inet6", "uuid")
-_VARIABLES = (
-    "disabled_storage_engines",
-    "innodb_force_primary_key",
-    "log_bin",
-    "log_bin_trust_function_creators",
-    "lower_case_table_names",
-    "read_only",
-    "sql_generate_invisible_primary_key",
-    "sql_require_primary_key",
-    "super_read_only",
-    "system_versioning_insert_history",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +60,7 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
     readable = [item for item in schema.objects if item.statement]
     with open_session(source) as execute:
         grants = Grants(execute)
+        collations, identity = default_collations(execute), _identity(execute)
         problems = list(_source_problems(source, schema, grants))
         warnings = list(_omissions(execute, source, schema, grants))
     if not schema.version.is_mariadb:
@@ -74,20 +70,26 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
     with copy_session(target.location) as execute:
         grants = Grants(execute)
         origin = Origin.SAME_SERVER if source.location.resource == target.location.resource else Origin.OTHER_SERVER
+        other_defaults = dict(collations.items() - default_collations(execute).items())
+        readable = [item.with_collations(other_defaults) for item in readable]
         adoption = adopt(execute, grants, readable, target.name, origin, definer)
         former = Adoption()
         if not grants.missing(target.name, ["SELECT"]) and exists(target):
             former = swap.former_objects(target)
         # The target's present objects count too, because they are created again if the handover is undone.
         created = [*adoption.objects, *former.objects]
-        rows = execute("SHOW VARIABLES WHERE Variable_name IN %s", _VARIABLES)
-        variables = {name: str(value) for name, value in rows}
-        problems += _missing_privileges(grants, target, scratch, created)
+        needs_references = not version_of(execute).is_mariadb and any(map(_has_foreign_key, schema.tables.values()))
+        problems += _missing_privileges(grants, target, scratch, created, needs_references)
         problems += _definer_problems(execute, grants, target, adoption.objects, definer)
         problems += [f"{problem}; remove it, or set copy_definer" for problem in adoption.problems]
         problems += former.problems
-        problems += _unsupported(execute, schema, adoption.objects, variables)
-        problems += _restrictions(grants, schema, created, variables)
+        problems += _binary_log_problems(execute, grants, former.objects)
+        if source.name != target.name:
+            if origin is Origin.SAME_SERVER or _identity(execute) == identity:
+                problems += _writers_to_source(source, readable)
+            if tied := [str(item) for item in adoption.objects if any(references(item, source.name))]:
+                warnings.append(f"These name {source.name}, and will use it instead of {target.name}: {listed(tied)}")
+        warnings += _privileges_to_run(grants, target, adoption.objects)
         problems += _incoming_foreign_keys(execute, target)
     if adoption.changes:
         warnings.append(f"On the target, {listed(adoption.changes)}")
@@ -102,7 +104,8 @@ def _source_problems(source: Address, schema: Schema, grants: Grants) -> Iterato
         yield f"the source's user may not see all tables and columns: run {grant} on {source.location}"
     for item in schema.objects:
         if item.is_broken:
-            yield f"the {item} refers to something that does not exist, or that its definer may not read"
+            denied = "its definer may not read" if item.security == "DEFINER" else "the user may not read or EXECUTE"
+            yield f"the {item} refers to something that does not exist, or that {denied}"
     for table in schema.tables.values():
         if reason := _not_copyable(table):
             yield f"table {table.name} cannot be copied: {reason}"
@@ -192,9 +195,10 @@ def _client_problems(source: Address) -> Iterator[str]:
 
 
 def _missing_privileges(
-    grants: Grants, target: Address, scratch: Address, objects: Sequence[StoredObject]
+    grants: Grants, target: Address, scratch: Address, objects: Sequence[StoredObject], needs_references: bool
 ) -> Iterator[str]:
-    needed = list(_TABLE_PRIVILEGES)
+    """Checks the privileges for the rows and the swap, which are not rehearsed, and names all in one GRANT."""
+    needed = [*_TABLE_PRIVILEGES, *(["REFERENCES"] if needs_references else [])]
     for kind in sorted({item.kind for item in objects}):
         needed += _OBJECT_PRIVILEGES.get(kind, _ROUTINE_PRIVILEGES)
     beside = swap.prefix(target.name).replace("_", r"\_") + "%"
@@ -216,6 +220,8 @@ def _definer_problems(
     if not grants.has_global(*SET_DEFINER):
         version = version_of(execute)
         needed = "SET USER" if version.is_mariadb else "SET_ANY_DEFINER" if version.series >= (8, 2) else "SET_USER_ID"
+        if version.series < ((10, 5) if version.is_mariadb else (8, 0)):
+            needed = "SUPER"
         yield f"the target's user may not create objects for copy_definer: run {grants.statement([needed], '*.*')}"
     if grants.missing("mysql", ["SELECT"]):
         return  # The user cannot look at other accounts.
@@ -225,69 +231,44 @@ def _definer_problems(
         yield f"copy_definer lacks privileges: run {account.statement(missing, f'{quoted(target.name)}.*')}"
 
 
-def _unsupported(
-    execute: Execute, schema: Schema, objects: Sequence[StoredObject], variables: Mapping[str, str]
-) -> Iterator[str]:
-    """Finds the collations, engines, types and modes that the target server does not have."""
-    is_mariadb = version_of(execute).is_mariadb
-    users = {portable_name(schema.collation): "the database's default"}
-    for table in schema.tables.values():
-        users.setdefault(table.collation, f"table {table.name}")
-        for column in table.columns:
-            users.setdefault(column.collation, f"column {table.name}.{column.name}")
-    for item in objects:
-        for collation in (item.collation, item.database_collation):
-            users.setdefault(portable_name(collation), str(item))
-    for collation, user in users.items():
-        spellings = {collation, collation.replace("utf8mb3", "utf8")}
-        if collation and not any(_accepts(execute, "collation_server", name) for name in spellings):
-            yield f"the target server lacks the collation {collation} ({user}): convert the source to one that it has"
-    for item in objects:
-        if not _accepts(execute, "sql_mode", portable_mode(item.sql_mode, is_mariadb)):
-            yield f"the target server does not support the sql_mode of {item}: {item.sql_mode}"
-        if not _accepts(execute, "time_zone", item.time_zone):
-            yield f"the target server lacks the time zone {item.time_zone} of {item}: load its time zone tables"
-    engines = {engine.lower() for engine, support, *_ in execute("SHOW ENGINES") if support in ("YES", "DEFAULT")}
-    engines -= {engine.strip() for engine in variables.get("disabled_storage_engines", "").lower().split(",")}
-    foreign_types = ("json",) if is_mariadb else _ONLY_IN_MARIADB
-    for table in schema.tables.values():
-        if table.engine not in engines:
-            yield f"the target server lacks the engine {table.engine} of table {table.name}"
-        if table.kind == "SEQUENCE" and not is_mariadb:
-            yield f"{table.name} is a sequence, which only MariaDB has"
-        if table.is_versioned and "system_versioning_insert_history" not in variables:
-            yield f"the history of the system-versioned table {table.name} can only be copied to MariaDB 10.11 or later"
-        for column in table.columns:
-            if column.type in foreign_types:
-                yield f"the target server lacks the type {column.type} of column {table.name}.{column.name}"
+def _has_foreign_key(table: Table) -> bool:
+    return any(part.startswith("foreign key ") for part in table.parts)
 
 
-def _restrictions(
-    grants: Grants, schema: Schema, objects: Sequence[StoredObject], variables: Mapping[str, str]
-) -> Iterator[str]:
-    """Finds what the target server's configuration forbids."""
-    enabled = {name for name, value in variables.items() if value not in ("OFF", "0", "")}
-    may_write = grants.has_global("SUPER", "READ_ONLY ADMIN", "CONNECTION_ADMIN")
-    if "super_read_only" in enabled or ("read_only" in enabled and not may_write):
-        yield "the target server is read-only"
-    if "log_bin" in enabled and "log_bin_trust_function_creators" not in enabled:
-        advice = "set log_bin_trust_function_creators = 1 there"
-        for item in objects:
-            if item.kind == "FUNCTION" and not _is_safe_to_log(item):
-                yield (
-                    f"the target server has a binary log, and {item} is not declared DETERMINISTIC, NO SQL or"
-                    f" READS SQL DATA: declare it so, or {advice}"
-                )
-            elif item.kind in ("FUNCTION", "TRIGGER") and not grants.has_global("SUPER"):
-                grant = grants.statement(["SUPER"], "*.*")
-                yield f"the target server has a binary log, so its user may not create {item}: {advice}, or run {grant}"
-    key_rules = enabled & {"sql_require_primary_key", "sql_generate_invisible_primary_key", "innodb_force_primary_key"}
-    for table in schema.tables.values():
-        if variables.get("lower_case_table_names") == "1" and table.name != table.name.lower():
-            yield f"the target server would rename table {table.name}, because it has lower_case_table_names = 1"
-        applies = table.engine == "innodb" or "sql_require_primary_key" in key_rules
-        if key_rules and applies and "index PRIMARY" not in table.parts:
-            yield f"table {table.name} has no primary key, but the target server has {min(key_rules)} = ON"
+def _identity(execute: Execute) -> list[str]:
+    return [str(value) for value in execute(SERVER_IDENTITY)[0]]
+
+
+def _writers_to_source(source: Address, objects: Sequence[StoredObject]) -> Iterator[str]:
+    """Finds the triggers and events whose copies on the same server would still change the source."""
+
+    def write_of(item: StoredObject) -> str:
+        return next((f"it names {name}" for name, is_read in references(item, source.name) if not is_read), "")
+
+    for item, reason in with_callers(objects, write_of).items():
+        if item.kind in ("TRIGGER", "EVENT"):
+            yield f"the copy of {item} could write into the source database, because {reason}: remove the database name"
+
+
+def _privileges_to_run(grants: Grants, target: Address, objects: Sequence[StoredObject]) -> Iterator[str]:
+    """Warns if the target's user may create triggers and events, but lacks a privilege that their code may need."""
+    is_definer = any(item.kind in ("TRIGGER", "EVENT") and item.definer == grants.account for item in objects)
+    if is_definer and grants.missing(target.name, ["UPDATE"]):
+        grant = grants.statement(["UPDATE"], f"{quoted(target.name)}.*")
+        yield f"Triggers and events will run as {grants.account}, and fail if they update a row: run {grant}"
+
+
+def _binary_log_problems(execute: Execute, grants: Grants, former: Sequence[StoredObject]) -> Iterator[str]:
+    """Finds those of the target's present objects that a binary log would keep a rollback from creating again."""
+    if first_column(execute, "SELECT @@log_bin AND NOT @@log_bin_trust_function_creators") != ["1"]:
+        return
+    for item in former:
+        is_unsafe = item.kind == "FUNCTION" and not _is_safe_to_log(item)
+        if is_unsafe or (item.kind in ("FUNCTION", "TRIGGER") and not grants.has_global("SUPER")):
+            yield (
+                f"the target's {item} could not be restored after a failure, because the server has a binary log:"
+                " set log_bin_trust_function_creators = 1 there"
+            )
 
 
 def _is_safe_to_log(function: StoredObject) -> bool:
@@ -311,13 +292,6 @@ def _incoming_foreign_keys(execute: Execute, target: Address) -> list[str]:
 
 def _lost_keys(tables: Sequence[str]) -> list[str]:
     return [f"a foreign key of {table} refers to the target and would be lost: drop it first" for table in tables]
-
-
-def _accepts(execute: Execute, variable: str, value: str) -> bool:
-    """Returns whether the server accepts this value for a session variable, which is then reset."""
-    accepted = _succeeds(execute, f"SET SESSION {variable} = %s", value)
-    execute(f"SET SESSION {variable} = DEFAULT")
-    return accepted
 
 
 def _succeeds(execute: Execute, statement: str, *values: object) -> bool:

@@ -79,14 +79,18 @@ def content_of(execute: Execute, table: Table, columns: Sequence[Column] | None 
     The checksum is the sum of the first 64 bits of each row's SHA-256. It does not depend on the order of the rows, on
     the storage engine, or on the server version. Virtual columns are left out, because they store nothing.
     """
-    stored = [column for column in columns or table.columns if column.generated != "virtual"]
-    row = ", ',', ".join(map(_encoded, stored)) or "''"
-    # CONCAT() returns NULL if its result exceeds max_allowed_packet. Such a row must not go unnoticed.
-    value = f"IFNULL(CAST(CONV(LEFT(SHA2(CONCAT({row}), 256), 16), 16, 10) AS UNSIGNED), -1{'0' * 40})"
+    value = row_checksum(columns or table.columns)
     rows, total = execute(f"SELECT COUNT(*), SUM({value}) FROM {_all_rows(table)}")[0]  # noqa: S608 - quoted names
     if int(total or 0) < 0:
         raise Failed(f"table {table.name} has a row too large for the server's max_allowed_packet")
     return Content(int(rows), f"{int(total or 0):x}")
+
+
+def row_checksum(columns: Sequence[Column]) -> str:
+    """Returns an expression for the checksum of these columns in one row."""
+    row = ", ',', ".join(_encoded(column) for column in columns if column.generated != "virtual") or "''"
+    # CONCAT() returns NULL if its result exceeds max_allowed_packet. Such a row must not go unnoticed.
+    return f"IFNULL(CAST(CONV(LEFT(SHA2(CONCAT({row}), 256), 16), 16, 10) AS UNSIGNED), -1{'0' * 40})"
 
 
 def _all_rows(table: Table) -> str:

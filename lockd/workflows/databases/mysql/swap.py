@@ -29,16 +29,22 @@ from lockd.workflows.databases.address import MYSQL_NAME_MAX, Address
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.mysql import tools
-from lockd.workflows.databases.mysql.connection import Execute, copy_session, first_column, open_session
+from lockd.workflows.databases.mysql.connection import (
+    Execute,
+    copy_session,
+    default_collations,
+    first_column,
+    open_session,
+)
 from lockd.workflows.databases.mysql.definers import Adoption, Origin, adopt
 from lockd.workflows.databases.mysql.grants import Grants
+from lockd.workflows.databases.mysql.object_comparison import object_differences
 from lockd.workflows.databases.mysql.objects import (
     StoredObject,
-    create_objects,
     drop_objects,
-    object_differences,
     read_objects,
     trigger_names,
+    try_to_create,
     view_names,
 )
 from lockd.workflows.databases.mysql.schema import default_collation
@@ -117,6 +123,9 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
         if _is_noted(execute, beside.old):
             _note(execute, beside.old, pending=b"1")
             _swap(execute, target, beside.old, beside.new, "after", check)
+        elif "pending" in (noted := _noted(execute, beside.new)) and _has_objects(target, noted.get("before")):
+            # Creating them again would wait for the same programs that have held up the swap.
+            _remove_note(execute, beside.new, "pending")
         check()
         if "made" not in _noted(execute, beside.new):
             _complete(execute, target, beside.new, "before")
@@ -169,6 +178,17 @@ def _objects_of(database: Address) -> bytes:
         raise Failed(f"{database}: {listed(found.problems)}")
     with open_session(database) as execute:
         return _serialized(default_collation(execute), found.objects)
+
+
+def _has_objects(target: Address, note: bytes | None) -> bool:
+    """Returns whether the target has exactly the objects of a note, and no broken views that a swap may have left."""
+    if note is None:
+        return False
+    with copy_session(target) as execute:
+        if any(item.is_broken for item in read_objects(execute, target.name)):
+            return False
+        found = former_objects(target)
+        return not found.problems and note == _serialized(default_collation(execute), found.objects)
 
 
 def _serialized(collation: str, objects: Sequence[StoredObject]) -> bytes:
@@ -231,16 +251,18 @@ def _install(execute: Execute, target: Address, note: bytes) -> list[StoredObjec
         return []
     content = json.loads(note)
     objects = [StoredObject(**fields) for fields in content["objects"]]
-    create_objects(target, content["collation"], objects)
+    with copy_session(target) as in_target:
+        if problems := try_to_create(in_target, target, content["collation"], objects):
+            raise Failed(f"{target}: {listed(problems)}")
     return objects
 
 
 def _check_objects(target: Address, expected: Sequence[StoredObject]) -> None:
     """Compares the target's objects with the expected ones, except for events, which may have run and expired."""
     with copy_session(target) as execute:
-        found = read_objects(execute, target.name)
+        found, collations = read_objects(execute, target.name), default_collations(execute)
     expected, found = ([item for item in items if item.kind != "EVENT"] for items in (expected, found))
-    if differences := list(object_differences(expected, found, same_version=False)):
+    if differences := list(object_differences(expected, found, collations, same_version=False)):
         raise Failed(f"{target}: {listed(differences)}")
 
 

@@ -8,19 +8,29 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.mysql.clauses import constraints_of, default_of, options_of, portable_type
 from lockd.workflows.databases.mysql.connection import Execute, first_column, version_of
 from lockd.workflows.databases.mysql.literals import exact_statement
-from lockd.workflows.databases.mysql.tokens import Token, column_clauses, tokens
+from lockd.workflows.databases.mysql.tokens import (
+    Token,
+    column_clauses,
+    outside_parentheses,
+    tokens,
+    unwrapped,
+    with_insertions,
+)
 
 MERGE_ENGINE = "mrg_myisam"
 LOCAL_ENGINES = frozenset({"innodb", "myisam", "aria", "memory", "csv", "archive", "blackhole", "rocksdb", "tokudb"})
 """These engines keep a table's rows in the table itself. Others, such as FEDERATED, read and write them elsewhere."""
 
 _COUNTER = re.compile(r"(?m)^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)")
-_CHARSET_CLAUSE = re.compile(r" (?:CHARACTER SET|COLLATE) \w+|\b_[a-z0-9]+(?=\\?')")
-_DISPLAY_WIDTH = re.compile(r"^(tinyint|smallint|mediumint|int|bigint|year)\(\d+\)(?!.*zerofill)")
+_RESPELLED = re.compile(
+    r"('(?:[^'\\]|\\.)*'|`[^`]*`)"  # Strings and names are kept as they are.
+    r"| (?:CHARACTER SET|COLLATE) \w+|\b_[a-z0-9]+(?=\\?')| ON (?:DELETE|UPDATE) (?:RESTRICT|NO ACTION)| /\* .*? \*/"
+)
 _ATTRIBUTES = ("auto_increment", "on update", "virtual generated", "stored generated", "invisible")
-_STRING_ESCAPES = {"0": "\0", "n": "\n", "r": "\r", "Z": "\x1a"}
+_SPATIAL_TYPE = re.compile("geom|point|linestring|polygon")
 
 
 class Column(NamedTuple):
@@ -45,7 +55,9 @@ class Table:
     size: int
     """The server's estimate of the data size in bytes."""
     statement: str
-    """The CREATE TABLE statement."""
+    """The CREATE TABLE statement. It is part of the fingerprints that jobs store, so its form must not change."""
+    explicit_statement: str
+    """The statement that creates the copy. It adds the collations and SRIDs that the server does not print."""
     columns: Sequence[Column]
     parts: Mapping[str, str]
     """A description of each column, index and constraint that reads the same on every server version."""
@@ -86,6 +98,8 @@ def read_tables(execute: Execute) -> dict[str, Table]:
     )
     keys = _keys(execute)
     is_mariadb = version_of(execute).is_mariadb
+    is_spatial = any(_SPATIAL_TYPE.search(row[1]) for rows in columns.values() for row in rows)
+    srids = _mariadb_srids(execute) if is_mariadb and is_spatial else {}
     tables = {}
     rows = _by_table(execute, "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT", "TABLES", "TABLE_NAME")
     for name, [(kind, engine, collation, size, comment)] in rows.items():
@@ -93,13 +107,16 @@ def read_tables(execute: Execute) -> dict[str, Table]:
             continue
         printed = execute(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
         statement = exact_statement(execute, name, printed, [row[3] or "" for row in columns[name]], is_mariadb)
+        explicit = _explicit(statement, collation, columns[name], srids.get(name, {}))
         engine, collation = (engine or "").lower(), portable_name(collation or "")
-        words = tokens(statement)
+        words = list(unwrapped(tokens(explicit)))
         parts = {
-            "the table options": f"{kind}, {engine}, {collation}, comment {comment!r}",
+            "the table options": ", ".join([kind, engine, collation, f"comment {comment!r}", *options_of(words)]),
             "the number of CHECK constraints": str(sum(token.key == "CHECK" for token in words)),
             **keys[name],
         }
+        for part, text in constraints_of(words):
+            parts[part] = f"{parts.get(part, '')} {text}".strip()
         own = []
         for position, (row, clause) in enumerate(zip(columns[name], column_clauses(words), strict=False), 1):
             column, description = _column(row, clause)
@@ -107,7 +124,7 @@ def read_tables(execute: Execute) -> dict[str, Table]:
             parts[f"column {column.name}"] = f"{description}, position {position}"
         if kind == "SYSTEM VERSIONED" and not any(column.generated == "period" for column in own):
             own += [Column(hidden, "timestamp", generated="period") for hidden in ("row_start", "row_end")]
-        tables[name] = Table(name, kind, engine, collation, int(size or 0), statement, own, parts)
+        tables[name] = Table(name, kind, engine, collation, int(size or 0), statement, explicit, own, parts)
     return tables
 
 
@@ -134,24 +151,53 @@ def portable_name(name: str) -> str:
     return re.sub(r"^utf8(?=_|$)", "utf8mb3", name)
 
 
+def _explicit(statement: str, collation: str, columns: Sequence[tuple[Any, ...]], srids: Mapping[str, str]) -> str:
+    """Adds what SHOW CREATE TABLE omits. MySQL 5.7 omits default collations, which are different in MySQL 8."""
+    words = tokens(statement)
+    additions = list(_missing_collation(words, ("CHARSET", "="), collation))
+    for (name, _, _, own_collation, *_), clause in zip(columns, column_clauses(words), strict=False):
+        additions += _missing_collation(clause, ("CHARACTER", "SET"), own_collation)
+        if name in srids:
+            additions.append((clause[1], f"REF_SYSTEM_ID={srids[name]}"))
+    return with_insertions(statement, additions)
+
+
+def _missing_collation(clause: Sequence[Token], start: tuple[str, str], collation: str) -> Iterator[tuple[Token, str]]:
+    words = list(outside_parentheses(clause))
+    keys = [token.key for token in words]
+    if collation and "COLLATE" not in keys and start in pairwise(keys):
+        yield words[list(pairwise(keys)).index(start) + 2], f"COLLATE {quoted(collation)}"
+
+
+def _mariadb_srids(execute: Execute) -> dict[str, dict[str, str]]:
+    """Returns the SRID of each spatial column that has one, by table and column."""
+    found: dict[str, dict[str, str]] = {}
+    for table, column, srid in execute(
+        "SELECT G_TABLE_NAME, G_GEOMETRY_COLUMN, SRID FROM information_schema.GEOMETRY_COLUMNS"
+        " WHERE F_TABLE_SCHEMA = DATABASE() AND SRID <> 0"
+    ):
+        found.setdefault(table, {})[column] = srid
+    return found
+
+
 def _lines(table: Table) -> set[str]:
-    """Returns the lines of a definition without the character set clauses, which MySQL adds on each round trip."""
-    return {_CHARSET_CLAUSE.sub("", line).strip(" ,") for line in table.definition.split("\n")}
+    """Returns the lines of a definition without what changes on a round trip, and is compared through `parts`."""
+    return {_RESPELLED.sub(r"\1", line).strip(" ,") for line in table.definition.split("\n")}
 
 
-def _by_table(
-    execute: Execute, fields: str, view: str, order: str, schema: str = "TABLE_SCHEMA"
-) -> defaultdict[str, list[tuple[Any, ...]]]:
+def _by_table(execute: Execute, fields: str, view: str, order: str) -> defaultdict[str, list[tuple[Any, ...]]]:
     """Reads a view of information_schema for the current database, and groups its rows by table."""
     grouped = defaultdict(list)
-    query = f"SELECT TABLE_NAME, {fields} FROM information_schema.{view} WHERE {schema} = DATABASE() ORDER BY {order}"  # noqa: S608 - constants
+    query = (
+        f"SELECT TABLE_NAME, {fields} FROM information_schema.{view} WHERE TABLE_SCHEMA = DATABASE() ORDER BY {order}"  # noqa: S608 - constants
+    )
     for row in execute(query):
         grouped[row[0]].append(row[1:])
     return grouped
 
 
 def _keys(execute: Execute) -> defaultdict[str, dict[str, str]]:
-    """Describes the indexes, foreign keys and partitions of each table."""
+    """Describes the indexes and partitions of each table."""
     parts: defaultdict[str, dict[str, str]] = defaultdict(dict)
 
     def add(table: str, part: str, text: str) -> None:
@@ -164,19 +210,6 @@ def _keys(execute: Execute) -> defaultdict[str, dict[str, str]]:
                 add(table, f"index {index}", kind if int(non_unique) else f"UNIQUE {kind}")
             length = f"({prefix})" if prefix and kind != "SPATIAL" else ""
             add(table, f"index {index}", f"{column}{length}{' DESC' if order == 'D' else ''}")
-    fields = "CONSTRAINT_NAME, COLUMN_NAME, NULLIF(REFERENCED_TABLE_SCHEMA, DATABASE()), REFERENCED_TABLE_NAME"
-    for table, rows in _by_table(
-        execute, f"{fields}, REFERENCED_COLUMN_NAME", "KEY_COLUMN_USAGE", "ORDINAL_POSITION"
-    ).items():
-        for key, column, *referenced in rows:
-            if referenced[1]:
-                add(table, f"foreign key {key}", f"{column} -> {'.'.join(filter(None, referenced))}")
-    fields = "CONSTRAINT_NAME, UPDATE_RULE, DELETE_RULE"
-    for table, rows in _by_table(
-        execute, fields, "REFERENTIAL_CONSTRAINTS", "CONSTRAINT_NAME", "CONSTRAINT_SCHEMA"
-    ).items():
-        for key, update, delete in rows:  # MariaDB's default is RESTRICT, MySQL's is NO ACTION. They are the same.
-            add(table, f"foreign key {key}", f"ON UPDATE {update} ON DELETE {delete}".replace("NO ACTION", "RESTRICT"))
     fields, order = "PARTITION_NAME, PARTITION_METHOD", "PARTITION_ORDINAL_POSITION"
     for table, rows in _by_table(execute, fields, "PARTITIONS", order).items():
         for partition, method in rows:
@@ -193,30 +226,14 @@ def _column(row: tuple[Any, ...], clause: Sequence[Token]) -> tuple[Column, str]
     generated = next((how for how in ("virtual", "stored") if f"{how} generated" in extra), "")
     if ("AS", "ROW") in pairwise(keys):
         generated = "period"
-    default = _default(clause[keys.index("DEFAULT") + 1 :]) if "DEFAULT" in keys and not generated else ""
+    default = "" if generated else default_of(clause)
     description = [
-        _DISPLAY_WIDTH.sub(r"\1", full_type).replace("geomcollection", "geometrycollection"),
-        collation,
+        portable_type(full_type),
+        "" if collation == "binary" else collation,  # MySQL 8 reports no collation for a binary ENUM or SET.
         "NULL" if nullable == "YES" else "NOT NULL",
         default and f"DEFAULT {default}",
         *(attribute for attribute in _ATTRIBUTES if attribute in extra),
+        *options_of(clause),
         comment and f"COMMENT {comment!r}",
     ]
     return Column(name, kind.lower(), nullable == "YES", collation, generated), " ".join(filter(None, description))
-
-
-def _default(value: Sequence[Token]) -> str:
-    """Describes the default that these tokens begin with. Servers differ in whether they quote numbers and bytes."""
-    first = value[0]
-    second = value[1].text if len(value) > 1 and value[1].start == first.end else ""
-    if first.key == "NULL":
-        return ""
-    if first.key == "CURRENT_TIMESTAMP":
-        return first.key
-    if first.kind == "string":
-        return repr(re.sub(r"\\(.)|''", lambda found: _STRING_ESCAPES.get(found[1], found[0][1]), first.text[1:-1]))
-    if digits := re.fullmatch(r"(?i)0x((?:[0-9a-f]{2})*)|x'([0-9a-f]*)'", first.text + second):
-        return repr(bytes.fromhex(digits[1] or digits[2] or "").decode(errors="surrogateescape"))
-    if re.fullmatch(r"-?[0-9][0-9.e+-]*|b'[01]*'", first.text + second):
-        return repr(first.text + second)
-    return "an expression"

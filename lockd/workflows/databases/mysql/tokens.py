@@ -40,6 +40,39 @@ def tokens(statement: str, sql_mode: str = "") -> list[Token]:
     return [token for token in found if token.kind != "comment" or token.text.startswith(("/*!", "/*M!"))]
 
 
+def unwrapped(statement: Iterable[Token]) -> Iterator[Token]:
+    """Replaces each executable comment with the tokens inside it, at their positions in the statement."""
+    for token in statement:
+        if opening := re.match(r"/\*M?!\d*", token.text):
+            offset = token.start + opening.end()
+            yield from (each._replace(start=each.start + offset) for each in tokens(token.text[opening.end() : -2]))
+        else:
+            yield token
+
+
+def outside_parentheses(statement: Iterable[Token]) -> Iterator[Token]:
+    """Yields the tokens that no parentheses enclose, including the outermost parentheses themselves."""
+    depth = 0
+    for token in statement:
+        depth -= token.key == ")"
+        if depth <= 0:
+            yield token
+        depth += token.key == "("
+
+
+def end_of_group(statement: Sequence[Token], opening: int) -> int:
+    """Returns the index after the parenthesis that closes the one at the index `opening`."""
+    closing = next(token for token in outside_parentheses(statement[opening:]) if token.key == ")")
+    return statement.index(closing) + 1
+
+
+def with_insertions(statement: str, insertions: Iterable[tuple[Token, str]]) -> str:
+    """Returns the statement with a space and a text added after some of its tokens."""
+    for token, text in sorted(insertions, key=lambda insertion: -insertion[0].start):
+        statement = f"{statement[: token.end]} {text}{statement[token.end :]}"
+    return statement
+
+
 def without(statement: str, removed: Iterable[Token]) -> str:
     """Returns the statement with some of its tokens cut out."""
     for token in sorted(removed, key=lambda token: -token.start):
@@ -55,6 +88,8 @@ def column_clauses(statement: Sequence[Token]) -> Iterator[list[Token]]:
         depth -= token.key == ")"
         if (depth == 1 and token.key == ",") or (depth == 0 and token.key == ")"):
             yield clause
+            if not depth:
+                return
             clause = []
         elif depth:
             clause.append(token)

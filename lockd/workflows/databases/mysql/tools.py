@@ -9,12 +9,12 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import IO
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import CONNECT_S, translate_error
-from lockd.workflows.databases.mysql.connection import COPY_SETTINGS
+from lockd.workflows.databases.connections import CONNECT_S, INTERRUPT_TIMEOUT_S, translate_error
+from lockd.workflows.databases.mysql.connection import COPY_SETTINGS, open_session
 from lockd.workflows.steps import Failed, TryAgain
 
 CLIENTS = ("mariadb", "mysql")
@@ -33,14 +33,23 @@ class Client:
 
     def __init__(self, address: Address, process: "subprocess.Popen[bytes]", errors: IO[bytes]) -> None:
         self._address, self._process, self._errors = address, process, errors
+        self._connection_id: bytes | None = None
 
     def read(self, size: int = -1) -> bytes:
-        """Returns the next `size` bytes of output, or fewer at its end."""
+        """Returns the next `size` bytes of the result of querying(), or fewer at its end."""
         assert self._process.stdout is not None
+        if self._connection_id is None:
+            self._connection_id = self._process.stdout.readline().strip()
         return self._process.stdout.read(size)
 
     def kill(self) -> None:
+        """Ends the client and its query. A server does not notice a lost client while the query waits for a table."""
+        was_running = self._process.poll() is None
         self._process.kill()
+        if was_running and self._connection_id and self._connection_id.isdigit():
+            server = open_session(self._address.location, read_timeout=INTERRUPT_TIMEOUT_S)
+            with suppress(Failed, TryAgain), server as execute:
+                execute(f"KILL {int(self._connection_id)}")
 
     def finish(self) -> None:
         """Waits for the client to exit, and raises Failed or TryAgain unless it succeeded."""
@@ -68,8 +77,10 @@ def run(database: Address, script: bytes) -> None:
 @contextmanager
 def querying(database: Address, query: str) -> Iterator[Client]:
     """Starts a client that streams the result of a one-column query: each value verbatim, followed by a newline."""
-    script = f"{COPY_SETTINGS};\n{query};\n".encode()
-    with _started(database, script, ("--quick", "--raw", "--skip-column-names", "--comments")) as client:
+    script = f"{COPY_SETTINGS};\nSELECT CONNECTION_ID();\n{query};\n".encode()
+    with _started(
+        database, script, ("--quick", "--raw", "--unbuffered", "--skip-column-names", "--comments")
+    ) as client:
         yield client
 
 

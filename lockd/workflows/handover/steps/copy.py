@@ -82,7 +82,8 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
     if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
         _discard(settings, run, key, source, target)
     if not databases.is_swapped_in(target, token):
-        found = check_copy(source, target, settings.copy_options)
+        # lockd's own copy needs no rehearsal, because it creates the whole schema before it copies a row.
+        found = check_copy(source, target, settings.copy_options, run.check, rehearse=bool(settings.copies))
         found.raise_for_problems(source, target)
         for warning in found.warnings:
             run.report(warning, "WARN")
