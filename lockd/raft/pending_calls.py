@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lockd.clock import Clock
-from lockd.machine.commands import Acquire, Barrier, CallId, Command, Key, OpenNode, Withdraw
+from lockd.machine.commands import Acquire, Barrier, CallId, Command, KeepAlive, Key, OpenNode, Renew, Withdraw
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 from lockd.machine.state import State
@@ -21,6 +21,12 @@ from lockd.raft.withdrawals import Withdrawals, withdrawal_key
 
 RESEND_S = 0.7
 """An unanswered command is resent after this time, and immediately when the leader changes."""
+
+RESENT_MAX, REDIRECTED_MAX = 64, 512
+"""One sweep sends about this many commands again to the same leader, or to a new one. Renewals are not limited.
+
+A leader that is slow to answer has usually queued the commands, and thousands of copies would only slow it further.
+"""
 
 NODE_LEASE_S = NODE_LEASE_MS / 10_000
 """A node whose calls are waiting for locks renews its lease this often. If the node hangs, its clients have the rest
@@ -408,10 +414,20 @@ class PendingCalls:
         return True
 
     def _sweep(self, leader: tuple[int, int], now: float) -> None:
+        """Marks the oldest of the calls that this leader has not been sent, or may have lost, for sending."""
         self._swept_for, self._swept_at = leader, now
+        resent = redirected = 0
         is_remote = leader[0] != self.node
-        for batch in self.batches.values():
+        for number, batch in self.batches.items():
             if batch.is_queued and not batch.is_uncertain:
                 continue
-            if batch.sent_to != leader or (is_remote and now - batch.sent_at >= RESEND_S):
+            if batch.sent_to != leader:
+                redirected += 1
+                has_room = redirected <= REDIRECTED_MAX or not is_remote
+            elif is_remote and now - batch.sent_at >= RESEND_S:
+                resent += 1
+                has_room = resent <= RESENT_MAX
+            else:
+                continue
+            if has_room or isinstance(batch.commands[number], KeepAlive | Renew | OpenNode):
                 self._unsent[batch] = None

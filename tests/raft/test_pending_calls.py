@@ -9,7 +9,7 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Answer, Granted, Queued
 from lockd.raft.errors import NoLeader, OutcomeUnknown
-from lockd.raft.pending_calls import CallResult, PendingCalls, Timeout
+from lockd.raft.pending_calls import REDIRECTED_MAX, RESENT_MAX, CallResult, PendingCalls, Timeout
 from lockd.raft.withdrawals import RECONNECT_GRACE_S
 from tests.raft.cluster import Cluster, Member, acquire
 
@@ -82,6 +82,22 @@ def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(clus
     (command,) = queued.commands.values()
     assert [one.commands for one in calls.take_unsent(leader, 1000.0)] == [[command]]
     assert [one.commands for one in calls.take_unsent(leader, 1001.0)] == [[command]]  # the first was lost
+
+
+def test_follower_resends_a_flood_of_calls_in_parts_but_renewals_at_once(cluster: Cluster):
+    calls, leader = cluster.followers[0].replica.calls, cluster.leader.id
+    commands = [asking(calls, number) for number in range(REDIRECTED_MAX + 10)]
+    renewal = c.KeepAlive(call=calls.new_call(), caller="test", session=1)
+    for command in *commands, renewal:
+        calls.submit(command, lambda _: None, None)
+
+    def sent(term: int, now: float) -> list[c.Command]:
+        return [command for proposal in calls.take_unsent((leader, term), now) for command in proposal.commands]
+
+    assert sent(1, 1000.0) == [*commands, renewal]
+    assert sent(1, 1001.0) == [*commands[:RESENT_MAX], renewal]
+    assert sent(2, 1002.0) == [*commands[:REDIRECTED_MAX], renewal]
+    assert sent(2, 1002.2) == commands[REDIRECTED_MAX:]
 
 
 def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster):
