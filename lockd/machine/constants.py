@@ -16,7 +16,7 @@ NAMES_PER_ENTRY = 1_000
 WAITERS_PER_ENTRY = 1_000
 """One log entry expires at most this many leases, held names and waiters, so that no entry takes long to apply."""
 
-STEPS_PER_ENTRY = 256
+STEPS_PER_ENTRY = 128
 """From version 7 on, an entry stops examining waiters after this many steps. A step is about one lock of one waiter."""
 
 SLOTS_PER_STEP = 64

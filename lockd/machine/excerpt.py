@@ -10,6 +10,7 @@ Steps must be counted alike on all replicas, so anything that comes from an unor
 """
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
@@ -20,7 +21,7 @@ from lockd.machine.index.cohorts import Cohort
 from lockd.machine.index.locks import Lock
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Hold, Waiter
-from lockd.machine.wants import CONFLICTS, TREE_MODES, conflict
+from lockd.machine.wants import CONFLICTS, TREE_MODES, conflict, overlap
 
 SAMPLE = 3
 """An excerpt takes at least this many waiters from each end of a cohort or queue."""
@@ -58,6 +59,8 @@ class Excerpt:
         self._roots.append(request)
         self._add_agent(request.agent_id)
         self._follow_roots()
+        if self.is_partial and not self.reaches_own:
+            self._follow_backwards()
 
     def follow_semaphore(self, name: str) -> None:
         """Collects the waiters for a semaphore's slots, and what they wait for."""
@@ -97,6 +100,41 @@ class Excerpt:
                         horizons[want] = waiter.horizon
                         self._add_holds(want)
                         todo += self._ahead(want, waiter.horizon)
+
+    def _follow_backwards(self) -> None:
+        """Collects who waits for the requester. A cycle that is lost in a crowd ahead is often plain from this end."""
+        state, reserve = self._state, self._budget.steps_left * 3 // 4
+        todo: deque[Hold | Waiter] = deque(self._awaited_holds(self._own))
+        seen, is_connected = set[Want](), False
+        while todo and self._budget.steps_left > reserve:
+            row = todo.popleft()
+            self._budget.spend(ROW_STEPS * len(row.wants))
+            if isinstance(row, Hold):
+                self.holds[row.token] = row
+            elif agent := row.agent_id:
+                todo += self._awaited_holds(state.of_agent(agent).holds)
+            for want in row.wants:
+                if want not in seen:
+                    seen.add(want)
+                    self._budget.spend(len(self._wants) // ROW_STEPS)
+                    is_connected |= self._is_wanted(want)
+                    todo += self._ahead(want, LATEST)
+        self.reaches_own = is_connected
+
+    def _awaited_holds(self, tokens: Collection[int]) -> list[Hold]:
+        """Returns those of the holds that are not collected yet, and that a waiter or the request may wait for."""
+        holds = [self._state.holds[token] for token in islice(tokens, self._budget.steps_left // BRANCH_STEPS)]
+        self._budget.spend(len(holds) * (1 + len(self._wants) // ROW_STEPS))
+        return [
+            hold
+            for hold in holds
+            if hold.token not in self.holds
+            and any(any(self._state.locks.awaited(want)) or self._is_wanted(want) for want in hold.wants)
+        ]
+
+    def _is_wanted(self, want: Want) -> bool:
+        """Returns whether a want overlaps one for which the request waits, directly or not."""
+        return any(overlap(want, other) for other in self._wants)
 
     def _add_agent(self, agent: Agent | None, *, is_followed: bool = False) -> None:
         """Makes roots of an agent's waiters. `is_followed` means that one of them is being followed already."""

@@ -24,6 +24,7 @@ from lockd.machine.wait_graph import repeat_searches
 def expire_due(txn: Transaction) -> None:
     """Expires everything that is overdue. It runs once per entry, after the clock advances and before the commands."""
     state = txn.state
+    is_behind = txn.counts_steps and state.has_unfinished_work()
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
         end_node(txn, node)
     for lease in [
@@ -32,7 +33,7 @@ def expire_due(txn: Transaction) -> None:
         end_lease(txn, lease)
     continue_resizing(txn)
     _expire_nodes(txn)
-    _expire_waits(txn)
+    _expire_waits(txn, is_behind=is_behind)
     _expire_delays(txn)
     _expire_leases(txn)
     _expire_records(txn)
@@ -79,12 +80,12 @@ def _expire_nodes(txn: Transaction) -> None:
         end_node(txn, node)
 
 
-def _expire_waits(txn: Transaction) -> None:
+def _expire_waits(txn: Transaction, *, is_behind: bool) -> None:
     state = txn.state
     while txn.waiters_left and (due := state.wait_deadlines.due(txn.now)) is not None:
         txn.waiters_left -= 1
         waiter = state.waiters[due[1]]
-        if not (state.scalars.has_backlog and txn.grant_if_unblocked(waiter)):  # a backlog must not cause a timeout
+        if not (is_behind and txn.grant_if_unblocked(waiter)):  # unfinished work must not cause a timeout
             txn.time_out(waiter)
 
 

@@ -30,7 +30,7 @@ from lockd.machine.outcomes import (
 from lockd.machine.quotas import check_quotas
 from lockd.machine.semaphores import check_bounds, record_too_few
 from lockd.machine.state import State
-from lockd.machine.tables import LATEST, Asked, Hold, NodeKey, Record, Waiter
+from lockd.machine.tables import LATEST, Asked, GateKind, Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_ttl, check_wants
 from lockd.machine.versions import HOLDERS
@@ -80,6 +80,9 @@ def _retry_waiting(txn: Transaction, command: Acquire) -> Outcome:
         txn.answer(waiter.call, Superseded(), waiter.key)
         attempt = command.attempt or waiter.attempt + 1
         waiter = replace(waiter, call=command.call, attempt=attempt, parked_ms=txn.now)
+        if waiter.gate and waiter.gate.kind is GateKind.ENDING:  # the new call's node can deliver a grant
+            waiter = replace(waiter, gate=None)
+            txn.dirty.update(dict.fromkeys(waiter.wants))
         txn.state.put_waiter(waiter)
     return Queued(_position(txn.state, waiter))
 

@@ -277,7 +277,7 @@ class Transaction:
         return len(self.state.lock(name).semaphore.queues) // blocking.FEW_LIMITS
 
     def _closed_gate(self, waiter: Waiter) -> Gate | None:
-        return gates.closed_gate(self.state.locks, waiter) if self._is_alive(waiter) else Gate(GateKind.SESSION)
+        return gates.closed_gate(self.state.locks, waiter) if self._is_alive(waiter) else Gate(GateKind.ENDING)
 
     def _grant_successor(self) -> None:
         """Passes a freed lock to a waiter that is first in all its queues, so that no backlog elsewhere delays it."""
@@ -321,7 +321,9 @@ class Transaction:
         return want.mode in TREE_MODES and self.state.tree(want.name).mode in (want.mode, Mode.EXCLUSIVE_TREE)
 
     def _is_alive(self, waiter: Waiter) -> bool:
-        return not waiter.session or not self.state.leases[waiter.session].ending
+        if waiter.session:
+            return not self.state.leases[waiter.session].ending
+        return not self.counts_steps or waiter.call[:2] not in self.state.ending_nodes
 
     def _grant_waiter(self, waiter: Waiter) -> None:
         state = self.state

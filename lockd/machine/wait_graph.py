@@ -151,7 +151,7 @@ def _resolve(graph: "WaitGraph", request: Waiter, verdict: Verdict, *, may_wait:
 def _tokens_of(state: State, request: Waiter, converts: Hold | None) -> Collection[int]:
     """Returns the fencing tokens of the holds that last for as long as a request waits."""
     if agent := request.agent_id:
-        return state.of_agent(agent).holds
+        return state.of_agent(agent).holds.keys()
     return [converts.token] if converts else []
 
 
@@ -177,10 +177,15 @@ def _first_tree_to_pass(state: State, request: Waiter, held: Collection[int]) ->
         for want in request.wants
         for tree in state.trees_above(want.name)
         for mode, queue in tree.queues.items()
-        if mode in CONFLICTS[want.mode]
-        and any(conflict(Want(tree.name, mode), each) for each in _wants_of(state, held))
+        if mode in CONFLICTS[want.mode] and _blocks(state, held, Want(tree.name, mode))
     ]
     return min([arrival for arrival in arrivals if arrival < request.horizon], default=0)
+
+
+def _blocks(state: State, held: Collection[int], tree: Want) -> bool:
+    """Returns whether one of these holds blocks a tree. It scans them or the tree's blockers, whichever are fewer."""
+    pairs = zip(_wants_of(state, held), state.locks.occupying(tree), strict=False)
+    return any(conflict(tree, want) or not lock.holders.keys().isdisjoint(held) for want, lock in pairs)
 
 
 @dataclass(slots=True)

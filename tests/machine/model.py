@@ -72,6 +72,8 @@ class Model(ModelQuotas):
     # -- expiry
 
     def end_due(self) -> None:
+        is_ending = any(row.ending for row in (*self.nodes.values(), *self.leases.values()))
+        is_behind = self.is_v7 and (is_ending or self.scalars.has_backlog or self.scalars.resizing)
         for node in sorted(key for key in self.nodes if self.nodes[key].ending):
             self.end_node(node)
         for id in sorted(id for id in self.leases if self.leases[id].ending)[
@@ -89,7 +91,7 @@ class Model(ModelQuotas):
         late = [waiter for waiter in self.waiters if waiter.until_ms and self.now > waiter.until_ms]
         for waiter in sorted(late, key=lambda waiter: (waiter.until_ms, waiter.arrival))[: self.waiters_left]:
             self.waiters_left -= 1
-            if self.scalars.has_backlog and self.is_grantable(waiter):
+            if is_behind and self.is_grantable(waiter):
                 self.admit(waiter)
             else:
                 self.leave(waiter, o.TimedOut, "timed out")
@@ -171,6 +173,8 @@ class Model(ModelQuotas):
 
     def is_grantable(self, waiter: t.Waiter) -> bool:
         is_alive = not waiter.session or not self.leases[waiter.session].ending
+        if self.is_v7 and not waiter.session:
+            is_alive = not self.nodes[t.NodeKey(*waiter.call[:2])].ending
         return is_alive and not self.world().is_blocked(waiter)
 
     def is_first_in_its_queues(self, waiter: t.Waiter) -> bool:

@@ -81,6 +81,38 @@ def test_waiter_in_the_backlog_does_not_time_out(small_limits):
     assert all(granted(farm.last_answer(job)) for job in jobs)
 
 
+def test_calls_of_a_restarted_node_are_granted_only_if_they_are_retried(small_limits):
+    farm = Farm()
+    farm.hold(shared("a"))
+    farm.wait("a")
+    readers = [farm.wait(shared("a")) for _ in range(20)]
+    farm.entry(d.open_node(1, d.LIFE + 1), retry := d.again(readers[4]))
+    farm.settle()
+    assert granted(farm.last_answer(retry))
+    assert len(farm.state.holds) == 2
+
+
+def test_waiter_does_not_time_out_behind_those_that_a_lower_size_refuses(small_limits):
+    farm = Farm()
+    farm.hold(slots("gpu", of=4))
+    farm.entry(*[lock(slots("gpu", 4, of=4), wait_ms=-1) for _ in range(18)])
+    small = farm.wait(slots("gpu", of=4), wait_ms=100)
+    farm.entry(d.set_size("gpu", 3), at=99)
+    farm.entry(at=101)
+    farm.settle()
+    assert granted(farm.last_answer(small))
+
+
+def test_deadlock_with_one_of_many_waiting_readers_is_found():
+    farm = Farm()
+    farm.hold("a", agent="p")
+    farm.hold("elsewhere")
+    for number in range(400):
+        farm.hold(shared("b"), agent=str(number))
+        farm.wait("a" if number == 200 else "elsewhere", agent=str(number))
+    assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
+
+
 def thaw(farm, jobs):
     return unlock(frozen(farm, jobs)[0])
 
