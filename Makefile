@@ -150,6 +150,10 @@ bench-capacity: $(STAMP)  ## measure thousands of idle clients and a frozen lead
 bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two minutes; ARGS: --locks, --sessions
 	@$(BIN)/python bench/many_locks.py $(ARGS)
 
+.PHONY: bench-arrays
+bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated client, about three minutes; ARGS: --jobs, --shape
+	@$(BIN)/python bench/job_arrays.py $(ARGS)
+
 .PHONY: bench-greedy
 bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about two minutes; ARGS: --kind
 	@$(BIN)/python bench/greedy.py $(ARGS)
