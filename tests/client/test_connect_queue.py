@@ -13,7 +13,7 @@ from tests.client.fake_node import FakeNode
 
 
 def test_links_wait_only_for_those_to_the_same_endpoint():
-    queue, started = ConnectQueue(), []
+    queue, started = ConnectQueue(), list[Link]()
     *first, waiting, closed = (Link("a:1", is_stream=True, time=0) for _ in range(CONNECTING_MAX + 2))
     elsewhere = Link("b:1", is_stream=True, time=0)
     for link in (*first, waiting, closed, elsewhere):
