@@ -42,6 +42,11 @@ CYCLE_SEARCH_MAX = 20_000
 CYCLE_SEARCH_MIN = 500
 """From version 7 on, the searches of an entry share CYCLE_SEARCH_MAX steps, but each may take at least this many."""
 
+FULL_SEARCH_STEPS, URGENT_SEARCH_STEPS = 5_000, 40_000
+"""An entry starts no search of the whole state once such searches have taken this many steps. The higher limit is for
+requests that may not wait, because their searches cannot be left to a later entry.
+"""
+
 SEARCHES_REPEATED_PER_ENTRY = 64
 """An entry repeats at most this many searches for which earlier entries had too few steps left."""
 

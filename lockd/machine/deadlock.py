@@ -34,6 +34,11 @@ class Budget:
 
     def __init__(self) -> None:
         self.steps_left = CYCLE_SEARCH_MAX
+        self.spent = 0
+
+    def restart(self) -> None:
+        """Gives another kind of search the full number of steps."""
+        self.steps_left = CYCLE_SEARCH_MAX
 
     @property
     def is_low(self) -> bool:
@@ -47,6 +52,7 @@ class Budget:
     def spend(self, steps: int) -> None:
         """Uses up some steps, and raises SearchTooLong if there are not enough."""
         self.steps_left -= steps
+        self.spent += steps
         if self.steps_left < 0:
             raise SearchTooLong
 

@@ -104,6 +104,7 @@ class Excerpt:
     def _follow_backwards(self) -> None:
         """Collects who waits for the requester. A cycle that is lost in a crowd ahead is often plain from this end."""
         state, reserve = self._state, self._budget.steps_left * 3 // 4
+        self.is_partial = False
         todo: deque[Hold | Waiter] = deque(self._awaited_holds(self._own))
         seen, is_connected = set[Want](), False
         while todo and self._budget.steps_left > reserve:
@@ -113,17 +114,23 @@ class Excerpt:
                 self.holds[row.token] = row
             elif agent := row.agent_id:
                 todo += self._awaited_holds(state.of_agent(agent).holds)
+                self.is_partial |= len(state.of_agent(agent).waiters) > 1
             for want in row.wants:
+                if isinstance(row, Waiter):  # the other members of its cohort may hold other locks
+                    queue = state.locks.table(want.mode).by_name[want.name].queues[want.mode]
+                    self.is_partial |= len(queue) > len(self._index.cohorts.of(want))
                 if want not in seen:
                     seen.add(want)
                     self._budget.spend(len(self._wants) // ROW_STEPS)
                     is_connected |= self._is_wanted(want)
                     todo += self._ahead(want, LATEST)
         self.reaches_own = is_connected
+        self.is_partial |= is_connected or bool(todo)  # otherwise this has shown that there is no cycle
 
     def _awaited_holds(self, tokens: Collection[int]) -> list[Hold]:
         """Returns those of the holds that are not collected yet, and that a waiter or the request may wait for."""
         holds = [self._state.holds[token] for token in islice(tokens, self._budget.steps_left // BRANCH_STEPS)]
+        self.is_partial |= len(holds) < len(tokens)
         self._budget.spend(len(holds) * (1 + len(self._wants) // ROW_STEPS))
         return [
             hold

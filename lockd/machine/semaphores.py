@@ -81,19 +81,19 @@ def _resize(txn: Transaction, name: str, *, is_lower: bool) -> bool:
         return False
     if not is_lower or not state.index.waiting_holders:
         return True
-    if budget.is_low:
+    if budget.is_low or not txn.may_search_all():
         return False
     excerpt = Excerpt(state, budget)
-    try:
+    with suppress(SearchTooLong):
         excerpt.follow_semaphore(name)
-        if not excerpt.holds:
-            return True
-        rows = excerpt.as_state()
-    except SearchTooLong:
-        return True  # as with a new request, the waiters may wait unchecked
-    has_changed = _end_deadlocks(txn, rows, name, budget)
-    has_all = len(rows.lock(name).semaphore.requests) == len(state.lock(name).semaphore.requests)
-    return not has_changed or (has_all and budget.steps_left >= 0)
+        if excerpt.holds and _end_deadlocks(txn, rows := excerpt.as_state(), name, budget):
+            has_all = len(rows.lock(name).semaphore.requests) == len(state.lock(name).semaphore.requests)
+            return has_all and budget.steps_left >= 0 and not excerpt.is_partial
+    # Waiters that another size is about to refuse would look stuck in the whole state.
+    if (excerpt.is_partial or budget.steps_left < 0) and state.scalars.resizing in ((), (name,)):
+        with txn.searching_all() as full_budget:
+            return not _end_deadlocks(txn, state, name, full_budget)
+    return True
 
 
 def _too_large(state: State, name: str, most: int) -> list[Waiter]:

@@ -5,6 +5,7 @@ order, until the entry has used up its steps.
 """
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cached_property
 from itertools import chain, islice
 from typing import Any
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from lockd.machine import blocking, gates
 from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Slots, Want
 from lockd.machine.constants import (
+    FULL_SEARCH_STEPS,
     HOLDERS_REPORTED_MAX,
     NAMES_PER_ENTRY,
     RECORD_KEEP_MS,
@@ -21,6 +23,7 @@ from lockd.machine.constants import (
     SLOTS_PER_STEP,
     STEPS_PER_ENTRY,
     TOKEN_MAX,
+    URGENT_SEARCH_STEPS,
     WAITERS_PER_ENTRY,
 )
 from lockd.machine.deadlock import Budget
@@ -59,6 +62,7 @@ class Transaction:
         self.names_left = NAMES_PER_ENTRY
         self.waiters_left = REMOVALS_PER_ENTRY if self.counts_steps else WAITERS_PER_ENTRY
         """The remaining budget of this entry: how many more held names, and waiters, it may expire."""
+        self._full_search_steps = 0
         self.answers: list[Answer] = []
         self._events: list[Event] = []
         self._ended: list[Ended] = []
@@ -72,6 +76,17 @@ class Transaction:
     def search_budget(self) -> Budget:
         """The steps that this entry's deadlock searches share from version 7 on."""
         return Budget()
+
+    def may_search_all(self, *, can_be_repeated: bool = True) -> bool:
+        """Returns whether this entry can afford another deadlock search of the whole state."""
+        return self._full_search_steps < (FULL_SEARCH_STEPS if can_be_repeated else URGENT_SEARCH_STEPS)
+
+    @contextmanager
+    def searching_all(self) -> Iterator[Budget]:
+        """Provides the budget for one search of the whole state, which may also scan all waiters once."""
+        budget = Budget()
+        yield budget
+        self._full_search_steps += budget.spent + len(self.state.waiters)
 
     def finish(self) -> Applied:
         """Writes the counters back to the state and returns the entry's results. Call it once, at the end."""

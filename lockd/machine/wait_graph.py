@@ -59,30 +59,39 @@ def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold
     state, verdict, agent = txn.state, Verdict(), request.agent_id
     if not converts and not (agent and state.of_agent(agent).holds):
         return verdict
+    if not txn.counts_steps:
+        return _examine_all(state, request, Budget(), may_wait=may_wait, converts=converts)
     try:
-        if txn.counts_steps:
-            _examine_excerpt(txn, request, verdict, may_wait=may_wait, converts=converts)
-            return verdict
-        if not converts and is_plain(request.wants) and (may_wait or not state.locks.special_waiters):
-            with suppress(NotPlain):
-                verdict.cycle = find_cycle(state, request, Budget(), state.locks.special_waiters) if may_wait else ()
-                return verdict
-        _examine(state, request, verdict, may_wait=may_wait, converts=converts)
+        _examine_excerpt(txn, request, verdict, may_wait=may_wait, converts=converts)
     except SearchTooLong:
         verdict.is_unchecked = True
-    return verdict
+    if not verdict.is_unchecked or _is_settled(state, request, verdict, converts):
+        verdict.is_unchecked = False
+        return verdict
+    if not txn.may_search_all(can_be_repeated=may_wait) or (may_wait and state.scalars.resizing):
+        return Verdict(is_unchecked=True, had_few_steps=True)
+    with txn.searching_all() as budget:
+        full = _examine_all(state, request, budget, may_wait=may_wait, converts=converts)
+    full.had_few_steps = verdict.had_few_steps
+    return verdict if full.is_unchecked and (verdict.cycle or verdict.passes) else full
+
+
+def _is_settled(state: State, request: Waiter, verdict: Verdict, converts: Hold | None) -> bool:
+    """Returns whether an incomplete search has unblocked the request, or found a cycle that no passing can resolve."""
+    if verdict.cycle:
+        return is_plain(request.wants) and not state.locks.special_waiters
+    horizon, own = verdict.passes.get(request.key, request.horizon), converts.token if converts else 0
+    return not blocking.is_blocked(state.locks, request.wants, request.slots, horizon, own)
 
 
 def repeat_searches(txn: Transaction) -> None:
     """Checks the waiters whose searches were cut short by those of others, in arrival order, while steps last."""
     state = txn.state
     for key in list(islice(state.unsearched, SEARCHES_REPEATED_PER_ENTRY)):
-        if txn.search_budget.is_low:
+        if txn.search_budget.is_low or not txn.may_search_all() or state.scalars.resizing:
             return
         waiter = replace(state.waiters[key], needs_search=False)
         state.put_waiter(waiter)
-        if any(slots.take > state.locks.bound(slots) for slots in waiter.slots):
-            continue  # a lower size is about to refuse it
         verdict = examine(txn, waiter, may_wait=True)
         if verdict.cycle:
             txn.end_wait(waiter, Deadlock(verdict.cycle), "deadlock", cycle=verdict.cycle)
@@ -119,11 +128,21 @@ def _examine_excerpt(
     _resolve(WaitGraph(rows, [blocked], budget, converts), blocked, verdict, may_wait=may_wait)
 
 
-def _examine(state: State, request: Waiter, verdict: Verdict, *, may_wait: bool, converts: Hold | None) -> None:
-    """Searches the whole state. This is the rule before version 7."""
-    blocked = _pass_trees(state, request, verdict, may_wait=may_wait, converts=converts)
-    if blocked and _is_awaited(state, request, _tokens_of(state, request, converts)):
-        _resolve(WaitGraph(state, [blocked], Budget(), converts), blocked, verdict, may_wait=may_wait)
+def _examine_all(state: State, request: Waiter, budget: Budget, *, may_wait: bool, converts: Hold | None) -> Verdict:
+    """Searches the whole state. From version 7 on, this is needed only if an excerpt was not conclusive."""
+    verdict, special = Verdict(), state.locks.special_waiters
+    try:
+        if not converts and is_plain(request.wants) and (may_wait or not special):
+            try:
+                return Verdict(cycle=find_cycle(state, request, budget, special) if may_wait else ())
+            except NotPlain:
+                budget.restart()
+        blocked = _pass_trees(state, request, verdict, may_wait=may_wait, converts=converts)
+        if blocked and _is_awaited(state, request, _tokens_of(state, request, converts)):
+            _resolve(WaitGraph(state, [blocked], budget, converts), blocked, verdict, may_wait=may_wait)
+    except SearchTooLong:
+        verdict.is_unchecked = True
+    return verdict
 
 
 def _pass_trees(

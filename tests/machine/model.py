@@ -72,7 +72,7 @@ class Model(ModelQuotas):
     # -- expiry
 
     def end_due(self) -> None:
-        is_ending = any(row.ending for row in (*self.nodes.values(), *self.leases.values()))
+        is_ending = any(row.ending for row in self.nodes.values()) or any(row.ending for row in self.leases.values())
         is_behind = self.is_v7 and (is_ending or self.scalars.has_backlog or self.scalars.resizing)
         for node in sorted(key for key in self.nodes if self.nodes[key].ending):
             self.end_node(node)
@@ -342,7 +342,7 @@ class Model(ModelQuotas):
             **self.holder_flags(ask),
         )
 
-    def holder_flags(self, ask: c.Acquire | c.TakeOver) -> dict[str, bool]:
+    def holder_flags(self, ask: c.Acquire | c.TakeOver) -> dict[str, Any]:
         return {"in_use": ask.in_use, "global_agent": ask.global_agent} if self.is_v7 else {}
 
     def position(self, waiter: t.Waiter) -> int:
@@ -390,7 +390,8 @@ class Model(ModelQuotas):
                     other for other in self.waiters if other.agent_id == blocker.agent_id and other not in followed
                 ]
             for want in waiter.wants:  # a reported cycle may skip some of the waiters in a queue
-                rows = [row for row in (*self.holds.values(), *self.world().ahead(waiter)) if clash(want, row.wants)]
+                rows: list[t.Hold | t.Waiter] = [*self.holds.values(), *self.world().ahead(waiter)]
+                rows = [row for row in rows if clash(want, row.wants)]
                 edges |= {(Link(waiter.owner, waiter.session, waiter.agent, want.name), row.agent_id) for row in rows}
         self.edges[asking.key] = edges
         return closes

@@ -108,7 +108,7 @@ class ModelState:
         converting = request.key if request and own else None
         return World(list(self.holds.values()), waiters, list(self.delays.values()), self.sizes, own, converting)
 
-    def set(self, **fields: int) -> None:
+    def set(self, **fields: object) -> None:
         self.scalars = replace(self.scalars, **fields)
 
     def answer(self, call: c.CallId, outcome: o.Outcome, key: c.Key | None = None) -> None:

@@ -113,6 +113,16 @@ def test_deadlock_with_one_of_many_waiting_readers_is_found():
     assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
 
 
+def test_deadlock_that_samples_from_both_ends_miss_is_found():
+    farm = Farm()
+    farm.hold("a", agent="p")
+    farm.hold("elsewhere")
+    for number in range(700):
+        farm.hold(shared("b") if number % 2 or number == 300 else f"own/{number}", agent=str(number))
+        farm.wait("elsewhere" if number % 2 else shared("a"), agent=str(number))
+    assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
+
+
 def thaw(farm, jobs):
     return unlock(frozen(farm, jobs)[0])
 
@@ -184,6 +194,7 @@ def test_deadlock_is_found_behind_a_queue_that_is_longer_than_the_search(wanted,
     assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
 
 
+@pytest.mark.slow
 def test_holders_pass_a_freeze_even_if_their_entry_has_too_few_steps_for_all_searches():
     farm, gpu = Farm(), slots("gpu", of=16)
     for number in range(60):
@@ -203,6 +214,7 @@ def test_holders_pass_a_freeze_even_if_their_entry_has_too_few_steps_for_all_sea
 def test_deadlock_is_found_later_if_its_entry_has_too_few_steps(monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 400)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
+    monkeypatch.setattr("lockd.machine.transaction.FULL_SEARCH_STEPS", 1)
     farm = Farm()
     for number in range(30):
         farm.hold(f"a{number}", agent=f"p{number}")
@@ -266,6 +278,9 @@ MENU = [
 
 @pytest.mark.parametrize("seed", range(settings().max_examples // 10))
 def test_search_of_an_excerpt_gives_the_answers_of_a_full_search(seed, monkeypatch):
+    if seed % 2:  # so that it affords only samples
+        monkeypatch.setattr("lockd.machine.excerpt.BRANCH_STEPS", 10**9 // 3)
+        monkeypatch.setattr("lockd.machine.excerpt.Excerpt._affords.__defaults__", (10**9 // 3,))
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10**9)
     # Without this, version 6 overlooks the waiter of the previous test.
     monkeypatch.setattr("lockd.machine.transaction.Transaction._is_still_taken", lambda *_: False)

@@ -3,7 +3,7 @@
 from lockd.machine.commands import Key, Mode, Want
 from lockd.machine.outcomes import Applied, EventKind
 from lockd.machine.state import State
-from lockd.machine.tables import Waiter
+from lockd.machine.tables import NodeKey, Waiter
 
 Taken = list[tuple[str, Mode]]
 
@@ -36,7 +36,9 @@ class Queues:
         taken: Taken = [(name, mode) for hold in state.holds.values() for name, mode in hold.wants]
         taken += [(delay.name, delay.mode) for delay in state.delays.values()]
         for waiter in sorted(state.waiters.values(), key=lambda waiter: waiter.arrival):
-            is_alive = not (state.leases[waiter.session] if waiter.session else state.nodes[waiter.call[:2]]).ending
+            is_alive = not (
+                state.leases[waiter.session] if waiter.session else state.nodes[NodeKey(*waiter.call[:2])]
+            ).ending
             if is_alive and compatible(waiter.wants, taken):
                 return f"waiter {waiter.arrival} could be granted and waits"
             taken += _places(waiter)
