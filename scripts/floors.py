@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TOOLS = ("anyio", "cryptography", "httpx", "hypothesis", "psutil", "pytest", "pytest-timeout", "pytest-xdist", "uvloop")
+FOR_OLD_TOOZ = "oslo.utils<8"  # tooz 6 sets no upper bound, and imports a function that was later removed.
 DRIVERS = ("psycopg2-binary", "pymysql")
 CLIENT_EXTRAS = ("celery", "distributed-lock", "django", "fence", "redis", "tooz")
 
@@ -48,7 +49,7 @@ FLOORS = {
         python="3.10",
         project="pyclient",
         extras=CLIENT_EXTRAS,
-        tools=(*TOOLS, "eventlet", "gevent"),
+        tools=(*TOOLS, FOR_OLD_TOOZ, "eventlet", "gevent"),
         tests=("client",),
         sample=("client/test_async.py", "client/test_locks.py", "client/test_platforms.py", "client/test_settings.py"),
     ),
@@ -56,7 +57,7 @@ FLOORS = {
         python="3.11",
         project=".",
         extras=(*CLIENT_EXTRAS, "otel", "testing"),
-        tools=(*TOOLS, *DRIVERS, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools"),
+        tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools"),
         tests=(
             *("cli", "config", "daemon", "dropins", "fence", "gateway", "pki", "server", "testing"),
             *("frameworks/test_celery.py", "frameworks/test_django.py"),

@@ -1,8 +1,10 @@
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partialmethod
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from lockd.testing import InProcessLockd
 from tests.cli.shell import Shell
@@ -28,3 +30,10 @@ def sh(tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Shell]:
     """Provides a shell whose `lockd` uses a real node in this process."""
     with closing(Shell(tmp_path, lockd_server.endpoint)) as shell:
         yield shell
+
+
+@pytest.fixture(autouse=True)
+def separate_stderr(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes click 8.1's CliRunner keep stderr apart from stdout, as later versions do."""
+    if hasattr(CliRunner(), "mix_stderr"):
+        monkeypatch.setattr(CliRunner, "__init__", partialmethod(CliRunner.__init__, mix_stderr=False))

@@ -71,6 +71,7 @@ def result_of(url: str, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], unit
 
     def run(name: str) -> unittest.TestResult:
         monkeypatch.setenv("TOOZ_TEST_URL", url)
+        monkeypatch.setattr(theirs.TestAPI, "url", url, raising=False)  # tooz 6 reads the variable on import.
         monkeypatch.setattr(theirs, "try_to_lock_job", job)
         result = unittest.TestResult()
         theirs.TestAPI(name).run(result)
@@ -103,7 +104,7 @@ def test_passes_the_tests_of_elections_that_come_with_tooz(
     check_passed(result_of(name))
 
 
-def done(*_: object) -> coordination.CoordinatorResult[None]:
+def done(*_: object) -> "coordination.CoordinatorResult[None]":
     future: concurrent.futures.Future[None] = concurrent.futures.Future()
     future.set_result(None)
     return coordination.CoordinatorResult(future)

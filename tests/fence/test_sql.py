@@ -207,9 +207,17 @@ OWN_AUTOCOMMIT = {
 }
 
 
+def engine_in_autocommit(url: str) -> Engine:
+    """Returns an engine whose driver is in autocommit mode without SQLAlchemy's knowledge."""
+    if make_url(url).get_driver_name() != "psycopg2":
+        return engine_of(url, connect_args=OWN_AUTOCOMMIT[make_url(url).get_backend_name()])
+    engine = engine_of(url)
+    event.listen(engine, "connect", lambda driver, _: driver.set_session(autocommit=True))
+    return engine
+
+
 def test_so_is_the_autocommit_of_the_driver_alone_and_nothing_is_written(database, name):
-    options = OWN_AUTOCOMMIT[make_url(database).get_backend_name()]
-    engine = engine_of(database, connect_args=options)
+    engine = engine_in_autocommit(database)
     for connect in (engine.begin, engine.connect):
         with connect() as connection, pytest.raises(InvalidArgument, match="AUTOCOMMIT"):
             FENCE.check(connection, name, 7)
@@ -220,7 +228,7 @@ def test_so_is_the_autocommit_of_the_driver_alone_and_nothing_is_written(databas
 
 def test_a_transaction_that_the_caller_begins_is_one_whatever_the_drivers_setting(database, name):
     """SQLAlchemy's documentation recommends this setup for SQLite."""
-    engine = engine_of(database, connect_args=OWN_AUTOCOMMIT[make_url(database).get_backend_name()])
+    engine = engine_in_autocommit(database)
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
     with engine.connect() as connection:
         FENCE.check(connection, name, 7)
