@@ -84,11 +84,11 @@ test-all: $(STAMP)  ## run all tests
 	@$(PYTEST) $(ARGS)
 
 .PHONY: floor
-floor:  ## test the client with the oldest supported dependencies; ARGS go to pytest
+floor:  ## test both packages with the oldest Python and dependencies; ARGS: --sample, --only NAME, or for pytest
 	@$(PYTHON) scripts/test_floor -n $(JOBS) --dist loadfile $(ARGS)
 
 .PHONY: newest
-newest:  ## test with the newest versions of all dependencies, and list those that differ from the pinned ones
+newest:  ## test with the newest Python and dependencies, and list those that differ from the pinned ones
 	@$(PYTHON) scripts/test_newest -n $(JOBS) --dist loadfile $(ARGS)
 
 .PHONY: integration
@@ -217,7 +217,7 @@ try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three 
 
 .PHONY: clean
 clean:  ## remove the environments, the state of make run, and caches
-	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian .mysql57 .mysql8 .python38
+	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .pythons .debian .mysql57 .mysql8 .python38
 	rm -rf build dist pyclient/build pyclient/dist *.egg-info pyclient/*.egg-info
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .import_linter_cache
 	find lockd pyclient tests -name __pycache__ -type d -prune -exec rm -rf {} +
