@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 _IGNORED = ("foreign_node", "rolled_back")  # A node with one of these problems does not count towards the quorum.
 EXPIRES_SOON_S = 30 * 24 * 3600
 _CONNECTING = re.compile(
-    r"UNAVAILABLE: failed to connect to all addresses; last error: .*: Failed to connect to remote host: ([\w ]+)"
+    r"UNAVAILABLE: failed to connect to all addresses; last error: .*: Failed to connect to remote host: "
+    r"(?:connect: )?([\w ]+)"
 )
 
 
