@@ -147,7 +147,7 @@ class _Forks:
                 disable_grpc(_WITHOUT_SUPPORT)
         self._one = greenlets.threads().Lock()
         self._frozen = []
-        self.unused |= self.members
+        self.unused.update(self.members)
         self.members.clear()
         for member in list(self.unused):
             member.reset_after_fork()
