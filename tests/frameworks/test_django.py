@@ -218,7 +218,7 @@ def test_transaction_holds_both_of_two_overlapping_locks(other, first):
                 with atomic_lock(**request, wait=0):
                     insert()
             for request in (first, second):
-                name = request["name"] + ("x" if request["tree"] else "")
+                name = str(request["name"]) + ("x" if request["tree"] else "")
                 assert not other.lock(name, shared=not request["shared"]).acquire(blocking=False)
     assert rows() == 2 * len(REQUESTS)
 

@@ -355,10 +355,10 @@ def test_requests_that_wait_for_the_machine_version_keep_their_order():
     async def scenario(node: Node) -> None:
         gate, calls = node.replica.version_gate, []
         with patch.object(gate, "agreed", lambda _: IDENTITY):
+            in_flight = node.admission.caller_limits.in_flight.values()
             for _ in range(12):
                 calls.append(asyncio.ensure_future(node.lock("gpu", mode=pb.SLOTS, slots=12)))
-                in_flight = node.admission.caller_limits.in_flight.values()
-                await async_eventually(lambda found=in_flight: sum(found) == len(calls), WITHIN_S, every_s=0.003)
+                await async_eventually(lambda: sum(in_flight) == len(calls), WITHIN_S, every_s=0.003)
         assert [response.token for response in await asyncio.gather(*calls)] == list(range(1, 13))
 
     on_a_node(scenario, machine_version=MODES, default_deadline_ms=60_000)

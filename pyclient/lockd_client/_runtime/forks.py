@@ -154,7 +154,7 @@ class _Forks:
 
 
 _FORKS = _Forks()
-if sys.version_info < (3, 12) and getattr(sys.modules.get("mod_wsgi"), "application_group", ""):
+if sys.version_info < (3, 12) and getattr(sys.modules.get("mod_wsgi"), "application_group", False):
     _FORKS.problem = _IN_SUBINTERPRETER
 process.after_fork(_FORKS.in_child)
 _registering = greenlets.threads().Lock()
