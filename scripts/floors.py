@@ -57,7 +57,7 @@ FLOORS = {
         python="3.11",
         project=".",
         extras=(*CLIENT_EXTRAS, "otel", "testing"),
-        tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools"),
+        tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools<2.7"),
         tests=(
             *("cli", "config", "daemon", "dropins", "fence", "gateway", "pki", "server", "testing"),
             *("frameworks/test_celery.py", "frameworks/test_django.py"),
@@ -73,7 +73,7 @@ FLOORS = {
         extras=("workflows",),
         only_extras=True,
         tools=TOOLS,
-        tests=("workflows",),
+        tests=("cli/test_event.py", "cli/test_handover.py", "workflows"),
         sample=("workflows/jobs/test_store.py", "workflows/serving/test_rest_handovers.py"),
     ),
 }

@@ -4,7 +4,9 @@ from collections.abc import Iterator, Mapping, MutableMapping
 
 import click
 
+from lockd.cli import exits
 from lockd.cli.imports import import_quickly
+from lockd.cli.output.terminal import write_stderr
 from lockd.cli.usage_errors import UnknownCommand
 
 
@@ -13,6 +15,13 @@ class OrderedGroup(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Treats a missing command as a usage error. click 8.1 would print the help and report success."""
+        if not args and self.no_args_is_help and not ctx.resilient_parsing:
+            write_stderr(lambda: click.echo(ctx.get_help(), err=True))
+            ctx.exit(exits.USAGE)
+        return super().parse_args(ctx, args)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

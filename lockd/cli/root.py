@@ -55,9 +55,6 @@ COMMANDS = {
 }
 """Maps each command, in the order of the help, to the module in `lockd.cli.commands` that defines `NAME_command`."""
 
-_NO_ARGUMENTS = getattr(click.exceptions, "NoArgsIsHelpError", ())
-"""The error that click raises when a group is run without a command. Versions before 8.2 print the help instead."""
-
 
 class Root(OrderedGroup):
     """The top-level command group. It reports every error that a user can cause as a message, never a traceback."""
@@ -73,10 +70,7 @@ class Root(OrderedGroup):
         try:
             result = super().main(args, *rest, **extra)
         except click.UsageError as error:
-            if isinstance(error, _NO_ARGUMENTS):
-                write_stderr(error.show)
-            else:
-                print_stderr(f"lockd: {explain_usage_error(error, typed, self)}")
+            print_stderr(f"lockd: {explain_usage_error(error, typed, self)}")
             sys.exit(exits.USAGE)
         except exits.Failure as error:
             print_stderr(f"lockd: {error.message}")

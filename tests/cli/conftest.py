@@ -4,7 +4,7 @@ from functools import partialmethod
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from lockd.testing import InProcessLockd
 from tests.cli.shell import Shell
@@ -37,3 +37,4 @@ def separate_stderr(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes click 8.1's CliRunner keep stderr apart from stdout, as later versions do."""
     if hasattr(CliRunner(), "mix_stderr"):
         monkeypatch.setattr(CliRunner, "__init__", partialmethod(CliRunner.__init__, mix_stderr=False))
+        monkeypatch.setattr(Result, "output", property(lambda result: result.stdout + result.stderr))

@@ -332,8 +332,8 @@ def test_revoking_asks_first(node: FakeNode) -> None:
             os.write(mine, answer.encode())
             ended, out, err = process.end()
         os.close(mine)
-        assert (ended, out) == (code, "")
-        assert "Revoke the token of ci? [y/N]: " in err
+        assert (ended, out.strip()) == (code, "")  # click 8.1 writes the prompt's last space to stdout.
+        assert "Revoke the token of ci? [y/N]:" in err
         assert len(node.guard.access.created) == left
     for arguments in (("1",), ("1", "--yes")):
         gone = run(node, "token", "revoke", *arguments)

@@ -113,7 +113,7 @@ def done(*_: object) -> "coordination.CoordinatorResult[None]":
 @pytest.mark.parametrize("name", GROUPS)
 def test_groups_are_not_implemented(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
     ((_, reason),) = result_of(name).skipped
-    assert reason == "not implemented" or reason.startswith("This test only works with coordinators that have")
+    assert reason in ("", "not implemented") or reason.startswith("This test only works with coordinators that have")
 
 
 def test_the_tests_of_tooz_are_those_that_were_meant() -> None:
