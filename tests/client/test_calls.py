@@ -199,7 +199,7 @@ def test_closing_ends_calls_in_flight(node: FakeNode, client: LockdClient) -> No
     assert [type(error) for error in failed] == [lockd_client.ClientClosed]
 
 
-OF_THE_CONSOLE = {"ListAwaited", "ListSessions", "Search", "Diagnose", "Timeline", "Blockers", "Activity"}
+OF_THE_CONSOLE = {"ListSessions", "Search", "Diagnose", "Timeline", "Blockers", "Activity"}
 """This client does not make these calls."""
 
 
