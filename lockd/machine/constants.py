@@ -40,9 +40,9 @@ CYCLE_SEARCH_MAX = 20_000
 """Deadlock detection gives up after this many steps, and the request is then allowed to wait."""
 
 CYCLE_SEARCH_MIN = 500
-"""From version 7 on, the searches of an entry share CYCLE_SEARCH_MAX steps, but each may take at least this many."""
+"""From version 7 on, the searches of an entry share CYCLE_SEARCH_MAX steps, but any that starts gets this many."""
 
-FULL_SEARCH_STEPS, URGENT_SEARCH_STEPS = 5_000, 40_000
+FULL_SEARCH_STEPS, URGENT_SEARCH_STEPS = 5_000, 20_000
 """An entry starts no search of the whole state once such searches have taken this many steps. The higher limit is for
 requests that may not wait, because their searches cannot be left to a later entry.
 """

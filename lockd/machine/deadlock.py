@@ -45,6 +45,11 @@ class Budget:
         """Whether earlier searches have used more than half of the steps."""
         return 2 * self.steps_left < CYCLE_SEARCH_MAX
 
+    @property
+    def is_spent(self) -> bool:
+        """Whether earlier searches have used all the steps."""
+        return self.spent > CYCLE_SEARCH_MAX
+
     def top_up(self) -> None:
         """Makes sure that the next search has CYCLE_SEARCH_MIN steps, however many the earlier ones took."""
         self.steps_left = max(self.steps_left, CYCLE_SEARCH_MIN)

@@ -54,10 +54,10 @@ class Excerpt:
 
     def follow_request(self, request: Waiter) -> None:
         """Collects what a request waits for, or would wait for if it is not queued yet."""
-        if request.key in self._state.waiters:
+        if is_queued := request.key in self._state.waiters:
             self._waiters[request.arrival] = request
         self._roots.append(request)
-        self._add_agent(request.agent_id)
+        self._add_agent(request.agent_id, is_followed=is_queued)
         self._follow_roots()
         if self.is_partial and not self.reaches_own:
             self._follow_backwards()

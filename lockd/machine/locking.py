@@ -124,8 +124,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     txn.let_pass(verdict.passes)
     state.set_scalars(last_arrival=waiter.arrival)
     if txn.counts_steps:
-        needs_search = verdict.is_unchecked and verdict.had_few_steps
-        waiter = replace(waiter, gate=gates.closed_gate(state.locks, waiter), needs_search=needs_search)
+        waiter = replace(waiter, gate=gates.closed_gate(state.locks, waiter), needs_search=verdict.is_deferred)
     state.put_waiter(waiter)
     txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
     return record_outcome(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))

@@ -47,8 +47,8 @@ class Verdict:
     """The deadlock that remains after passing, if there is one."""
     is_unchecked: bool = False
     """True if the search reached its limit, so that there may be a deadlock after all."""
-    had_few_steps: bool = False
-    """True if the entry's other searches had used most of its steps, so that a later entry could search further."""
+    is_deferred: bool = False
+    """True if the entry's other searches had used most of its steps, so that a later entry has to search again."""
 
 
 def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold | None = None) -> Verdict:
@@ -61,18 +61,25 @@ def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold
         return verdict
     if not txn.counts_steps:
         return _examine_all(state, request, Budget(), may_wait=may_wait, converts=converts)
+    must_defer = may_wait and (txn.search_budget.is_low or bool(state.scalars.resizing))
     try:
         _examine_excerpt(txn, request, verdict, may_wait=may_wait, converts=converts)
+        if verdict.is_unchecked and not verdict.cycle and list(verdict.passes) == [request.key]:
+            # The request has passed the crowd, so a second excerpt is likely to be complete.
+            verdict.is_unchecked, ahead = False, replace(request, passes=verdict.passes[request.key])
+            _examine_excerpt(txn, ahead, verdict, may_wait=may_wait, converts=converts)
     except SearchTooLong:
         verdict.is_unchecked = True
     if not verdict.is_unchecked or _is_settled(state, request, verdict, converts):
         verdict.is_unchecked = False
         return verdict
-    if not txn.may_search_all(can_be_repeated=may_wait) or (may_wait and state.scalars.resizing):
-        return Verdict(is_unchecked=True, had_few_steps=True)
+    if must_defer or not txn.may_search_all(can_be_repeated=may_wait):
+        # Passing a tree that waits for the agent needs no search, so it need not wait for one.
+        deferred = Verdict(is_unchecked=True, is_deferred=True)
+        _pass_trees(state, request, deferred, may_wait=may_wait, converts=converts)
+        return deferred
     with txn.searching_all() as budget:
         full = _examine_all(state, request, budget, may_wait=may_wait, converts=converts)
-    full.had_few_steps = verdict.had_few_steps
     return verdict if full.is_unchecked and (verdict.cycle or verdict.passes) else full
 
 
@@ -110,7 +117,8 @@ def _examine_excerpt(
     blocked = _pass_trees(state, request, verdict, may_wait=may_wait, converts=converts)
     if blocked is None or (len(held) <= FEW_HOLDS and not _is_awaited(state, request, held)):
         return
-    verdict.had_few_steps = budget.is_low
+    if may_wait and budget.is_spent:
+        raise SearchTooLong  # a later entry repeats the search
     budget.top_up()
     excerpt = Excerpt(state, budget, held)
     excerpt.follow_request(blocked)

@@ -4,7 +4,7 @@ import sys
 
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
-from lockd.machine.outcomes import Applied
+from lockd.machine.outcomes import Applied, Granted
 from tests.machine.driver import Machine, lock
 from tests.machine.expiry import more_is_due
 
@@ -24,6 +24,11 @@ class Farm(Machine):
         request = lock(*wanted, **{"wait_ms": -1, **how})
         self.entry(request)
         return request
+
+    def token_of(self, request: c.Acquire) -> int:
+        outcome = self.last_answer(request)
+        assert isinstance(outcome, Granted), outcome
+        return outcome.token
 
     def settle(self) -> None:
         """Appends empty entries, as a leader does, until no work is left."""

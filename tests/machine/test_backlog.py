@@ -1,6 +1,7 @@
 """Tests work that continues over several entries, and that long queues change no answer."""
 
 from random import Random
+from typing import Any
 
 import pytest
 from hypothesis import settings
@@ -31,10 +32,14 @@ def frozen(farm, jobs, **how):
     return farm.hold(tree("db/")), [farm.wait(f"db/{number}", **how) for number in range(jobs)]
 
 
+def stored(farm):
+    return {key: value or b"" for key, value in map(codec.encode_change, whole(farm.state))}
+
+
 def reloaded(farm):
     """Returns a replica that has decoded the stored records of this one."""
     replica = Farm()
-    replica.state = State.restored(codec.decode_records(iter(sorted(map(codec.encode_change, whole(farm.state))))))
+    replica.state = State.restored(codec.decode_records(iter(sorted(stored(farm).items()))))
     return replica
 
 
@@ -44,7 +49,7 @@ def test_thaw_continues_in_arrival_order():
     assert len(grants(farm.entry(unlock(freeze)))) == STEPS_PER_ENTRY
     assert isinstance(farm.run(lock("db/599")), HeldByOther)
     farm.settle()
-    assert [farm.last_answer(job).token for job in jobs] == list(range(2, 602))
+    assert [farm.token_of(job) for job in jobs] == list(range(2, 602))
 
 
 def test_thaw_under_version_6_takes_one_entry():
@@ -61,7 +66,7 @@ def test_waiters_of_version_6_are_served_after_an_upgrade(small_limits):
     farm.entry()
     farm.entry(unlock(freeze))
     farm.settle()
-    assert [farm.last_answer(job).token for job in jobs] == list(range(2, 22))
+    assert [farm.token_of(job) for job in jobs] == list(range(2, 22))
 
 
 def test_backlog_does_not_delay_the_next_waiter_of_another_lock(machine, small_limits):
@@ -207,7 +212,7 @@ def test_holders_pass_a_freeze_even_if_their_entry_has_too_few_steps_for_all_sea
     assert reloaded(farm).entry() == farm.entry()
     farm.settle()
     for token, request in enumerate(requests, 1):
-        farm.entry(unlock(farm.last_answer(request).token), unlock(token))
+        farm.entry(unlock(farm.token_of(request)), unlock(token))
     assert granted(farm.last_answer(freeze))
 
 
@@ -237,7 +242,7 @@ def test_restored_backup_serves_all_waiters(is_thawed, version, small_limits):
     freeze, _ = frozen(farm, 20, session=farm.session())
     if is_thawed:
         farm.entry(unlock(freeze))
-    store = MemoryStore(dict(map(codec.encode_change, whole(farm.state))))
+    store = MemoryStore(stored(farm))
     assert backup.header_fields(store)["machine"] == version
     farm.state = State.restored(codec.decode_records(backup._records(store, version)))
     assert all(bool(waiter.gate) == is_thawed for waiter in farm.state.waiters.values())
@@ -266,7 +271,7 @@ def test_shared_tree_is_granted_when_another_request_makes_it_pass(machine):
 
 
 GPU = slots("gpu", of=6)
-MENU = [
+MENU: list[list[Any]] = [
     *[[each] for each in ("a", "b", "db/1", shared("a"), shared("db/2"), tree("db/"), shared_tree("db/"), GPU)],
     [slots("gpu", 2, of=6)],
     [shared("a"), GPU],
@@ -295,8 +300,8 @@ def test_search_of_an_excerpt_gives_the_answers_of_a_full_search(seed, monkeypat
         requests = [lock(*wanted, agent=agent, wait_ms=-1 if step >= 5 else 0) for agent in agents]
         new, old = ([type(outcome) for outcome in d.outcomes(farm.entry(*requests))] for farm in farms)
         assert new == old
-        new, old = ({key: waiter.passes for key, waiter in farm.state.waiters.items()} for farm in farms)
-        assert new == old
+        passes, expected = ({key: waiter.passes for key, waiter in farm.state.waiters.items()} for farm in farms)
+        assert passes == expected
 
 
 def test_prefix_minima_agree_with_a_scan(monkeypatch):

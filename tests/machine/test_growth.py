@@ -62,6 +62,7 @@ def costs(seed, jobs):
 
     requests = [job(number) for number in range(jobs)]
     farm.entry(*requests)
+    farm.settle()
     measure("acquire", *[job(jobs + number, wait_ms=5) for number in range(3)])
     measure("try", *[job(jobs + 3 + number, wait_ms=0) for number in range(3)])
     measure("time out", at=10)

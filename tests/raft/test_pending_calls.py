@@ -86,9 +86,9 @@ def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(clus
 
 def test_follower_resends_a_flood_of_calls_in_parts_but_renewals_at_once(cluster: Cluster):
     calls, leader = cluster.followers[0].replica.calls, cluster.leader.id
-    commands = [asking(calls, number) for number in range(REDIRECTED_MAX + 10)]
+    commands: list[c.Command] = [asking(calls, number) for number in range(REDIRECTED_MAX + 10)]
     renewal = c.KeepAlive(call=calls.new_call(), caller="test", session=1)
-    for command in *commands, renewal:
+    for command in list[c.Command]([*commands, renewal]):
         calls.submit(command, lambda _: None, None)
 
     def sent(term: int, now: float) -> list[c.Command]:

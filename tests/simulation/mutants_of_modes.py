@@ -1,14 +1,13 @@
 """Switches off single rules of semaphores, tree locks and replacements, one at a time."""
 
 import contextlib
-from collections.abc import Iterator
 from unittest.mock import patch
 
 from msgspec.structs import replace
 
 from lockd.machine import blocking, locking, wait_graph
 from lockd.machine import commands as c
-from lockd.machine.index.locks import Lock, Locks
+from lockd.machine.index.locks import NO_LOCK, Locks
 from lockd.machine.outcomes import Outcome
 from lockd.machine.tables import Hold
 from lockd.machine.transaction import Transaction
@@ -33,14 +32,16 @@ def names_ignore_waiting_trees() -> Off:
     """A request for a name does not queue behind a waiting tree, so that a freeze may never begin."""
     is_blocked = blocking.is_blocked
 
-    def own_queue_only(self: Locks, want: c.Want) -> Iterator[Lock]:
-        return (lock for lock in awaited(self, want) if want.mode in TREE_MODES or lock.name == want.name)
+    def own_queue_only(self: Locks, want: c.Want) -> int:
+        if want.mode in TREE_MODES:
+            return first_conflict(self, want)
+        return self.names.by_name.get(want.name, NO_LOCK).first_conflict(want.mode)
 
     def barging(*args: object, **kwargs: object) -> bool:
-        with patch.object(Locks, "awaited", own_queue_only):
+        with patch.object(Locks, "first_conflict", own_queue_only):
             return is_blocked(*args, **kwargs)  # type: ignore[arg-type]  # passes its arguments on
 
-    awaited = Locks.awaited
+    first_conflict = Locks.first_conflict
     with patch.object(blocking, "is_blocked", barging):
         yield
 

@@ -17,9 +17,9 @@ FIRST_SEEDS = {
     "lease-from-answer": 27,
     "slots-not-reserved": 6,
     "waiting-tree-ignored": 3,
-    "replacement-in-two-steps": 2,
+    "replacement-in-two-steps": 5,
     "cancel-undoes-replacement": 2,
-    "holders-never-pass": 3,
+    "holders-never-pass": 6,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
