@@ -1,5 +1,7 @@
 """Tests holds that are in use, agents that span sessions, and asks that follow conversions."""
 
+from typing import Any
+
 import pytest
 
 from lockd.machine import commands as c
@@ -54,7 +56,7 @@ def test_equal_labels_in_two_sessions_are_one_agent_only_if_global(machine, is_g
 
 def test_global_agent_reenters_and_unlocks_only_in_the_session_of_its_hold(machine):
     own, other = machine.session(), machine.session()
-    how = {"agent": "main", "global_agent": True, "reentrant": True}
+    how: dict[str, Any] = {"agent": "main", "global_agent": True, "reentrant": True}
     token = machine.hold("a", session=own, **how)
     assert isinstance(machine.run(lock("a", session=other, **how)), HeldByOther)
     assert machine.run(lock("a", session=own, **how)).token == token
