@@ -34,24 +34,25 @@ class _Picklable:
     def __reduce__(self) -> tuple[object, ...]:
         own = self._own_attributes | {"_own_attributes"}
         added = {name: value for name, value in vars(self).items() if name not in own}
-        return self._unpickled, (self._arguments,), added
-
-    @classmethod
-    def _unpickled(cls, arguments: dict[str, Any]) -> "_Picklable":
-        kind = next(base for base in cls.__mro__ if _Picklable in base.__bases__)
-        key = (kind, *arguments.items())
-        if key in _originals and _is_closed(vars(_originals[key])["_transport"]):  # A test fixture has closed it.
-            _originals.pop(key, None)
-        original = _originals.get(key) or _originals.setdefault(key, kind(**arguments))
-        copy = object.__new__(cls)
-        vars(copy).update(vars(original), _is_copy=True)
-        registry.add(copy)
-        return copy
+        return _unpickled, (type(self), self._arguments), added
 
     def __copy__(self) -> Any:
         copy = shallow_copy(self)
         registry.add(copy)
         return copy
+
+
+def _unpickled(cls: type[_Picklable], arguments: dict[str, Any]) -> _Picklable:
+    """Creates a copy. This is not a class method, which cloudpickle would send by value with all that it refers to."""
+    kind = next(base for base in cls.__mro__ if _Picklable in base.__bases__)
+    key = (kind, *arguments.items())
+    if key in _originals and _is_closed(vars(_originals[key])["_transport"]):  # A test fixture has closed it.
+        _originals.pop(key, None)
+    original = _originals.get(key) or _originals.setdefault(key, kind(**arguments))
+    copy = object.__new__(cls)
+    vars(copy).update(vars(original), _is_copy=True)
+    registry.add(copy)
+    return copy
 
 
 def shallow_copy(original: object) -> Any:
