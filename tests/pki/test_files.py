@@ -59,7 +59,7 @@ def files(tmp_path: Path) -> Files:
     return Files(tmp_path)
 
 
-def test_files_of_ours(tmp_path: Path) -> None:
+def test_files_issued_by_lockd_load_without_warnings(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     cert, key = authority.node(1, days=100)
     found = read(authority.ca, cert, key, 1, "127.0.0.1")
@@ -86,11 +86,11 @@ ROOT = forge.authority()
         (("urn:lockd:node:1", "db1"), None, "0.0.0.0"),
     ],
 )
-def test_other_authorities_certificates(files: Files, names, uses, host: str) -> None:
+def test_certificates_from_third_party_cas_are_accepted(files: Files, names, uses, host: str) -> None:
     assert files.of(ROOT, forge.node(ROOT, names, uses=uses)).read(host)
 
 
-def test_an_intermediate_stands_in_the_nodes_file(files: Files) -> None:
+def test_intermediate_in_node_file_is_accepted_and_limits_expiry(files: Files) -> None:
     between = forge.authority("between", ROOT, days=(-1, 20))
     node = forge.node(between)
     found = files.write(ROOT.cert, node.cert + between.cert, node.key).read()
@@ -98,13 +98,13 @@ def test_an_intermediate_stands_in_the_nodes_file(files: Files) -> None:
     assert 'node.crt: the intermediate certificate "between" expires on ' in found.warnings[0]
 
 
-def test_a_bundle_of_an_old_and_a_new_authority(files: Files) -> None:
+def test_bundle_of_expired_and_new_cas_is_accepted(files: Files) -> None:
     expired, new = forge.authority("old", days=(-9, -1)), forge.authority("new")
     node = forge.node(new)
     assert files.write(expired.cert + ROOT.cert + new.cert, node.cert, node.key).read()
 
 
-def test_two_authorities_of_one_name(files: Files) -> None:
+def test_cas_with_the_same_name_need_key_identifiers(files: Files) -> None:
     """lockd's CAs are distinguished by their key identifiers. Without those, OpenSSL picks the first."""
     old, new = make_ca("one"), make_ca("one")
     node = make_node(new, 1, ["127.0.0.1"])
@@ -141,7 +141,7 @@ def test_a_key_open_to_its_group_is_warned_of(files: Files) -> None:
 
 
 @pytest.mark.parametrize(("place", "field"), [(0, "tls.ca"), (1, "tls.cert"), (2, "tls.key")])
-def test_a_file_that_cannot_be_read(files: Files, place: int, field: str) -> None:
+def test_unreadable_file_error_names_field_and_path(files: Files, place: int, field: str) -> None:
     path = files.of(ROOT, forge.node(ROOT)).paths[place]
     path.unlink()
     assert files.refusal() == f"{field}: {path}: No such file or directory"
@@ -158,7 +158,7 @@ def test_a_file_that_cannot_be_read(files: Files, place: int, field: str) -> Non
         (2, "tls.key: {} contains no PEM private key"),
     ],
 )
-def test_a_file_of_something_else(files: Files, content: bytes, place: int, message: str) -> None:
+def test_file_without_pem_content_is_refused(files: Files, content: bytes, place: int, message: str) -> None:
     path = files.of(ROOT, forge.node(ROOT)).paths[place]
     path.write_bytes(content)
     assert files.refusal() == message.format(path)
@@ -197,7 +197,7 @@ def test_files_as_people_save_them_are_the_same_certificates(files: Files, way: 
     assert contexts(found.ca, found.cert, found.key)
 
 
-def test_files_that_were_put_together(files: Files) -> None:
+def test_concatenated_pem_files_are_accepted(files: Files) -> None:
     node, other = forge.node(ROOT), forge.authority("other")
     clean = files.of(ROOT, node).read()
     both = node.cert.strip() + node.key  # without a line end between the two
@@ -206,7 +206,7 @@ def test_files_that_were_put_together(files: Files) -> None:
 
 
 @pytest.mark.parametrize("half", [b"-----BEGIN CERTIFICATE-----\n", ROOT.cert[:300]])
-def test_a_half_written_certificate_behind_the_rest(files: Files, half: bytes) -> None:
+def test_truncated_trailing_certificate_is_refused(files: Files, half: bytes) -> None:
     node = forge.node(ROOT)
     for place, name in enumerate(("ca.crt", "node.crt", "node.key")):
         path = files.of(ROOT, node).paths[place]
@@ -214,19 +214,19 @@ def test_a_half_written_certificate_behind_the_rest(files: Files, half: bytes) -
         assert files.refusal().endswith(f"{name} is cut off: a block has no -----END CERTIFICATE-----")
 
 
-def test_a_certificate_in_der(files: Files) -> None:
+def test_der_certificate_is_refused_with_advice_to_convert(files: Files) -> None:
     node = forge.node(ROOT)
     der = node.certificate.public_bytes(Encoding.DER)
     assert "node.crt is binary (DER): convert it to PEM" in files.write(ROOT.cert, der, node.key).refusal()
 
 
-def test_a_damaged_certificate(files: Files) -> None:
+def test_damaged_certificate_is_refused(files: Files) -> None:
     damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
     assert files.write(ROOT.cert, damaged, forge.node(ROOT).key).refusal().endswith("a damaged certificate")
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_files_with_any_byte_changed_are_refused_or_taken(tmp_path: Path, seed: int) -> None:
+def test_random_corruption_raises_only_certificate_error(tmp_path: Path, seed: int) -> None:
     """Parts of a certificate are decoded late, some of them by OpenSSL; no damage may come out as another error."""
     rng = random.Random(seed)
     authority = CertificateAuthority(tmp_path)
@@ -258,7 +258,7 @@ def test_files_with_any_byte_changed_are_refused_or_taken(tmp_path: Path, seed: 
         (b"\x0c\x04root", b"\x0c\x04\xff\xffot"),  # its issuer
     ],
 )
-def test_damage_that_is_found_late(files: Files, old: bytes, new: bytes) -> None:
+def test_certificate_with_damaged_field_is_refused(files: Files, old: bytes, new: bytes) -> None:
     node = forge.node(ROOT)
     der = node.certificate.public_bytes(Encoding.DER)
     assert old in der
@@ -268,7 +268,7 @@ def test_damage_that_is_found_late(files: Files, old: bytes, new: bytes) -> None
     assert files.write(ROOT.cert, damaged, node.key).refusal().endswith("node.crt contains a damaged certificate")
 
 
-def test_a_long_list_of_authorities_is_cut(files: Files) -> None:
+def test_error_lists_at_most_five_trusted_cas(files: Files) -> None:
     others = b"".join(forge.authority(f"other {number}").cert for number in range(7))
     node = forge.node(ROOT)
     said = files.write(others, node.cert, node.key).refusal()
@@ -276,41 +276,41 @@ def test_a_long_list_of_authorities_is_cut(files: Files) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o604, 0o602])
-def test_a_key_open_to_others(files: Files, mode: int) -> None:
+def test_key_accessible_to_all_users_is_refused(files: Files, mode: int) -> None:
     path = files.of(ROOT, forge.node(ROOT)).paths[2]
     path.chmod(mode)
     assert files.refusal() == f"tls.key: {path} is accessible to all users (mode {mode:04o}); run: chmod 600 {path}"
 
 
-def test_a_key_with_a_passphrase(files: Files) -> None:
+def test_encrypted_key_is_refused(files: Files) -> None:
     node = forge.node(ROOT)
     assert "is encrypted" in files.write(ROOT.cert, node.cert, node.encrypted_key()).refusal()
 
 
-def test_a_key_of_another_certificate(files: Files) -> None:
+def test_key_of_another_certificate_is_refused(files: Files) -> None:
     node = forge.node(ROOT)
     assert "does not match the certificate" in files.write(ROOT.cert, node.cert, forge.node(ROOT).key).refusal()
     said = files.write(ROOT.cert, ROOT.cert + node.cert, node.key).refusal()
     assert "the node's certificate must be first in that file" in said
 
 
-def test_a_key_that_grpc_does_not_take(files: Files) -> None:
+def test_ed25519_key_is_refused(files: Files) -> None:
     assert "is neither an EC nor an RSA key" in files.of(ROOT, forge.node(ROOT, private=forge.ed25519_key())).refusal()
 
 
-def test_another_authority(files: Files) -> None:
+def test_certificate_from_untrusted_ca_is_refused(files: Files) -> None:
     said = files.of(forge.authority("other"), forge.node(ROOT)).refusal()
     assert 'its issuer is "root", and the trusted CAs are "other"' in said
     said = files.of(forge.authority("root"), forge.node(ROOT)).refusal()
     assert "the CA of that name has a different key" in said
 
 
-def test_an_issuer_that_is_no_authority(files: Files) -> None:
+def test_issuer_that_is_not_a_ca_is_refused(files: Files) -> None:
     no_authority = forge.authority(is_ca=False)
     assert "may not issue certificates" in files.of(no_authority, forge.node(no_authority)).refusal()
 
 
-def test_an_intermediate_that_is_missing(files: Files) -> None:
+def test_missing_or_untrusted_intermediate_is_refused(files: Files) -> None:
     between = forge.authority("between", ROOT)
     node = forge.node(between)
     said = files.of(ROOT, node).refusal()
@@ -319,7 +319,7 @@ def test_an_intermediate_that_is_missing(files: Files) -> None:
     assert 'the intermediate certificate "between" was not issued by a CA' in files.refusal()
 
 
-def test_certificates_that_issue_each_other_end(files: Files) -> None:
+def test_circular_certificate_chain_is_refused(files: Files) -> None:
     one = forge.authority("one", ROOT)
     two = forge.authority("two", one)
     one_again = forge.authority("one", two, private=one.private)
@@ -328,7 +328,7 @@ def test_certificates_that_issue_each_other_end(files: Files) -> None:
     assert "was not issued by a CA" in said
 
 
-def test_what_only_openssl_finds(files: Files) -> None:
+def test_chain_exceeding_path_length_is_refused(files: Files) -> None:
     narrow = forge.authority("narrow", path_length=0)
     between = forge.authority("between", narrow)
     node = forge.node(between)
@@ -336,7 +336,7 @@ def test_what_only_openssl_finds(files: Files) -> None:
     assert said.endswith("node.crt would be refused by peers and clients: path length constraint exceeded")
 
 
-def test_certificates_out_of_their_time(files: Files) -> None:
+def test_expired_or_not_yet_valid_certificates_are_refused(files: Files) -> None:
     said = files.of(ROOT, forge.node(ROOT, days=(-9, -1))).refusal()
     assert "node.crt expired at 2" in said
     assert "`lockd certs node --renew`" in said
@@ -350,7 +350,7 @@ def test_certificates_out_of_their_time(files: Files) -> None:
 
 
 @pytest.mark.parametrize(("uses", "missing"), [((SERVER,), "clientAuth"), ((CLIENT,), "serverAuth")])
-def test_a_use_that_is_missing(files: Files, uses, missing: str) -> None:
+def test_certificate_missing_a_key_usage_is_refused(files: Files, uses, missing: str) -> None:
     assert f"does not allow {missing}" in files.of(ROOT, forge.node(ROOT, uses=uses)).refusal()
 
 
@@ -370,11 +370,11 @@ def test_a_use_that_is_missing(files: Files, uses, missing: str) -> None:
         (("urn:lockd:node:2", "db1"), "::", "they must include urn:lockd:node:1"),
     ],
 )
-def test_another_nodes_certificate(files: Files, names: tuple[str, ...], host: str, message: str) -> None:
+def test_certificate_for_another_node_is_refused(files: Files, names: tuple[str, ...], host: str, message: str) -> None:
     assert message in files.of(ROOT, forge.node(ROOT, names)).refusal(host)
 
 
-def test_an_address_that_is_written_as_a_dns_name_is_none(files: Files) -> None:
+def test_dns_name_does_not_match_an_ip_address(files: Files) -> None:
     node = forge.node(ROOT, ("urn:lockd:node:1", "x127.0.0.1"))
     assert "does not include the IP address 127.0.0.1" in files.of(ROOT, node).refusal()
 
@@ -382,7 +382,7 @@ def test_an_address_that_is_written_as_a_dns_name_is_none(files: Files) -> None:
 # ---- changes
 
 
-def test_the_first_answer_is_that_they_have_changed(files: Files) -> None:
+def test_file_watcher_reports_a_change_on_first_check(files: Files) -> None:
     watched = FileWatcher(files.of(ROOT, forge.node(ROOT)).paths)
     assert [watched.changed() for _ in range(3)] == [True, False, False]
 
@@ -405,7 +405,7 @@ CHANGES: list[tuple[str, Callable[[Path], object]]] = [
 ]
 
 
-def test_each_change_is_seen_once(tmp_path: Path) -> None:
+def test_file_watcher_reports_each_change_once(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"content")
     watched = FileWatcher([tmp_path / "another", path])
@@ -416,7 +416,7 @@ def test_each_change_is_seen_once(tmp_path: Path) -> None:
         assert not watched.changed(), what
 
 
-def test_a_link_that_leads_elsewhere_is_a_change(tmp_path: Path) -> None:
+def test_file_watcher_detects_a_retargeted_symlink(tmp_path: Path) -> None:
     """Kubernetes swaps secrets this way: node.key links to ..data/node.key, and ..data to a dated directory."""
     for day in ("monday", "tuesday"):
         (tmp_path / day).mkdir()

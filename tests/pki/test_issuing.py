@@ -9,7 +9,7 @@ from lockd.pki.issuing import PairPaths, create_ca, issue_node
 from lockd.pki.x509 import CannotIssue
 
 
-def test_an_authority_as_windows_saves_it(tmp_path: Path) -> None:
+def test_ca_saved_as_utf16_can_issue_certificates(tmp_path: Path) -> None:
     authority, node = PairPaths.named(tmp_path, "ca"), PairPaths.named(tmp_path, "node-1")
     create_ca(authority)
     clean = authority.key.read_bytes()
