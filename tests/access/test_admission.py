@@ -117,7 +117,7 @@ def test_what_a_client_says_is_answered_takes_places_by_its_ranges():
     assert asker.refusal(acquire("b", b"second")) == "records_per_caller_max: 3 of 3 are in use"
 
 
-def test_waiters_of_a_name():
+def test_waiter_limit_per_name_refuses_only_new_waiters():
     asker = Asker(waiters_per_name_max=1)
     asker.ask(acquire("a", b"holder"))
     asker.start(acquire("a", b"waiter", wait_ms=-1))

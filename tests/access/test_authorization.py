@@ -205,7 +205,7 @@ def test_what_callers_ask_takes_a_credential_and_what_nodes_ask_takes_none(kind)
 
 
 @pytest.mark.parametrize("command", OUTSIDE, ids=lambda each: type(each).__name__)
-def test_prefixes_bound_the_names(command):
+def test_names_outside_allowed_prefixes_are_denied(command):
     machine = Machine()
     machine.hold("ci/a")
     authority = authority_of(declared(role="admin", prefixes=("ci/", "x")), machine=machine)

@@ -99,7 +99,7 @@ def test_the_table_is_made_from_the_codes_own() -> None:
     assert table() in DOCS.read_text(), "python -m tests.access.roles writes it"
 
 
-def test_no_call_is_missing() -> None:
+def test_role_table_covers_every_rpc() -> None:
     methods = {method.name for service in pb.DESCRIPTOR.services_by_name.values() for method in service.methods}
     assert methods == {call for call in CALLS if call != BREAK} | OF_OTHERS
 

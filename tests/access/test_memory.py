@@ -56,7 +56,7 @@ def test_what_frees_is_taken_in_however_much_there_is(machine: Machine) -> None:
         assert not is_refused(memory, command, machine)
 
 
-def test_what_frees_nothing_has_a_reserve(machine: Machine) -> None:
+def test_release_that_frees_nothing_is_refused_only_far_above_memory_limit(machine: Machine) -> None:
     """This node may lag, so the hold may exist. A caller that keeps sending such releases is eventually refused."""
     others = (unlock(99), unlock(1, caller="eve"), unlock_by_name("c"), cancel(free_key()))
     at_the_bound, far_beyond = MemoryLimit(machine.state.bytes), MemoryLimit(machine.state.bytes // 2)

@@ -68,7 +68,7 @@ def answered(below: int, *ranges: tuple[int, int]) -> c.Acquire:
         c.OpenNode(call=CALL),
     ],
 )
-def test_what_is_within_its_bounds_passes(command):
+def test_command_within_limits_passes_validation(command):
     rule_of(command).check(command, LIMITS)
 
 
