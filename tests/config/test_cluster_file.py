@@ -25,7 +25,7 @@ def refusal(text: str) -> str:
     return str(raised.value)
 
 
-def test_the_defaults() -> None:
+def test_omitted_settings_get_their_defaults() -> None:
     cluster = parse(NODES, "cluster.yml")
     assert cluster.nodes == (NodeAddress(id=1, host="127.0.0.1", port=2080, http_port=0, peer_port=2082),)
     assert cluster.limits == Limits()
@@ -85,7 +85,7 @@ def test_the_example_is_valid() -> None:
         ('1: "127.0.0.1:2080"', [(1, 2080, 12080)]),
     ],
 )
-def test_the_go_lockds_form(text: str, ports: list[tuple[int, int, int]]) -> None:
+def test_go_lockd_cluster_file_is_parsed(text: str, ports: list[tuple[int, int, int]]) -> None:
     nodes = parse(text, "cluster.json").nodes
     assert [(node.id, node.port, node.peer_port) for node in nodes] == ports
     assert {node.http_port for node in nodes} == {0}

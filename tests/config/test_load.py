@@ -86,7 +86,7 @@ def test_listening_elsewhere_than_the_file_says() -> None:
         (Flags(), {}, ("10.0.0.2",), 2),
     ],
 )
-def test_which_node_this_is(flags: Flags, environ: dict[str, str], here: tuple[str, ...], id: int) -> None:
+def test_own_node_id_is_resolved(flags: Flags, environ: dict[str, str], here: tuple[str, ...], id: int) -> None:
     assert resolved(OPEN, flags, environ, here).me.id == id
 
 
@@ -123,11 +123,11 @@ def test_an_id_without_a_cluster() -> None:
         ("", Flags(id=2), {"XDG_DATA_HOME": "relative"}, "/home/me/.local/share/lockd/cluster/2"),
     ],
 )
-def test_the_data_directory(text: str, flags: Flags, environ: dict[str, str], folder: str) -> None:
+def test_data_directory_is_resolved(text: str, flags: Flags, environ: dict[str, str], folder: str) -> None:
     assert resolved(OPEN + text, flags, environ).data_dir == Path(folder)
 
 
-def test_without_a_home() -> None:
+def test_data_dir_is_required_when_home_is_unset() -> None:
     with pytest.raises(ConfigError, match="--data-dir: is not given, and neither XDG_DATA_HOME nor HOME is set"):
         load(Flags(), {})
 
@@ -145,7 +145,7 @@ def test_an_even_number_of_nodes_is_warned_of() -> None:
     assert warning.startswith("nodes: 2 nodes tolerate no more failures than 1")
 
 
-def test_two_secrets() -> None:
+def test_peer_secret_with_peer_secret_file_is_refused() -> None:
     with pytest.raises(ConfigError, match="peer_secret: cannot be used together with peer_secret_file"):
         resolved(OPEN + "peer_secret_file: x\n", Flags(id=1))
 
@@ -294,7 +294,7 @@ nodes:
         ("peer_listen: [a]", r"nodes\[0\].peer_listen: must be a string: HOST or HOST:PORT"),
     ],
 )
-def test_places_that_are_none(fields: str, message: str) -> None:
+def test_invalid_node_addresses_are_refused(fields: str, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         resolved(f"nodes: [{{id: 1, host: 127.0.0.1, {fields}}}]", Flags(id=1))
 
@@ -324,7 +324,7 @@ def test_a_name_that_leads_to_loopback_is_warned_of(tmp_path: Path, monkeypatch:
     assert warnings(", listen: 0.0.0.0, peer_listen: 10.0.0.1") == []
 
 
-def test_addresses_of_this_machine() -> None:
+def test_only_addresses_of_this_machine_are_local() -> None:
     assert HostLookups().is_local("127.0.0.1")
     assert HostLookups().is_local("localhost")
     assert not HostLookups().is_local("192.0.2.77")

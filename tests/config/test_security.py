@@ -39,12 +39,12 @@ def refusal(text: str, flags: Flags = FIRST) -> str:
 # ---- the sections
 
 
-def test_without_the_sections() -> None:
+def test_tls_and_auth_are_off_by_default() -> None:
     config = resolved(NODE)
     assert (config.tls, config.auth) == (None, None)
 
 
-def test_the_paths_of_tls(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_paths_expand_node_id_and_home(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/me")
     assert resolved(NODE.replace("1,", "7,") + TLS, Flags(id=7)).tls == Tls(
         ca=Path("/etc/lockd/pki/ca.crt"),
@@ -99,7 +99,7 @@ auth:
         ("auth: {tokens: [7]}", "auth.tokens[0]: must be a mapping; its fields are name, role, prefixes, file, sha256"),
     ],
 )
-def test_sections_that_are_refused(text: str, message: str) -> None:
+def test_invalid_security_sections_are_refused(text: str, message: str) -> None:
     assert message in refusal(NODE + text)
 
 
@@ -138,7 +138,7 @@ def test_sections_that_are_refused(text: str, message: str) -> None:
         (f"{{name: a, role: lock, file: f, prefixes: {['a'] * 65}}}", "prefixes: has 65 prefixes; the limit is 64"),
     ],
 )
-def test_tokens_that_are_refused(entry: str, message: str) -> None:
+def test_invalid_token_entries_are_refused(entry: str, message: str) -> None:
     said = refusal(NODE + f"auth: {{tokens: [{entry}]}}")
     assert said.startswith("auth.tokens[0].")
     assert message in said
@@ -165,7 +165,7 @@ def test_what_stands_where_the_hash_should_is_not_repeated() -> None:
     assert SECRET not in said
 
 
-def test_too_many_tokens() -> None:
+def test_too_many_declared_tokens_are_refused() -> None:
     entries = [{"name": f"n{number}", "role": "read", "file": "f"} for number in range(DECLARED_MAX + 1)]
     assert f"has {DECLARED_MAX + 1} entries; the limit is {DECLARED_MAX}" in refusal(
         f"{NODE}auth: {{tokens: {entries}}}"
@@ -234,7 +234,7 @@ SECRET_FILE = "peer_secret_file: x\n"
         (THREE + TLS + AUTH, Flags(id=1), "peer_secret_file: is missing"),
     ],
 )
-def test_what_is_too_open(text: str, flags: Flags, message: str) -> None:
+def test_insecurely_exposed_node_is_refused(text: str, flags: Flags, message: str) -> None:
     assert message in refusal(text, flags)
 
 
@@ -251,7 +251,7 @@ def test_what_is_too_open(text: str, flags: Flags, message: str) -> None:
         (THREE + TLS + SECRET_FILE, Flags(id=1, listen="127.0.0.1:2080")),
     ],
 )
-def test_what_is_not_too_open(text: str, flags: Flags) -> None:
+def test_permitted_exposure_gives_no_warning(text: str, flags: Flags) -> None:
     assert resolved(text, flags).warnings == ()
 
 
