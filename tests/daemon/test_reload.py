@@ -81,7 +81,7 @@ def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config
     assert said(renewal) == []
 
 
-def test_without_tls_nothing_ends(config: Config) -> None:
+def test_reloader_reports_no_expiry_without_tls(config: Config) -> None:
     now = datetime.now(UTC)
     renewal = Reloader(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
     now += timedelta(days=5)
