@@ -119,7 +119,7 @@ def test_a_view_is_read_in_another_thread_while_the_store_is_written(store: Stor
     view.close()
 
 
-def test_what_is_closed_says_so(store: Store):
+def test_closed_store_or_view_raises_store_closed(store: Store):
     write(store, {b"a": b"1"})
     view, forgotten = store.view(), store.view()
     view.close()
@@ -162,7 +162,7 @@ BATCHES = st.lists(st.dictionaries(KEYS, st.none() | st.binary(max_size=20), max
 
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(batches=BATCHES, prefix=st.binary(max_size=2).filter(lambda prefix: not prefix.startswith(b"\x00")))
-def test_both_agree(tmp_path_factory: pytest.TempPathFactory, batches: list[Batch], prefix: bytes):
+def test_leveldb_and_memory_scans_agree(tmp_path_factory: pytest.TempPathFactory, batches: list[Batch], prefix: bytes):
     durable, twin = level(tmp_path_factory.mktemp("data")), MemoryStore()
     for batch in batches:
         write(durable, batch)

@@ -172,7 +172,7 @@ LOG_CHANGES: dict[str, tuple[Change, str]] = {
 
 
 @pytest.mark.parametrize("name", LOG_CHANGES)
-def test_the_log_damaged(data: Path, name: str):
+def test_damaged_log_is_read_whole_or_refused(data: Path, name: str):
     how, expected = LOG_CHANGES[name]
     change(one(data, "*.log"), how)
     assert held_or_refused(data, at_least=BATCHES) == expected
@@ -248,7 +248,7 @@ def test_a_write_that_was_cut_off_is_forgotten_and_the_next_ones_are_kept(tmp_pa
 
 
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "CURRENT", "*.log"])
-def test_a_file_deleted(data: Path, pattern: str):
+def test_store_with_deleted_file_is_refused(data: Path, pattern: str):
     one(data, pattern).unlink()
     assert held_or_refused(data, at_least=BATCHES) == "refused"
 
@@ -280,20 +280,20 @@ def test_a_log_file_deleted_is_noticed_by_the_mark(tables: Path, marked: bool):
         assert held(tables) == 80, "nothing is left that could tell: docs name this"
 
 
-def test_a_table_deleted(tables: Path):
+def test_deleted_table_raises_store_corrupt(tables: Path):
     sorted(tables.glob("*.ldb"))[0].unlink()
     with pytest.raises(StoreCorrupt, match="missing file"):
         held(tables)
 
 
-def test_a_table_cut_short(tables: Path):
+def test_truncated_table_raises_store_corrupt(tables: Path):
     table = sorted(tables.glob("*.ldb"))[0]
     table.write_bytes(table.read_bytes()[:-100])
     with pytest.raises(StoreCorrupt, match="a table file is truncated"):
         held(tables)
 
 
-def test_two_tables_swapped(tables: Path):
+def test_swapped_tables_are_read_whole_or_refused(tables: Path):
     first, second = sorted(tables.glob("*.ldb"))
     first.rename(tables / "between")
     second.rename(first)
@@ -311,7 +311,7 @@ def test_an_old_log_put_in_the_place_of_a_new_one(tmp_path: Path):
         held(path)
 
 
-def test_a_hole_is_named(data: Path):
+def test_corruption_error_names_the_missing_batches(data: Path):
     """Even if LevelDB read past a gap in its log, the batch numbers would reveal it."""
     db = plyvel.DB(str(data))
     db.delete(leveldb._number_key(50))

@@ -79,7 +79,7 @@ def test_append_leaves_no_hole(shelf: SnapshotFiles, offset: int):
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", ".hidden", "a/b", "a b", "ä", "a.part", "a\n"])
-def test_other_names_are_refused(shelf: SnapshotFiles, name: str):
+def test_invalid_snapshot_names_are_refused(shelf: SnapshotFiles, name: str):
     for call in (
         lambda: shelf.put(name, []),
         lambda: shelf.size(name),
