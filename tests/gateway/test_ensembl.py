@@ -131,7 +131,7 @@ def test_clients_and_resources(path: str, query: str, id: str, name: str) -> Non
         ("DELETE", "/resources/7", b"", 404, "No resource"),
     ],
 )
-def test_what_is_wrong_is_said(verb: str, path: str, body: bytes, status: int, error: str) -> None:
+def test_invalid_request_gets_a_descriptive_error(verb: str, path: str, body: bytes, status: int, error: str) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             headers = {"content-type": "application/json"}
