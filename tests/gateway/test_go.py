@@ -97,7 +97,7 @@ def test_a_name_is_that_of_the_other_calls(path: str, name: str) -> None:
         ("POST", "/api/lock", b"[" * 50_000, 400, "the body is not valid JSON"),
     ],
 )
-def test_what_is_wrong_is_said(verb: str, path: str, body: bytes, status: int, error: str) -> None:
+def test_invalid_request_gets_a_descriptive_error(verb: str, path: str, body: bytes, status: int, error: str) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             headers = {"content-type": "application/json"}
