@@ -105,7 +105,7 @@ def secret_of(name: str) -> str:
         (b'{"ID": "\\ud800"}', "ID is not"),
     ],
 )
-def test_what_is_wrong_is_said(body: bytes, error: str) -> None:
+def test_invalid_request_gets_a_descriptive_error(body: bytes, error: str) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             headers = {"content-type": "application/json"}
