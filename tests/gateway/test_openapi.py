@@ -27,7 +27,7 @@ def test_every_path_is_described_with_its_methods() -> None:
     assert described == there | {(route.template, route.verb) for route in ROUTES}
 
 
-def test_every_reference_leads_somewhere() -> None:
+def test_every_openapi_reference_resolves() -> None:
     whole = document(API)
     for reference in set(references(whole)):
         found = whole

@@ -53,7 +53,7 @@ def test_the_list_follows_what_happens(page: Page, client: LockdClient) -> None:
     expect(page.get_by_role("link", name="live/one")).to_have_count(0)
 
 
-def test_names_stay_text(page: Page, client: LockdClient) -> None:
+def test_console_shows_unusual_lock_names_as_plain_text(page: Page, client: LockdClient) -> None:
     for name in ODD_NAMES:
         client.lock(name, ttl=stretched(60), owner=name[:64], reason=name, metadata={name: name}).acquire()
     page.goto("/ui/locks")
