@@ -56,7 +56,7 @@ def test_lockd_offers_the_client_lazily():
     assert {"lockd_client", "grpc"} <= loaded_by("from lockd import LockdClient")
 
 
-def test_what_lockd_does_not_offer_is_an_attribute_error():
+def test_unknown_lockd_attribute_raises_attribute_error():
     with pytest.raises(AttributeError, match="no attribute 'Nonsense'"):
         importlib.import_module("lockd").Nonsense  # noqa: B018  asking is the test
 
@@ -112,7 +112,7 @@ def test_the_client_loads_no_extra():
     assert loaded_by(offered) & EXTRAS == set()
 
 
-def test_what_stands_in_for_other_libraries_is_imported_by_nothing_else():
+def test_no_other_module_imports_the_adapters():
     modules, importers = {f"lockd_client.{name}" for name in IN_PLACE_OF_OTHERS}, []
     for path in [*python_files("pyclient/lockd_client"), *python_files("lockd")]:
         if not IN_PLACE_OF_OTHERS & {path.stem, path.parent.name}:

@@ -47,7 +47,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_what_a_page_links_to_exists(page: Path) -> None:
+def test_linked_files_and_anchors_exist(page: Path) -> None:
     missing = [str(file) for file, _ in links(page) if not file.exists()]
     assert not missing
     unknown = [
