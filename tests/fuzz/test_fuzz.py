@@ -21,5 +21,5 @@ SEED = 1
     ],
     ids=["rpc", "peers", "disk", "few descriptors", "connections"],
 )
-def test_nothing_is_found(tmp_path: Path, surface: str, seconds: float, options: dict[str, object]):
+def test_fuzzer_finds_no_bugs(tmp_path: Path, surface: str, seconds: float, options: dict[str, object]):
     assert run(surface, seconds, SEED, tmp_path, **options).found == []
