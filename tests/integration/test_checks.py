@@ -72,7 +72,7 @@ def test_turns_are_in_the_order_of_arrival():
         ([waiting(1, "one", "a"), event(2, EventKind.LEFT, "one", "a")], "LEFT"),
     ],
 )
-def test_who_has_no_turn_or_two_is_found(events, said):
+def test_checker_detects_missing_or_duplicate_turns(events, said):
     with pytest.raises(AssertionError, match=said):
         turns_of(events)
 
@@ -96,7 +96,7 @@ def test_a_request_that_passes_a_waiting_set_is_found(passing, is_passed):
         assert check_nobody_is_passed(turns) == 0
 
 
-def test_readers_pass_a_reader():
+def test_checker_allows_a_reader_to_overtake_a_reader():
     turns = turns_of(
         [
             waiting(1, "one", "a", mode=Mode.SHARED),

@@ -61,7 +61,7 @@ def test_the_safe_way_to_hold_a_lock(here: None, capsys: pytest.CaptureFixture[s
     assert re.fullmatch(r"working with fencing token [1-9]\d*\n", capsys.readouterr().out)
 
 
-def test_the_clients_examples(here: None, capsys: pytest.CaptureFixture[str]) -> None:
+def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.CaptureFixture[str]) -> None:
     first, functions, progress = code(CLIENTS)
     exec(first, {})
     loaded: list[int] = []

@@ -131,7 +131,7 @@ def tls(cert: Path, key: Path, ca: Path) -> dict[str, str]:
     return {"ca": str(ca), "cert": str(cert), "key": str(key), "client_certificates": "required"}
 
 
-def test_a_node_without_tls(cluster: Cluster) -> None:
+def test_node_without_tls_cannot_join(cluster: Cluster) -> None:
     with intruder(cluster, tls=None, auth=None):
         check_that_it_is_kept_out(cluster, "it does not speak TLS")
 
@@ -141,7 +141,7 @@ def test_a_node_without_tls(cluster: Cluster) -> None:
         eventually(knows, WITHIN_S)
 
 
-def test_a_node_with_a_certificate_of_another_authority(
+def test_node_with_certificate_from_unknown_ca_cannot_join(
     cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
 ) -> None:
     both = tmp_path / "both.crt"

@@ -113,7 +113,7 @@ def test_names_are_not_normalised(client):
         "lockapi.Locking/IsLocked",
     ],
 )
-def test_the_refusal_names_the_bound(channel, path, name, said):
+def test_invalid_name_error_states_the_limit(channel, path, name, said):
     assert refusal(channel, path, field(1, name.encode())) == f"name {said}"
 
 

@@ -55,7 +55,7 @@ def test_one_that_fails_ends_it_with_1_and_the_others_run(program, monkeypatch, 
     assert lines[-1].startswith("1 of 2 scenarios passed in 0 s")
 
 
-def test_some_can_be_chosen(program, monkeypatch, capsys):
+def test_runner_runs_only_the_named_scenarios(program, monkeypatch, capsys):
     monkeypatch.setattr(program, "SCENARIOS", {"bad": bad, "good": good})
     monkeypatch.setattr(sys, "argv", ["integration", "good"])
     assert program.main() == 0
@@ -66,7 +66,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, str(PROGRAM), *arguments], capture_output=True, text=True)
 
 
-def test_it_tells_what_it_has():
+def test_list_option_describes_every_scenario():
     listed = run("--list").stdout.splitlines()
     assert [line.partition(": ")[0] for line in listed] == list(SCENARIOS)
     assert all(line.endswith(".") for line in listed), "each has a docstring whose first line is a sentence"

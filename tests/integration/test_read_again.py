@@ -71,7 +71,7 @@ def with_another(cluster: Cluster, secret: str) -> dict[str, Any]:
     return {"tokens": tokens}
 
 
-def test_tokens_come_and_go(cluster: Cluster) -> None:
+def test_reload_adds_and_removes_access_tokens(cluster: Cluster) -> None:
     secret = new_secret()
     assert not is_known(cluster, secret)
     with logs(cluster, "access tokens reloaded") as said:
@@ -90,7 +90,7 @@ def test_tokens_come_and_go(cluster: Cluster) -> None:
         ({"compact_entries": 500}, ["compaction"]),
     ],
 )
-def test_what_needs_a_new_start_is_named_and_the_rest_is_taken(
+def test_reload_applies_tokens_and_warns_of_fields_that_need_a_restart(
     cluster: Cluster, changes: dict[str, Any], fields: list[str]
 ) -> None:
     secret = new_secret()

@@ -104,7 +104,7 @@ def test_a_directory_of_another_node(stopped):
 
 
 @pytest.mark.slow
-def test_a_corrupted_store(stopped):
+def test_node_refuses_to_start_with_corrupted_store(stopped):
     (log,) = (stopped.nodes[1].data / "store").glob("*.log")
     sound = log.read_bytes()
     middle = len(sound) // 2
@@ -190,7 +190,7 @@ def test_a_port_that_is_taken(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_cluster_in_memory(tmp_path):
+def test_memory_persistence_is_refused_for_several_nodes(tmp_path):
     with Cluster(tmp_path) as cluster:
         refused = cluster.run_until_exit(1, "--persistence", "memory")
         assert refused.returncode == CONFIG
@@ -214,7 +214,7 @@ def test_a_cluster_in_memory(tmp_path):
         ('{"1": "127.0.0.1:2080", "1": "127.0.0.1:2090"}', "1 appears twice"),
     ],
 )
-def test_a_wrong_cluster_file(tmp_path, content, said):
+def test_node_refuses_to_start_with_invalid_cluster_file(tmp_path, content, said):
     with Cluster(tmp_path, 1) as cluster:
         cluster.file.write_text(content)
         refused = cluster.run_until_exit(1)
