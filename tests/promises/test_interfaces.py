@@ -68,7 +68,7 @@ def test_accepting_more_kinds_of_items_breaks_nobody():
     assert list(python_api.broken(old, new)) == []
 
 
-def test_what_takes_more_and_says_less_breaks_nobody():
+def test_wider_parameters_and_narrower_return_types_are_compatible():
     old = "# module m\ndef f(a: Sequence[str], b: int = 0) -> str | None: ...\n"
     new = "# module m\ndef f(a: Iterable[str] | str, b: float | None = 0, *, c: int = 1) -> str: ...\ndef g(): ...\n"
     assert list(python_api.broken(old, new)) == []
