@@ -40,7 +40,7 @@ def follow_instructions(file: Path, folder: Path, **stand_ins: str) -> None:
     subprocess.run(["bash", "-c", script], cwd=folder, env={**os.environ, "PATH": path}, check=True)
 
 
-def test_cluster_files_are_whole(tmp_path: Path) -> None:
+def test_packaged_cluster_files_have_the_expected_node_counts(tmp_path: Path) -> None:
     on_kubernetes = tmp_path / "cluster.yml"
     on_kubernetes.write_text(kubernetes()["ConfigMap"]["data"]["cluster.yml"])
     files = (PACKAGING / "debian" / "cluster.yml", PACKAGING / "docker" / "cluster.yml", on_kubernetes)

@@ -110,7 +110,7 @@ def test_the_end_of_its_parent_stops_all_nodes(script):
     eventually(lambda: all(has_ended(node) for node in nodes), 20)
 
 
-def test_it_prints_lines_that_can_be_pasted(script):
+def test_cluster_script_prints_example_command_and_console_url(script):
     script.start()
     script.wait_until_ready()
     assert f"    ./lockd list --endpoint 127.0.0.1:{script.ports[0]}\n" in script.output()
