@@ -103,7 +103,7 @@ def test_without_a_token_that_is_known_nothing_is_answered(metadata):
     on_a_node(scenario)
 
 
-def test_roles_and_prefixes():
+def test_calls_outside_role_or_prefixes_are_denied():
     async def scenario(node: Node) -> None:
         assert (await ask(node, CI, "Lock", name="ci/a", wait_ms=0)).acquired
         assert await refused(node, CI, "Lock", name="db/a") == "PERMISSION_DENIED"
