@@ -65,7 +65,7 @@ def test_a_watcher_is_told_of_changes_and_one_that_does_not_read_holds_nobody_up
     asyncio.run(run())
 
 
-def test_watchers_are_bounded():
+def test_health_watchers_over_the_limit_are_refused():
     async def run() -> None:
         told = Health(SERVICES, 0)
         with pytest.raises(Refused, match="watchers_max: 0 of 0"):
