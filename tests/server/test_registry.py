@@ -96,7 +96,7 @@ def test_entries_are_listed_in_pages():
         ("List", {"token": 2**53}, "token is 9007199254740992"),
     ],
 )
-def test_what_is_out_of_its_bounds_is_named(method, fields, said):
+def test_registry_error_names_the_invalid_field(method, fields, said):
     async def scenario(node: Node) -> None:
         with pytest.raises(Refusal, match=f"INVALID_ARGUMENT: {said}"):
             await ask(node, method, **fields)
