@@ -128,7 +128,7 @@ def test_a_caller_learns_who_they_are_and_what_they_may_see():
     on_a_node(scenario)
 
 
-def test_who_has_prefixes_is_told_no_totals():
+def test_status_hides_totals_from_prefix_restricted_tokens():
     async def scenario(node: Node) -> None:
         await ask(node, ADMIN, "Lock", name="a")
         await ask(node, ADMIN, "OpenSession", ttl_ms=60_000)

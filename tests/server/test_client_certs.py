@@ -127,7 +127,7 @@ def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
     asyncio.run(scenario())
 
 
-def test_what_the_authorities_say_of_a_certificate() -> None:
+def test_client_cert_status_reports_trust_and_expiry() -> None:
     soon = make_ca("soon", days=10)
     short, long = make_client(OLD, "a", days=5), make_client(soon, "b", days=5)
     for ca, certificate, days, is_issued in (

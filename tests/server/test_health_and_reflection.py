@@ -41,7 +41,7 @@ def test_a_status_is_the_nodes_for_each_of_its_services():
     asyncio.run(run())
 
 
-def test_a_watcher_is_told_of_changes_and_one_that_does_not_read_holds_nobody_up():
+def test_stalled_health_watcher_does_not_block_updates_to_others():
     async def run() -> None:
         told = Health(SERVICES, 10)
         heard: list[int] = []
@@ -74,7 +74,7 @@ def test_health_watchers_over_the_limit_are_refused():
     asyncio.run(run())
 
 
-def test_streams_that_ask_for_reflection_are_bounded():
+def test_reflection_streams_over_the_limit_are_refused():
     """Reflection requires no authentication, and each open stream takes memory."""
 
     async def run() -> None:

@@ -19,7 +19,7 @@ def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> N
     asyncio.run(run())
 
 
-def test_it_tells_who_held_a_lock_and_how_that_ended():
+def test_history_reports_holders_and_how_each_hold_ended():
     async def scenario(node: Node) -> None:
         first = await node.lock("a", owner="stuck", reason="nightly", lock_delay_ms=1)
         await node.unlock(token=first.token, force=True, reason="hangs", owner="ops")
@@ -36,7 +36,7 @@ def test_it_tells_who_held_a_lock_and_how_that_ended():
     on_a_node(scenario)
 
 
-def test_pages_follow_one_another():
+def test_history_pages_return_every_entry_in_order():
     async def scenario(node: Node) -> None:
         for name in ("a", "b", "a/b", "c"):
             for _ in range(3):
@@ -71,7 +71,7 @@ def test_pages_follow_one_another():
         ({"after": "1/a\0b"}, "after has the control character U+0000 at position 4"),
     ],
 )
-def test_what_cannot_be_asked(asked: dict[str, Any], message: str):
+def test_invalid_history_request_is_refused(asked: dict[str, Any], message: str):
     async def scenario(node: Node) -> None:
         with pytest.raises(Refusal, match="INVALID_ARGUMENT") as refusal:
             await node.call("History", **asked)

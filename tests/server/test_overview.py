@@ -58,7 +58,7 @@ def test_the_longest_wait_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(go())
 
 
-def test_what_a_holder_waits_for_is_found_by_its_token() -> None:
+def test_list_awaited_returns_the_locks_a_holder_waits_for() -> None:
     async def go() -> None:
         async with running() as node:
             held = await node.lock("report", agent="bob")

@@ -39,7 +39,7 @@ async def refused(node: Node, method: str, secret: str = "", **fields: Any) -> R
     return refusal.value
 
 
-def test_the_refusal_names_the_quota_the_bound_the_use_and_what_to_do():
+def test_quota_error_states_prefix_limit_usage_and_remedy():
     async def scenario(node: Node) -> None:
         answer = await ask(node, "SetQuota", prefix="ci/", holds=1)
         assert answer.quota == pb.Quota(prefix="ci/", holds=pb.QuotaBound(most=1))
@@ -53,7 +53,7 @@ def test_the_refusal_names_the_quota_the_bound_the_use_and_what_to_do():
     on_a_node(scenario)
 
 
-def test_sessions_of_an_identity():
+def test_session_quota_limits_only_its_identity():
     async def scenario(node: Node) -> None:
         await ask(node, "SetQuota", ADMIN, identity="ci", sessions=1)
         await ask(node, "OpenSession", CI, ttl_ms=5_000)

@@ -58,7 +58,7 @@ def test_a_name_gets_an_id_and_keeps_it_until_it_is_taken_out():
     on_a_node(scenario)
 
 
-def test_what_holds_refer_to_stays():
+def test_client_or_resource_in_use_cannot_be_unregistered():
     async def scenario(node: Node) -> None:
         client, resource = await register(node, pb.CLIENT, "ann"), await register(node, pb.RESOURCE, "jobs")
         token = (await node.lock("jobs", owner="ann")).token

@@ -52,7 +52,7 @@ def test_they_end_with_it_in_a_session_too():
     on_a_node(scenario)
 
 
-def test_who_has_another_token_of_that_name_may_come_back():
+def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
     async def scenario(node: Node) -> None:
         id = await create(node, OLD)
         await create(node, NEW)

@@ -89,7 +89,7 @@ def test_every_operation_is_answered_under_its_id():
     on_a_node(scenario)
 
 
-def test_what_ends_together_is_answered_in_one_message():
+def test_stream_batches_simultaneous_results_in_one_message():
     async def scenario(node: Node) -> None:
         async with node.stream(*(lock(number, f"name{number}") for number in range(50))) as talk:
             first = await talk.read()
