@@ -228,13 +228,13 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
     def turn(target: Address) -> Iterator[Execute]:
         with real(target) as execute:
 
-            def counting(statement: Any, *values: object) -> Sequence[tuple[Any, ...]]:
+            def counting(statement: Any, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
                 nonlocal count
                 if not statement.startswith("SELECT"):
                     if count == after:
                         raise Killed
                     count += 1
-                return execute(statement, *values)
+                return execute(statement, *values, header=header)
 
             yield counting
 

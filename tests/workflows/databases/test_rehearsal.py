@@ -35,6 +35,7 @@ def test_server_drops_the_temporary_database_of_a_killed_process(request, kind, 
     source, target = create(server.with_name(new_name()), TABLE), server.with_name(new_name())
     command = [sys.executable, "-c", PAUSED_REHEARSAL, source.uri, target.uri]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
         assert process.stdout.readline() == b"paused\n"
         [temporary] = beside(target)
         assert check_copy(source, target).is_rehearsed

@@ -29,7 +29,7 @@ def request_for(source, target):
 
 def is_running(server, text):
     others = rows(server, "SELECT INFO FROM information_schema.PROCESSLIST")
-    return any((statement or "").startswith(text) for (statement,) in others)
+    return any(str(statement or "").startswith(text) for (statement,) in others)
 
 
 @pytest.fixture
@@ -115,7 +115,11 @@ def test_sqlite_datacheck_is_interrupted(tmp_path):
         if asked.is_set():
             raise Stopped
 
-    with interrupting(lambda: asked.set() or True), pytest.raises(Stopped):
+    def is_cancelled():
+        asked.set()
+        return True
+
+    with interrupting(is_cancelled), pytest.raises(Stopped):
         problems(samples.sqlite(tmp_path / "a.db"), [Datacheck(name="A", expects="b", no_rows=query)], [], stop)
 
 
