@@ -151,7 +151,7 @@ bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two m
 	@$(BIN)/python bench/many_locks.py $(ARGS)
 
 .PHONY: bench-arrays
-bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated client, about three minutes; ARGS: --jobs, --shape
+bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated client, about a minute; ARGS: --jobs, --shape
 	@$(BIN)/python bench/job_arrays.py $(ARGS)
 
 .PHONY: bench-greedy
