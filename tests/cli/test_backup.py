@@ -38,7 +38,7 @@ def test_a_directory_is_made_that_a_node_opens(data: Path):
     assert [each.name for each in data.iterdir()] == ["store"]
 
 
-def test_it_says_what_to_do_next(data: Path):
+def test_restore_prints_next_steps(data: Path):
     code, said, _ = restore(data, "--grace", "0")
     assert code == 0
     assert "start the node" in said

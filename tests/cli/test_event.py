@@ -85,7 +85,7 @@ def test_states_have_the_same_names_as_those_of_handovers(service: Service) -> N
     assert run(service, "list", "--state", "succeeded").stdout == ""
 
 
-def test_who_may_not_wait_is_refused(service: Service) -> None:
+def test_duplicate_submit_fails_with_if_running_refuse(service: Service) -> None:
     assert run(service, "submit", "new_assembly", "homo_sapiens").exit_code == 0
     result = run(service, "submit", "new_assembly", "homo_sapiens", "--if-running", "refuse")
     assert (result.exit_code, "nothing was changed" in result.stderr) == (exits.ANSWER_IS_NO, True)

@@ -84,7 +84,7 @@ def test_a_free_lock(cluster: Cluster) -> None:
     assert explained(cluster, "free") == (0, "", "free is free: it has no holder and no waiters\n")
 
 
-def test_who_holds_it_why_until_when_and_who_is_next(cluster: Cluster, client: LockdClient) -> None:
+def test_explain_shows_holder_reason_ttl_and_waiters(cluster: Cluster, client: LockdClient) -> None:
     held = client.try_lock("db/a", ttl=100, owner="ann", reason="migration")
     with people(cluster, ("bob", "", "db/a")):
         _, stdout, _ = explained(cluster, "db/a")

@@ -108,7 +108,7 @@ def test_ctrl_c_leaves_the_queue(node: FakeNode) -> None:
     assert node.calls(lockd_pb2.CancelRequest)
 
 
-def test_who_was_in_the_way_and_is_not_any_more(node: FakeNode) -> None:
+def test_refused_lock_suggests_a_retry_if_the_holder_has_left(node: FakeNode) -> None:
     run(node, "lock", "a")
 
     def gone(_context: object) -> None:
@@ -141,7 +141,7 @@ def test_json(node: FakeNode) -> None:
     assert json.loads(run(node, "unlock", "a", "--token", "1", "-o", "json").stdout)["outcome"] == "RELEASED"
 
 
-def test_who_may_not_see_a_lock_is_told_how_to_release_what_is_theirs(node: FakeNode) -> None:
+def test_unlock_without_read_permission_suggests_the_token_option(node: FakeNode) -> None:
     """The holder's access token may have been restricted to other prefixes since it acquired the lock."""
     node.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "'a' is outside of the prefixes"))
     result = run(node, "unlock", "a")
@@ -170,7 +170,7 @@ def test_the_line_to_type_for_a_name_that_looks_like_an_option(node: FakeNode) -
     assert run(node, "unlock", "--token", "1", "--", "-x").exit_code == 0
 
 
-def test_who_took_it_is_told_how_to_give_it_back(node: FakeNode) -> None:
+def test_unlock_without_a_token_prints_a_working_command_for_the_holder(node: FakeNode) -> None:
     """The owner label has no process ID, because the `lockd lock` process has exited."""
     run(node, "lock", "a")
     owner = node.holds["a"].owner

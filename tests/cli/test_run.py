@@ -125,14 +125,14 @@ def test_the_command_knows_the_lock_and_its_fencing_token(node: FakeNode) -> Non
     assert ended(node, "a", "--", "sh", "-c", script, stdin="given") == (0, "a 1 \ngiven", "")
 
 
-def test_it_holds_what_it_was_asked_for(node: FakeNode) -> None:
+def test_run_passes_its_options_to_the_lock_request(node: FakeNode) -> None:
     ended(node, "-s", "a", "b", "--ttl", "20", "--owner", "ann", "--lock-delay", "3", "--", "true")
     (request,) = node.calls(lockd_pb2.LockRequest)
     assert [(want.name, want.mode) for want in request.wants] == [("a", lockd_pb2.SHARED), ("b", lockd_pb2.SHARED)]
     assert (request.ttl_ms, request.owner, request.reason, request.lock_delay_ms) == (20_000, "ann", "true", 3000)
 
 
-def test_of_several_locks_it_knows_each_on_a_line(node: FakeNode) -> None:
+def test_run_lists_one_lock_per_line_in_lockd_name(node: FakeNode) -> None:
     assert ended(node, "a b", "c", "--", "sh", "-c", 'echo "$LOCKD_NAME"') == (0, "a b\nc\n", "")
 
 
