@@ -158,7 +158,7 @@ def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Call
 
 
 @pytest.mark.slow
-def test_so_does_the_clock_by_which_locks_are_lost(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_lock_expiry_is_reported_after_other_tasks_are_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock, told = client.lock("a", ttl=0.5, auto_renew=False), asyncio.Event()
         lock.on_lost(told.set)

@@ -59,7 +59,7 @@ def test_lock_renew_unlock(client: LockdClient) -> None:
     assert not client.is_locked("a")
 
 
-def test_what_is_not_held_is_false(client: LockdClient) -> None:
+def test_refused_lock_unlock_and_renew_results_are_falsy(client: LockdClient) -> None:
     token = client.try_lock("a", owner="first", ttl=0).token
     second = client.try_lock("a", ttl=0)
     assert not second

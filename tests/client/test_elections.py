@@ -73,7 +73,7 @@ def test_a_loss_is_raised_at_the_end_and_does_not_mask_what_the_function_raised(
     assert "LockLost" in caught.value.__notes__[0]
 
 
-def test_what_would_run_on_without_the_lock_is_refused(client: LockdClient) -> None:
+def test_synchronized_rejects_generators_and_sync_async_mismatches(client: LockdClient) -> None:
     def generator() -> Iterator[int]:
         yield 1
 

@@ -11,7 +11,7 @@ from lockd_client._config.extras import install
     ("installed", "named"),
     [(["lockd"], "lockd"), (["lockd_client"], "lockd-client"), (["lockd", "lockd_client"], "lockd-client")],
 )
-def test_it_names_what_is_installed(
+def test_install_hint_names_the_installed_distribution(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: list[str], named: str
 ) -> None:
     for name in installed:

@@ -35,7 +35,7 @@ def renewal(deadline: float, sent: float = 10.0) -> RenewAnswer:
     return RenewAnswer(renewed=True, lease_remaining=30, deadline=deadline, sent=sent)
 
 
-def test_it_is_renewed_at_a_third_of_its_ttl() -> None:
+def test_lease_is_renewed_at_a_third_of_its_ttl() -> None:
     held = lease()
     assert held.due() == 10.0
     assert held.renewed(renewal(39.0), 10.5)
