@@ -126,7 +126,7 @@ simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --s
 .PHONY: mutants
 mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator notices
 	@$(BIN)/python -m tests.simulation.run --hunt --seeds 1000 $(ARGS)
-	@$(BIN)/python -m tests.simulation.members --hunt --seeds 300
+	@$(BIN)/python -m tests.simulation.members --hunt --seeds 1000
 
 .PHONY: fuzz
 fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|peers|disk|connections --seconds N --seed N
