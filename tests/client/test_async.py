@@ -38,7 +38,7 @@ def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
     return run
 
 
-def test_a_lock_is_held_inside_and_free_after(run: Callable[[Body], None]) -> None:
+def test_lock_is_held_inside_its_block_and_released_afterwards(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=30) as lock:
             assert (lock.owned, lock.token, await lock.locked()) == (True, 1, True)
@@ -51,7 +51,7 @@ def test_a_lock_is_held_inside_and_free_after(run: Callable[[Body], None]) -> No
     run(body)
 
 
-def test_single_calls(run: Callable[[Body], None]) -> None:
+def test_async_client_locks_renews_lists_and_unlocks_without_a_lock_object(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         assert await client.Lock("foo")
         assert await client.IsLocked("foo")
@@ -68,7 +68,7 @@ def test_single_calls(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_tasks_queue(run: Callable[[Body], None]) -> None:
+def test_tasks_acquire_a_lock_in_turn_as_separate_agents(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         tokens = []
 
@@ -97,7 +97,7 @@ def test_a_cancelled_acquire_leaves_nothing_behind(run: Callable[[Body], None]) 
     run(body)
 
 
-def test_a_grant_whose_answer_is_not_awaited_is_undone(run: Callable[[Body], None]) -> None:
+def test_grant_to_a_cancelled_acquire_is_released(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         await client.status()
         node.after.append(node.hang)
@@ -112,7 +112,7 @@ def test_a_grant_whose_answer_is_not_awaited_is_undone(run: Callable[[Body], Non
     run(body)
 
 
-def test_a_cancelled_body_releases(run: Callable[[Body], None]) -> None:
+def test_cancelling_a_task_releases_its_lock(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async def work() -> None:
             async with client.lock("a"):
@@ -128,7 +128,7 @@ def test_a_cancelled_body_releases(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_a_wait_that_is_over(run: Callable[[Body], None]) -> None:
+def test_wait_timeout_raises_without_running_the_block(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async def end() -> None:
             await async_eventually(lambda: bool(node.state.waiters), 10)
@@ -144,7 +144,7 @@ def test_a_wait_that_is_over(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_it_is_lost_by_the_clients_own_clock(run: Callable[[Body], None]) -> None:
+def test_unrenewed_lock_is_lost_at_its_local_deadline(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         told = asyncio.Event()
         with pytest.raises(LockLost):
@@ -157,7 +157,7 @@ def test_it_is_lost_by_the_clients_own_clock(run: Callable[[Body], None]) -> Non
     run(body)
 
 
-def test_it_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
+def test_lock_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:
             await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3, 10)
@@ -166,7 +166,7 @@ def test_it_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_sessions(run: Callable[[Body], None]) -> None:
+def test_expired_session_loses_its_locks_and_reentrant_locks_share_a_session(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with await client.open_session(ttl=1) as session:
             lock = client.lock_all(["a", "b"], session=session)
@@ -183,7 +183,7 @@ def test_sessions(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_watching_goes_on_where_it_was(run: Callable[[Body], None]) -> None:
+def test_watch_resumes_at_the_next_revision_after_a_disconnect(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         node.state.events.extend(lockd_pb2.Event(revision=number) for number in range(1, 4))
         events = client.watch(from_revision=2)
@@ -210,7 +210,7 @@ def test_an_unknown_outcome_is_cancelled_in_the_background() -> None:
     asyncio.run(main())
 
 
-def test_a_waiting_lock_goes_on_through_the_next_node() -> None:
+def test_waiting_acquire_fails_over_to_the_next_node() -> None:
     async def main() -> None:
         state = State()
         with FakeNode(1, state=state) as one, FakeNode(2, state=state) as two:

@@ -68,7 +68,7 @@ def cancel_others(*spared: asyncio.Task[Any] | None) -> None:
 
 
 @pytest.mark.slow
-def test_what_tasks_hold_when_the_program_ends_is_released(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_locks_held_by_tasks_are_released_at_shutdown(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def work(client: AsyncLockdClient, name: str) -> None:
         async with client.lock(name, ttl=30):
             await asyncio.Event().wait()
@@ -83,7 +83,7 @@ def test_what_tasks_hold_when_the_program_ends_is_released(node: FakeNode, run: 
 
 
 @pytest.mark.slow
-def test_what_asynchronous_generators_hold_then_is_released(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_locks_held_by_async_generators_are_released_at_shutdown(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def holding(client: AsyncLockdClient) -> AsyncIterator[None]:
         async with client.lock("a", ttl=30):
             yield
@@ -104,7 +104,7 @@ def test_what_asynchronous_generators_hold_then_is_released(node: FakeNode, run:
 
 
 @pytest.mark.slow
-def test_a_release_that_the_end_interrupts_reaches_the_node(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_release_interrupted_by_shutdown_reaches_the_node(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         lock = client.lock("a", ttl=30)
         await lock.acquire()
@@ -117,7 +117,7 @@ def test_a_release_that_the_end_interrupts_reaches_the_node(node: FakeNode, run:
 
 
 @pytest.mark.slow
-def test_the_end_does_not_wait_for_a_node_that_does_not_answer(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_shutdown_does_not_wait_for_an_unresponsive_node(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         lock = client.lock("a", ttl=30)
         await lock.acquire()
@@ -131,7 +131,7 @@ def test_the_end_does_not_wait_for_a_node_that_does_not_answer(node: FakeNode, r
 
 
 @pytest.mark.slow
-def test_a_client_that_was_closed_is_let_go(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_closed_client_rejects_calls_and_does_not_block_shutdown(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         async with client, client.lock("a", ttl=30):
             pass
@@ -171,7 +171,7 @@ def test_lock_expiry_is_reported_after_other_tasks_are_cancelled(node: FakeNode,
 
 
 @pytest.mark.slow
-def test_whoever_waits_in_the_queue_keeps_the_place(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_waiter_gets_its_lock_after_other_tasks_are_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         token = (await client.try_lock("a", ttl=0)).token
 
@@ -190,9 +190,7 @@ def test_whoever_waits_in_the_queue_keeps_the_place(node: FakeNode, run: Callabl
 
 
 @pytest.mark.slow
-def test_calls_and_renewals_go_on_where_a_single_task_was_cancelled(
-    node: FakeNode, run: Callable[[Body], None]
-) -> None:
+def test_calls_succeed_after_any_one_background_task_is_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=30):
             for place in range(len(asyncio.all_tasks())):
@@ -206,7 +204,7 @@ def test_calls_and_renewals_go_on_where_a_single_task_was_cancelled(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("turns", range(TURNS))
-def test_a_call_is_answered_at_whatever_moment_they_were_cancelled(
+def test_call_succeeds_no_matter_when_background_tasks_are_cancelled(
     node: FakeNode, run: Callable[[Body], None], turns: int
 ) -> None:
     """Some of the tasks are cancelled before they have started."""
@@ -249,9 +247,7 @@ def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callab
     run(body)
 
 
-def test_a_client_ends_that_has_given_a_node_up_before_it_was_connected(
-    node: FakeNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_abandoned_connection_attempt_leaks_no_tasks(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node accepts connections but never responds, like a hung host."""
     for module in (links, operation):
         monkeypatch.setattr(module, "CONNECT_S", 0.3)

@@ -30,7 +30,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-def test_the_sample_session_of_the_go_lockd(node: FakeNode) -> None:
+def test_sample_session_of_the_go_lockd_gives_the_same_results(node: FakeNode) -> None:
     lockd_client = LockdClient(port=node.port)
     assert lockd_client.Lock("foo") is True
     assert lockd_client.IsLocked("foo") is True
@@ -40,12 +40,12 @@ def test_the_sample_session_of_the_go_lockd(node: FakeNode) -> None:
     lockd_client.close()
 
 
-def test_a_second_lock_by_name_is_false(client: LockdClient) -> None:
+def test_locking_a_held_name_again_returns_false(client: LockdClient) -> None:
     assert client.Lock("foo")
     assert client.Lock("foo") is False
 
 
-def test_lock_renew_unlock(client: LockdClient) -> None:
+def test_lock_can_be_acquired_renewed_and_released_by_token(client: LockdClient) -> None:
     answer = client.try_lock("a", ttl=30, owner="me", reason="why", metadata={"k": "v"})
     assert answer
     assert (answer.outcome, answer.token, answer.lease_remaining) == (Outcome.GRANTED, 1, 30.0)
@@ -112,7 +112,7 @@ def test_list_reads_every_page(client: LockdClient, monkeypatch: pytest.MonkeyPa
     assert list(client.list("nothing")) == []
 
 
-def test_status(node: FakeNode, client: LockdClient) -> None:
+def test_status_reports_role_leader_term_and_peers(node: FakeNode, client: LockdClient) -> None:
     node.peers = [lockd_pb2.Peer(node_id=2, address="127.0.0.1:2090", connected=True, match_index=9)]
     status = client.status()
     assert (status.node_id, status.role, status.leader_id, status.term) == (1, "leader", 1, 3)
@@ -136,7 +136,7 @@ def test_every_changing_call_has_an_id_of_its_own_that_the_clock_bounds(node: Fa
     assert len(node.calls(lockd_pb2.StatusRequest)) == 1
 
 
-def test_a_clock_seen_long_ago_is_read_again(
+def test_stale_cluster_clock_is_read_again(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.try_lock("a", ttl=0)
@@ -162,7 +162,7 @@ def test_text_that_is_not_utf8_is_refused_before_sending(node: FakeNode, client:
     assert not node.calls(lockd_pb2.LockRequest)
 
 
-def test_threads_share_a_client(client: LockdClient) -> None:
+def test_only_one_of_the_threads_sharing_a_client_gets_the_lock(client: LockdClient) -> None:
     won: list[bool] = []
     threads = [threading.Thread(target=lambda: won.append(client.try_lock("a", ttl=0).acquired)) for _ in range(16)]
     for thread in threads:
@@ -172,7 +172,7 @@ def test_threads_share_a_client(client: LockdClient) -> None:
     assert sorted(won) == [False] * 15 + [True]
 
 
-def test_a_closed_client_says_so(client: LockdClient) -> None:
+def test_call_on_a_closed_client_raises_client_closed(client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
     client.close()
     client.close()
@@ -226,7 +226,7 @@ def test_the_methods_are_those_of_the_proto_files() -> None:
     assert used == declared
 
 
-def test_every_name_that_is_offered_can_be_had() -> None:
+def test_every_exported_name_can_be_imported() -> None:
     for name in lockd_client.__all__:
         assert getattr(lockd_client, name).__name__ == name
     assert set(lockd_client.__all__) <= set(dir(lockd_client))

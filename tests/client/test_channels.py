@@ -39,7 +39,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     ids=["unreachable", "looked up just now", "reached", "IPv4", "IPv6"],
 )
 @patch.object(channels, "RECONNECTS_WHILE_IDLE", True)
-def test_a_node_that_cannot_be_reached_may_have_moved(
+def test_unreachable_host_name_is_resolved_again_after_a_delay(
     clock: Clock, endpoint: str, after: float, failure: dict[str, object], is_another: bool
 ) -> None:
     found = Channels(Credentials(Settings(endpoints=(endpoint,))), lambda *_: object())

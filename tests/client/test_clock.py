@@ -15,17 +15,17 @@ def test_lease_clock_follows_the_source_that_advanced_further(monkeypatch: pytes
     assert [lease_clock.read() - start for _ in range(3)] == [1.0, 51.0, 52.0]
 
 
-def test_now_goes_forward() -> None:
+def test_clock_never_goes_backwards() -> None:
     values = [now() for _ in range(100)]
     assert values == sorted(values)
 
 
 @pytest.mark.parametrize(("remaining", "margin"), [(0.0, 0.05), (2.0, 0.09), (30.0, 0.65), (86400.0, 1728.05)])
-def test_the_margin(remaining: float, margin: float) -> None:
+def test_deadline_safety_margin_grows_with_the_lease(remaining: float, margin: float) -> None:
     assert clock.deadline_of(100.0, remaining) == pytest.approx(100.0 + remaining - margin)
 
 
-def test_it_can_be_read_inside_a_reading(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_clock_can_be_read_reentrantly(monkeypatch: pytest.MonkeyPatch) -> None:
     """A signal handler may read the clock at any moment."""
     lease_clock = clock._LeaseClock()
     inside: list[float] = []

@@ -50,16 +50,14 @@ def test_the_name_of_the_lock_may_depend_on_the_call(node: FakeNode, client: Loc
     assert names_asked_for(node) == ["file/x", "file/y"]
 
 
-def test_without_the_lock_the_function_does_not_run(client: LockdClient) -> None:
+def test_synchronized_function_does_not_run_without_the_lock(client: LockdClient) -> None:
     ran: list[int] = []
     with client.lock("a"), pytest.raises(LockTimeout):
         client.synchronized("a", wait=0)(ran.append)(1)
     assert ran == []
 
 
-def test_a_loss_is_raised_at_the_end_and_does_not_mask_what_the_function_raised(
-    node: FakeNode, client: LockdClient
-) -> None:
+def test_synchronized_raises_lock_lost_unless_the_function_raised(node: FakeNode, client: LockdClient) -> None:
     @client.synchronized("a")
     def lose(error: Exception | None) -> None:
         node.lose(node.holds["a"].token)
@@ -87,12 +85,12 @@ def test_synchronized_rejects_generators_and_sync_async_mismatches(client: Lockd
         AsyncLockdClient().synchronized("a")(lambda: None)  # type: ignore[arg-type,return-value]  # what is refused
 
 
-def test_wrong_arguments_are_refused_where_they_stand(client: LockdClient) -> None:
+def test_synchronized_rejects_invalid_arguments_at_decoration_time(client: LockdClient) -> None:
     with pytest.raises(InvalidArgument, match="ttl"):
         client.synchronized("a", ttl=-1)
 
 
-def test_a_plain_function_that_returns_what_would_run_later_is_refused_when_called(client: LockdClient) -> None:
+def test_synchronized_rejects_a_returned_coroutine_or_generator(client: LockdClient) -> None:
     async def coroutine() -> None:
         """A caller may await it after the lock is released."""
 
@@ -104,7 +102,7 @@ def test_a_plain_function_that_returns_what_would_run_later_is_refused_when_call
             client.synchronized("a")(function)()
 
 
-def test_synchronized_coroutines(node: FakeNode) -> None:
+def test_synchronized_coroutines_run_one_at_a_time(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
             inside, most = 0, 0
@@ -127,7 +125,7 @@ def test_synchronized_coroutines(node: FakeNode) -> None:
 # ---- elections
 
 
-def test_whoever_is_elected_says_where_it_is(node: FakeNode, client: LockdClient) -> None:
+def test_leader_returns_the_value_and_token_of_the_elected_client(node: FakeNode, client: LockdClient) -> None:
     assert client.leader("scheduler") is None
     with client.elect("scheduler", "host1:80", ttl=30) as leadership:
         leader = client.leader("scheduler")
@@ -171,7 +169,7 @@ def test_leaders_are_observed_as_they_come_and_go(node: FakeNode, client: LockdC
         assert next(seen) == Leader(value="two", token=second.token, owner=leader.owner, age=0.0)
 
 
-def test_the_asyncio_client_elects_too(node: FakeNode) -> None:
+def test_asyncio_client_elects_and_observes_a_leader(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
             seen = client.observe("a")

@@ -20,14 +20,14 @@ from lockd_client._config.endpoints import choose_endpoints, parse_endpoint
         ("fe80::1%eth0", "[fe80::1%eth0]:2080"),
     ],
 )
-def test_an_endpoint(text: str, endpoint: str) -> None:
+def test_valid_endpoint_is_normalized_to_host_and_port(text: str, endpoint: str) -> None:
     assert parse_endpoint(text) == endpoint
 
 
 @pytest.mark.parametrize(
     "text", ["", ":2080", "db1:0", "db1:65536", "db1:http", "db1:-1", "[::1]2080", "dns:///db1", "a b", "db1:²"]
 )
-def test_not_an_endpoint(text: str) -> None:
+def test_invalid_endpoint_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_endpoint(text)
 
@@ -49,7 +49,7 @@ def test_not_an_endpoint(text: str) -> None:
         (None, None, None, {"LOCKD_ENDPOINTS": " , "}, ("127.0.0.1:2080",)),
     ],
 )
-def test_arguments_over_environment_over_default(
+def test_endpoint_arguments_override_the_environment_and_the_default(
     host: str | None,
     port: int | None,
     endpoints: Sequence[str] | None,
@@ -72,11 +72,11 @@ def test_arguments_over_environment_over_default(
         ({"timeout": float("nan")}, "timeout must .* not nan"),
     ],
 )
-def test_arguments_that_contradict_or_are_out_of_range(arguments: dict[str, object], text: str) -> None:
+def test_conflicting_or_out_of_range_arguments_are_rejected(arguments: dict[str, object], text: str) -> None:
     with pytest.raises(InvalidArgument, match=text):
         LockdClient(**arguments)  # type: ignore[arg-type]  # wrong on purpose
 
 
-def test_the_environment_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endpoints_are_read_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_ENDPOINTS", "a,b:9")
     assert LockdClient().endpoints == ("a:2080", "b:9")

@@ -95,7 +95,7 @@ def fields(operations: Sequence[lockd_pb2.Operation]) -> list[str | None]:
     return [operation.WhichOneof("what") for operation in operations]
 
 
-def test_a_link_opens_with_a_question_and_calls_follow_its_answer(bench: Bench) -> None:
+def test_new_link_reads_the_cluster_clock_before_sending_calls(bench: Bench) -> None:
     bench.lock()
     assert [action.link.endpoint for action in bench.actions(Open)] == ["a:1"]
     bench.open()
@@ -103,14 +103,14 @@ def test_a_link_opens_with_a_question_and_calls_follow_its_answer(bench: Bench) 
     assert (sent.lock.request.sequence, sent.lock.attempt, sent.lock.request.not_after_ms) == (1, 1, 241_000)
 
 
-def test_what_is_queued_meanwhile_goes_in_one_message(bench: Bench) -> None:
+def test_calls_queued_while_connecting_are_sent_in_one_message(bench: Bench) -> None:
     for _ in range(5):
         bench.lock()
     bench.open()
     assert fields(bench.out()) == ["lock"] * 5
 
 
-def test_what_keeps_a_session_or_a_lease_leaves_before_what_waits_to_be_sent(bench: Bench) -> None:
+def test_keep_alives_and_renewals_are_sent_before_other_queued_calls(bench: Bench) -> None:
     for _ in range(3):
         bench.lock()
     bench.open()
@@ -149,7 +149,7 @@ def test_a_broken_stream_gives_its_calls_to_the_next_node(bench: Bench) -> None:
     assert (second.lock.request.sequence, second.lock.attempt, second.lock.wait_ms) == (1, 2, -1)
 
 
-def test_marks_say_what_was_answered(bench: Bench) -> None:
+def test_requests_acknowledge_the_responses_received_so_far(bench: Bench) -> None:
     bench.lock()
     bench.lock()
     bench.open()
@@ -191,7 +191,7 @@ def test_a_node_that_leads_is_not_left_for_another_name_of_it(bench: Bench) -> N
     assert bench.engine.links.standby is None
 
 
-def test_a_leader_that_does_not_answer_costs_nothing(bench: Bench) -> None:
+def test_current_link_is_kept_if_the_leader_is_unreachable(bench: Bench) -> None:
     bench.be_busy()
     bench.lock()
     old = bench.open(leader_id=2, leader_address="l:9")
@@ -205,7 +205,7 @@ def test_a_leader_that_does_not_answer_costs_nothing(bench: Bench) -> None:
     assert bench.engine.links.standby is None
 
 
-def test_a_node_without_a_leader_is_left(bench: Bench) -> None:
+def test_call_fails_over_from_a_node_without_a_leader(bench: Bench) -> None:
     bench.lock()
     bench.open()
     (sent,) = bench.out()
@@ -279,7 +279,7 @@ def test_a_short_lease_is_renewed_by_another_connection_in_time() -> None:
     assert not lease.is_lost
 
 
-def test_a_silent_node_with_waiters_is_asked_and_then_left(bench: Bench) -> None:
+def test_waiter_pings_a_silent_node_and_then_fails_over(bench: Bench) -> None:
     bench.lock(wait=math.inf)
     link = bench.open()
     (sent,) = bench.out()
@@ -291,7 +291,7 @@ def test_a_silent_node_with_waiters_is_asked_and_then_left(bench: Bench) -> None
     assert not bench.done
 
 
-def test_a_node_is_not_left_before_its_question_could_be_written(bench: Bench) -> None:
+def test_ping_does_not_time_out_before_it_can_be_sent(bench: Bench) -> None:
     """The transport may run the engine's timers before the stream's writer has run."""
     bench.lock(wait=math.inf)
     link = bench.open()
@@ -316,7 +316,7 @@ def test_a_node_that_stays_without_a_leader_is_left_by_waiters(bench: Bench) -> 
     assert bench.link.endpoint == "b:1"
 
 
-def test_a_wait_without_end_fails_only_by_silence(bench: Bench) -> None:
+def test_unlimited_wait_times_out_only_after_its_connection_breaks(bench: Bench) -> None:
     waiting = bench.lock(wait=math.inf)
     link = bench.open()
     (sent,) = bench.out()
@@ -330,7 +330,7 @@ def test_a_wait_without_end_fails_only_by_silence(bench: Bench) -> None:
     assert isinstance(waiting.result, OutcomeUnknown)
 
 
-def test_a_client_of_which_nobody_asks_anything_any_more_does_not_go_on_connecting() -> None:
+def test_idle_client_stops_reconnecting() -> None:
     bench = Bench("a:1")
     bench.submit(calls.is_locked("a"))
     while not bench.done:
@@ -369,7 +369,7 @@ def test_a_lock_that_was_never_sent_needs_no_cancel(bench: Bench) -> None:
     assert not bench.engine.has_background
 
 
-def test_a_grant_that_nobody_takes_is_released(bench: Bench) -> None:
+def test_abandoned_grant_is_released(bench: Bench) -> None:
     operation = bench.lock()
     bench.open()
     (sent,) = bench.out()
@@ -379,7 +379,7 @@ def test_a_grant_that_nobody_takes_is_released(bench: Bench) -> None:
     assert unlock.unlock.token == 7
 
 
-def test_a_release_that_is_interrupted_goes_on(bench: Bench) -> None:
+def test_interrupted_release_is_retried_in_the_background(bench: Bench) -> None:
     operation = bench.submit(calls.unlock(7, on_abandon=OnAbandon.FINISH))
     bench.open()
     bench.out()
@@ -390,7 +390,7 @@ def test_a_release_that_is_interrupted_goes_on(bench: Bench) -> None:
     assert fields(bench.out()) == ["unlock"]
 
 
-def test_a_request_that_is_given_is_asked_again_above_its_attempts(bench: Bench) -> None:
+def test_retry_with_a_given_request_id_uses_the_next_attempt_number(bench: Bench) -> None:
     bench.lock(request=RequestId(client=bytes(16), sequence=9, not_after_ms=5, attempts=3), on_abandon=OnAbandon.DROP)
     bench.open()
     (sent,) = bench.out()
@@ -409,7 +409,7 @@ def test_an_unknown_outcome_that_the_caller_may_ask_for_stays_unanswered(bench: 
     assert later.lock.request.answered_below == 1
 
 
-def test_without_stream_calls_are_unary(bench: Bench) -> None:
+def test_calls_fall_back_to_unary_if_streaming_is_unimplemented(bench: Bench) -> None:
     bench.lock()
     bench.engine.broken(bench.link, Failure(endpoint="a:1", code="UNIMPLEMENTED"), bench.time)
     assert not bench.link.is_stream
@@ -454,7 +454,7 @@ def test_a_lease_is_renewed_and_lost_without_a_network() -> None:
     assert told == [(State.SUSPENDED, lease.deadline - 10), (State.LOST, lease.deadline)]
 
 
-def test_a_lease_whose_work_stalls_is_not_renewed_until_it_goes_on() -> None:
+def test_stalled_lease_is_not_renewed_until_progress_is_reported() -> None:
     bench = Bench()
     lease = Lease(30, deadline=129.0, sent=100.0, token=7, progress_within=5)
     bench.engine.leases.keep(lease)
@@ -469,7 +469,7 @@ def test_a_lease_whose_work_stalls_is_not_renewed_until_it_goes_on() -> None:
     assert fields(bench.out()) == ["renew"]
 
 
-def test_a_renewal_that_is_answered_too_late_is_not_read() -> None:
+def test_renewal_response_after_the_deadline_is_ignored() -> None:
     bench = Bench()
     lease = Lease(30, deadline=129.0, sent=100.0, token=7)
     bench.engine.leases.keep(lease)
@@ -496,14 +496,14 @@ def test_a_session_that_is_lost_is_closed_and_not_revived() -> None:
     assert fields(bench.out()) == ["close_session"]
 
 
-def test_a_closed_engine_ends_everything(bench: Bench) -> None:
+def test_closed_engine_fails_pending_and_new_calls(bench: Bench) -> None:
     bench.lock()
     bench.engine.close(bench.time)
     operation = bench.lock()
     assert all(isinstance(each.result, LockdError) for each in [*bench.done, operation])
 
 
-def test_the_alarm_is_never_later_than_what_is_due(bench: Bench) -> None:
+def test_alarm_is_no_later_than_the_next_timeout(bench: Bench) -> None:
     bench.lock()
     assert bench.engine.alarm <= bench.time + 2
     bench.open()

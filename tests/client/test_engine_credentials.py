@@ -45,7 +45,7 @@ def opened(bench: Bench) -> list[str]:
     return [action.link.endpoint for action in bench.actions(Open)]
 
 
-def test_a_link_with_the_newer_token_takes_over_beside_the_old_one(bench: Renewing) -> None:
+def test_link_with_a_new_token_takes_over_while_the_old_link_drains(bench: Renewing) -> None:
     first = bench.submit(calls.is_locked("a"))
     old = bench.open()
     (sent,) = bench.out(old)
@@ -84,7 +84,7 @@ def test_a_newer_token_that_is_refused_leaves_the_old_link_alone(bench: Renewing
     assert bench.link is old
 
 
-def test_an_old_link_that_ends_is_followed_by_the_one_that_is_being_opened(bench: Renewing) -> None:
+def test_standby_link_takes_over_when_the_old_link_breaks(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
     old = bench.open()
     bench.turn("2")
@@ -100,7 +100,7 @@ def test_an_old_link_that_ends_is_followed_by_the_one_that_is_being_opened(bench
     assert isinstance(operation.result, Answer)
 
 
-def test_a_refusal_of_an_old_token_is_asked_again_with_the_new_one(bench: Renewing) -> None:
+def test_call_rejected_with_an_old_token_is_retried_with_the_new_one(bench: Renewing) -> None:
     """This is safe even for a call without a request id, because the rejected call had no effect."""
     operation = bench.lock()
     link = bench.open()
@@ -116,7 +116,7 @@ def test_a_refusal_of_an_old_token_is_asked_again_with_the_new_one(bench: Renewi
     assert isinstance(operation.result, Unauthenticated)
 
 
-def test_another_connection_is_not_another_nodes_turn(bench: Renewing) -> None:
+def test_reconnect_request_reconnects_to_the_same_node(bench: Renewing) -> None:
     bench.submit(calls.is_locked("a"))
     link = bench.open()
     bench.out(link)
@@ -143,7 +143,7 @@ def test_calls_fail_once_no_node_can_be_reached_by_tls(bench: Renewing) -> None:
     assert "TLS handshake failed" in str(operation.result)
 
 
-def test_calls_go_on_where_one_node_is_only_down(bench: Renewing) -> None:
+def test_call_is_retried_if_one_node_fails_tls_and_another_is_down(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
     broken = Failure(endpoint="localhost:1", code="UNAVAILABLE", details="TLS", sent=False, give_up_after=0)
     for _ in range(5):
@@ -153,7 +153,7 @@ def test_calls_go_on_where_one_node_is_only_down(bench: Renewing) -> None:
     assert operation.result is None
 
 
-def test_a_word_that_grpc_lost_is_asked_for_again_by_another_connection() -> None:
+def test_status_lost_by_grpc_is_treated_as_a_reconnect_request() -> None:
     lost = Failure(endpoint="a:1", code="INTERNAL", details="Internal error from Core")
     assert channels.restore_lost_status(lost).reason == RECONNECT
     for other in (

@@ -96,7 +96,7 @@ def test_a_node_that_comes_back_on_its_port_is_found_again() -> None:
 @pytest.mark.parametrize(
     "step", [NO_LEADER, BROKE_OFF, LOST, Fail(grpc.StatusCode.ABORTED, "STALE_EPOCH")], ids=lambda step: step.reason
 )
-def test_the_next_node_is_asked_under_the_same_id(nodes: list[FakeNode], client: LockdClient, step: Fail) -> None:
+def test_failover_keeps_the_request_id(nodes: list[FakeNode], client: LockdClient, step: Fail) -> None:
     client.status()
     nodes[0].before.append(step)
     answer = client.try_lock("a", ttl=30)
@@ -104,7 +104,7 @@ def test_the_next_node_is_asked_under_the_same_id(nodes: list[FakeNode], client:
     assert_same_request(*lock_requests(*nodes))
 
 
-def test_an_answer_that_was_lost_is_asked_for_again_and_acts_once(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_call_with_a_lost_response_is_retried_and_applied_once(nodes: list[FakeNode], client: LockdClient) -> None:
     client.status()
     nodes[0].after.append(BROKE_OFF)
     answer = client.try_lock("a", ttl=30)
@@ -144,7 +144,7 @@ def test_a_clock_from_a_node_that_lags_is_read_again(nodes: list[FakeNode], clie
     assert second.request.not_after_ms == 9_240_000
 
 
-def test_a_host_that_says_nothing_leaves_no_doubt_behind(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_silent_host_is_skipped_without_an_unknown_outcome(nodes: list[FakeNode], client: LockdClient) -> None:
     """The host accepts connections but never responds, like a stopped process."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}"]
@@ -157,14 +157,14 @@ def test_a_host_that_says_nothing_leaves_no_doubt_behind(nodes: list[FakeNode], 
             assert client.Lock("a")
 
 
-def test_a_cluster_that_calls_every_id_too_old_is_not_asked_forever(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_repeated_too_old_rejections_raise_request_too_old(nodes: list[FakeNode], client: LockdClient) -> None:
     too_old = Fail(grpc.StatusCode.ABORTED, "TOO_OLD")
     nodes[0].before.extend([too_old] * 3)
     with pytest.raises(RequestTooOld):
         client.try_lock("a", ttl=0)
 
 
-def test_no_node_at_all(closed_port: int) -> None:
+def test_call_raises_unavailable_if_no_node_is_reachable(closed_port: int) -> None:
     with (
         LockdClient(port=closed_port, timeout=stretched(0.3)) as client,
         pytest.raises(Unavailable, match=f"Tried 127.0.0.1:{closed_port}. Last error: .*refused") as raised,
@@ -177,7 +177,7 @@ def test_no_node_at_all(closed_port: int) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_leader_nothing_was_changed(nodes: list[FakeNode]) -> None:
+def test_writes_raise_unavailable_without_a_leader(nodes: list[FakeNode]) -> None:
     with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=stretched(0.5)) as client:
         client.is_locked("a")
         for node in nodes:
@@ -245,7 +245,7 @@ def test_a_renewal_whose_outcome_is_unknown_carries_no_request(nodes: list[FakeN
     assert raised.value.request is None
 
 
-def test_a_read_is_never_of_unknown_outcome(nodes: list[FakeNode]) -> None:
+def test_failed_read_never_raises_outcome_unknown(nodes: list[FakeNode]) -> None:
     with LockdClient(port=nodes[0].port, timeout=stretched(0.3)) as client:
         nodes[0].before.extend([BROKE_OFF] * 100)
         with pytest.raises(Unavailable):
@@ -266,7 +266,7 @@ def test_a_read_is_never_of_unknown_outcome(nodes: list[FakeNode]) -> None:
         (grpc.StatusCode.UNIMPLEMENTED, "", CallFailed),
     ],
 )
-def test_refusals(
+def test_rejection_raises_the_matching_error_without_failover(
     nodes: list[FakeNode], client: LockdClient, code: grpc.StatusCode, reason: str, kind: type[LockdError]
 ) -> None:
     client.is_locked("a")
@@ -308,7 +308,7 @@ def test_errors_survive_pickling() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
-def test_a_client_goes_on_after_there_were_no_more_threads(monkeypatch: pytest.MonkeyPatch, streams: bool) -> None:
+def test_client_recovers_after_hitting_the_thread_limit(monkeypatch: pytest.MonkeyPatch, streams: bool) -> None:
     """A container may be at its thread limit while the client reconnects, and gRPC needs threads for that."""
     start, failed = threading.Thread.start, list[str]()
 

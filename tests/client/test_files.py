@@ -25,7 +25,7 @@ CLEAN = "eins: zwölf\nzwei: 2\n"
         CLEAN.replace("\n", "\r").encode(),
     ],
 )
-def test_text_is_that_of_the_clean_file(content: bytes) -> None:
+def test_file_encodings_and_line_endings_are_normalized(content: bytes) -> None:
     assert files.text(content) == CLEAN
 
 
@@ -37,7 +37,7 @@ def test_text_is_that_of_the_clean_file(content: bytes) -> None:
         (codecs.BOM_UTF16_LE + b"abc", "is not UTF-16: save it as UTF-8"),
     ],
 )
-def test_what_is_no_text_is_refused_with_the_cause(content: bytes, message: str) -> None:
+def test_undecodable_file_is_rejected_with_the_cause(content: bytes, message: str) -> None:
     with pytest.raises(BadFile) as refused:
         files.text(content)
     assert str(refused.value) == message
@@ -56,12 +56,12 @@ SECRET = b"0123456789abcdef0123456789abcdef"
         b" '" + SECRET + b" ' ",
     ],
 )
-def test_a_secret_is_that_of_the_clean_file(content: bytes) -> None:
+def test_secret_is_stripped_of_bom_quotes_and_whitespace(content: bytes) -> None:
     assert files.secret(content) == SECRET
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\x00\xd8" * 8, b"\x00\x80" * 16, b"it's", b'"', b"'a\x80'"])
-def test_a_secret_of_any_bytes_stays(content: bytes) -> None:
+def test_secret_of_arbitrary_bytes_is_unchanged(content: bytes) -> None:
     assert files.secret(content) == content
 
 

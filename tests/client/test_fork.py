@@ -29,7 +29,7 @@ def run(script: str, node: FakeNode) -> str:
     return done.stdout
 
 
-def test_parent_and_child_go_on_with_one_client(node: FakeNode) -> None:
+def test_parent_and_child_can_both_use_a_client_after_a_fork(node: FakeNode) -> None:
     out = run(
         """
         import os
@@ -90,13 +90,15 @@ IN_THE_MIDDLE = """
         ("Lock", 0.3, "thread OUTCOME_UNKNOWN"),  # this one is never sent again
     ],
 )
-def test_a_fork_in_the_middle_of_a_call(node: FakeNode, verb: str, patience: float, thread: str) -> None:
+def test_fork_during_a_call_leaves_the_client_usable_in_both_processes(
+    node: FakeNode, verb: str, patience: float, thread: str
+) -> None:
     node.before.append(node.hang)
     out = run(IN_THE_MIDDLE.format(patience=patience, verb=verb), node).splitlines()
     assert sorted(out) == ["child False", "parent False", thread]
 
 
-def test_what_the_parent_holds_is_lost_in_the_child_and_not_touched(node: FakeNode) -> None:
+def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node: FakeNode) -> None:
     out = run(
         """
         import os

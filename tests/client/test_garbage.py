@@ -41,7 +41,7 @@ def watches(client: LockdClient) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("use", [lambda client: client.is_locked("a"), watches, lambda client: client.status()])
-def test_no_call_is_left(uncollected: None, use: Callable[[LockdClient], object]) -> None:
+def test_grpc_calls_are_freed_after_the_client_closes(uncollected: None, use: Callable[[LockdClient], object]) -> None:
     with FakeNode() as node:
         node.state.events.append(lockd_pb2.Event(revision=1))
         before = calls()
@@ -50,7 +50,7 @@ def test_no_call_is_left(uncollected: None, use: Callable[[LockdClient], object]
         eventually(lambda: calls() <= before, WITHIN_S)
 
 
-def test_no_call_that_failed_is_left(uncollected: None) -> None:
+def test_failed_grpc_calls_are_freed_after_the_client_closes(uncollected: None) -> None:
     with FakeNode() as node:
         before = calls()
         with LockdClient(port=node.port, timeout=1) as client:

@@ -82,13 +82,13 @@ def patch(request: pytest.FixtureRequest) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "import lockd_client"], ids=["patched first", "imported first"])
-def test_everything_works_and_other_greenlets_run_meanwhile(patch: str, first: str) -> None:
+def test_client_works_without_blocking_other_greenlets(patch: str, first: str) -> None:
     with FakeNode() as node:
         node.state.events.append(lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED))
         assert run(PROGRAM.format(patch=patch, first=first), node) == "done"
 
 
-def test_the_asyncio_client_says_that_it_cannot(patch: str) -> None:
+def test_asyncio_client_is_rejected_if_threads_are_monkey_patched(patch: str) -> None:
     with FakeNode() as node:
         said = run(f"{patch}\nfrom lockd_client import AsyncLockdClient\nAsyncLockdClient()", node)
     assert "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient" in said

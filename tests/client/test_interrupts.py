@@ -28,7 +28,7 @@ def handled() -> Iterator[list[int]]:
         yield came
 
 
-def test_a_handler_runs_at_the_end_of_what_must_not_be_interrupted(handled: list[int]) -> None:
+def test_deferred_signal_is_handled_when_the_outermost_block_ends(handled: list[int]) -> None:
     reached = []
     with pytest.raises(Interrupted), defer_signals:
         with defer_signals:
@@ -38,7 +38,7 @@ def test_a_handler_runs_at_the_end_of_what_must_not_be_interrupted(handled: list
     assert (reached, handled) == ([0], [signal.SIGUSR1])
 
 
-def test_a_handler_runs_in_a_wait(handled: list[int]) -> None:
+def test_signals_are_not_deferred_during_a_wait(handled: list[int]) -> None:
     with defer_signals:
         interrupt()
         with pytest.raises(Interrupted):
@@ -53,7 +53,7 @@ def test_a_handler_runs_in_a_wait(handled: list[int]) -> None:
     assert defer_signals.wait(lambda: "what it answers") == "what it answers"
 
 
-def test_handlers_are_back_in_their_places(handled: list[int]) -> None:
+def test_signal_handlers_are_restored_after_deferral(handled: list[int]) -> None:
     before = [signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT, signal.SIGTERM, signal.SIGHUP)]
     with defer_signals:
         defer_signals.wait(int)
@@ -133,7 +133,7 @@ def test_a_child_that_another_thread_forks_gets_its_signals(handled: list[int]) 
     assert codes == [7]
 
 
-def test_other_threads_put_nothing_off(handled: list[int]) -> None:
+def test_other_threads_do_not_defer_the_main_threads_signals(handled: list[int]) -> None:
     inside, over = threading.Event(), threading.Event()
 
     def work() -> None:
@@ -187,7 +187,7 @@ def test_an_interrupt_at_any_line_of_a_second_acquisition_keeps_the_first(handle
     assert line > LINES_MIN
 
 
-def test_an_interrupt_at_any_line_of_the_wait_for_a_turn_leaves_the_turn_to_others(handled: list[int]) -> None:
+def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(handled: list[int]) -> None:
     """Another thread holds the lock through the same object."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, wait=0.01)

@@ -39,7 +39,7 @@ def recover(nodes: list[FakeNode]) -> None:
         node.resume()
 
 
-def test_the_blocking_client(nodes: list[FakeNode]) -> None:
+def test_late_responses_extend_the_blocking_clients_lease(nodes: list[FakeNode]) -> None:
     with (
         LockdClient(endpoints=[node.endpoint for node in nodes]) as client,
         client.lock("a", ttl=stretched(TTL_S)) as lock,
@@ -53,7 +53,7 @@ def test_the_blocking_client(nodes: list[FakeNode]) -> None:
     assert not nodes[0].holds
 
 
-def test_the_asyncio_client(nodes: list[FakeNode]) -> None:
+def test_late_responses_extend_the_asyncio_clients_lease(nodes: list[FakeNode]) -> None:
     async def main() -> None:
         client = AsyncLockdClient(endpoints=[node.endpoint for node in nodes])
         async with client, client.lock("a", ttl=stretched(TTL_S)) as lock:

@@ -42,29 +42,29 @@ def test_lease_is_renewed_at_a_third_of_its_ttl() -> None:
     assert (held.deadline, held.due()) == (39.0, 20.0)
 
 
-def test_only_the_deadline_of_one_that_is_not_renewed_is_due() -> None:
+def test_lease_without_renewals_is_due_only_at_its_deadline() -> None:
     assert lease(renews=False).due() == 29.0
     assert lease(math.inf, ttl=0).due() == math.inf
 
 
-def test_an_answer_never_shortens() -> None:
+def test_renewal_never_shortens_a_lease() -> None:
     held = lease()
     assert held.renewed(renewal(39.0), 10.5)
     assert held.renewed(renewal(35.0, sent=9.0), 11.0)
     assert held.deadline == 39.0
 
 
-def test_its_own_deadline_is_looked_at_before_an_answer() -> None:
+def test_renewal_does_not_extend_an_expired_lease() -> None:
     held = lease()
     assert not held.renewed(renewal(39.0), 29.0)
     assert held.deadline == 29.0
 
 
-def test_what_is_not_held_is_not_renewed() -> None:
+def test_rejected_renewal_does_not_renew_the_lease() -> None:
     assert not lease().renewed(RenewAnswer(renewed=False, lease_remaining=0, deadline=-math.inf), 1.0)
 
 
-def test_lost_stays_lost_and_is_told_once() -> None:
+def test_lost_lease_stays_lost_and_notifies_listeners_once() -> None:
     held = lease()
     told: list[State] = []
     held.listen(told.append)
@@ -78,7 +78,7 @@ def test_lost_stays_lost_and_is_told_once() -> None:
     assert not held.renewed(renewal(39.0), 1.0)
 
 
-def test_where_a_third_is_left_it_is_suspended_until_a_renewal_is_answered() -> None:
+def test_lease_is_suspended_in_its_last_third_until_it_is_renewed() -> None:
     held = lease()
     told: list[State] = []
     held.listen(told.append)
@@ -93,12 +93,12 @@ def test_where_a_third_is_left_it_is_suspended_until_a_renewal_is_answered() -> 
     assert held.state(48.0) is State.LOST
 
 
-def test_without_renewals_it_is_connected_until_it_is_lost() -> None:
+def test_lease_without_renewals_is_never_suspended() -> None:
     assert [lease(renews=False).state(time) for time in (28.9, 29.0)] == [State.CONNECTED, State.LOST]
     assert lease(math.inf, ttl=0).state(1e9) is State.CONNECTED
 
 
-def test_it_is_renewed_only_while_progress_is_reported() -> None:
+def test_lease_is_renewed_only_while_progress_is_reported() -> None:
     held = Lease(30.0, deadline=29.0, sent=0.0, token=7, progress_within=12.0)
     assert held.wants_renewal(10.0)
     assert not held.wants_renewal(12.0)
@@ -110,11 +110,11 @@ def test_it_is_renewed_only_while_progress_is_reported() -> None:
 
 
 @pytest.mark.parametrize(("time", "short"), [(0.0, False), (19.0, False), (19.1, True), (40.0, True)])
-def test_less_than_a_third_is_too_little_to_report(time: float, short: bool) -> None:
+def test_lease_is_expiring_with_less_than_a_third_of_its_ttl_left(time: float, short: bool) -> None:
     assert lease().is_expiring(time) is short
 
 
-def test_upkeep_gives_what_is_due_in_order() -> None:
+def test_schedule_returns_due_leases_in_order() -> None:
     upkeep, first, second = LeaseSchedule(), lease(), lease(renews=False)
     upkeep.keep(second)
     upkeep.keep(first)
@@ -131,7 +131,7 @@ def test_upkeep_gives_what_is_due_in_order() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.floats(0, 100)), max_size=200))
-def test_upkeep_against_a_dict(changes: list[tuple[int, float]]) -> None:
+def test_schedule_always_reports_the_earliest_deadline(changes: list[tuple[int, float]]) -> None:
     upkeep, leases = LeaseSchedule(), [lease(renews=False) for _ in range(4)]
     kept: dict[int, float] = {}
     for which, deadline in changes:

@@ -39,7 +39,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-def test_a_lock_is_held_inside_and_free_after(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_held_inside_its_block_and_released_afterwards(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=30, owner="me", reason="why", metadata={"k": "v"}, lock_delay=1) as lock:
         assert (lock.owned, lock.token, lock.locked()) == (True, 1, True)
         assert lock.names == (("a", False),)
@@ -53,14 +53,14 @@ def test_a_lock_is_held_inside_and_free_after(node: FakeNode, client: LockdClien
         lock.check()
 
 
-def test_an_object_can_be_used_again(client: LockdClient) -> None:
+def test_lock_object_can_be_reused(client: LockdClient) -> None:
     lock = client.lock("a")
     for token in (1, 2):
         with lock:
             assert lock.token == token
 
 
-def test_it_waits_for_its_turn(node: FakeNode, client: LockdClient) -> None:
+def test_waiting_threads_acquire_the_lock_one_after_another(node: FakeNode, client: LockdClient) -> None:
     tokens = []
 
     def work() -> None:
@@ -95,7 +95,7 @@ def test_threads_that_share_an_object_take_turns(client: LockdClient) -> None:
     assert most == [1]
 
 
-def test_a_body_never_runs_without_the_lock(node: FakeNode, client: LockdClient) -> None:
+def test_wait_timeout_raises_without_running_the_block(node: FakeNode, client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
 
     def end() -> None:
@@ -107,7 +107,7 @@ def test_a_body_never_runs_without_the_lock(node: FakeNode, client: LockdClient)
         pytest.fail("the body ran")
 
 
-def test_not_blocking(node: FakeNode, client: LockdClient) -> None:
+def test_non_blocking_acquire_of_a_held_lock_returns_false(node: FakeNode, client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
     lock = client.lock("a")
     assert lock.acquire(blocking=False) is False
@@ -129,7 +129,9 @@ def test_the_same_object_in_the_same_thread_is_a_deadlock(client: LockdClient) -
 @pytest.mark.parametrize(
     ("outcome", "kind"), [(lockd_pb2.DEADLOCK, DeadlockError), (lockd_pb2.UPGRADE_REFUSED, UpgradeRefused)]
 )
-def test_refusals(node: FakeNode, client: LockdClient, outcome: lockd_pb2.Outcome, kind: type[Exception]) -> None:
+def test_deadlock_and_refused_upgrade_raise_their_own_errors(
+    node: FakeNode, client: LockdClient, outcome: lockd_pb2.Outcome, kind: type[Exception]
+) -> None:
     link = lockd_pb2.CycleLink(owner="o", agent="x", name="b")
     refusal = lockd_pb2.LockResponse(outcome=outcome, cycle=[link])
     node.lock = lambda request, reply: reply(refusal)  # type: ignore[method-assign]
@@ -139,20 +141,20 @@ def test_refusals(node: FakeNode, client: LockdClient, outcome: lockd_pb2.Outcom
     assert not lock.owned
 
 
-def test_a_set_is_one_hold(node: FakeNode, client: LockdClient) -> None:
+def test_lock_all_holds_every_name_under_one_token(node: FakeNode, client: LockdClient) -> None:
     with client.lock_all(["a", ("b", True)]) as lock:
         assert {hold.token for hold in node.holds.values()} == {lock.token}
         assert [holder.mode.value for holder in client.list()] == ["EXCLUSIVE", "SHARED"]
     assert not node.holds
 
 
-def test_it_is_renewed_in_the_background(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_renewed_in_the_background(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=2) as lock:
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3, 10)
         lock.check()
 
 
-def test_it_is_lost_by_the_clients_own_clock(node: FakeNode, client: LockdClient) -> None:
+def test_unrenewed_lock_is_lost_at_its_local_deadline(node: FakeNode, client: LockdClient) -> None:
     told = threading.Event()
     with pytest.raises(LockLost), client.lock("a", ttl=0.5, auto_renew=False) as lock:
         lock.on_lost(told.set)
@@ -165,7 +167,7 @@ def test_it_is_lost_by_the_clients_own_clock(node: FakeNode, client: LockdClient
     eventually(lambda: not node.holds, 10)
 
 
-def test_a_callback_that_fails_ends_no_renewals(
+def test_failing_callback_does_not_stop_renewals(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failed: list[BaseException | None] = []
@@ -184,25 +186,25 @@ def test_a_callback_that_fails_ends_no_renewals(
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 1, 10)
 
 
-def test_it_is_lost_when_a_node_says_so(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_lost_when_its_renewal_is_rejected(node: FakeNode, client: LockdClient) -> None:
     with pytest.raises(LockLost), client.lock("a", ttl=3) as lock:
         node.lose(lock.token)
         assert lock.lost.wait(60)
 
 
-def test_it_was_lost_when_the_release_finds_nothing(node: FakeNode, client: LockdClient) -> None:
+def test_release_raises_lock_lost_if_the_hold_is_gone(node: FakeNode, client: LockdClient) -> None:
     with pytest.raises(LockLost), client.lock("a") as lock:
         node.lose(lock.token)
 
 
-def test_the_bodys_exception_is_never_masked(node: FakeNode, client: LockdClient) -> None:
+def test_lock_lost_does_not_mask_an_exception_from_the_block(node: FakeNode, client: LockdClient) -> None:
     with pytest.raises(KeyError) as raised, client.lock("a") as lock:
         node.lose(lock.token)
         raise KeyError("the body's")
     assert "LockLost" in raised.value.__notes__[0]
 
 
-def test_what_is_lost_stays_lost_until_it_is_acquired_again(node: FakeNode, client: LockdClient) -> None:
+def test_lost_lock_stays_lost_until_it_is_acquired_again(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=1.5, auto_renew=False)
     lock.acquire()
     assert lock.lost.wait(60)
@@ -213,7 +215,7 @@ def test_what_is_lost_stays_lost_until_it_is_acquired_again(node: FakeNode, clie
     lock.release()
 
 
-def test_after_a_long_wait_it_is_renewed_before_anybody_is_told(node: FakeNode, client: LockdClient) -> None:
+def test_nearly_expired_grant_is_renewed_before_acquire_returns(node: FakeNode, client: LockdClient) -> None:
     """The margin for clock drift grows with the wait, and after an hour it exceeds the TTL."""
     node.waited_ms, node.lease_remaining_ms = 0, 500
     with client.lock("a", ttl=30) as lock:
@@ -221,7 +223,7 @@ def test_after_a_long_wait_it_is_renewed_before_anybody_is_told(node: FakeNode, 
         assert len(node.calls(lockd_pb2.RenewRequest)) == 1
 
 
-def test_one_that_ended_on_its_way_is_asked_for_again(node: FakeNode, client: LockdClient) -> None:
+def test_grant_that_expired_in_transit_is_requested_again(node: FakeNode, client: LockdClient) -> None:
     node.lease_remaining_ms = 500
 
     def lose(_context: object) -> None:
@@ -233,7 +235,7 @@ def test_one_that_ended_on_its_way_is_asked_for_again(node: FakeNode, client: Lo
         assert lock.token == 2
 
 
-def test_a_withdrawn_wait_is_asked_for_again(node: FakeNode, client: LockdClient) -> None:
+def test_withdrawn_wait_is_retried_with_a_new_request_id(node: FakeNode, client: LockdClient) -> None:
     node.before.append(Fail(grpc.StatusCode.ABORTED, "WITHDRAWN"))
     with client.lock("a"):
         first, second = node.calls(lockd_pb2.LockRequest)
@@ -247,7 +249,7 @@ def test_a_lock_that_was_withdrawn_on_its_way_is_tried_again(node: FakeNode, cli
     assert (first.request.sequence, second.request.sequence) == (1, 2)
 
 
-def test_what_became_of_a_request_is_told_even_if_it_was_withdrawn(node: FakeNode, client: LockdClient) -> None:
+def test_withdrawn_request_with_an_explicit_id_fails_without_a_retry(node: FakeNode, client: LockdClient) -> None:
     node.before.append(Fail(grpc.StatusCode.ABORTED, "WITHDRAWN"))
     with pytest.raises(CallFailed):
         client.try_lock("a", ttl=30, request=RequestId(id=b"an id"))
@@ -265,7 +267,7 @@ def test_an_outcome_that_stays_unknown_is_cancelled_in_the_background(node: Fake
         eventually(lambda: not node.holds, 10)
 
 
-def test_a_release_in_doubt_goes_on_under_its_own_id(node: FakeNode) -> None:
+def test_release_with_an_unknown_outcome_is_retried_with_the_same_id(node: FakeNode) -> None:
     """With a new request id, the retry would release a second acquisition of a re-entrant lock."""
     with LockdClient(port=node.port, timeout=stretched(0.4)) as client:
         lock = client.lock("a", ttl=30)
@@ -294,7 +296,7 @@ def test_an_interrupted_acquire_leaves_nothing_behind(node: FakeNode, client: Lo
     eventually(lambda: node.calls(lockd_pb2.CancelRequest), 10)
 
 
-def test_a_waiting_lock_goes_on_through_the_next_node() -> None:
+def test_waiting_acquire_fails_over_to_the_next_node() -> None:
     state = State()
     with (
         FakeNode(1, state=state) as one,
@@ -314,7 +316,7 @@ def test_a_waiting_lock_goes_on_through_the_next_node() -> None:
         assert acquired == [True]
 
 
-def test_a_session_carries_many_locks(node: FakeNode, client: LockdClient) -> None:
+def test_lock_in_a_session_uses_the_sessions_lease(node: FakeNode, client: LockdClient) -> None:
     with client.open_session(ttl=30) as session, client.lock("a", session=session) as lock:
         (request,) = node.calls(lockd_pb2.LockRequest)
         assert (request.session_id, request.ttl_ms) == (session.id, 0)
@@ -324,7 +326,7 @@ def test_a_session_carries_many_locks(node: FakeNode, client: LockdClient) -> No
         client.lock("a", session=session).acquire()
 
 
-def test_a_session_that_ended_takes_its_locks_along(node: FakeNode, client: LockdClient) -> None:
+def test_expired_session_loses_its_locks(node: FakeNode, client: LockdClient) -> None:
     session = client.open_session(ttl=1)
     lock = client.lock("a", session=session)
     lock.acquire()
@@ -363,7 +365,7 @@ def test_closing_ends_the_clients_own_sessions_and_leaves_holds(node: FakeNode) 
     assert set(node.holds) == {"a"}
 
 
-def test_watching_goes_on_where_it_was(node: FakeNode, client: LockdClient) -> None:
+def test_watch_resumes_at_the_next_revision_after_a_disconnect(node: FakeNode, client: LockdClient) -> None:
     node.state.events.extend(
         lockd_pb2.Event(revision=number, kind=lockd_pb2.EVENT_GRANTED, wants=[lockd_pb2.Want(name="a")])
         for number in range(1, 5)
@@ -377,7 +379,7 @@ def test_watching_goes_on_where_it_was(node: FakeNode, client: LockdClient) -> N
     assert [request.from_revision for request in node.calls(lockd_pb2.WatchRequest)] == [2, 5]
 
 
-def test_get_cancel_check_and_break(node: FakeNode, client: LockdClient) -> None:
+def test_held_lock_can_be_checked_inspected_and_broken(node: FakeNode, client: LockdClient) -> None:
     token = client.try_lock("a", ttl=0, owner="first").token
     assert client.check_token("a", token)
     assert not client.check_token("a", token + 1)

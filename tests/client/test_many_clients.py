@@ -455,7 +455,7 @@ def test_a_caller_leaves_a_silent_leader_once_another_node_knows_the_next(electi
     assert (set(client.probed), client.replaced) == ({"b:1"}, ["a:1"])
 
 
-def test_so_does_a_caller_that_connected_during_an_earlier_election() -> None:
+def test_caller_that_connected_during_an_election_leaves_a_silent_leader() -> None:
     client = Client()
     client.leader, client.log_s = "", 0.2
     client.elect("a:1", after=0.1)

@@ -43,7 +43,7 @@ def check(error: LockdError, node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_answers_tells_how_many_it_reaches(node: FakeNode, endpoints: list[str]) -> None:
+def test_no_quorum_error_reports_how_many_members_are_reachable(node: FakeNode, endpoints: list[str]) -> None:
     with LockdClient(endpoints=endpoints, timeout=1) as client:
         with pytest.raises(Unavailable) as read:
             client.is_locked("a")
@@ -52,7 +52,7 @@ def test_a_node_that_answers_tells_how_many_it_reaches(node: FakeNode, endpoints
         check(unavailable(lambda: client.Lock("a")), node)
 
 
-def test_the_asyncio_client_says_the_same(node: FakeNode, endpoints: list[str]) -> None:
+def test_asyncio_client_reports_a_missing_quorum(node: FakeNode, endpoints: list[str]) -> None:
     async def main() -> None:
         async with AsyncLockdClient(endpoints=endpoints, timeout=1) as client:
             with pytest.raises(Unavailable) as read:
@@ -62,7 +62,7 @@ def test_the_asyncio_client_says_the_same(node: FakeNode, endpoints: list[str]) 
     asyncio.run(main())
 
 
-def test_a_call_whose_outcome_is_not_known_says_why_as_well(node: FakeNode) -> None:
+def test_unknown_outcome_reports_how_many_members_are_reachable(node: FakeNode) -> None:
     node.before.clear()
     node.before.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 1000)
     with LockdClient(port=node.port, timeout=1) as client:
@@ -71,7 +71,7 @@ def test_a_call_whose_outcome_is_not_known_says_why_as_well(node: FakeNode) -> N
         assert (raised.value.reason, raised.value.reachable, raised.value.members) == ("OUTCOME_UNKNOWN", 1, 3)
 
 
-def test_an_election_is_no_lack_of_nodes(node: FakeNode) -> None:
+def test_election_is_not_reported_as_a_missing_quorum(node: FakeNode) -> None:
     node.peers = [lockd_pb2.Peer(node_id=number, connected=True) for number in (2, 3)]
     with (
         LockdClient(port=node.port, timeout=1) as client,
@@ -80,7 +80,7 @@ def test_an_election_is_no_lack_of_nodes(node: FakeNode) -> None:
         client.is_locked("a")
 
 
-def test_a_node_that_has_gone_since_says_nothing(node: FakeNode) -> None:
+def test_error_omits_stale_member_counts_from_a_stopped_node(node: FakeNode) -> None:
     with LockdClient(port=node.port, timeout=1) as client:
         with pytest.raises(Unavailable):
             client.is_locked("a")

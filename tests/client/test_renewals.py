@@ -124,7 +124,7 @@ def test_a_session_is_not_kept_alive_once_its_object_is_gone(node: FakeNode) -> 
     asyncio.run(use())
 
 
-def test_a_task_acquires_again_what_it_holds_and_another_does_not(node: FakeNode) -> None:
+def test_only_the_holding_task_can_reenter_a_lock(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
             first, second = client.lock("a", reentrant=True), client.lock("a", reentrant=True)

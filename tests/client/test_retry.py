@@ -17,7 +17,7 @@ def route() -> EndpointPicker:
     return EndpointPicker(NODES, rng=lambda: 1.0)
 
 
-def test_a_round_is_without_pauses_and_rounds_are_apart() -> None:
+def test_backoff_applies_only_after_every_endpoint_has_failed() -> None:
     campaign, turns, pauses = route(), [], []
     for _ in range(3 * 8):
         turns.append(campaign.endpoint)
@@ -28,7 +28,7 @@ def test_a_round_is_without_pauses_and_rounds_are_apart() -> None:
     assert set(pauses[0::3] + pauses[1::3]) == {0.0}
 
 
-def test_who_answered_is_asked_again_and_ends_the_pauses() -> None:
+def test_success_selects_the_endpoint_and_resets_the_backoff() -> None:
     campaign = route()
     for _ in range(5):
         campaign.failed(campaign.endpoint, 0.0)
@@ -39,7 +39,7 @@ def test_who_answered_is_asked_again_and_ends_the_pauses() -> None:
     assert campaign.not_before == pytest.approx(10.05)
 
 
-def test_a_call_after_a_rest_does_not_wait() -> None:
+def test_resetting_the_backoff_allows_an_immediate_attempt() -> None:
     campaign = route()
     for _ in range(30):
         campaign.failed(campaign.endpoint, 0.0)
@@ -47,14 +47,14 @@ def test_a_call_after_a_rest_does_not_wait() -> None:
     assert campaign.not_before == 0.0
 
 
-def test_moves_to_the_leader_are_apart() -> None:
+def test_switches_to_the_leader_are_rate_limited() -> None:
     campaign = route()
     assert campaign.switch_to("c:1", 0.0) == "c:1"
     assert campaign.switch_to("b:1", MOVE_PAUSE_S / 2) is None
     assert campaign.switch_to("b:1", MOVE_PAUSE_S) == "b:1"
 
 
-def test_an_address_of_the_leader_that_does_not_answer_is_left_alone_for_a_while() -> None:
+def test_unreachable_leader_address_is_avoided_temporarily() -> None:
     campaign = route()
     assert campaign.switch_to("10.0.0.9:2080", 0.0) == "10.0.0.9:2080"
     campaign.avoid("10.0.0.9:2080", 1.0)
@@ -63,18 +63,18 @@ def test_an_address_of_the_leader_that_does_not_answer_is_left_alone_for_a_while
     assert campaign.endpoint == "a:1"
 
 
-def test_what_is_no_address_is_no_leader() -> None:
+def test_invalid_leader_address_is_ignored() -> None:
     assert route().switch_to("dns:///x y", 0.0) is None
 
 
-def test_no_attempt_at_all() -> None:
+def test_timeout_before_the_first_attempt_is_reported_as_unavailable() -> None:
     error = AttemptLog(Repeat.SAFE).exhausted()
     assert isinstance(error, Unavailable)
     assert "before the first attempt" in str(error)
 
 
 @pytest.mark.parametrize(("sent", "kind"), [(True, OutcomeUnknown), (False, Unavailable)])
-def test_only_what_may_have_been_sent_is_in_doubt(sent: bool, kind: type[LockdError]) -> None:
+def test_outcome_is_unknown_only_if_the_request_may_have_been_sent(sent: bool, kind: type[LockdError]) -> None:
     attempt_log = AttemptLog(Repeat.SAFE)
     assert attempt_log.failed(failure("UNAVAILABLE", sent=sent)) is None
     assert isinstance(attempt_log.exhausted(), kind)
@@ -97,7 +97,7 @@ def test_a_final_timeout_is_reported_with_the_error_just_before_it(codes: list[s
     assert attempt_log.exhausted().last_error == expected
 
 
-def test_who_asks_again_is_in_doubt_from_the_start() -> None:
+def test_rejected_retry_leaves_an_earlier_outcome_unknown() -> None:
     """A rejection of the retry says nothing about the earlier call, which may hold the lock."""
     asked_again = AttemptLog(Repeat.SAFE, in_doubt=True)
     assert isinstance(asked_again.failed(failure("RESOURCE_EXHAUSTED", "LIMIT_REACHED")), OutcomeUnknown)
@@ -113,7 +113,9 @@ def test_who_asks_again_is_in_doubt_from_the_start() -> None:
         ("ABORTED", "WITHDRAWN", CallFailed),
     ],
 )
-def test_answers_that_settle_a_request_whatever_went_before(code: str, reason: str, kind: type[LockdError]) -> None:
+def test_definitive_rejection_overrides_an_earlier_unknown_outcome(
+    code: str, reason: str, kind: type[LockdError]
+) -> None:
     attempt_log = AttemptLog(Repeat.SAFE)
     assert attempt_log.failed(failure("UNAVAILABLE")) is None
     error = attempt_log.failed(failure(code, reason))

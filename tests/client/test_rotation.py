@@ -74,7 +74,7 @@ def test_a_new_token_is_used_without_a_failed_call(
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
 
-def test_a_token_that_is_revoked_after_it_was_replaced(
+def test_revoking_a_replaced_token_fails_no_calls(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
@@ -88,7 +88,7 @@ def test_a_token_that_is_revoked_after_it_was_replaced(
 
 
 @pytest.mark.slow
-def test_a_token_that_is_not_known_yet_harms_nobody(
+def test_calls_succeed_while_the_new_token_is_not_yet_accepted(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
@@ -125,7 +125,9 @@ def test_new_certificates_are_used_without_a_failed_call(authority: CertificateA
 
 
 @pytest.mark.slow
-def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
+def test_asyncio_client_rotates_credentials_without_a_failed_call(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     async def use() -> None:
         client = AsyncLockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
         async with client:
@@ -191,7 +193,7 @@ def test_a_wait_keeps_its_place_while_the_token_is_replaced(
 # ---- a node that wants another connection
 
 
-def test_another_connection_to_the_same_node(authority: CertificateAuthority) -> None:
+def test_reconnect_request_keeps_the_node_and_fails_no_calls(authority: CertificateAuthority) -> None:
     state, guard = State(), Guard(tls=authority.node(1))
     with (
         FakeNode(1, state=state, guard=guard) as node,
@@ -208,7 +210,7 @@ def test_another_connection_to_the_same_node(authority: CertificateAuthority) ->
         assert other.peers_of_streams == []
 
 
-def test_a_unary_call_that_is_to_come_by_another_connection() -> None:
+def test_unary_call_is_retried_after_a_reconnect_request() -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         client.status()
         node.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT"))
@@ -217,7 +219,7 @@ def test_a_unary_call_that_is_to_come_by_another_connection() -> None:
         assert client.status(node.endpoint).node_id == 1
 
 
-def test_a_node_that_is_never_content(authority: CertificateAuthority) -> None:
+def test_calls_time_out_if_a_node_always_asks_to_reconnect(authority: CertificateAuthority) -> None:
     """If a node always asks to reconnect, calls still time out after a limited number of attempts."""
     with FakeNode() as node, LockdClient(port=node.port, timeout=1.5) as client:
         node.before_status += [Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT")] * 1000
@@ -228,7 +230,7 @@ def test_a_node_that_is_never_content(authority: CertificateAuthority) -> None:
         assert len(node.before_status) > 950
 
 
-def test_a_watch_by_another_connection() -> None:
+def test_watch_resumes_on_the_same_node_after_a_reconnect_request() -> None:
     with FakeNode() as node, FakeNode() as other:
         node.state.events.append(lockd_pb2.Event(revision=1, token=7))
         with LockdClient(endpoints=[node.endpoint, other.endpoint]) as client:
@@ -241,7 +243,7 @@ def test_a_watch_by_another_connection() -> None:
         assert other.seen == []
 
 
-def test_a_leader_beyond_loopback_is_not_told_a_token_in_clear() -> None:
+def test_token_is_not_sent_to_a_remote_leader_in_clear_text() -> None:
     with (
         FakeNode(1, leader_id=2, guard=Guard(tokens={TOKEN})) as node,
         LockdClient(port=node.port, token=TOKEN) as client,
@@ -253,7 +255,7 @@ def test_a_leader_beyond_loopback_is_not_told_a_token_in_clear() -> None:
             client.status("192.0.2.1:2080")
 
 
-def test_a_child_goes_on_with_tls(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_tls_client_works_in_parent_and_child_after_a_fork(node: FakeNode, authority: CertificateAuthority) -> None:
     from tests.client.test_fork import run
 
     out = run(

@@ -79,7 +79,7 @@ def test_a_minimum_that_the_cluster_rejects_is_named_and_leaves_nothing_held(
         ({"at_least": 5, "reentrant": True}, "at_least requires a ttl, and no session or reentrant"),
     ],
 )
-def test_invalid_arguments(options: dict[str, Any], text: str) -> None:
+def test_invalid_at_least_options_are_rejected(options: dict[str, Any], text: str) -> None:
     with LockdClient("127.0.0.1:1") as client, pytest.raises(InvalidArgument, match=text):
         client.lock("a", **options)
 

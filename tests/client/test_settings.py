@@ -23,11 +23,11 @@ def config(folder: Path, text: str, mode: int = 0o600) -> dict[str, str]:
     return {"LOCKD_CONFIG": str(path)}
 
 
-def test_nothing_given() -> None:
+def test_default_settings_use_the_local_endpoint() -> None:
     assert resolve(ClientArguments(), {}) == Settings(endpoints=("127.0.0.1:2080",))
 
 
-def test_each_field_comes_from_the_highest_level_that_has_it(tmp_path: Path) -> None:
+def test_arguments_override_the_environment_which_overrides_the_file(tmp_path: Path) -> None:
     environment = config(tmp_path, 'endpoints = ["f:1"]\ncacert = "file-ca"\ntoken_file = "file-token"')
     assert resolve(ClientArguments(), environment).endpoints == ("f:1",)
     assert resolve(ClientArguments(), environment).cacert == tmp_path / "file-ca"
@@ -38,7 +38,7 @@ def test_each_field_comes_from_the_highest_level_that_has_it(tmp_path: Path) -> 
     assert resolve(ClientArguments(host="h", cacert=tmp_path), environment).cacert == tmp_path
 
 
-def test_a_token_hides_both_kinds_of_the_levels_below(tmp_path: Path) -> None:
+def test_token_or_token_file_overrides_both_from_lower_priority_sources(tmp_path: Path) -> None:
     environment = config(tmp_path, f'token = "{OTHER}"')
     assert resolve(ClientArguments(), environment).token == OTHER
     settings = resolve(ClientArguments(), environment | {"LOCKD_TOKEN_FILE": "/env/token"})
@@ -47,7 +47,7 @@ def test_a_token_hides_both_kinds_of_the_levels_below(tmp_path: Path) -> None:
     assert (settings.token, settings.token_file) == (TOKEN, None)
 
 
-def test_a_certificate_hides_those_of_the_levels_below(tmp_path: Path) -> None:
+def test_certificate_and_key_are_overridden_as_a_pair(tmp_path: Path) -> None:
     environment = config(tmp_path, 'cacert = "ca"\ncert = "c"\nkey = "k"')
     settings = resolve(ClientArguments(cert="/a/c", key="/a/k"), environment)
     assert (settings.cacert, settings.cert, settings.key) == (tmp_path / "ca", Path("/a/c"), Path("/a/k"))
@@ -72,7 +72,7 @@ def test_a_certificate_hides_those_of_the_levels_below(tmp_path: Path) -> None:
         (ClientArguments(cacert=7), "cacert must be a path, not 7"),  # type: ignore[arg-type]
     ],
 )
-def test_what_does_not_fit_together(given: ClientArguments, message: str) -> None:
+def test_inconsistent_credential_arguments_are_rejected(given: ClientArguments, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message) as refused:
         resolve(given, {})
     assert "short" not in str(refused.value)
@@ -93,19 +93,21 @@ def test_what_does_not_fit_together(given: ClientArguments, message: str) -> Non
         (f'token = "{TOKEN}"\ntoken_file = "t"', "client.toml: token and .*client.toml: token_file are both given"),
     ],
 )
-def test_a_file_that_is_wrong(tmp_path: Path, text: str, message: str) -> None:
+def test_invalid_config_file_is_rejected_without_revealing_the_token(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message) as refused:
         resolve(ClientArguments(), config(tmp_path, text))
     assert TOKEN not in str(refused.value)
 
 
 @pytest.mark.parametrize("mode", [0o440, 0o640])
-def test_a_token_in_a_file_for_a_group(tmp_path: Path, mode: int) -> None:
+def test_token_in_a_group_readable_file_is_accepted(tmp_path: Path, mode: int) -> None:
     """Kubernetes mounts a Secret with these permissions if fsGroup is set."""
     assert resolve(ClientArguments(), config(tmp_path, f'token = "{TOKEN}"', mode)).token == TOKEN
 
 
-def test_the_advice_for_a_file_that_is_mounted_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_permission_error_on_a_read_only_mount_suggests_a_mount_mode(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     environment = config(tmp_path, f'token = "{TOKEN}"', 0o444)
     monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_RDONLY))
     with pytest.raises(InvalidArgument, match="mounted read-only: mount it with mode 0400, or 0440 for a group"):
@@ -113,7 +115,7 @@ def test_the_advice_for_a_file_that_is_mounted_read_only(tmp_path: Path, monkeyp
 
 
 @pytest.mark.parametrize("mode", [0o604, 0o644])
-def test_a_token_in_a_file_for_others_is_refused(tmp_path: Path, mode: int) -> None:
+def test_token_in_a_world_readable_file_is_rejected(tmp_path: Path, mode: int) -> None:
     environment = config(tmp_path, f'token = "{TOKEN}"', mode)
     with pytest.raises(InvalidArgument, match=f"chmod 600 {environment['LOCKD_CONFIG']}") as refused:
         resolve(ClientArguments(), environment)
@@ -122,7 +124,7 @@ def test_a_token_in_a_file_for_others_is_refused(tmp_path: Path, mode: int) -> N
     assert resolve(ClientArguments(), environment).token_file == tmp_path / "t"
 
 
-def test_where_the_file_is(tmp_path: Path) -> None:
+def test_config_file_is_located_through_environment_variables(tmp_path: Path) -> None:
     assert resolve(ClientArguments(), {"HOME": str(tmp_path)}).token is None
     folder = tmp_path / ".config" / "lockd"
     folder.mkdir(parents=True)
@@ -134,7 +136,9 @@ def test_where_the_file_is(tmp_path: Path) -> None:
         resolve(ClientArguments(), {"LOCKD_CONFIG": str(tmp_path / "nowhere.toml")})
 
 
-def test_a_default_file_that_may_not_be_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_default_config_is_ignored_if_endpoints_are_given(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """After sudo, HOME may be another user's. A client that has its endpoints does not need the file."""
     home = {"HOME": str(tmp_path)}
     path = tmp_path / ".config" / "lockd" / "client.toml"
@@ -155,7 +159,7 @@ def test_a_default_file_that_may_not_be_opened(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
+def test_config_file_with_windows_encoding_is_accepted(tmp_path: Path, encoding: str) -> None:
     text = f'# Zürich\r\nendpoints = ["db1"]\r\ntoken = "{TOKEN}"\r\n'
     environment = config(tmp_path, "")
     (tmp_path / "client.toml").write_bytes(text.encode(encoding))
@@ -166,7 +170,7 @@ def test_a_file_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
         resolve(ClientArguments(), environment)
 
 
-def test_a_token_of_the_environment_as_a_shell_reads_it_from_a_file() -> None:
+def test_token_from_the_environment_is_stripped_of_bom_and_carriage_return() -> None:
     assert resolve(ClientArguments(), {"LOCKD_TOKEN": f"\ufeff{TOKEN}\r"}).token == TOKEN
 
 
@@ -180,7 +184,7 @@ def test_a_token_of_the_environment_as_a_shell_reads_it_from_a_file() -> None:
         ("1:2:3", "[1:2:3]:2080"),
     ],
 )
-def test_an_address_has_one_form(host: str, endpoint: str) -> None:
+def test_ip_addresses_are_normalized(host: str, endpoint: str) -> None:
     assert resolve(ClientArguments(endpoints=[host]), {}).endpoints == (endpoint,)
 
 
@@ -191,7 +195,7 @@ def credentials(**given: object) -> Credentials:
     return Credentials(resolve(ClientArguments(**given), {}))  # type: ignore[arg-type]
 
 
-def test_files_that_cannot_be_used(tmp_path: Path) -> None:
+def test_unusable_credential_files_are_rejected_with_the_cause(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     cert, key = authority.client("ann")
     _, other_key = authority.client("bob")
@@ -213,7 +217,7 @@ def test_files_that_cannot_be_used(tmp_path: Path) -> None:
             credentials(**given)
 
 
-def test_credentials_as_windows_saves_them(tmp_path: Path) -> None:
+def test_credential_files_with_windows_encoding_are_accepted(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     cert, key = authority.client("ann")
     token = tmp_path / "token"
@@ -230,7 +234,7 @@ def test_credentials_as_windows_saves_them(tmp_path: Path) -> None:
         credentials(**given)
 
 
-def test_what_changes_is_taken_once_it_fits_together(tmp_path: Path) -> None:
+def test_changed_credentials_are_reloaded_only_once_they_are_valid(tmp_path: Path) -> None:
     authority, later = CertificateAuthority(tmp_path / "now"), CertificateAuthority(tmp_path / "later")
     cert, key = authority.client("ann")
     token = tmp_path / "token"
@@ -259,7 +263,7 @@ def test_what_changes_is_taken_once_it_fits_together(tmp_path: Path) -> None:
     assert found.reload() == 2
 
 
-def test_a_token_goes_in_clear_to_loopback_alone() -> None:
+def test_clear_text_token_requires_loopback_or_insecure() -> None:
     for endpoint in ("db1:2080", "10.0.0.1", "[2001:db8::1]:7", "localhost.example.org"):
         with pytest.raises(InvalidArgument, match=r"token would be sent to .* in clear text: set cacert"):
             LockdClient(endpoints=["127.0.0.1", endpoint], token=TOKEN)
@@ -270,7 +274,7 @@ def test_a_token_goes_in_clear_to_loopback_alone() -> None:
         client.status("db1")
 
 
-def test_insecure_by_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lockd_insecure_variable_allows_a_token_in_clear_text(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_TOKEN", TOKEN)
     with pytest.raises(InvalidArgument, match="LOCKD_TOKEN would be sent"):
         LockdClient("db1")
@@ -281,7 +285,7 @@ def test_insecure_by_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
         LockdClient("db1")
 
 
-def test_no_secret_is_shown(tmp_path: Path) -> None:
+def test_repr_hides_tokens_and_private_keys(tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path).client("ann")
     given = ClientArguments(token=TOKEN, cacert=tmp_path / "ca.crt", cert=cert, key=key)
     settings = resolve(given, {})

@@ -46,9 +46,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-def test_a_thread_that_waits_in_vain_takes_nothing_from_the_one_that_waits_with_it(
-    node: FakeNode, client: LockdClient
-) -> None:
+def test_timeout_in_one_thread_does_not_release_another_threads_hold(node: FakeNode, client: LockdClient) -> None:
     """The first thread has the object's mutex and waits at the node. The second times out after the first succeeds."""
     other = client.try_lock("a", ttl=0)
     lock = client.lock("a", wait=0.5)
@@ -84,7 +82,7 @@ def test_a_thread_that_waits_in_vain_takes_nothing_from_the_one_that_waits_with_
     assert not node.holds
 
 
-def test_a_release_of_what_is_only_waited_for_is_refused_and_harms_nothing(node: FakeNode, client: LockdClient) -> None:
+def test_release_during_a_pending_acquire_raises_and_keeps_the_waiter(node: FakeNode, client: LockdClient) -> None:
     other, lock = client.try_lock("a", ttl=0), client.lock("a")
     thread = threading.Thread(target=lock.acquire)
     thread.start()
@@ -97,7 +95,7 @@ def test_a_release_of_what_is_only_waited_for_is_refused_and_harms_nothing(node:
     assert not node.holds
 
 
-def test_two_objects_that_hold_re_entrantly_count_on_their_own(node: FakeNode, client: LockdClient) -> None:
+def test_reentrant_lock_objects_count_their_acquisitions_separately(node: FakeNode, client: LockdClient) -> None:
     first, second = client.lock("a", reentrant=True), client.lock("a", reentrant=True)
     with first:
         with second:
@@ -110,7 +108,7 @@ def test_two_objects_that_hold_re_entrantly_count_on_their_own(node: FakeNode, c
 
 
 @pytest.mark.slow
-def test_a_session_lives_as_long_as_what_is_held_in_it(node: FakeNode, client: LockdClient) -> None:
+def test_held_lock_keeps_its_unreferenced_session_alive(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", session=client.open_session(ttl=stretched(3)))
     with lock:
         gc.collect()
@@ -119,9 +117,7 @@ def test_a_session_lives_as_long_as_what_is_held_in_it(node: FakeNode, client: L
         lock.check()
 
 
-def test_what_is_held_twice_and_lost_is_lost_twice_before_another_thread_has_its_turn(
-    node: FakeNode, client: LockdClient
-) -> None:
+def test_lost_reentrant_lock_blocks_other_threads_until_its_last_release(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=3, reentrant=True)
     owned: list[bool] = []
 
@@ -150,7 +146,7 @@ def test_what_is_held_twice_and_lost_is_lost_twice_before_another_thread_has_its
     assert not node.holds
 
 
-def test_a_hold_that_was_broken_is_not_taken_anew_inside_itself(node: FakeNode, client: LockdClient) -> None:
+def test_reentering_a_broken_lock_raises_lock_lost(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30, reentrant=True)
     lock.acquire()
     node.lose(lock.token)
@@ -161,7 +157,7 @@ def test_a_hold_that_was_broken_is_not_taken_anew_inside_itself(node: FakeNode, 
         lock.release()
 
 
-def test_a_hold_that_was_broken_is_known_as_lost_from_the_first_release_on(node: FakeNode, client: LockdClient) -> None:
+def test_every_release_of_a_broken_reentrant_lock_raises_lock_lost(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30, reentrant=True)
     lock.acquire()
     lock.acquire()
@@ -188,7 +184,7 @@ def test_a_release_that_was_refused_is_repeated(node: FakeNode, client: LockdCli
     eventually(lambda: not node.holds, WITHIN_S)
 
 
-def test_closing_a_session_that_failed_is_repeated(node: FakeNode) -> None:
+def test_failed_session_close_is_retried_in_the_background(node: FakeNode) -> None:
     with LockdClient(port=node.port, timeout=stretched(0.5)) as client:
         session = client.open_session(ttl=3600)
         client.lock("a", session=session).acquire()
@@ -199,7 +195,7 @@ def test_closing_a_session_that_failed_is_repeated(node: FakeNode) -> None:
         eventually(lambda: not node.holds, WITHIN_S)
 
 
-def test_a_client_is_closed_though_its_end_is_interrupted(
+def test_interrupted_close_still_closes_the_client(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(_seconds: float) -> None:
@@ -234,7 +230,7 @@ class Waiting:
         self._thread.join()
 
 
-def test_turns_are_had_in_the_order_of_coming() -> None:
+def test_mutex_is_granted_in_fifo_order() -> None:
     mutex, order = FifoMutex(), list[str]()
     assert mutex.acquire("I", 0)
     waiting = []
@@ -250,7 +246,7 @@ def test_turns_are_had_in_the_order_of_coming() -> None:
     assert mutex.acquire("I", 0)
 
 
-def test_who_waits_is_not_starved_by_who_comes_again_and_again() -> None:
+def test_reacquiring_the_mutex_does_not_starve_a_waiter() -> None:
     mutex, order = FifoMutex(), list[str]()
     assert mutex.acquire("I", 0)
     waiting = Waiting(mutex, order, "it")
@@ -261,7 +257,7 @@ def test_who_waits_is_not_starved_by_who_comes_again_and_again() -> None:
     waiting.join()
 
 
-def test_a_turn_that_was_taken_twice_ends_twice() -> None:
+def test_reentered_mutex_needs_two_releases() -> None:
     mutex = FifoMutex()
     assert mutex.acquire("I", 0)
     mutex.reenter()
@@ -294,7 +290,7 @@ def signal_once(condition: Callable[[], object]) -> threading.Thread:
     return thread
 
 
-def test_a_handler_of_a_signal_comes_before_the_wait_that_it_interrupted() -> None:
+def test_signal_handler_gets_the_mutex_before_the_wait_it_interrupted() -> None:
     """Otherwise the handler would wait for a call that cannot continue until the handler returns."""
     mutex, came = FifoMutex(), list[bool]()
 
@@ -341,9 +337,7 @@ def test_a_handler_of_a_signal_may_use_the_lock_that_the_main_thread_waits_for(
     assert not lock._mutex._queue
 
 
-def test_what_a_handler_has_released_and_another_thread_has_by_now_is_not_given_back(
-    node: FakeNode, client: LockdClient
-) -> None:
+def test_rollback_does_not_release_a_later_acquisition(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     assert lock.acquire()
     before = (0, lock.token)
@@ -354,7 +348,7 @@ def test_what_a_handler_has_released_and_another_thread_has_by_now_is_not_given_
     assert list(node.holds) == ["a"]
 
 
-def test_a_finalizer_inside_a_turn_is_refused_before_anything_is_done(node: FakeNode, client: LockdClient) -> None:
+def test_lock_call_during_a_mutex_update_is_rejected_without_effect(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     for use in (lock.acquire, lock.release):
         with lock._mutex._guard, pytest.raises(RuntimeError, match="while it was updating its state"):
@@ -363,7 +357,7 @@ def test_a_finalizer_inside_a_turn_is_refused_before_anything_is_done(node: Fake
         assert lock.owned
 
 
-def test_of_two_threads_that_release_at_once_one_does(
+def test_only_one_of_two_concurrent_releases_succeeds(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock, came, raised = client.lock("a", ttl=30), list[str](), list[type[BaseException]]()
@@ -400,7 +394,7 @@ def renewals(node: FakeNode, lock: Lock) -> int:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_a_callback_that_exits_ends_no_renewals(node: FakeNode, client: LockdClient) -> None:
+def test_callback_that_exits_does_not_stop_renewals(node: FakeNode, client: LockdClient) -> None:
     lost, kept = client.lock("a", ttl=3), client.lock("b", ttl=3)
     lost.acquire()
     kept.acquire()
@@ -415,7 +409,7 @@ def test_a_callback_that_exits_ends_no_renewals(node: FakeNode, client: LockdCli
 # ---- messages
 
 
-def test_what_many_threads_ask_for_leaves_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_calls_from_many_threads_are_batched(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "BATCH_WAIT_S", 0.05)
     with FakeNode() as node, LockdClient(port=node.port) as client:
         sizes, take = list[int](), client._transport._engine.take_outbox
@@ -440,7 +434,7 @@ def test_what_many_threads_ask_for_leaves_together(monkeypatch: pytest.MonkeyPat
     assert len(sizes) <= 40
 
 
-def test_a_thread_that_asks_alone_does_not_wait_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_thread_does_not_wait_for_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "BATCH_WAIT_S", 600.0)
     with FakeNode() as node, LockdClient(port=node.port) as client:
         assert not client.is_locked("a")

@@ -53,7 +53,7 @@ def grant(node: FakeNode, name: str) -> None:
     node.state.events.append(lockd_pb2.Event(revision=number, kind=lockd_pb2.EVENT_GRANTED, wants=wants))
 
 
-def test_a_call_is_answered_by_another_connection(proxy: Proxy, client: LockdClient) -> None:
+def test_call_on_a_silent_connection_is_retried_on_a_new_one(proxy: Proxy, client: LockdClient) -> None:
     client.is_locked("a")
     before = proxy.connections
     proxy.silence()
@@ -61,7 +61,9 @@ def test_a_call_is_answered_by_another_connection(proxy: Proxy, client: LockdCli
     assert proxy.connections > before
 
 
-def test_a_lock_that_is_asked_for_meanwhile_is_granted_once(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
+def test_lock_requested_on_a_silent_connection_is_granted_once(
+    node: FakeNode, proxy: Proxy, client: LockdClient
+) -> None:
     client.is_locked("a")
     proxy.silence()
     answer = client.try_lock("a", ttl=30)
@@ -69,7 +71,7 @@ def test_a_lock_that_is_asked_for_meanwhile_is_granted_once(node: FakeNode, prox
     assert node.state.last_token == answer.token == 1
 
 
-def test_a_release_that_is_asked_for_meanwhile_is_done(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
+def test_release_succeeds_after_the_connection_goes_silent(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     lock.acquire()
     proxy.silence()
@@ -78,7 +80,7 @@ def test_a_release_that_is_asked_for_meanwhile_is_done(node: FakeNode, proxy: Pr
 
 
 @pytest.mark.slow
-def test_a_held_lock_is_renewed_by_another_connection(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
+def test_renewals_continue_after_the_connection_goes_silent(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=6)
     lock.acquire()
     proxy.silence()
@@ -87,7 +89,9 @@ def test_a_held_lock_is_renewed_by_another_connection(node: FakeNode, proxy: Pro
     assert lock.owned
 
 
-def test_who_waits_in_a_queue_is_granted_its_lock(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
+def test_waiter_gets_its_lock_after_the_connection_goes_silent(
+    node: FakeNode, proxy: Proxy, client: LockdClient
+) -> None:
     token = client.try_lock("a", ttl=0).token
     granted = threading.Event()
 
@@ -113,14 +117,14 @@ def is_answered(ask: Callable[[], object]) -> bool:
     return True
 
 
-def test_calls_with_a_short_timeout_leave_the_connection_too(proxy: Proxy) -> None:
+def test_client_with_a_short_timeout_recovers_from_a_silent_connection(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=0.3) as client:
         eventually(lambda: is_answered(lambda: client.is_locked("a")), WITHIN_S)
         proxy.silence()
         eventually(lambda: is_answered(lambda: client.is_locked("a")), WITHIN_S)
 
 
-def test_a_call_that_cannot_be_repeated_says_so_and_the_next_is_answered(proxy: Proxy) -> None:
+def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:
         assert client.Lock("a")
         proxy.silence()
@@ -130,7 +134,7 @@ def test_a_call_that_cannot_be_repeated_says_so_and_the_next_is_answered(proxy: 
         assert client.IsLocked("a")
 
 
-def test_one_nodes_status_is_answered_after_a_failure(proxy: Proxy) -> None:
+def test_status_of_one_node_recovers_from_a_silent_connection(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:
         endpoint = f"127.0.0.1:{proxy.port}"
         assert client.status(endpoint).node_id == 1
@@ -141,7 +145,7 @@ def test_one_nodes_status_is_answered_after_a_failure(proxy: Proxy) -> None:
 
 
 @pytest.mark.slow
-def test_a_watch_hears_what_happens(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
+def test_watch_resumes_after_the_connection_goes_silent(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     events = client.watch(from_revision=1)
     grant(node, "a")
     assert next(events).wants == (("a", Mode.EXCLUSIVE),)
@@ -150,7 +154,7 @@ def test_a_watch_hears_what_happens(node: FakeNode, proxy: Proxy, client: LockdC
     assert next(events).wants == (("b", Mode.EXCLUSIVE),)
 
 
-def test_the_asyncio_client_does_the_same(node: FakeNode, proxy: Proxy) -> None:
+def test_asyncio_client_recovers_from_a_silent_connection(node: FakeNode, proxy: Proxy) -> None:
     async def main() -> None:
         async with AsyncLockdClient(port=proxy.port, timeout=WITHIN_S) as client, timeouts.timeout(2 * WITHIN_S):
             lock = client.lock("a", ttl=6)

@@ -24,7 +24,7 @@ def test_the_other_names_are_looked_up_once_and_their_failures_are_ignored() -> 
     assert time_out(bench) == []
 
 
-def test_a_silent_ip_address_says_nothing_about_dns() -> None:
+def test_timeout_on_an_ip_address_triggers_no_dns_lookups() -> None:
     bench = Bench("127.0.0.1:1", "b:1", "c:1")
     bench.lock()
     assert time_out(bench) == []

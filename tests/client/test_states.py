@@ -51,7 +51,7 @@ def fail_renewals(node: FakeNode, count: int) -> None:
     node.before.extend([REFUSED] * count)
 
 
-def test_it_has_no_state_where_nothing_is_held(client: LockdClient) -> None:
+def test_unheld_lock_has_no_state(client: LockdClient) -> None:
     lock = client.lock("a")
     assert state_of(lock) is None
     with lock:
@@ -59,7 +59,7 @@ def test_it_has_no_state_where_nothing_is_held(client: LockdClient) -> None:
     assert state_of(lock) is None
 
 
-def test_renewals_that_fail_suspend_it_and_one_that_succeeds_connects_it(node: FakeNode, client: LockdClient) -> None:
+def test_failed_renewals_suspend_a_lock_until_one_succeeds(node: FakeNode, client: LockdClient) -> None:
     lock, told = client.lock("a", ttl=4), list[State]()
     lock.on_state(told.append)
     with lock:
@@ -69,7 +69,7 @@ def test_renewals_that_fail_suspend_it_and_one_that_succeeds_connects_it(node: F
         assert (told, lock.state) == ([State.SUSPENDED, State.CONNECTED], State.CONNECTED)
 
 
-def test_it_is_suspended_and_then_lost_without_a_network(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_suspended_and_then_lost_when_its_node_stops(node: FakeNode, client: LockdClient) -> None:
     lock, told = client.lock("a", ttl=2), list[State]()
     lock.on_state(told.append)
     lock.on_lost(lambda: told.append(State.LOST))
@@ -83,7 +83,7 @@ def test_it_is_suspended_and_then_lost_without_a_network(node: FakeNode, client:
     assert lock.state is None
 
 
-def test_a_session_has_a_state_and_so_has_what_is_held_in_it(node: FakeNode, client: LockdClient) -> None:
+def test_lock_follows_the_state_of_its_session(node: FakeNode, client: LockdClient) -> None:
     session, told = client.open_session(ttl=2), list[State]()
     session.on_state(told.append)
     lock = client.lock("a", session=session)
@@ -95,7 +95,7 @@ def test_a_session_has_a_state_and_so_has_what_is_held_in_it(node: FakeNode, cli
     assert (session.state, lock.state) == (State.LOST, State.LOST)
 
 
-def test_work_that_stops_reporting_loses_the_lock(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_lost_without_progress_reports(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=2, progress_within=0.1)
     lock.acquire()
     assert lock.lost.wait(WITHIN_S)
@@ -104,7 +104,7 @@ def test_work_that_stops_reporting_loses_the_lock(node: FakeNode, client: LockdC
         lock.progress()
 
 
-def test_work_that_goes_on_keeps_the_lock(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_renewed_while_progress_is_reported(node: FakeNode, client: LockdClient) -> None:
     def condition() -> bool:
         lock.progress()
         return renewals(node) == 3
@@ -124,12 +124,12 @@ def test_a_report_that_comes_late_is_still_followed_by_a_renewal(node: FakeNode,
 
 
 @pytest.mark.parametrize("within", [0, -1, math.nan])
-def test_progress_within_nothing_is_refused(client: LockdClient, within: float) -> None:
+def test_progress_within_must_be_positive(client: LockdClient, within: float) -> None:
     with pytest.raises(InvalidArgument, match="progress_within"):
         client.lock("a", progress_within=within)
 
 
-def test_progress_is_for_leases_that_are_renewed(client: LockdClient) -> None:
+def test_progress_within_requires_auto_renew(client: LockdClient) -> None:
     with pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):
         client.lock("a", progress_within=5, auto_renew=False)
     with pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):
@@ -138,7 +138,7 @@ def test_progress_is_for_leases_that_are_renewed(client: LockdClient) -> None:
         client.lock("a", session=session, progress_within=5)
 
 
-def test_the_asyncio_clients_locks_have_states_too(node: FakeNode) -> None:
+def test_asyncio_locks_and_sessions_report_their_state(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
             lock, told = client.lock("a", ttl=4, progress_within=0.1), list[State]()

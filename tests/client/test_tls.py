@@ -71,7 +71,7 @@ def test_every_call_of_asyncio_carries_the_token(node: FakeNode, authority: Cert
     assert {path.rpartition("/")[2] for path, _ in node.guard.seen} == {"Stream", "Lock", "Status", "Watch"}
 
 
-def test_a_client_with_a_certificate(authority: CertificateAuthority) -> None:
+def test_client_certificate_is_accepted(authority: CertificateAuthority) -> None:
     cert, key = authority.client("ann")
     with (
         FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node,
@@ -82,9 +82,7 @@ def test_a_client_with_a_certificate(authority: CertificateAuthority) -> None:
 
 @pytest.mark.skipif(not socket.has_ipv6, reason="needs IPv6")
 @pytest.mark.parametrize("endpoint", ["[::1]", "[0:0:0:0:0:0:0:1]", "[::0001]"])
-def test_an_ipv6_address_is_the_certificates_however_it_is_written(
-    authority: CertificateAuthority, endpoint: str
-) -> None:
+def test_ipv6_address_matches_the_certificate_in_any_notation(authority: CertificateAuthority, endpoint: str) -> None:
     with (
         FakeNode(host="[::1]", guard=Guard(tls=authority.node(1, "::1"))) as node,
         LockdClient(endpoints=[f"{endpoint}:{node.port}"], cacert=authority.ca) as client,
@@ -92,7 +90,7 @@ def test_an_ipv6_address_is_the_certificates_however_it_is_written(
         assert client.try_lock("a", ttl=30)
 
 
-def test_without_cacert_nothing_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_without_cacert_connects_in_clear_text(monkeypatch: pytest.MonkeyPatch) -> None:
     with FakeNode(guard=Guard(tokens={TOKEN})) as node:
         monkeypatch.setenv("LOCKD_TOKEN", TOKEN)
         with LockdClient(port=node.port) as client:
@@ -122,7 +120,7 @@ def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
     return [blocking.value, cursor.value, asyncio.run(use())]
 
 
-def test_a_node_of_another_authority(node: FakeNode, tmp_path: Path) -> None:
+def test_certificate_from_an_untrusted_ca_is_rejected(node: FakeNode, tmp_path: Path) -> None:
     for error in failing(node, cacert=CertificateAuthority(tmp_path / "other").ca):
         assert "TLS handshake failed: its certificate was not issued by a trusted CA" in str(error)
         assert "nothing was changed" in str(error)
@@ -135,26 +133,26 @@ def test_a_certificate_that_has_expired(authority: CertificateAuthority) -> None
             assert "TLS handshake failed: its certificate has expired" in str(error)
 
 
-def test_a_certificate_for_another_host(authority: CertificateAuthority) -> None:
+def test_certificate_for_another_host_is_rejected(authority: CertificateAuthority) -> None:
     with FakeNode(guard=Guard(tls=authority.node(2, "db1.example.org"))) as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: its certificate is for another name or address" in str(error)
 
 
-def test_a_node_without_tls(authority: CertificateAuthority) -> None:
+def test_error_suggests_omitting_cacert_if_the_node_has_no_tls(authority: CertificateAuthority) -> None:
     with FakeNode() as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: the node does not use TLS on this port: omit cacert" in str(error)
 
 
 @pytest.mark.slow
-def test_a_client_without_tls(node: FakeNode) -> None:
+def test_error_suggests_setting_cacert_if_the_node_requires_tls(node: FakeNode) -> None:
     for error in failing(node):
         assert "the node closed the connection immediately: if it requires TLS, set cacert" in str(error)
 
 
 @pytest.mark.slow
-def test_a_client_without_the_certificate_that_is_asked_for(authority: CertificateAuthority, tmp_path: Path) -> None:
+def test_missing_or_untrusted_client_certificate_is_reported(authority: CertificateAuthority, tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path / "other").client("eve")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:
         for error in failing(node, cacert=authority.ca):
@@ -163,7 +161,7 @@ def test_a_client_without_the_certificate_that_is_asked_for(authority: Certifica
             assert "TLS handshake failed: the node may not accept this client's certificate" in str(error)
 
 
-def test_a_node_that_does_not_fit_is_passed_over(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_tls_client_skips_a_node_without_tls(node: FakeNode, authority: CertificateAuthority) -> None:
     with (
         FakeNode(1, state=node.state) as plain,
         LockdClient(endpoints=[plain.endpoint, node.endpoint], token=TOKEN, cacert=authority.ca) as client,
@@ -190,7 +188,9 @@ def test_an_unknown_token_fails_at_once(node: FakeNode, authority: CertificateAu
     assert node.seen == []
 
 
-def test_a_token_that_was_revoked(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
+def test_revoked_token_raises_unauthenticated(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
         assert client.try_lock("a", ttl=30)
         node.guard.tokens = set()
@@ -201,7 +201,9 @@ def test_a_token_that_was_revoked(node: FakeNode, authority: CertificateAuthorit
             client.is_locked("a")
 
 
-def test_calls_in_flight_when_a_token_is_revoked(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_revocation_rejects_pending_reads_and_leaves_writes_unknown(
+    node: FakeNode, authority: CertificateAuthority
+) -> None:
     """A read is reported as rejected, but a write may have taken effect."""
     with LockdClient(port=node.port, timeout=LONG_S, token=TOKEN, cacert=authority.ca) as client:
         client.status()
@@ -227,7 +229,9 @@ def test_calls_in_flight_when_a_token_is_revoked(node: FakeNode, authority: Cert
     assert {type(error) for error in ends} == {OutcomeUnknown, Unauthenticated}
 
 
-def test_a_watch_of_a_token_that_was_revoked(node: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
+def test_watch_survives_revocation_only_if_its_token_was_replaced(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
         watch = client.watch(from_revision=1)
@@ -246,7 +250,7 @@ def test_a_watch_of_a_token_that_was_revoked(node: FakeNode, authority: Certific
             next(watch)
 
 
-def test_what_is_held_by_a_token_that_was_revoked_is_lost(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_lock_is_lost_when_its_access_token_is_revoked(node: FakeNode, authority: CertificateAuthority) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token=TOKEN, cacert=authority.ca) as client:
         lock = client.lock("a", ttl=2)
         lock.acquire()

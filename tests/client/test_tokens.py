@@ -36,7 +36,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-def test_a_token_is_made_and_its_secret_stays_here(node: FakeNode, client: LockdClient) -> None:
+def test_create_token_sends_only_the_hash_of_the_secret(node: FakeNode, client: LockdClient) -> None:
     made = client.create_token("ci", role="lock", prefixes=["ci/", "db/"])
     assert (made.id, made.name, made.role, made.prefixes) == (1, "ci", Role.LOCK, ("ci/", "db/"))
     assert made.secret.startswith("lockd_")
@@ -49,7 +49,7 @@ def test_a_token_is_made_and_its_secret_stays_here(node: FakeNode, client: Lockd
     assert client.create_token("ci", "lock").secret != made.secret
 
 
-def test_a_call_whose_answer_is_lost_acts_once(node: FakeNode, client: LockdClient) -> None:
+def test_create_token_with_a_lost_response_creates_one_token(node: FakeNode, client: LockdClient) -> None:
     node.guard.access.after.append(BROKE_OFF)
     made = client.create_token("ci", Role.ADMIN)
     assert list(node.guard.access.created) == [made.id]
@@ -58,7 +58,7 @@ def test_a_call_whose_answer_is_lost_acts_once(node: FakeNode, client: LockdClie
     assert (first.request.client, first.request.sequence) == (second.request.client, second.request.sequence)
 
 
-def test_what_became_of_a_call_can_be_asked_with_the_same_secret(node: FakeNode) -> None:
+def test_create_token_can_be_retried_with_the_same_request_and_secret(node: FakeNode) -> None:
     secret = "s" * 32
     node.guard.access.after += [BROKE_OFF] * 1000
     with LockdClient(port=node.port, timeout=1) as client:
@@ -89,7 +89,7 @@ def test_tokens_are_listed_page_by_page_and_revoked(node: FakeNode, client: Lock
     assert client.list_tokens() == ()
 
 
-def test_the_same_with_asyncio(node: FakeNode) -> None:
+def test_asyncio_client_creates_lists_and_revokes_tokens(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
             made = await client.create_token("ci", "lock")
@@ -100,7 +100,7 @@ def test_the_same_with_asyncio(node: FakeNode) -> None:
     asyncio.run(use())
 
 
-def test_arguments_that_are_none(node: FakeNode, client: LockdClient) -> None:
+def test_invalid_token_arguments_are_rejected_before_sending(node: FakeNode, client: LockdClient) -> None:
     with pytest.raises(InvalidArgument, match="role must be one of read, lock, admin, not 'owner'"):
         client.create_token("ci", "owner")
     with pytest.raises(InvalidArgument, match=r"prefixes must be a list, as in prefixes=\['ci/'\]"):
@@ -114,13 +114,13 @@ def test_arguments_that_are_none(node: FakeNode, client: LockdClient) -> None:
     assert node.guard.access.requests == []
 
 
-def test_whoever_may_not(node: FakeNode, client: LockdClient) -> None:
+def test_create_token_without_the_admin_role_raises_permission_denied(node: FakeNode, client: LockdClient) -> None:
     node.guard.access.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "needs admin"))
     with pytest.raises(PermissionDenied, match="Use an access token .* with the required role.*needs admin"):
         client.create_token("ci", "lock")
 
 
-def test_a_role_of_a_newer_node() -> None:
+def test_unknown_role_is_translated_to_none() -> None:
     assert translate.role_of(99) is None
     assert [translate.role_of(translate.role_message(role)) for role in Role] == list(Role)
 
@@ -128,7 +128,7 @@ def test_a_role_of_a_newer_node() -> None:
 # ---- what nodes say of callers
 
 
-def test_identities(node: FakeNode, client: LockdClient) -> None:
+def test_holders_waiters_and_events_include_the_callers_identity(node: FakeNode, client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
     assert client.holders("a")[0].identity == ""
     node.holds["a"].identity = "ci"

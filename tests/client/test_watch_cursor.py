@@ -13,7 +13,7 @@ def cursor() -> WatchCursor:
     return WatchCursor("", 0, EndpointPicker(("a:1",), lambda: 1.0), timeout=10, time=0)
 
 
-def test_patience_counts_from_the_break_however_long_nothing_happened_before() -> None:
+def test_watch_timeout_counts_from_the_disconnect() -> None:
     watch = cursor()
     watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
     assert watch.failed(BROKE, 3600) is None
@@ -22,13 +22,13 @@ def test_patience_counts_from_the_break_however_long_nothing_happened_before() -
     assert isinstance(watch.failed(BROKE, 3610), Unavailable)
 
 
-def test_a_watch_that_never_found_a_node_fails_after_its_patience() -> None:
+def test_watch_that_never_connected_fails_after_its_timeout() -> None:
     watch = cursor()
     assert watch.failed(BROKE, 9) is None
     assert isinstance(watch.failed(BROKE, 10), Unavailable)
 
 
-def test_a_connection_that_works_again_begins_its_patience_anew() -> None:
+def test_successful_reconnect_resets_the_watch_timeout() -> None:
     watch = cursor()
     for moment in range(9, 900, 9):
         assert watch.failed(BROKE, moment) is None

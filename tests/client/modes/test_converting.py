@@ -77,7 +77,7 @@ def test_names_and_slots_are_exchanged_and_the_object_returns_to_its_own(client,
         assert (lock.names, lock.slots) == ((("a", False), ("gpu", True)), (0,))
 
 
-def test_what_cannot_be_converted(lockd_server, client):
+def test_invalid_conversions_of_unheld_reentrant_and_semaphore_locks_are_rejected(lockd_server, client):
     lock = client.lock("a", shared=True, reentrant=True)
     with pytest.raises(NotOwned):
         lock.upgrade()
@@ -129,5 +129,5 @@ def test_a_hold_is_converted_by_its_token(client):
         ([Slots("a", 4)], [("a", True)], []),
     ],
 )
-def test_what_is_held_whether_or_not_a_conversion_took_effect(before, after, common):
+def test_common_items_are_those_held_both_before_and_after_a_conversion(before, after, common):
     assert list(common_items(tuple(before), tuple(after))) == common

@@ -10,7 +10,7 @@ from tests.client.modes.faults import WITHIN_S
 from tests.support.examples import examples
 
 
-def test_semaphores(client):
+def test_semaphore_examples_use_and_release_their_slots(client):
     stated, stored, in_a_set = examples("semaphores.md")
     used = []
     names = {
@@ -23,7 +23,7 @@ def test_semaphores(client):
     assert (used, list(client.list())) == ([(0, 1), (0,), 0], [])
 
 
-def test_handing_a_lock_over(client, other):
+def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
     request, task = examples("passing-locks.md")
     queue, written = list[int](), list[int]()
     web = {"client": client, "export": SimpleNamespace(delay=queue.append)}
@@ -39,7 +39,7 @@ def test_handing_a_lock_over(client, other):
     assert ([token > ticket for token in written], list(client.list())) == ([True], [])
 
 
-def test_tree_locks(client):
+def test_tree_lock_examples_hold_the_names_beneath_the_tree(client):
     seen: list[Mode] = []
 
     def work():
@@ -50,7 +50,7 @@ def test_tree_locks(client):
     assert (seen, list(client.list())) == ([Mode.SHARED, Mode.EXCLUSIVE, Mode.EXCLUSIVE], [])
 
 
-def test_asking(lockd_server, client, other, capsys):
+def test_ask_examples_stop_working_when_asked_for_the_lock(lockd_server, client, other, capsys):
     loop, ask, callbacks = examples("asking.md")
     steps = iter(range(10))
 
@@ -68,7 +68,7 @@ def test_asking(lockd_server, client, other, capsys):
     assert (len(asks), output.count("needs the lock: deploy at 14:00")) == (2, 1)
 
 
-def test_converting(client):
+def test_conversion_examples_hold_the_expected_locks_at_each_step(client):
     upgrade, convert = examples("converting.md")
     seen = []
 
