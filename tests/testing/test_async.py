@@ -30,7 +30,7 @@ def test_a_lock_is_renewed_lost_and_granted_as_time_is_moved(lockd_server, lockd
     asyncio.run(main())
 
 
-def test_a_wait_ends_when_its_timeout_is_moved_over(lockd_server, lockd_async_client):
+def test_wait_ends_when_the_clock_reaches_its_timeout(lockd_server, lockd_async_client):
     async def main() -> None:
         await lockd_server.async_client().lock("a").acquire()
         waits = asyncio.create_task(lockd_async_client.lock("a").acquire(timeout=5))
@@ -54,7 +54,7 @@ def test_a_task_that_is_cancelled_leaves_no_waiter_behind(lockd_server, lockd_as
     asyncio.run(main())
 
 
-def test_a_long_queue_of_tasks_takes_its_turns_at_one_moment(lockd_server, lockd_async_client):
+def test_all_queued_tasks_get_the_lock_in_order_within_one_advance(lockd_server, lockd_async_client):
     turns: list[int] = []
 
     async def take_turn(number: int) -> None:
@@ -71,7 +71,7 @@ def test_a_long_queue_of_tasks_takes_its_turns_at_one_moment(lockd_server, lockd
     asyncio.run(main())
 
 
-def test_a_client_goes_on_when_it_is_healed(lockd_server, lockd_async_client):
+def test_async_client_recovers_after_a_partition_heals(lockd_server, lockd_async_client):
     async def main() -> None:
         assert not await lockd_async_client.is_locked("a")
         lockd_server.partition(lockd_async_client)
@@ -98,7 +98,7 @@ def test_a_lock_can_be_lost_and_a_lease_can_end_in_the_event_loop(lockd_server, 
     asyncio.run(main())
 
 
-def test_blocking_and_asyncio_clients_move_together(lockd_server, lockd_client, lockd_async_client):
+def test_advance_async_renews_locks_of_blocking_and_asyncio_clients(lockd_server, lockd_client, lockd_async_client):
     async def main() -> None:
         blocking, lock = lockd_client.lock("a"), lockd_async_client.lock("b")
         blocking.acquire()
@@ -121,7 +121,7 @@ def test_a_client_renews_its_locks_while_its_loop_is_not_running(lockd_server):
         runner.run(client.close())
 
 
-def test_what_would_block_the_loop_is_refused(lockd_server):
+def test_blocking_server_methods_are_rejected_in_an_event_loop(lockd_server):
     async def main() -> None:
         with pytest.raises(RuntimeError, match="use await advance_async"):
             lockd_server.advance(1)
@@ -131,7 +131,7 @@ def test_what_would_block_the_loop_is_refused(lockd_server):
     asyncio.run(main())
 
 
-def test_it_is_opened_and_closed_in_a_loop():
+def test_server_works_as_an_async_context_manager():
     async def main() -> None:
         async with InProcessLockd() as lockd:
             lock = lockd.async_client().lock("a")

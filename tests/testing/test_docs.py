@@ -16,7 +16,7 @@ TESTS = [example for example in examples("testing.md") if "def test_" in example
 PROGRAMS = [example for example in examples("testing.md") if "def test_" not in example]
 
 
-def test_its_tests_pass(pytester):
+def test_example_tests_in_the_manual_pass(pytester):
     assert len(TESTS) > 4
     pytester.makeini(SETTINGS)
     for number, example in enumerate(TESTS):
@@ -26,6 +26,6 @@ def test_its_tests_pass(pytester):
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_its_programs_run(program):
+def test_example_programs_in_the_manual_run_cleanly(program):
     done = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")

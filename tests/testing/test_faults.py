@@ -23,7 +23,7 @@ def test_a_client_that_is_cut_off_loses_its_lock_before_anybody_else_gets_it(loc
     assert waits.result(WITHIN_S)
 
 
-def test_a_call_of_a_client_that_is_cut_off_hangs_until_its_timeout_is_moved_over(lockd_server, in_thread):
+def test_partitioned_call_blocks_until_the_clock_reaches_its_timeout(lockd_server, in_thread):
     client = lockd_server.client(timeout=10)
     client.is_locked("a")
     lockd_server.partition(client)
@@ -36,7 +36,7 @@ def test_a_call_of_a_client_that_is_cut_off_hangs_until_its_timeout_is_moved_ove
         asks.result(WITHIN_S)
 
 
-def test_a_call_that_changes_something_leaves_its_outcome_open(lockd_server, lockd_client, in_thread):
+def test_write_during_a_partition_raises_outcome_unknown(lockd_server, lockd_client, in_thread):
     lockd_client.is_locked("a")
     lockd_server.partition(lockd_client)
     asks = [in_thread(lockd_client.Lock, "a"), in_thread(lockd_client.try_lock, "b", ttl=30)]
@@ -47,7 +47,7 @@ def test_a_call_that_changes_something_leaves_its_outcome_open(lockd_server, loc
             each.result(WITHIN_S)
 
 
-def test_a_client_that_never_connected_hangs_too_and_goes_on_when_it_is_healed(lockd_server, lockd_client, in_thread):
+def test_first_call_of_a_partitioned_client_blocks_until_healed(lockd_server, lockd_client, in_thread):
     lockd_server.partition(lockd_client)
     asks = in_thread(lockd_client.is_locked, "a")
     lockd_server.until_asking(lockd_client)
@@ -69,7 +69,7 @@ def test_a_lock_survives_a_partition_that_is_shorter_than_its_ttl(lockd_server, 
     assert lock.owned
 
 
-def test_a_client_goes_on_after_a_long_partition(lockd_server, lockd_client):
+def test_client_recovers_after_a_long_partition(lockd_server, lockd_client):
     lockd_client.lock("a").acquire()
     lockd_server.partition(lockd_client)
     lockd_server.advance(3600)
@@ -77,7 +77,7 @@ def test_a_client_goes_on_after_a_long_partition(lockd_server, lockd_client):
     assert not lockd_client.is_locked("a")
 
 
-def test_what_is_asked_at_once_after_a_partition_is_not_lost_on_a_broken_connection(lockd_server, lockd_client):
+def test_call_immediately_after_heal_succeeds(lockd_server, lockd_client):
     """Lock() has no request ID, so its outcome would sometimes be unknown if heal() did not check the connection."""
     for seconds in (1, *[20] * 10):
         lockd_client.is_locked("a")
@@ -88,14 +88,14 @@ def test_what_is_asked_at_once_after_a_partition_is_not_lost_on_a_broken_connect
         assert lockd_client.Unlock("a")
 
 
-def test_a_connection_that_breaks_is_made_again_though_nobody_moves_time(lockd_server, lockd_client):
+def test_client_reconnects_without_advancing_the_clock(lockd_server, lockd_client):
     (proxy,) = lockd_server._proxies_of(lockd_client)
     for _ in range(5):
         assert not lockd_client.is_locked("a")
         lockd_server._node.call(proxy.drop)
 
 
-def test_the_others_do_not_notice_a_partition(lockd_server, lockd_client):
+def test_partition_does_not_affect_other_clients(lockd_server, lockd_client):
     other = lockd_server.client().lock("a")
     other.acquire()
     lockd_server.partition(lockd_client)
@@ -103,7 +103,7 @@ def test_the_others_do_not_notice_a_partition(lockd_server, lockd_client):
     assert other.owned
 
 
-def test_who_is_cut_off_while_it_waits_leaves_the_queue_when_the_node_notices(lockd_server, lockd_client, in_thread):
+def test_partitioned_waiter_leaves_the_queue_after_the_keepalive_timeout(lockd_server, lockd_client, in_thread):
     """The waiter leaves after the 15 s keepalive timeout, plus 2 s in which it could reconnect."""
     lockd_server.client().lock("a").acquire()
     waits = in_thread(lockd_client.lock("a").acquire)
@@ -117,7 +117,7 @@ def test_who_is_cut_off_while_it_waits_leaves_the_queue_when_the_node_notices(lo
     assert not waits.done()
 
 
-def test_who_waits_keeps_its_place_through_a_short_partition(lockd_server, lockd_client, in_thread):
+def test_waiter_keeps_its_place_through_a_short_partition(lockd_server, lockd_client, in_thread):
     holder = lockd_server.client().lock("a")
     holder.acquire()
     waits = in_thread(lockd_client.lock("a").acquire)
@@ -171,7 +171,7 @@ def test_a_lease_that_ends_on_the_node_is_noticed_when_the_lock_is_released(lock
     assert lockd_client.try_lock("a", ttl=30).delayed_until_ms > 0
 
 
-def test_with_a_session_s_lease_all_ends_that_is_held_in_it(lockd_server, lockd_client):
+def test_expiring_a_lock_in_a_session_ends_all_of_the_sessions_locks(lockd_server, lockd_client):
     session = lockd_client.open_session(ttl=30)
     for name in ("a", "b"):
         lockd_client.lock(name, session=session).acquire()
@@ -181,7 +181,7 @@ def test_with_a_session_s_lease_all_ends_that_is_held_in_it(lockd_server, lockd_
     assert session.lost.is_set()
 
 
-def test_only_a_lease_can_end(lockd_server, lockd_client):
+def test_expire_rejects_a_lock_that_is_unheld_or_has_no_lease(lockd_server, lockd_client):
     with pytest.raises(LookupError, match="'a' is not held"):
         lockd_server.expire("a")
     lockd_client.lock("a", ttl=0).acquire()
@@ -189,7 +189,7 @@ def test_only_a_lease_can_end(lockd_server, lockd_client):
         lockd_server.expire("a")
 
 
-def test_a_lock_that_its_client_takes_for_lost_is_free_when_it_is_released(lockd_server, lockd_client):
+def test_lose_marks_a_lock_lost_but_the_node_holds_it_until_release(lockd_server, lockd_client):
     said = []
     lock = lockd_client.lock("a")
     lock.on_lost(lambda: said.append("lost"))
@@ -204,7 +204,7 @@ def test_a_lock_that_its_client_takes_for_lost_is_free_when_it_is_released(lockd
     assert lockd_server.holders("a") == ()
 
 
-def test_with_a_session_all_is_lost_that_is_held_in_it(lockd_server, lockd_client):
+def test_losing_a_session_loses_its_locks(lockd_server, lockd_client):
     session = lockd_client.open_session()
     lock = lockd_client.lock("a", session=session)
     lock.acquire()
@@ -215,6 +215,6 @@ def test_with_a_session_all_is_lost_that_is_held_in_it(lockd_server, lockd_clien
         lockd_client.lock("b", session=session).acquire()
 
 
-def test_what_is_not_held_cannot_be_lost(lockd_server, lockd_client):
+def test_lose_rejects_an_unheld_lock(lockd_server, lockd_client):
     with pytest.raises(NotOwned):
         lockd_server.lose(lockd_client.lock("a"))

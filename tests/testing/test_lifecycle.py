@@ -18,14 +18,14 @@ from tests.support.eventually import eventually
 from tests.testing.conftest import WITHIN_S
 
 
-def test_there_is_one_at_a_time():
+def test_only_one_server_can_run_at_a_time():
     with InProcessLockd(), pytest.raises(RuntimeError, match="they share a clock"):
         InProcessLockd().start()
     with InProcessLockd() as lockd:
         assert lockd.holders("a") == ()
 
 
-def test_it_may_be_used_again_and_begins_anew():
+def test_restarted_server_has_fresh_state():
     lockd = InProcessLockd()
     for _ in range(2):
         with lockd:
@@ -35,7 +35,7 @@ def test_it_may_be_used_again_and_begins_anew():
     lockd.close()
 
 
-def test_its_clients_are_closed_with_it():
+def test_closing_the_server_closes_its_clients():
     with InProcessLockd() as lockd:
         client = lockd.client()
         client.is_locked("a")
@@ -43,7 +43,7 @@ def test_its_clients_are_closed_with_it():
         client.is_locked("a")
 
 
-def test_it_ends_soon_with_a_client_that_is_cut_off_and_has_something_to_tell():
+def test_server_closes_promptly_despite_a_partitioned_clients_pending_call():
     began = time.monotonic()
     with InProcessLockd() as lockd:
         client = lockd.client()
@@ -53,7 +53,7 @@ def test_it_ends_soon_with_a_client_that_is_cut_off_and_has_something_to_tell():
     assert time.monotonic() - began < WITHIN_S
 
 
-def test_real_time_passes_again_afterwards_and_never_goes_back():
+def test_clock_resumes_after_close_without_going_backwards():
     with InProcessLockd() as lockd:
         lockd.advance(86_400)
         last = now()
@@ -61,7 +61,7 @@ def test_real_time_passes_again_afterwards_and_never_goes_back():
     eventually(lambda: now() > last + 0.1, WITHIN_S)
 
 
-def test_clients_find_it_whatever_the_environment_says(monkeypatch):
+def test_server_overrides_and_restores_client_environment_variables(monkeypatch):
     monkeypatch.setenv("LOCKD_ENDPOINTS", "elsewhere:2080")
     monkeypatch.setenv("LOCKD_CACERT", "/of/another/cluster.crt")
     with InProcessLockd(), LockdClient() as client:
@@ -91,13 +91,13 @@ assert not structlog.is_configured()
 
 
 @pytest.mark.slow
-def test_it_prints_nothing_and_logs_through_logging():
+def test_server_prints_nothing_and_logs_through_logging():
     """This runs in its own process, because another test may have configured structlog."""
     done = subprocess.run([sys.executable, "-c", LOGGING], capture_output=True, text=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-def test_it_leaves_a_configuration_of_structlog_alone():
+def test_server_does_not_change_an_existing_structlog_configuration():
     structlog.configure(processors=[structlog.testing.LogCapture()])
     with contextlib.ExitStack() as stack:
         stack.callback(structlog.reset_defaults)
@@ -107,7 +107,7 @@ def test_it_leaves_a_configuration_of_structlog_alone():
         assert structlog.get_config() == before
 
 
-def test_it_leaves_the_limit_on_open_files_alone():
+def test_server_does_not_change_the_open_file_limit():
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     below = (soft - 1, hard)
     resource.setrlimit(resource.RLIMIT_NOFILE, below)
@@ -117,7 +117,7 @@ def test_it_leaves_the_limit_on_open_files_alone():
             assert resource.getrlimit(resource.RLIMIT_NOFILE) == below
 
 
-def test_what_is_asked_of_one_that_is_closed_is_refused():
+def test_closed_server_refuses_to_create_a_client():
     lockd = InProcessLockd()
     with lockd:
         pass
@@ -125,7 +125,7 @@ def test_what_is_asked_of_one_that_is_closed_is_refused():
         lockd.client()
 
 
-def test_the_node_s_failure_is_not_waited_for():
+def test_advance_raises_if_the_node_has_stopped():
     with InProcessLockd() as lockd:
         lockd._node._loop.call_soon_threadsafe(lockd._node._node.stop)
         eventually(lambda: not lockd._node.is_running, WITHIN_S)
@@ -134,17 +134,17 @@ def test_the_node_s_failure_is_not_waited_for():
 
 
 @pytest.mark.parametrize("patience", [0, -1, float("nan")])
-def test_patience_is_more_than_nothing(patience):
+def test_patience_must_be_positive(patience):
     with pytest.raises(ValueError, match="must be a positive number of seconds"):
         InProcessLockd(patience=patience)
 
 
-def test_patience_may_be_without_end():
+def test_patience_can_be_infinite():
     with InProcessLockd(patience=float("inf")) as lockd:
         lockd.advance(1)
 
 
-def test_grpc_counts_down_no_call_while_time_stands_still():
+def test_grpc_deadlines_are_disabled_while_the_clock_is_frozen():
     """gRPC's deadlines run in real time, so they must not apply to these calls."""
     assert grpc_timeout(5) == 5
     with InProcessLockd():

@@ -26,7 +26,7 @@ def run(pytester: pytest.Pytester) -> Callable[..., pytest.RunResult]:
     return run
 
 
-def test_its_fixtures_are_there_without_a_conftest(run):
+def test_plugin_provides_fixtures_without_a_conftest(run):
     result = run(
         """
         def test_that_forgets_to_look(lockd_server, lockd_client):
@@ -56,7 +56,7 @@ def test_each_test_has_a_cluster_and_clients_of_its_own(run):
     result.assert_outcomes(passed=2)
 
 
-def test_who_does_not_use_it_does_not_load_it(run):
+def test_unused_plugin_imports_neither_server_nor_client(run):
     result = run(
         """
         import sys
@@ -70,7 +70,7 @@ def test_who_does_not_use_it_does_not_load_it(run):
     result.assert_outcomes(passed=1)
 
 
-def test_its_fixtures_say_what_they_are(run):
+def test_fixtures_are_listed_with_a_description(run):
     result = run("def test(): pass", "--fixtures")
     result.stdout.fnmatch_lines(
         [

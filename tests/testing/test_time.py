@@ -26,7 +26,7 @@ def test_a_lock_is_renewed_for_as_long_as_time_is_moved(lockd_server, lockd_clie
 
 
 @pytest.mark.slow
-def test_the_shortest_ttl_outlives_any_leap(lockd_server, lockd_client):
+def test_lock_with_the_shortest_ttl_survives_a_long_advance(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=2)
     states: list[State] = []
     lock.on_state(states.append)
@@ -67,7 +67,7 @@ def test_a_lock_that_is_not_renewed_goes_to_the_next_when_its_ttl_is_over(lockd_
     assert waits.result(WITHIN_S)
 
 
-def test_whoever_waits_is_asked_for_no_more_than_its_timeout(lockd_server, lockd_client, in_thread):
+def test_waiter_gives_up_when_the_clock_reaches_its_timeout(lockd_server, lockd_client, in_thread):
     lockd_client.lock("a").acquire()
     waits = in_thread(lockd_server.client().lock("a").acquire, timeout=5)
     lockd_server.until_waiting("a")
@@ -79,7 +79,7 @@ def test_whoever_waits_is_asked_for_no_more_than_its_timeout(lockd_server, lockd
 
 
 @pytest.mark.slow
-def test_a_wait_without_a_bound_outlasts_any_leap(lockd_server, lockd_client, in_thread):
+def test_wait_without_a_timeout_survives_a_long_advance(lockd_server, lockd_client, in_thread):
     """Calls without a session wait under the node's own lease, which the node keeps renewing."""
     lock = lockd_client.lock("a", ttl=600)
     lock.acquire()
@@ -93,9 +93,7 @@ def test_a_wait_without_a_bound_outlasts_any_leap(lockd_server, lockd_client, in
     assert waits.result(WITHIN_S)
 
 
-def test_a_thread_that_waits_for_another_s_turn_with_the_object_gives_up_when_its_timeout_was_moved_over(
-    lockd_server, lockd_client, in_thread
-):
+def test_wait_for_a_shared_lock_object_times_out_on_the_manual_clock(lockd_server, lockd_client, in_thread):
     lock = lockd_client.lock("a")
     lock.acquire()
     waits = in_thread(lock.acquire, timeout=5)
@@ -110,7 +108,7 @@ def test_a_thread_that_waits_for_another_s_turn_with_the_object_gives_up_when_it
     assert lock.owned
 
 
-def test_callbacks_have_run_when_time_has_been_moved(lockd_server, lockd_client):
+def test_callbacks_run_before_advance_returns(lockd_server, lockd_client):
     said = []
     lock = lockd_client.lock("a", ttl=30, auto_renew=False)
     lock.on_lost(lambda: said.append("lost"))
@@ -138,7 +136,7 @@ def test_a_lock_delay_passes_as_time_is_moved(lockd_server, lockd_client):
     assert lockd_client.try_lock("a", ttl=30)
 
 
-def test_real_time_ends_nothing(lockd_server, lockd_client, in_thread):
+def test_real_time_expires_no_lease_or_wait(lockd_server, lockd_client, in_thread):
     lock = lockd_client.lock("a", ttl=2, auto_renew=False)
     lock.acquire()
     waits = in_thread(lockd_server.client(timeout=1).lock("a").acquire, timeout=1)
@@ -150,7 +148,7 @@ def test_real_time_ends_nothing(lockd_server, lockd_client, in_thread):
     assert lockd_server.elapsed == 0
 
 
-def test_time_goes_as_far_as_it_is_moved(lockd_server):
+def test_advance_moves_the_clock_by_the_given_duration(lockd_server):
     before = now()
     lockd_server.advance(100)
     lockd_server.advance(0)
@@ -158,7 +156,7 @@ def test_time_goes_as_far_as_it_is_moved(lockd_server):
 
 
 @pytest.mark.parametrize("seconds", [-1, math.inf, math.nan])
-def test_time_goes_forward_by_a_number_of_seconds(lockd_server, seconds):
+def test_advance_rejects_negative_and_non_finite_durations(lockd_server, seconds):
     with pytest.raises(ValueError, match="must be finite and at least 0"):
         lockd_server.advance(seconds)
 
@@ -178,7 +176,7 @@ def test_time_is_not_moved_from_two_places_at_once(lockd_server, lockd_client):
     assert refused == [True]
 
 
-def test_a_client_that_was_made_elsewhere_follows_the_hand_too(lockd_server):
+def test_directly_created_client_follows_the_manual_clock(lockd_server):
     with LockdClient() as client:
         assert client.endpoints == (lockd_server.endpoint,)
         lock = client.lock("a", ttl=30)
@@ -189,7 +187,7 @@ def test_a_client_that_was_made_elsewhere_follows_the_hand_too(lockd_server):
 
 
 @pytest.mark.slow
-def test_threads_that_never_cease_to_lock_do_not_keep_time_from_being_moved(lockd_server, lockd_client, in_thread):
+def test_busy_threads_do_not_block_advance(lockd_server, lockd_client, in_thread):
     is_over = threading.Event()
 
     def lock_and_unlock() -> int:
@@ -208,7 +206,7 @@ def test_threads_that_never_cease_to_lock_do_not_keep_time_from_being_moved(lock
     assert lock.owned
 
 
-def test_who_does_not_come_to_rest_is_named(lockd_server, lockd_client):
+def test_advance_times_out_and_reports_a_blocked_callback(lockd_server, lockd_client):
     lockd_server._all_clients._timeout_s = 0.2
     may_return = threading.Event()
     lock = lockd_client.lock("a", ttl=30, auto_renew=False)
