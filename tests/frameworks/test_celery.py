@@ -169,7 +169,7 @@ def test_direct_and_eager_calls_take_the_lock(broker: Broker, base: type) -> Non
     assert job.delay().result is True
 
 
-def test_mistakes_are_named(broker: Broker) -> None:
+def test_invalid_lock_name_or_option_is_named_in_the_error(broker: Broker) -> None:
     job = broker.task(LockedTask, lock_name="prices/{suplier}")(lambda self, supplier: None)
     with pytest.raises(
         InvalidArgument, match=r"lock_name 'prices/{suplier}' of job does not fit its arguments \(supplier\)"

@@ -91,7 +91,7 @@ def test_django_under_gunicorn(django: Project, observer: LockdClient, options: 
     check_under_gunicorn(django, observer, options, ["/blocking", "/async", "/order"])
 
 
-def test_fastapi_under_gunicorn(fastapi: Project, observer: LockdClient) -> None:
+def test_fastapi_routes_exclude_each_other_under_gunicorn(fastapi: Project, observer: LockdClient) -> None:
     check_under_gunicorn(fastapi, observer, [*UVICORN, "main:app"], ["/invoices", "/blocking/invoices"])
 
 
