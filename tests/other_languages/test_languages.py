@@ -88,7 +88,7 @@ def test_the_sample_does_what_its_readme_says(client: Client, cluster: Cluster) 
     assert re.fullmatch(r"held, token \d+\nreleased\n", done.stdout), done.stdout + done.stderr
 
 
-def test_one_holds_it_and_another_waits_for_its_turn(client: Client, cluster: Cluster) -> None:
+def test_second_client_waits_until_the_first_releases_the_lock(client: Client, cluster: Cluster) -> None:
     nodes = cluster.endpoints()
     with Program(client, nodes) as first, Program(client, nodes) as second, cluster.client() as python:
         token = token_of(first.ask("lock job 30 0"))
@@ -133,7 +133,7 @@ def test_a_request_whose_answer_was_lost_is_repeated_under_its_id(client: Client
         assert (first.attempt, second.attempt) == (1, 2)
 
 
-def test_an_unknown_outcome_is_called_so_and_undone(client: Client) -> None:
+def test_lock_with_an_unknown_outcome_is_reported_and_cancelled(client: Client) -> None:
     with FakeNode() as node, Program(client, [node.endpoint], timeout=6.0) as program:
         node.after.extend([LOST_ANSWER] * 200)
         assert program.ask("lock job 30 0") == "OutcomeUnknown"
