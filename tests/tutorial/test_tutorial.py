@@ -25,7 +25,7 @@ for packages in venv/lib/python*/site-packages; do echo "{others}" >"$packages/o
 
 
 @pytest.mark.external
-def test_a_reader_sees_what_the_page_shows(tmp_path: Path) -> None:
+def test_tutorial_commands_produce_the_documented_output(tmp_path: Path) -> None:
     python3 = tmp_path / "bin" / "python3"
     python3.parent.mkdir()
     python3.write_text(PYTHON3.format(python=sys.executable, others=sysconfig.get_path("purelib")))
