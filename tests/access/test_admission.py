@@ -85,7 +85,7 @@ class Asker:
 # -- limits
 
 
-def test_full_records_refuse_new_locks_and_let_go_of_old_ones():
+def test_record_limit_refuses_new_requests_but_allows_releases():
     asker = Asker(records_per_caller_max=1)
     asker.ask(acquire("a", b"first"))
     assert asker.refusal(acquire("b", b"second")) == "records_per_caller_max: 1 of 1 are in use"
@@ -96,7 +96,7 @@ def test_full_records_refuse_new_locks_and_let_go_of_old_ones():
     assert isinstance(asker.ask(release(2, b"fourth")), o.Released)
 
 
-def test_cancelled_ids_and_marks_take_places_too():
+def test_cancelled_ids_count_towards_the_record_limit():
     """Both are kept for minutes, and cost the sender nothing."""
     asker = Asker(records_per_caller_max=2)
     for id in (b"first", b"second", b"third", b"fourth"):
@@ -106,7 +106,7 @@ def test_cancelled_ids_and_marks_take_places_too():
     assert isinstance(asker.ask(c.Cancel(call=CALL, key=request(b"first").key)), o.Cancelled)
 
 
-def test_what_a_client_says_is_answered_takes_places_by_its_ranges():
+def test_answered_ranges_count_towards_the_record_limit():
     asker = Asker(records_per_caller_max=3)
     key = c.Key(request(b"").key.caller, c.CLIENT_ID + bytes(16) + (1).to_bytes(8, "big"))
     marked = c.Request(key, b"asked", 240_000, c.Answered(2, ((4, 5), (7, 8))))
@@ -129,7 +129,7 @@ def test_waiter_limit_per_name_refuses_only_new_waiters():
     assert isinstance(again[0], o.Cancelled), "another attempt of what waits takes no new place"
 
 
-def test_waiters_and_sessions():
+def test_session_and_waiter_limits_refuse_further_requests():
     asker = Asker(waiters_per_session_max=1, sessions_per_caller_max=1)
     opened = asker.ask(c.OpenSession(call=CALL, request=request(b"session"), ttl_ms=5_000))
     assert isinstance(opened, o.Opened)
@@ -143,7 +143,7 @@ def test_waiters_and_sessions():
     assert isinstance(asker.ask(other), o.Opened)
 
 
-def test_waits_of_a_caller():
+def test_wait_limit_per_caller_refuses_only_new_waits():
     asker = Asker(waits_per_caller_max=1, calls_per_caller_max=1)
     granted = asker.ask(acquire("a", b"holder"))
     assert isinstance(granted, o.Granted)
@@ -156,7 +156,7 @@ def test_waits_of_a_caller():
     assert len(asker.start(acquire("a", b"another", wait_ms=-1))) == 0, "the wait is over, and another may begin"
 
 
-def test_calls_in_work_leave_room_for_what_frees():
+def test_release_is_admitted_at_the_limit_on_calls_in_flight():
     asker = Asker(2, calls_per_caller_max=1)
     granted = asker.ask(acquire("a", b"holder"))
     assert isinstance(granted, o.Granted)
@@ -169,7 +169,7 @@ def test_calls_in_work_leave_room_for_what_frees():
     assert freed[0].reason is Reason.OUTCOME_UNKNOWN, "it was taken in"
 
 
-def test_a_node_that_stops_takes_nothing_more():
+def test_stopping_node_refuses_new_calls():
     asker = Asker()
     asker.admission.is_stopping = True
     refused = asker.ask(c.IsLocked(call=CALL, name="a"))
@@ -199,7 +199,7 @@ def test_force_is_audited():
     } in logs
 
 
-def test_a_fault_in_an_answer_is_its_callers_alone(monkeypatch: pytest.MonkeyPatch):
+def test_audit_log_error_fails_only_its_own_call(monkeypatch: pytest.MonkeyPatch):
     """For example, the node keeps running if the audit log cannot be written."""
 
     def fails(*_: object) -> None:
@@ -224,7 +224,7 @@ def test_a_fault_in_an_answer_is_its_callers_alone(monkeypatch: pytest.MonkeyPat
 # -- answers
 
 
-def test_every_refusal_has_its_reason():
+def test_every_refusal_maps_to_a_distinct_reason():
     asked_again = {o.Refusal.STALE_EPOCH, o.Refusal.STALE_NODE}
     assert set(REFUSALS) == set(o.Refusal) - asked_again
     assert len({*REFUSALS.values(), *ERROR_OUTCOMES.values()}) == len(REFUSALS) + len(ERROR_OUTCOMES), "each its own"
@@ -240,7 +240,7 @@ def test_every_refusal_has_its_reason():
         (c.Renew(call=CALL, caller="", token=2, ttl_ms=5_000), Reason.NO_LEASE),
     ],
 )
-def test_what_is_no_answer_is_an_error(command, reason):
+def test_error_outcome_becomes_a_refusal_with_its_reason(command, reason):
     asker = Asker()
     asker.ask(replace(acquire("a", b"used"), request=c.Request(request(b"used").key, b"something else", 240_000)))
     refused = asker.ask(command)
@@ -258,7 +258,7 @@ def test_what_is_no_answer_is_an_error(command, reason):
         (acquire("a"), Reason.OUTCOME_UNKNOWN),
     ],
 )
-def test_a_change_that_is_not_answered_is_unknown_and_a_read_is_not(command, reason):
+def test_timeout_gives_outcome_unknown_for_writes_but_not_reads(command, reason):
     asker = Asker(3)
     for member in asker.cluster.followers:
         asker.cluster.isolate(member)
@@ -267,7 +267,7 @@ def test_a_change_that_is_not_answered_is_unknown_and_a_read_is_not(command, rea
     assert refused.reason is reason
 
 
-def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
+def test_request_succeeds_when_its_id_was_generated_from_a_stale_clock():
     """A node that has just restarted generates request IDs from its stale clock."""
     asker = Asker()
     asker.cluster.run(400.0)
@@ -290,7 +290,7 @@ def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
     assert not admission.caller_limits.in_flight
 
 
-def test_an_id_of_the_nodes_own_that_has_grown_old_is_in_doubt(monkeypatch: pytest.MonkeyPatch):
+def test_expired_generated_id_gives_outcome_unknown(monkeypatch: pytest.MonkeyPatch):
     """TOO_OLD then proves nothing: the command may have taken effect, and its record may have expired since."""
     monkeypatch.setattr("lockd.access.admission.GENERATED_ID_RECENT_S", -1.0)
     asker = Asker()

@@ -38,13 +38,13 @@ def created(machine, secret, *, name="ci", role=c.Role.LOCK, prefixes=("ci/",), 
 # -- identities
 
 
-def test_a_declared_token_gives_its_name():
+def test_declared_token_authenticates_as_its_name():
     authority = authority_of(declared("ops"), declared("ci", secret="t" * 40))
     assert authority.of_secret(SECRET).name == "ops"
     assert authority.of_secret("t" * 40).name == "ci"
 
 
-def test_a_token_of_the_log_gives_its_name_until_it_is_revoked():
+def test_created_token_authenticates_until_it_is_revoked():
     machine = Machine()
     id = created(machine, SECRET)
     authority = authority_of(machine=machine)
@@ -57,7 +57,7 @@ def test_a_token_of_the_log_gives_its_name_until_it_is_revoked():
     assert refused.value.reason is Reason.UNAUTHENTICATED
 
 
-def test_while_nobody_is_asked_who_they_are_no_tokens_are_made():
+def test_creating_a_token_is_denied_when_auth_is_disabled():
     machine = Machine()
     ask = c.CreateCredential(
         call=call(), request=request(), name="ci", role=c.Role.ADMIN, prefixes=(), sha256=hashed(SECRET)
@@ -67,7 +67,7 @@ def test_while_nobody_is_asked_who_they_are_no_tokens_are_made():
     assert refused.value.reason is Reason.PERMISSION_DENIED
 
 
-def test_a_token_that_was_made_then_is_void():
+def test_token_created_while_auth_was_disabled_is_invalid():
     machine = Machine()
     id = created(machine, SECRET, by="")
     authority = authority_of(machine=machine)
@@ -79,14 +79,14 @@ def test_a_token_that_was_made_then_is_void():
 
 
 @pytest.mark.parametrize("secret", ["", "wrong", SECRET + "x", SECRET[:-1], "\udcff", hashed(SECRET).hex()])
-def test_another_secret_is_not_known_and_not_repeated(secret):
+def test_unknown_secret_is_refused_and_not_echoed(secret):
     with pytest.raises(Refused) as refused:
         authority_of(declared()).of_secret(secret)
     assert refused.value.reason is Reason.UNAUTHENTICATED
     assert not secret or secret not in str(refused.value)
 
 
-def test_a_declared_token_that_is_taken_out_is_not_known_any_more():
+def test_declared_token_is_invalid_once_removed():
     authority = authority_of(declared())
     credential = authority.of_secret(SECRET).credential
     authority.declare(Auth(tokens=(declared(secret="n" * 40),)))
@@ -94,7 +94,7 @@ def test_a_declared_token_that_is_taken_out_is_not_known_any_more():
     assert authority.of_secret("n" * 40).name == "ann"
 
 
-def test_a_certificate_gives_its_name_where_it_is_granted_something():
+def test_certificate_authenticates_only_if_it_has_a_grant():
     authority = authority_of(certificates=(CertificateGrant(name="backup", role="lock"),))
     assert authority.of_certificate("backup") == Identity("backup", "cert:backup")
     with pytest.raises(Refused, match=r"auth.certificates .* does not list stranger"):
@@ -102,7 +102,7 @@ def test_a_certificate_gives_its_name_where_it_is_granted_something():
 
 
 @pytest.mark.parametrize("name", ["", "a b", "ä", "x" * 65, "-dash", "a\nb"])
-def test_a_certificate_whose_name_is_no_identity_is_refused(name):
+def test_certificate_with_invalid_identity_name_is_refused(name):
     with pytest.raises(Refused, match="is not a valid identity"):
         AccessPolicy(None, lambda: Machine().state).of_certificate(name)
 
@@ -189,7 +189,7 @@ OF_OTHERS: list[c.Command] = [
 
 
 @pytest.mark.parametrize("command", OF_OTHERS, ids=lambda each: type(each).__name__)
-def test_a_command_in_another_name_is_denied(command):
+def test_command_on_behalf_of_another_identity_is_denied(command):
     """A correct node never builds such a command."""
     assert denied(authority_of(declared()), command) is Reason.PERMISSION_DENIED
 
@@ -198,7 +198,7 @@ NODES_OWN = {c.OpenNode, c.Withdraw, c.Barrier, c.Deny}
 
 
 @pytest.mark.parametrize("kind", get_args(c.Command))
-def test_what_callers_ask_takes_a_credential_and_what_nodes_ask_takes_none(kind):
+def test_only_internal_commands_are_authorized_without_a_credential(kind):
     ask = kind(**dict.fromkeys(kind.__struct_fields__))  # whatever it says
     expected = None if kind in NODES_OWN else Refusal.UNKNOWN_CALLER
     assert authority_of(declared()).authorize_proposal("", ask) is expected
@@ -214,7 +214,7 @@ def test_names_outside_allowed_prefixes_are_denied(command):
     assert {denied(authority, each) for each in MANAGING} == {Reason.PERMISSION_DENIED}
 
 
-def test_an_admin_with_prefixes_breaks_no_hold_that_spans_other_names():
+def test_restricted_admin_cannot_break_a_hold_that_spans_other_prefixes():
     machine = Machine()
     token = machine.hold("ci/a", "db/a")
     authority = authority_of(declared(prefixes=("ci/",)), machine=machine)
@@ -223,7 +223,7 @@ def test_an_admin_with_prefixes_breaks_no_hold_that_spans_other_names():
     assert denied(authority_of(declared(), machine=machine), ask) is None
 
 
-def test_an_admin_with_prefixes_breaks_no_hold_that_is_still_to_be_granted():
+def test_restricted_admin_cannot_break_a_future_fencing_token():
     """Fencing tokens are sequential, so the next one may belong to any lock by the time the command is applied."""
     machine = Machine()
     ended = machine.hold("db/a")
@@ -236,7 +236,7 @@ def test_an_admin_with_prefixes_breaks_no_hold_that_is_still_to_be_granted():
     assert denied(authority, c.Release(call=call(), request=request(), token=ended, force=True)) is None
 
 
-def test_a_refusal_to_break_a_hold_tells_no_name_that_the_caller_did_not_give():
+def test_denied_break_does_not_reveal_hidden_lock_names():
     machine = Machine()
     token = machine.hold("ci/a", "db/a")
     authority = authority_of(declared(prefixes=("ci/",)), machine=machine)
@@ -254,7 +254,7 @@ def unregister(id, kind=c.RegistryKind.RESOURCE):
     return c.Unregister(call=call(), kind=kind, id=id)
 
 
-def test_prefixes_bound_the_resources_that_may_be_taken_out():
+def test_unregistering_a_resource_outside_the_prefixes_is_denied():
     machine = Machine()
     inside, outside = registered(machine, "ci/a", "db/a")
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
@@ -266,7 +266,7 @@ def test_prefixes_bound_the_resources_that_may_be_taken_out():
         authority.check(authority.of_secret(SECRET).credential, unregister(outside))
 
 
-def test_a_resource_that_is_still_to_be_registered_is_not_taken_out_by_whoever_is_bound_to_prefixes():
+def test_restricted_caller_cannot_unregister_a_future_resource_id():
     """As with fencing tokens, the next ID may belong to any name by the time the command is applied."""
     machine = Machine()
     (last,) = registered(machine, "ann", kind=c.RegistryKind.CLIENT)
@@ -281,7 +281,7 @@ def shown(authority, machine, command):
 
 
 @pytest.mark.parametrize(("prefixes", "seen"), [(("ci/",), ["ci/a"]), ((), ["ci/a", "db/a"]), (("x",), [])])
-def test_of_a_hold_that_is_found_by_its_token_the_names_within_the_prefixes_are_shown(prefixes, seen):
+def test_lookup_by_fencing_token_shows_only_names_within_the_prefixes(prefixes, seen):
     machine = Machine()
     token = machine.hold("db/a", "ci/a")
     authority = authority_of(declared(prefixes=prefixes), machine=machine)
@@ -289,7 +289,7 @@ def test_of_a_hold_that_is_found_by_its_token_the_names_within_the_prefixes_are_
     assert ([holder.name for holder in page.holders], page.next) == (seen, "")
 
 
-def test_of_a_list_of_resources_those_within_the_prefixes_are_shown_and_of_clients_all():
+def test_prefixes_filter_listed_resources_but_not_clients():
     machine = Machine()
     registered(machine, "db/a", "ci/a", "db/b")
     registered(machine, "db/ann", kind=c.RegistryKind.CLIENT)
@@ -304,7 +304,7 @@ def test_of_a_list_of_resources_those_within_the_prefixes_are_shown_and_of_clien
     assert page == Registered(c.RegistryKind.CLIENT, ((4, "db/ann"),))
 
 
-def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeypatch):
+def test_page_cursor_does_not_reveal_hidden_resources(monkeypatch):
     """The page ends at the same ID, whichever IDs the hidden resources have."""
     monkeypatch.setattr("lockd.access.authorization.IDS_PER_PAGE", 4)
     machine = Machine()
@@ -341,7 +341,7 @@ def breaks(token, **fields):
     return c.Release(call=call(), request=request(), token=token, force=True, **fields)
 
 
-def test_a_number_of_others_is_answered_as_one_that_is_not_there():
+def test_hidden_resource_or_hold_is_indistinguishable_from_a_missing_one():
     machine = Machine()
     (resource,) = registered(machine, "db/a")
     machine.hold("ci/a")
@@ -366,7 +366,7 @@ def test_ones_own_hold_is_freed_after_the_prefixes_were_narrowed(force):
     assert answered(authority, machine, ask) == Released(token, 0)
 
 
-def test_who_may_not_break_is_told_so_whatever_the_hold():
+def test_break_without_admin_role_is_denied_even_for_a_hidden_hold():
     machine = Machine()
     token = machine.hold("db/a")
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
@@ -374,7 +374,7 @@ def test_who_may_not_break_is_told_so_whatever_the_hold():
         answered(authority, machine, breaks(token))
 
 
-def test_watching_takes_the_role_and_the_prefix():
+def test_reader_may_watch_only_within_its_prefixes():
     authority = authority_of(declared(role="read", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
     authority.check_read(credential, "ci/a")
@@ -388,7 +388,7 @@ def test_watching_takes_the_role_and_the_prefix():
     "credential",
     ["", "token:1", "token:", "token:x", "token:" + "9" * 5000, "file:" + "0" * 32, "cert:eve", "nonsense"],
 )
-def test_who_is_not_known_may_do_nothing(credential):
+def test_unknown_credential_is_unauthenticated(credential):
     authority = authority_of(declared())
     assert authority.authorize_proposal(credential, READING[0]) is Refusal.UNKNOWN_CALLER
     with pytest.raises(Refused) as refused:
@@ -396,7 +396,7 @@ def test_who_is_not_known_may_do_nothing(credential):
     assert refused.value.reason is Reason.UNAUTHENTICATED
 
 
-def test_what_a_refusal_says_names_the_role_or_the_prefixes():
+def test_permission_error_names_the_role_or_the_prefixes():
     authority = authority_of(declared("ci", "read", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
     with pytest.raises(Refused, match="^ci has the role read; this requires lock$"):
@@ -405,7 +405,7 @@ def test_what_a_refusal_says_names_the_role_or_the_prefixes():
         authority.check(credential, c.IsLocked(call=call(), name="db/a"))
 
 
-def test_where_nobody_is_asked_everybody_may_do_everything():
+def test_commands_need_no_credential_when_auth_is_disabled():
     authority = AccessPolicy(None, lambda: Machine().state)
     for command in [*READING, *LOCKING, *BREAKING, *MANAGING]:
         if not isinstance(command, c.CreateCredential):

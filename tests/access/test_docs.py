@@ -95,7 +95,7 @@ async def is_allowed(node: Node, secret: str, call: str) -> bool:
     return True
 
 
-def test_the_table_is_made_from_the_codes_own() -> None:
+def test_documented_role_table_matches_the_access_rules() -> None:
     assert table() in DOCS.read_text(), "python -m tests.access.roles writes it"
 
 
@@ -105,7 +105,7 @@ def test_role_table_covers_every_rpc() -> None:
 
 
 @pytest.mark.parametrize("prefixes", [(), ("a/",)], ids=["for all names", "with prefixes"])
-def test_each_cell_is_what_a_node_does(prefixes: tuple[str, ...]) -> None:
+def test_node_enforces_the_documented_role_table(prefixes: tuple[str, ...]) -> None:
     secrets = {role: role * 10 for role in ROLES}
     tokens = [
         DeclaredToken(name=role, role=role, prefixes=prefixes, sha256=hashed(secret))

@@ -38,18 +38,18 @@ def is_refused(memory: MemoryLimit, command: c.Command, machine: Machine) -> boo
     return False
 
 
-def test_below_the_bound_everything_is_taken_in(machine: Machine) -> None:
+def test_new_lock_is_admitted_below_the_memory_limit(machine: Machine) -> None:
     for bound in (0, machine.state.bytes + 1):
         assert not is_refused(MemoryLimit(bound), lock("new"), machine)
 
 
-def test_from_the_bound_on_nothing_new_is_taken_in(machine: Machine) -> None:
+def test_new_locks_sessions_and_registrations_are_refused_at_the_memory_limit(machine: Machine) -> None:
     memory = MemoryLimit(machine.state.bytes)
     registers = c.Register(call=call(), kind=c.RegistryKind.CLIENT, name="ann")
     assert all(is_refused(memory, command, machine) for command in (lock("new"), open_session(), registers))
 
 
-def test_what_frees_is_taken_in_however_much_there_is(machine: Machine) -> None:
+def test_releases_and_cancels_are_admitted_above_the_memory_limit(machine: Machine) -> None:
     waits = machine.wait("a")
     memory = MemoryLimit(1)
     for command in (unlock(1), unlock_by_name("b"), break_lock(1, caller="ops"), cancel(waits)):
@@ -84,7 +84,7 @@ def test_a_size_can_be_removed_but_not_added(machine: Machine) -> None:
     assert is_refused(memory, c.SetSize(call=call(), request=request(free_key()), name="new", size=1), machine)
 
 
-def test_the_log_says_so_before_and_then(machine: Machine) -> None:
+def test_nearing_and_reaching_the_memory_limit_are_logged(machine: Machine) -> None:
     used = machine.state.bytes
     with capture_logs() as said:
         for bound in (2 * used, used + 1, used + 1):

@@ -22,7 +22,7 @@ async def some_turns() -> None:
         await asyncio.sleep(0)
 
 
-def test_who_asks_while_a_barrier_is_under_way_waits_for_the_next():
+def test_reads_that_arrive_during_a_barrier_share_the_next_one():
     async def run() -> None:
         log = Log()
         freshness = ReadBarrier(log.pass_barrier)
@@ -42,7 +42,7 @@ def test_who_asks_while_a_barrier_is_under_way_waits_for_the_next():
     asyncio.run(run())
 
 
-def test_without_a_leader_nothing_is_fresh_until_there_is_one():
+def test_catch_up_fails_until_there_is_a_leader():
     async def run() -> None:
         log = Log()
         freshness = ReadBarrier(log.pass_barrier)

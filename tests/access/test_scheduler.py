@@ -11,7 +11,7 @@ from lockd.access.limits.scheduler import (
 )
 
 
-def test_no_more_is_begun_in_a_turn_however_many_ask():
+def test_starts_per_loop_iteration_are_limited():
     async def run() -> list[int]:
         turns, begun = FairScheduler(), 0
 
@@ -34,7 +34,7 @@ def test_no_more_is_begun_in_a_turn_however_many_ask():
     assert counts[-1] == 4 * STARTS_PER_ITERATION
 
 
-def test_a_caller_with_much_to_begin_does_not_stand_before_another():
+def test_backlog_of_one_caller_does_not_starve_another():
     async def run() -> list[str]:
         turns = FairScheduler()
         order: list[str] = []
@@ -70,7 +70,7 @@ def test_renewals_start_before_a_backlog_of_other_work_but_do_not_starve_it():
     assert [key == RENEWALS for key in second_iteration] == [True] * first + [False] * RESERVED_STARTS
 
 
-def test_an_answer_made_at_once_takes_turns_by_its_size():
+def test_large_response_delays_later_starts_by_its_size():
     async def run() -> int:
         turns, waited = FairScheduler(), 0
         await turns.take("a")
@@ -84,7 +84,7 @@ def test_an_answer_made_at_once_takes_turns_by_its_size():
     assert asyncio.run(run()) >= 3
 
 
-def test_who_left_takes_no_turn():
+def test_cancelled_waiter_does_not_block_the_scheduler():
     async def run() -> None:
         turns = FairScheduler()
         turns.charge(2 * STARTS_PER_ITERATION * BYTES_PER_START)

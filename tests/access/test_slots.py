@@ -20,7 +20,7 @@ def fill(stack: ExitStack, places: FairSlots, key: str) -> int:
     raise AssertionError("no end")
 
 
-def test_who_takes_all_that_there_is_leaves_places_for_others():
+def test_greedy_caller_leaves_slots_for_others():
     places = FairSlots("streams_max", 10_000)
     with ExitStack() as stack:
         got = [fill(stack, places, key) for key in ("greedy", "second", "third")]
@@ -34,7 +34,7 @@ def test_who_takes_all_that_there_is_leaves_places_for_others():
     assert not places._taken
 
 
-def test_a_single_place_is_had_by_whoever_comes_first():
+def test_single_slot_goes_to_the_first_caller():
     places = FairSlots("streams_max", 1)
     with places.slot("a"), pytest.raises(Refused, match="streams_max: 1 of 1 are in use"), places.slot("b"):
         pass

@@ -145,7 +145,7 @@ def test_command_within_limits_passes_validation(command):
         (answered(5, (6, 8), (8, 9)), "request.answered[1] is 8 to 9; ranges must ascend"),
     ],
 )
-def test_what_is_not_is_refused_by_field_and_bound(command, message):
+def test_validation_error_names_the_field_and_the_limit(command, message):
     with pytest.raises(Refused) as raised:
         rule_of(command).check(command, LIMITS)
     assert raised.value.reason is Reason.INVALID_ARGUMENT
