@@ -36,7 +36,7 @@ def rows(text: str) -> dict[str, list[str]]:
     return {first: rest for first, *rest in lines}
 
 
-def test_one_lock(tmp_path):
+def test_one_lock_benchmark_prints_its_table(tmp_path):
     text = printed("one_lock.py", "--rounds", "2", "--calls", "3", "--folder", str(tmp_path))
     table = rows(text)
     for title in TITLES:
@@ -47,7 +47,7 @@ def test_one_lock(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_failover(tmp_path):
+def test_failover_benchmark_prints_its_table(tmp_path):
     text = printed("failover.py", "--kills", "1", "--folder", str(tmp_path))
     figures = [cells for cells in rows(text).values() if cells[0].isdigit()]
     assert len(figures) == 3, text
@@ -55,7 +55,7 @@ def test_failover(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_many_locks(tmp_path):
+def test_many_locks_benchmark_prints_its_table(tmp_path):
     few = ("--locks", "300", "--sessions", "20", "--rounds", "1", "--calls", "3", "--ttl", "3")
     text = printed("many_locks.py", *few, "--folder", str(tmp_path))
     table = rows(text)
@@ -85,7 +85,7 @@ def test_steps():
         ("compare.py", "--rounds"),
     ],
 )
-def test_nothing_to_do_is_refused(program, option):
+def test_benchmark_refuses_a_count_of_zero(program, option):
     run = subprocess.run(
         [sys.executable, str(ROOT / "bench" / program), option, "0"], capture_output=True, text=True, timeout=60
     )
@@ -94,7 +94,7 @@ def test_nothing_to_do_is_refused(program, option):
 
 
 @pytest.mark.long_bench
-def test_greedy(tmp_path):
+def test_greedy_benchmark_prints_a_row_for_each_kind(tmp_path):
     kinds = ("Lock on streams", "Lock, unary", "16 calls at once", "computes, calls nobody")
     few = ("--rounds", "1", "--calls", "3", *(part for kind in kinds for part in ("--kind", kind)))
     text = printed("greedy.py", *few, "--folder", str(tmp_path))
@@ -105,7 +105,7 @@ def test_greedy(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_beside(tmp_path):
+def test_beside_benchmark_prints_its_table(tmp_path):
     text = printed("beside.py", "--rounds", "1", "--calls", "40", "--folder", str(tmp_path))
     table = rows(text)
     for kind in ("one thread", "16 tasks"):
@@ -114,26 +114,26 @@ def test_beside(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_job_arrays(tmp_path):
+def test_job_arrays_benchmark_prints_a_row_for_each_shape(tmp_path):
     table = rows(printed("job_arrays.py", "--jobs", "60", "--no-targets", "--folder", str(tmp_path)))
     for shape in ("shared lock and slot", "two semaphores", "a name each"):
         assert int(table[f"{shape}: all"][2]) > 0
     assert list(tmp_path.iterdir()) == []
 
 
-def test_trees():
+def test_trees_benchmark_prints_its_table():
     table = rows(printed("trees.py", "--names", "200", "--rounds", "1", "--calls", "3"))
     assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])
 
 
 @pytest.mark.long_bench
-def test_database_copy():
+def test_database_copy_benchmark_prints_a_ratio_to_mysqldump():
     table = rows(printed("database_copy.py", "--megabytes", "1"))
     assert table["mysqldump into mysql"][1] == "1.00"
     assert float(table["lockd, with verification"][1]) > 0
 
 
-def test_reports(tmp_path):
+def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
     few = ("--holds", "300", "--names", "20", "--rounds", "1", "--no-targets")
     table = rows(printed("reports.py", *few, "--folder", str(tmp_path)))
     for title in ("report", "timeline by lock", "timeline by owner", "activity"):
@@ -142,7 +142,7 @@ def test_reports(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_handovers():
+def test_handovers_benchmark_finishes_and_leaves_no_locks():
     text = printed("handovers.py", "--count", "5", "--every", "1")
     assert "5 submitted in" in text
     assert text.endswith("locks that are left: 0\n")
@@ -152,7 +152,7 @@ def test_handovers():
 @pytest.mark.skipif(
     not all(map(shutil.which, ("etcd", "redis-server"))), reason="etcd or redis-server is not installed"
 )
-def test_compare(tmp_path):
+def test_compare_benchmark_rewrites_the_tables_of_a_page(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
     parts = ("own", "one", "kills", "tls", "leader", "hollow")
@@ -168,7 +168,7 @@ def test_compare(tmp_path):
     assert list(state.iterdir()) == []
 
 
-def test_startup(tmp_path):
+def test_startup_benchmark_prints_its_table(tmp_path):
     table = rows(printed("startup.py", "--rounds", "1", "--folder", str(tmp_path)))
     assert table["python -c 'import grpc'"][1] == "1.00"
     assert all(float(cell) > 0 for cell in table["lockd run x -- true"])
