@@ -32,7 +32,7 @@ def test_omitted_settings_get_their_defaults() -> None:
     assert (cluster.timing.heartbeat_ms, cluster.compaction.entries, cluster.insecure) == (100, 10_000, False)
 
 
-def test_everything_given() -> None:
+def test_explicit_settings_override_the_defaults() -> None:
     cluster = parse(
         THREE
         + "data_dir: /var/lib/lockd\npeer_secret_file: secret\ninsecure: true\nelection_timeout_min_ms: 800\n"
@@ -48,7 +48,7 @@ def test_everything_given() -> None:
     assert cluster.limits.ttl_min_ms == 4000, "derived from the upper election timeout"
 
 
-def test_values_are_what_is_written() -> None:
+def test_values_are_parsed_without_yaml_type_guessing() -> None:
     """YAML 1.1 would read some of these as octal or base-60 numbers, or as booleans."""
     cluster = parse(
         "nodes: [{id: '1', host: 127.0.0.1, port: '2080'}]\ncompact_entries: 10_000\npeer_secret: 0777\n"
@@ -188,7 +188,7 @@ def test_go_lockd_cluster_file_is_parsed(text: str, ports: list[tuple[int, int, 
         ),
     ],
 )
-def test_refusals_name_the_file_the_field_and_the_bound(text: str, message: str) -> None:
+def test_errors_name_the_file_the_field_and_the_limit(text: str, message: str) -> None:
     said = refusal(text)
     assert said.startswith("cluster.yml: ")
     assert message in said

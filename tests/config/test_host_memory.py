@@ -36,6 +36,6 @@ def put(root: Path, files: dict[str, str]) -> None:
         ({"proc/self/cgroup": "nonsense\n"}, MACHINE),
     ],
 )
-def test_the_least_that_holds_for_the_process(tmp_path: Path, files: dict[str, str], expected: int) -> None:
+def test_available_memory_is_the_lowest_applicable_limit(tmp_path: Path, files: dict[str, str], expected: int) -> None:
     put(tmp_path, files)
     assert memory_bytes(tmp_path) == expected

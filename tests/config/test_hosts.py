@@ -27,7 +27,9 @@ def write_file(folder: Path, ids: tuple[int, ...] = (1, 2, 3)) -> Path:
 
 @pytest.mark.parametrize("id", [None, 1])
 @pytest.mark.parametrize("is_down", [True, False], ids=["server down", "no record yet"])
-def test_a_node_waits_for_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, id: int | None, is_down: bool):
+def test_node_waits_for_its_host_name_to_resolve(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, id: int | None, is_down: bool
+):
     def start_dns(_seconds: float) -> None:
         if dns.lookups["db1.lockd.test"] == 3:
             dns.is_down, dns.records = False, RECORDS
@@ -42,14 +44,14 @@ def test_a_node_waits_for_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "cannot resolve db1.lockd.test (" in line["reason"]
 
 
-def test_it_gives_up_with_an_exit_code_that_allows_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_dns_timeout_exits_with_a_code_that_allows_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(serve, "DNS_WAIT_S", 0.0)
     with fake_dns({}), pytest.raises(exits.Failure, match=r"cannot resolve db1\.lockd\.test") as failure:
         serve._load_when_names_resolve(Flags(cluster=write_file(tmp_path)))
     assert failure.value.code == exits.UNAVAILABLE
 
 
-def test_it_does_not_wait_for_the_names_of_other_nodes(tmp_path: Path):
+def test_node_does_not_wait_for_peer_names_to_resolve(tmp_path: Path):
     with fake_dns({"db1.lockd.test": "127.0.0.1"}):
         assert load_to_serve(Flags(cluster=write_file(tmp_path))).me.id == 1
 

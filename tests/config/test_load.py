@@ -39,19 +39,19 @@ def test_no_arguments_is_one_durable_node_on_loopback() -> None:
 @pytest.mark.parametrize(
     ("listen", "ports"), [("127.0.0.1:9000", (9000, 9001, 9002)), ("[::1]:65535", (65535, 65534, 65533))]
 )
-def test_one_node_listens_where_it_is_told(listen: str, ports: tuple[int, int, int]) -> None:
+def test_listen_flag_sets_the_ports_of_a_single_node(listen: str, ports: tuple[int, int, int]) -> None:
     me = load(Flags(listen=listen), HOME).me
     assert (me.port, me.http_port, me.peer_port) == ports
 
 
 @pytest.mark.parametrize("listen", ["x", "127.0.0.1", ":2080", "::1:2080", "127.0.0.1:0", "a b:1", "h:99999"])
-def test_a_listen_address_that_is_none(listen: str) -> None:
+def test_invalid_listen_address_is_refused(listen: str) -> None:
     with pytest.raises(ConfigError, match="--listen"):
         load(Flags(listen=listen, insecure=True), HOME)
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "10.0.0.1", "db1", "localhost.example.com"])
-def test_beyond_loopback_needs_insecure_and_is_said(host: str) -> None:
+def test_non_loopback_listen_address_requires_insecure_and_warns(host: str) -> None:
     listen = f"[{host}]:2080" if ":" in host else f"{host}:2080"
     with pytest.raises(ConfigError, match="is not a loopback address") as raised:
         load(Flags(listen=listen), HOME)
@@ -69,7 +69,7 @@ def test_peers_beyond_loopback_need_insecure_and_a_secret() -> None:
     assert [warning.split(":")[0] for warning in warnings] == ["insecure", "peer_secret"]
 
 
-def test_listening_elsewhere_than_the_file_says() -> None:
+def test_listen_flag_changes_the_bind_address_but_not_the_advertised_one() -> None:
     config = resolved(LOCAL, Flags(id=1, listen="0.0.0.0:2085", insecure=True))
     assert (config.listen_host, config.listen_port, config.me.endpoint) == ("0.0.0.0", 2085, "127.0.0.1:2080")
     assert "0.0.0.0:2085" in config.warnings[0]
@@ -100,14 +100,14 @@ def test_own_node_id_is_resolved(flags: Flags, environ: dict[str, str], here: tu
         (Flags(), {}, ("10.0.0.1", "10.0.0.3"), r"several .*: 1 \(10.0.0.1\), 3 \(10.0.0.3\); choose"),
     ],
 )
-def test_not_knowing_which_node_this_is(
+def test_undetermined_node_id_is_a_config_error(
     flags: Flags, environ: dict[str, str], here: tuple[str, ...], message: str
 ) -> None:
     with pytest.raises(ConfigError, match=message):
         resolved(OPEN, flags, environ, here)
 
 
-def test_an_id_without_a_cluster() -> None:
+def test_id_flag_requires_cluster_flag() -> None:
     with pytest.raises(ConfigError, match="--id: requires --cluster"):
         load(Flags(id=1), HOME)
 
@@ -132,7 +132,7 @@ def test_data_dir_is_required_when_home_is_unset() -> None:
         load(Flags(), {})
 
 
-def test_memory_is_for_one_node() -> None:
+def test_memory_persistence_requires_a_single_node() -> None:
     config = load(Flags(persistence="memory", data_dir=Path("x")), HOME)
     assert config.data_dir is None
     assert [warning.split()[0] for warning in config.warnings] == ["--persistence", "--data-dir:"]
@@ -167,7 +167,7 @@ def with_secret(folder: Path, text: str, mode: int, settings: str = "") -> Flags
     return Flags(cluster=cluster, id=1)
 
 
-def test_a_secret_file_beside_the_cluster_file(tmp_path: Path) -> None:
+def test_peer_secret_is_read_from_beside_the_cluster_file(tmp_path: Path) -> None:
     config = load(with_secret(tmp_path, "  0123456789abcdef\n", 0o600), HOME)
     assert (config.peer_secret, config.warnings) == (b"0123456789abcdef", ())
 
@@ -179,7 +179,7 @@ def test_a_secret_file_beside_the_cluster_file(tmp_path: Path) -> None:
         ("0123456789abcde\n", 0o600, "has 15 bytes; the minimum is 16"),
     ],
 )
-def test_a_secret_file_that_will_not_do(tmp_path: Path, text: str, mode: int, message: str) -> None:
+def test_invalid_peer_secret_file_is_refused(tmp_path: Path, text: str, mode: int, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         load(with_secret(tmp_path, text, mode), HOME)
 
@@ -209,7 +209,7 @@ def test_insecure_allows_no_other_public_secret_file(tmp_path: Path, mode: int, 
         load(with_secret(tmp_path, "0123456789abcdef", mode, "insecure: true\n" + settings), HOME)
 
 
-def test_a_secret_file_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_peer_secret_file_is_refused(tmp_path: Path) -> None:
     flags = with_secret(tmp_path, "", 0o600)
     (tmp_path / "secret").unlink()
     with pytest.raises(ConfigError, match="peer_secret_file: .*secret: No such file"):
@@ -234,14 +234,14 @@ def test_nodes_that_start_at_once_agree_on_the_secret(tmp_path: Path) -> None:
             assert len(set(pool.map(users_secret, [tmp_path / str(round)] * 16))) == 1
 
 
-def test_a_users_secret_open_to_others(tmp_path: Path) -> None:
+def test_per_user_secret_readable_by_others_is_refused(tmp_path: Path) -> None:
     users_secret(tmp_path)
     (tmp_path / "peer-secret").chmod(0o640)
     with pytest.raises(ConfigError, match="is accessible to other users"):
         users_secret(tmp_path)
 
 
-def test_a_state_directory_that_cannot_be_made(tmp_path: Path) -> None:
+def test_failure_to_create_the_state_directory_is_a_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="name a file in cluster.yml"):
         users_secret(tmp_path / "file" / "lockd")
@@ -251,7 +251,7 @@ def test_a_state_directory_that_cannot_be_made(tmp_path: Path) -> None:
     ("content", "message"),
     [(None, "cannot be read: No such file"), (b"nodes: \xff", "is not UTF-8 .line 1.: save it")],
 )
-def test_a_cluster_file_that_cannot_be_read(tmp_path: Path, content: bytes | None, message: str) -> None:
+def test_unreadable_cluster_file_is_a_config_error(tmp_path: Path, content: bytes | None, message: str) -> None:
     file = tmp_path / "cluster.yml"
     if content is not None:
         file.write_bytes(content)
@@ -263,11 +263,11 @@ def test_a_cluster_file_that_cannot_be_read(tmp_path: Path, content: bytes | Non
 
 
 @pytest.mark.parametrize("host", ["0:0:0:0:0:0:0:1", "::0001", "::1"])
-def test_an_ipv6_address_is_told_in_one_form(host: str) -> None:
+def test_ipv6_endpoint_is_normalised(host: str) -> None:
     assert resolved(f"nodes: [{{id: 1, host: '{host}'}}]", Flags(id=1)).me.endpoint == "[::1]:2080"
 
 
-def test_where_a_node_binds_is_said_apart_from_where_it_is_reached() -> None:
+def test_bind_addresses_are_independent_of_advertised_addresses() -> None:
     text = """
 insecure: true
 peer_secret: sixteen bytes or more

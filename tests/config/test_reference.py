@@ -23,12 +23,12 @@ def rows() -> Iterator[list[str]]:
             yield [cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]]
 
 
-def test_each_number_with_its_default_and_bounds() -> None:
+def test_documented_defaults_and_ranges_match_the_code() -> None:
     found = [row[:4] for row in rows() if row[0].strip("`") in RANGES]
     assert found == [number.cells() for number in numbers()]
 
 
-def test_no_field_is_missing_and_none_is_unknown() -> None:
+def test_documented_fields_match_the_code() -> None:
     numbers = {name for name in RANGES if "." not in name}
     nodes, top = set(cluster_file._NODE_FIELDS), set(cluster_file._FIELDS) - numbers - {"nodes", "limits"}
     sections = {f"tls.{name}" for name in security._TLS_FIELDS} | {f"auth.{name}" for name in security._AUTH_FIELDS}
@@ -40,6 +40,6 @@ def test_no_field_is_missing_and_none_is_unknown() -> None:
 
 
 @pytest.mark.parametrize("text", re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL))
-def test_the_examples_are_configurations(text: str) -> None:
+def test_documented_examples_are_valid_cluster_files(text: str) -> None:
     assert yaml.safe_load(text)
     assert parse(text, "cluster.yml").nodes

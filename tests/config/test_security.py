@@ -54,7 +54,7 @@ def test_tls_paths_expand_node_id_and_home(monkeypatch: pytest.MonkeyPatch) -> N
     )
 
 
-def test_what_auth_declares() -> None:
+def test_auth_section_is_parsed_into_tokens_and_certificate_grants() -> None:
     auth = resolved(
         NODE
         + MUTUAL
@@ -145,7 +145,7 @@ def test_invalid_token_entries_are_refused(entry: str, message: str) -> None:
 
 
 @pytest.mark.parametrize("printed", [f"{HASH}  -", f"{HASH} *secret.txt", f" {HASH}\\n", "1" * 64])
-def test_a_hash_as_sha256sum_prints_it(printed: str) -> None:
+def test_token_hash_is_accepted_in_sha256sum_format(printed: str) -> None:
     written = printed if printed.isdecimal() else f'"{printed}"'
     auth = resolved(f"{NODE}auth: {{tokens: [{{name: 7, role: admin, sha256: {written}}}]}}").auth
     assert auth is not None
@@ -159,7 +159,7 @@ def test_a_prefix_that_is_meant_as_a_pattern_is_warned_of() -> None:
     assert warning.startswith("auth.tokens[0].prefixes: 'ci/*' is not a wildcard")
 
 
-def test_what_stands_where_the_hash_should_is_not_repeated() -> None:
+def test_invalid_token_hash_is_not_echoed_in_the_error() -> None:
     """An invalid hash might be the secret itself, so the error must not show it."""
     said = refusal(NODE + f"auth: {{tokens: [{{name: a, role: lock, sha256: {SECRET}}}]}}")
     assert SECRET not in said
@@ -176,7 +176,7 @@ def test_too_many_declared_tokens_are_refused() -> None:
 CERTIFICATE = "auth: {certificates: [{name: a, role: lock}, {name: b, role: admin}]}\n"
 
 
-def test_certificates_need_to_be_asked_for() -> None:
+def test_certificate_grants_require_client_certificates() -> None:
     assert resolved(NODE + MUTUAL + CERTIFICATE).auth
     for without in (NODE, NODE + TLS):
         said = refusal(without + CERTIFICATE)
@@ -263,7 +263,7 @@ def test_permitted_exposure_gives_no_warning(text: str, flags: Flags) -> None:
         (FAR + TLS, "insecure: no tokens and no certificates on 10.0.0.1:2080: anybody who reaches it can take and"),
     ],
 )
-def test_insecure_is_said_at_every_start(text: str, warning: str) -> None:
+def test_insecure_flag_gives_a_warning(text: str, warning: str) -> None:
     (said,) = resolved(text, Flags(id=1, insecure=True)).warnings
     assert said.startswith(warning)
 
@@ -282,7 +282,7 @@ def write(path: Path, content: str | bytes, mode: int = 0o600) -> Path:
     return path
 
 
-def test_certificates_are_checked(tmp_path: Path) -> None:
+def test_load_reports_a_missing_expiring_or_mismatched_certificate(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     text = "tls: {ca: ca.crt, cert: 'node-{id}.crt', key: 'node-{id}.key'}\n"
     with pytest.raises(ConfigError, match=r"cluster.yml: tls.cert: .*node-1.crt: No such file or directory") as raised:
@@ -301,7 +301,7 @@ def test_certificates_are_checked(tmp_path: Path) -> None:
 TOKEN = "auth: {tokens: [{name: a, role: admin, file: token}]}"
 
 
-def test_a_token_in_a_file(tmp_path: Path) -> None:
+def test_token_file_is_hashed_and_warns_if_group_readable(tmp_path: Path) -> None:
     write(tmp_path / "token", f"  {SECRET}\n")
     config = loaded(tmp_path, TOKEN)
     assert config.auth
@@ -327,14 +327,14 @@ def test_a_token_in_a_file(tmp_path: Path) -> None:
         (SECRET.encode() + b"\x00" + SECRET.encode(), 0o600, "must be printable ASCII without spaces"),
     ],
 )
-def test_a_token_file_that_will_not_do(tmp_path: Path, content: str | bytes, mode: int, message: str) -> None:
+def test_invalid_token_file_is_refused(tmp_path: Path, content: str | bytes, mode: int, message: str) -> None:
     write(tmp_path / "token", content, mode)
     with pytest.raises(ConfigError, match=f"cluster.yml: auth.tokens\\[0\\].file: .*{message}") as raised:
         loaded(tmp_path, TOKEN)
     assert "sss" not in str(raised.value)
 
 
-def test_a_token_file_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_token_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"auth.tokens\[0\].file: .*token: No such file or directory"):
         loaded(tmp_path, TOKEN)
 
@@ -354,7 +354,7 @@ def test_a_secret_belongs_to_one_token(tmp_path: Path) -> None:
     assert [token.name for token in auth.tokens] == ["a", "a"]
 
 
-def test_tokens_are_read_again(tmp_path: Path) -> None:
+def test_reread_tokens_picks_up_and_validates_a_changed_file(tmp_path: Path) -> None:
     write(tmp_path / "token", SECRET)
     first = loaded(tmp_path, TOKEN + "\n").auth
     assert first
