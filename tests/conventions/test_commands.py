@@ -47,7 +47,7 @@ def test_examples_are_found() -> None:
 
 
 @pytest.mark.parametrize(("page", "line"), sorted(set(shown())))
-def test_a_command_of_a_page_can_be_typed(page: str, line: str) -> None:
+def test_documented_command_has_valid_options_and_arguments(page: str, line: str) -> None:
     words = shlex.split(line, comments=True)
     ends = [place for place, word in enumerate(words) if word in ("|", "||", "&&", ";", ">", "2>", "&", "2>/dev/null")]
     check(words[: ends[0]] if ends else words)

@@ -47,7 +47,7 @@ def loaded_by(statement: str) -> set[str]:
 
 
 @pytest.mark.parametrize("module", ["lockd", "lockd.machine", "lockd.clock"])
-def test_the_middle_loads_no_third_party(module):
+def test_core_modules_import_no_third_party_packages(module):
     assert loaded_by(f"import {module}") & THIRD_PARTIES == set()
 
 

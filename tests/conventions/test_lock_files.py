@@ -48,12 +48,12 @@ def unmet(requirements, versions):
     ]
 
 
-def test_the_locked_versions_are_such_as_pyproject_asks_for():
+def test_locked_versions_satisfy_pyproject():
     for_the_server = [each for each in needs() if str(each.marker) != 'python_version < "3.11"']
     assert unmet(for_the_server, locked("dev")) == [], STALE
 
 
-def test_nothing_is_locked_that_pyproject_asks_for_no_more():
+def test_lock_file_has_no_requirement_removed_from_pyproject():
     assert asked_for_by_hand("dev") <= {canonicalize_name(each.name) for each in needs()}, STALE
 
 

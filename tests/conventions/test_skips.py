@@ -72,7 +72,7 @@ def test_only_an_external_test_may_start_another_program(tmp_path):
     assert "this test starts true, so mark it with @pytest.mark.external" in output
 
 
-def test_the_list_names_tests_that_exist():
+def test_allowed_skips_refer_to_existing_paths():
     lines = (ROOT / "tests" / "allowed_skips.txt").read_text().splitlines()
     rows = [line.split("|") for line in lines if line.strip() and not line.startswith("#")]
     assert all(len(row) == 3 and (ROOT / row[0].split("::")[0].strip()).exists() for row in rows)

@@ -75,7 +75,7 @@ def is_logging(call: ast.Call) -> bool:
     return isinstance(call.func, ast.Attribute) and call.func.attr in levels
 
 
-def test_no_folder_is_called_by_a_word_that_says_nothing():
+def test_no_file_or_folder_has_a_generic_name():
     empty_words = {"utils", "util", "helpers", "helper", "manager", "common", "misc"}
     assert [str(path) for path in all_files() if {path.stem, path.parent.name} & empty_words] == []
 
