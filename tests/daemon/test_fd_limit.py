@@ -17,7 +17,7 @@ def limits(monkeypatch):
     return found
 
 
-def test_the_soft_limit_is_raised_and_leaves_room_for_all(limits):
+def test_soft_limit_is_raised_to_fit_all_connections(limits):
     with capture_logs() as said:
         assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
     assert limits["set"] == (65_536, 65_536)
@@ -36,12 +36,12 @@ def test_both_ports_together_stay_within_a_low_limit(limits, hard, allowed, serv
     assert said[0]["open_files_max"] == hard
 
 
-def test_http_gets_what_grpc_does_not_need(limits):
+def test_http_gets_the_descriptors_left_over_by_grpc(limits):
     limits.update(hard=20_000)
     assert connection_limits(10_000, serves_http=True, reserve=500) == (10_000, 9_500)
 
 
-def test_without_a_limit_there_are_as_many_as_configured(limits):
+def test_unlimited_descriptors_allow_the_configured_connections(limits):
     limits.update(soft=resource.RLIM_INFINITY, hard=resource.RLIM_INFINITY)
     assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
 

@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 from lockd.rate_limited_log import RateLimitedLog
 
 
-def test_each_is_said_once_in_a_while_whatever_its_detail():
+def test_repeated_warning_is_logged_once_even_if_its_detail_differs():
     complaints = RateLimitedLog(structlog.get_logger("test"))
     with capture_logs() as lines:
         for number in range(3):
@@ -15,7 +15,7 @@ def test_each_is_said_once_in_a_while_whatever_its_detail():
     assert [(line["peer"], line.get("detail")) for line in lines] == [("10.0.0.1", "try 0"), ("10.0.0.2", None)]
 
 
-def test_there_are_not_more_than_so_many():
+def test_number_of_distinct_warnings_is_limited():
     complaints = RateLimitedLog(structlog.get_logger("test"))
     with capture_logs() as lines:
         for number in range(1000):

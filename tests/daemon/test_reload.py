@@ -24,7 +24,7 @@ def config(tmp_path: Path) -> Config:
     return replace(alone, tls=Tls(ca=authority.ca, cert=cert, key=key))
 
 
-def test_certificates_that_cannot_be_used_are_not_taken(config: Config, tmp_path: Path) -> None:
+def test_reload_keeps_old_certificates_if_new_ones_are_unusable(config: Config, tmp_path: Path) -> None:
     """Whichever check fails, the node keeps its certificates, logs the reason once, and accepts the next valid ones."""
     taken: list[Material] = []
     refuses = True
@@ -58,7 +58,7 @@ def said(renewal: Reloader) -> list[str]:
     return [line["event"] for line in lines]
 
 
-def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config, tmp_path: Path) -> None:
+def test_expiring_certificate_is_logged_once_a_day(config: Config, tmp_path: Path) -> None:
     """The reminder includes the command that renews the certificate."""
     authority = CertificateAuthority(tmp_path)
     authority.node(1, days=39.5)

@@ -43,7 +43,7 @@ def manager(tmp_path: Path) -> Iterator[Manager]:
         yield found
 
 
-def test_a_node_is_ready_once_it_can_serve_and_says_that_it_lives_and_stops(manager: Manager, tmp_path: Path) -> None:
+def test_node_sends_ready_watchdog_and_stopping_notifications(manager: Manager, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "lockd", "serve", "--listen", f"127.0.0.1:{free_port()}", "--http", "off"]
     command += ["--data-dir", str(tmp_path / "data")]
     with subprocess.Popen(command, env={**os.environ, **manager.environment}, stderr=subprocess.DEVNULL) as node:
@@ -56,7 +56,7 @@ def test_a_node_is_ready_once_it_can_serve_and_says_that_it_lives_and_stops(mana
             node.kill()
 
 
-def test_one_that_cannot_serve_says_what_it_waits_for_and_lives(manager: Manager) -> None:
+def test_unready_node_reports_the_reason_and_pings_the_watchdog(manager: Manager) -> None:
     wrong = {"leader": "no leader that it can reach", "disk": ""}
     supervisor = SystemdNotifier(manager.environment, lambda: {"disk": ""}, lambda: wrong)
     for second in range(3):
@@ -67,19 +67,19 @@ def test_one_that_cannot_serve_says_what_it_waits_for_and_lives(manager: Manager
     assert manager.hear("READY=1", "STATUS=serving") == ["WATCHDOG=1", "READY=1", "STATUS=serving"]
 
 
-def test_one_whose_disk_hangs_gives_no_sign_of_life(manager: Manager) -> None:
+def test_hung_disk_stops_watchdog_pings(manager: Manager) -> None:
     wrong = {"disk": "a write has not ended for 61 s"}
     supervisor = SystemdNotifier(manager.environment, lambda: wrong, lambda: wrong)
     supervisor.poll(0.0)
     assert manager.hear("STATUS") == ["STATUS=disk: a write has not ended for 61 s"]
 
 
-def test_a_manager_that_has_gone_stops_no_node(manager: Manager) -> None:
+def test_closed_notify_socket_raises_no_error(manager: Manager) -> None:
     manager.socket.close()
     SystemdNotifier(manager.environment, dict, dict).poll(0.0)
 
 
-def test_a_watchdog_that_waits_for_another_process_gets_nothing(manager: Manager) -> None:
+def test_watchdog_for_another_pid_is_not_pinged(manager: Manager) -> None:
     environment = {**manager.environment, "WATCHDOG_PID": "1"}
     SystemdNotifier(environment, dict, dict).poll(0.0)
     assert manager.hear("STATUS") == ["READY=1", "STATUS=serving"]
