@@ -99,7 +99,7 @@ def test_a_name_survives_the_way_through_the_path(path: str, name: str) -> None:
         ("GET", "/v1/nothing", b"", 404, ""),
     ],
 )
-def test_what_is_wrong_is_a_problem_that_names_it(verb: str, path: str, body: bytes, status: int, said: str) -> None:
+def test_bad_request_gets_problem_details(verb: str, path: str, body: bytes, status: int, said: str) -> None:
     async def go() -> None:
         async with serving(message_bytes=65_536) as (http, _):
             url = httpx.URL(str(http.base_url)).copy_with(raw_path=path.encode())
@@ -124,7 +124,7 @@ def test_a_caller_who_leaves_leaves_the_queue() -> None:
     run(go())
 
 
-def test_events_go_on_behind_the_last_one_that_was_seen() -> None:
+def test_watch_resumes_after_last_event_id() -> None:
     async def go() -> None:
         async with serving() as (http, node):
             first = (await node.lock("job/1")).token
@@ -150,7 +150,7 @@ async def _first(answer: httpx.Response, count: int) -> Any:
             return
 
 
-def test_a_watch_from_too_long_ago_is_gone() -> None:
+def test_watch_from_a_compacted_revision_returns_410() -> None:
     async def go() -> None:
         async with serving(events_kept_max=1) as (http, node):
             for name in "abc":
@@ -175,7 +175,7 @@ def test_watchers_that_left_are_forgotten() -> None:
     run(go())
 
 
-def test_without_a_leader_it_says_so() -> None:
+def test_request_without_a_leader_returns_503_with_retry_after() -> None:
     async def go() -> None:
         async with serving(leads=False, default_deadline_ms=200) as (http, _):
             answer = await http.post("/v1/lock", json={"name": "a"})
@@ -189,7 +189,7 @@ def test_without_a_leader_it_says_so() -> None:
     ("path", "allowed"),
     [("/v1/registry", "GET, HEAD, POST"), ("/v1/sessions/7/keep-alive", "POST"), ("/v1/lock", "POST")],
 )
-def test_a_path_names_all_of_its_methods(path: str, allowed: str) -> None:
+def test_wrong_method_returns_405_with_all_allowed_methods(path: str, allowed: str) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             answer = await http.patch(path)

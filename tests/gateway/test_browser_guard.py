@@ -42,7 +42,7 @@ def test_pages_of_other_sites_may_not_lock(headers: Mapping[str, str], status: i
     asyncio.run(go())
 
 
-def test_a_listed_page_is_let_in_by_its_browser() -> None:
+def test_cors_preflight_allows_only_listed_origins() -> None:
     async def go() -> None:
         async with serving(origins=("https://console.example",)) as (http, _):
             asked = {"Origin": "https://console.example", "Access-Control-Request-Method": "POST"}

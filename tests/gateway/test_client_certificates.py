@@ -61,7 +61,7 @@ async def ends(connection: Connection) -> bool:
     return reader.at_eof()
 
 
-def test_they_end_where_other_authorities_are_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_close_when_the_trusted_cas_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     authority = CertificateAuthority(tmp_path)
 
     async def scenario() -> None:
@@ -78,7 +78,7 @@ def test_they_end_where_other_authorities_are_believed(tmp_path: Path, monkeypat
 
 
 @pytest.mark.slow
-def test_they_end_when_the_certificate_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connection_closes_when_its_certificate_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
     authority = CertificateAuthority(tmp_path)
 

@@ -24,7 +24,7 @@ async def lock(http: httpx.AsyncClient, *values: str) -> Any:
     return answer.json()
 
 
-def test_a_lock_from_its_request_to_its_end() -> None:
+def test_lock_can_be_created_read_listed_and_deleted() -> None:
     async def go() -> None:
         async with serving() as (http, _):
             taken = await lock(http)
@@ -88,7 +88,7 @@ def test_filters_are_anded_and_unknown_values_find_nothing() -> None:
     ("path", "query", "id", "name"),
     [("/clients", "client_name", "client_id", "name"), ("/resources", "resource_uri", "resource_id", "uri")],
 )
-def test_clients_and_resources(path: str, query: str, id: str, name: str) -> None:
+def test_clients_and_resources_can_be_deleted_only_when_unused(path: str, query: str, id: str, name: str) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             made = (await http.post(path, params={query: "x/ä"})).json()
@@ -169,7 +169,7 @@ async def _released(events: Any) -> bool:
                 return True
 
 
-def test_the_service_says_what_it_is() -> None:
+def test_ping_and_root_identify_the_service_and_browsers_are_redirected() -> None:
     async def go() -> None:
         async with serving() as (http, _):
             assert await said(http, "GET", "/ping") == (200, {"status": "ok"})

@@ -20,7 +20,7 @@ async def said(http: httpx.AsyncClient, verb: str, path: str, **options: Any) ->
     return answer.status_code, answer.json()
 
 
-def test_a_lock_by_its_path() -> None:
+def test_lock_and_unlock_accept_the_name_in_the_path() -> None:
     async def go() -> None:
         async with serving() as (http, _):
             for verb, expected in [
@@ -38,7 +38,7 @@ def test_a_lock_by_its_path() -> None:
 
 
 @pytest.mark.parametrize("base", ["/api", ""])
-def test_a_lock_by_a_field(base: str) -> None:
+def test_lock_and_unlock_accept_the_name_in_a_json_field(base: str) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             body = {"json": {"name": "Foo"}}
@@ -64,7 +64,7 @@ def test_a_lock_by_a_field(base: str) -> None:
         ("a%2F..%2Fb", "a/../b"),
     ],
 )
-def test_a_name_is_that_of_the_other_calls(path: str, name: str) -> None:
+def test_name_in_the_path_refers_to_the_same_lock_as_in_grpc(path: str, name: str) -> None:
     async def go() -> None:
         async with serving() as (http, node):
             assert await said(http, "POST", f"/lock/{path}") == (200, {})
@@ -108,7 +108,7 @@ def test_invalid_request_gets_a_descriptive_error(verb: str, path: str, body: by
     asyncio.run(go())
 
 
-def test_a_body_that_is_no_json() -> None:
+def test_non_json_body_returns_415() -> None:
     async def go() -> None:
         async with serving() as (http, _):
             status, answer = await said(http, "POST", "/api/lock", data={"name": "a"})
@@ -119,7 +119,7 @@ def test_a_body_that_is_no_json() -> None:
 
 
 @pytest.mark.parametrize("ttl_ms", [0, 10_000])
-def test_what_was_locked_otherwise_stays_and_its_holder_is_named(ttl_ms: int) -> None:
+def test_unlocking_a_native_lock_returns_409_with_its_holder(ttl_ms: int) -> None:
     async def go() -> None:
         async with serving() as (http, node):
             token = (await node.lock("a", ttl_ms=ttl_ms, owner="ann")).token
@@ -133,7 +133,7 @@ def test_what_was_locked_otherwise_stays_and_its_holder_is_named(ttl_ms: int) ->
     asyncio.run(go())
 
 
-def test_without_a_leader_it_says_so() -> None:
+def test_request_without_a_leader_returns_503() -> None:
     async def go() -> None:
         async with serving(leads=False, default_deadline_ms=200) as (http, _):
             for verb in ("GET", "POST", "DELETE"):

@@ -26,7 +26,7 @@ SPANS = [
     ],
     ids=lambda message: message.DESCRIPTOR.name,
 )
-def test_a_response_in_steps_has_the_standard_json(message):
+def test_incremental_json_conversion_matches_the_standard_converter(message):
     assert message.ByteSize() > STEP_BYTES
     expected = json.loads(to_json(message))
     assert json.loads(asyncio.run(to_json_in_steps(message))) == expected

@@ -98,7 +98,7 @@ def test_a_call_shows_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch)
     asyncio.run(go())
 
 
-def test_a_call_whose_caller_goes_counts_as_left():
+def test_cancelled_call_is_counted_as_left():
     async def go() -> None:
         async with running_with_http() as (node, http), connected(node) as channel:
             locks = lockd_pb2_grpc.LockServiceStub(channel)
@@ -147,7 +147,7 @@ def test_the_state_of_the_cluster_is_shown():
     asyncio.run(go())
 
 
-def test_metrics_take_a_token_where_callers_do():
+def test_metrics_require_a_token_when_auth_is_enabled():
     async def go() -> None:
         async with running_with_http(auth=Auth(tokens=(READER,))) as (_, http):
             assert (await http.get("/metrics")).status_code == 401

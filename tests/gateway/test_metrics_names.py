@@ -35,7 +35,7 @@ def test_numbers_and_ids_have_one_template(name: str, expected: str):
     assert name.startswith(fixed_prefix(expected))
 
 
-def test_there_are_no_more_templates_than_the_bound():
+def test_names_beyond_the_template_limit_are_labelled_other():
     templates = NameTemplates(2)
     assert [templates.for_name(name) for name in ("a", "b1", "c", "b2", "a", "d")] == [
         "a",
@@ -66,7 +66,7 @@ def test_waits_and_holds_are_timed_by_name():
     asyncio.run(go())
 
 
-def test_a_token_is_told_of_names_within_its_prefixes_alone():
+def test_restricted_token_sees_only_metrics_of_names_within_its_prefixes():
     async def go() -> None:
         async with running_with_http(auth=Auth(tokens=TOKENS)) as (_, http):
             admin, ci = ({"Authorization": f"Bearer {secret}"} for secret in (ADMIN, CI))

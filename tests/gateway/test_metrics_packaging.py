@@ -67,7 +67,7 @@ def promtool(*arguments: str, given: str = "") -> str:
     return run.stdout + run.stderr
 
 
-def test_a_node_tells_all_that_is_asked_for(told: str):
+def test_node_exports_every_metric_that_the_dashboard_and_alerts_use(told: str):
     known = {line.split()[2] for line in told.splitlines() if line.startswith("# TYPE")} | FROM_SETTINGS
     asked = {name for text in (*expressions(), *(rule["expr"] for rule in alerts())) for name in NAMES.findall(text)}
     assert {OF_HISTOGRAMS.sub("", name) for name in asked} - known == set()
@@ -95,12 +95,12 @@ def test_panels_do_not_overlap():
 
 
 @pytest.mark.external
-def test_names_and_units_are_as_prometheus_has_them(told: str):
+def test_metrics_pass_promtool_check(told: str):
     promtool("check", "metrics", given=told)
 
 
 @pytest.mark.external
-def test_alerts_are_raised_by_what_they_are_about():
+def test_alert_rules_pass_their_promtool_tests():
     promtool("check", "rules", str(RULES))
     assert "SUCCESS" in promtool("test", "rules", str(ALERTS))
 

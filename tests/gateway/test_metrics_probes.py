@@ -14,7 +14,7 @@ from tests.support.node import WITHIN_S, running_with_http
 
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])
 @pytest.mark.parametrize("auth", [None, Auth()])
-def test_probes_are_answered_whatever_they_call_the_node(host: str, auth: Auth | None):
+def test_probes_accept_any_host_header_and_need_no_token(host: str, auth: Auth | None):
     async def go() -> None:
         async with running_with_http(auth=auth) as (_, http):
             for path in ("/livez", "/readyz"):

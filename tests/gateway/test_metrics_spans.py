@@ -45,5 +45,5 @@ def test_each_call_has_a_span_in_its_callers_trace(monkeypatch: pytest.MonkeyPat
     ]
 
 
-def test_nobody_who_takes_them_means_none():
+def test_spans_are_disabled_without_a_tracer_provider():
     assert spans.if_configured() is None

@@ -46,7 +46,7 @@ def references(part: Any) -> Iterator[str]:
             yield from references(each)
 
 
-def test_every_call_and_what_it_takes_has_words() -> None:
+def test_operations_have_summaries_and_fields_have_descriptions() -> None:
     whole = document(API)
     assert all(verb["summary"] for path in whole["paths"].values() for verb in path.values())
     name = whole["components"]["schemas"]["LockRequest"]["properties"]["name"]

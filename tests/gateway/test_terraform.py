@@ -60,7 +60,7 @@ def test_force_unlock_sends_the_id_alone_or_nothing(body: bytes) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("metadata", [{}, {"terraform": "{"}, {"terraform": "[]"}, {"terraform": '{"ID": 7}'}])
-def test_a_lock_that_was_taken_in_another_way_stays(metadata: dict[str, str]) -> None:
+def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str, str]) -> None:
     async def go() -> None:
         async with serving() as (http, node):
             await node.lock("prod/network", owner="eve", metadata=metadata)

@@ -22,11 +22,11 @@ GIB = 1024**3
         (0, 0, False),
     ],
 )
-def test_how_much_room_is_little(free: int, size: int, is_little: bool):
+def test_low_disk_threshold_depends_on_free_space_and_size(free: int, size: int, is_little: bool):
     assert DiskSpace(free, size).is_low is is_little
 
 
-def test_the_log_says_that_room_is_little_and_when_there_is_enough(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+def test_low_disk_space_and_its_recovery_are_logged(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     disk, room = Disk(tmp_path), [DiskSpace(GIB // 2, 100 * GIB)]
     monkeypatch.setattr(disk, "space", lambda: room[0])
     with capture_logs() as logs:
@@ -40,7 +40,7 @@ def test_the_log_says_that_room_is_little_and_when_there_is_enough(monkeypatch: 
     assert [line["log_level"] for line in logs] == ["warning", "warning", "info"]
 
 
-def test_a_node_without_a_disk_has_no_room_to_watch():
+def test_disk_space_is_empty_without_a_data_directory():
     assert Disk(None).space() == DiskSpace()
     assert Disk(Path("/no/such/folder")).space() == DiskSpace()
 
@@ -66,7 +66,7 @@ def test_a_connected_learner_does_not_make_a_quorum():
     assert "reaches 1 of 3 nodes, which is not a quorum" in line
 
 
-def test_why_there_is_no_leader():
+def test_leaderless_warning_explains_the_cause():
     (alone,) = said(Member(), FIRST_S - 1, FIRST_S, FIRST_S + 1)
     assert "reaches 1 of 3 nodes, which is not a quorum; unreachable: 2, 3" in alone
     (slow,) = said(Member(connected=frozenset({2, 3})), FIRST_S)
@@ -74,7 +74,7 @@ def test_why_there_is_no_leader():
     assert said(Member(reaches_leader=True), FIRST_S, 2 * FIRST_S) == []
 
 
-def test_the_time_in_which_a_node_joins_does_not_count():
+def test_leaderless_warning_ignores_time_spent_joining():
     leaderless = LeaderlessWarning(Member(), 1000, now=0.0)
     with capture_logs() as logs:
         leaderless.poll(5 * FIRST_S, votes=False)

@@ -17,7 +17,7 @@ def test_the_body_of_an_answer_does_not_wait_for_its_head_to_be_acknowledged() -
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-def test_connections_are_taken_in_as_soon_as_it_was_started() -> None:
+def test_server_accepts_connections_as_soon_as_start_returns() -> None:
     async def go() -> None:
         with socket.socket() as sock:
             sock.bind(("127.0.0.1", 0))

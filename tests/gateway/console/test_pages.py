@@ -31,7 +31,7 @@ def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> 
     assert not client.IsLocked("deploy/shop")
 
 
-def test_who_blocks_a_job_is_seen_and_broken(page: Page, client: LockdClient) -> None:
+def test_lock_page_shows_the_holder_and_can_break_the_lock(page: Page, client: LockdClient) -> None:
     held = client.lock("db/main", ttl=stretched(60), owner="ada@host1", reason="backup")
     held.acquire()
     page.goto("/ui/lock?name=db%2Fmain")
@@ -44,7 +44,7 @@ def test_who_blocks_a_job_is_seen_and_broken(page: Page, client: LockdClient) ->
     assert not client.IsLocked("db/main")
 
 
-def test_the_list_follows_what_happens(page: Page, client: LockdClient) -> None:
+def test_lock_list_updates_live(page: Page, client: LockdClient) -> None:
     page.goto("/ui/?prefix=live/")
     expect(page.get_by_text("No held locks match this search.")).to_be_visible()
     client.Lock("live/one")
@@ -65,7 +65,7 @@ def test_console_shows_unusual_lock_names_as_plain_text(page: Page, client: Lock
         page.go_back()
 
 
-def test_everybody_can_use_the_pages(chromium: Browser, node: Nodes, client: LockdClient) -> None:
+def test_pages_pass_accessibility_checks_on_a_phone(chromium: Browser, node: Nodes, client: LockdClient) -> None:
     client.Lock("seen")
     node.post("quotas", prefix="seen", holds=1)
     node.post("sizes", name="seen", size=2)
@@ -100,7 +100,7 @@ def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
     assert 0 < sum(sizes) < FIRST_PAGE_BYTES_MAX
 
 
-def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None:
+def test_console_respects_the_role_and_prefixes_of_a_token(chromium: Browser, tmp_path: Path) -> None:
     with nodes(tmp_path, 1, tls="none") as cluster, cluster.client() as client:
         client.Lock("ci/build")
         client.Lock("db/main")
@@ -172,7 +172,7 @@ def test_a_learner_is_listed_but_does_not_count_towards_the_quorum(page: Page, l
     page.unroute_all(behavior="ignoreErrors")
 
 
-def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
+def test_console_reports_node_failures_and_recovery(chromium: Browser, tmp_path: Path) -> None:
     with nodes(tmp_path, 3) as cluster, cluster.client() as client, looking(chromium, cluster.url(1)) as page:
         client.Lock("kept")
         page.goto("/ui/cluster")
