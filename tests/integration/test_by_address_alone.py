@@ -116,7 +116,7 @@ def refusal(client: ReflectionClient, path: str, request: bytes) -> tuple[grpc.S
 
 
 @pytest.mark.parametrize("path", ["lockd.v1.LockService/Lock", "lockd.v1.LockService/IsLocked", "lockapi.Locking/Lock"])
-def test_a_name_that_is_not_utf8(client, path):
+def test_non_utf8_name_is_an_invalid_argument(client, path):
     code, message, trailers = refusal(client, path, b"\x0a\x02\xff\xfe")  # field 1, two bytes
     assert code is grpc.StatusCode.INVALID_ARGUMENT
     assert "not valid UTF-8" in message
@@ -169,18 +169,18 @@ def grpcurl_lines() -> list[tuple[str, str]]:
     return calls
 
 
-def test_the_page_names_calls_and_fields_that_there_are(client):
+def test_grpcurl_examples_use_existing_calls_and_fields(client):
     for path, sent in grpcurl_lines():
         request = message_factory.GetMessageClass(client.methods()[path].input_type)()
         json_format.Parse(sent, request)
 
 
-def test_the_page_has_a_line_for_every_call(client):
+def test_every_call_has_a_grpcurl_example(client):
     ours = {path for path in client.methods() if path.startswith(("lockd.", "lockapi."))}
     assert ours <= {path for path, _ in grpcurl_lines()}
 
 
-def test_the_page_describes_what_there_is(client):
+def test_grpcurl_describe_examples_name_existing_symbols(client):
     text = (ROOT / "docs" / "api.md").read_text()
     for name in re.findall(r"2080 describe (\S+)", text):
         found = client.pool.FindFileContainingSymbol(name)

@@ -190,7 +190,7 @@ def all_of(reason: str, cases: Mapping[str, Call]) -> dict[str, set[str]]:
     return {name: {reason} for name in cases}
 
 
-def test_an_admin_may_do_all_of_it(cluster: Cluster, id: int, admin: LockdClient) -> None:
+def test_admin_token_is_allowed_every_call(cluster: Cluster, id: int, admin: LockdClient) -> None:
     """This is the control: the requests that other callers are refused are valid in themselves."""
     own = {name: case for name, case in SESSIONS.items() if name == "OpenSession"}  # The others need its result.
     cases = {**reads("free"), **writes("free"), **own, **ADMINS, **STATUS}
@@ -218,7 +218,7 @@ def test_an_admin_may_do_all_of_it(cluster: Cluster, id: int, admin: LockdClient
         ("{admin}",),
     ],
 )
-def test_without_a_token_that_is_known_there_is_nothing(
+def test_calls_without_a_valid_token_are_unauthenticated(
     cluster: Cluster, id: int, held: int, headers: tuple[str, ...]
 ) -> None:
     secret = cluster.secured.secret("admin")
@@ -230,9 +230,7 @@ def test_without_a_token_that_is_known_there_is_nothing(
         assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
 
 
-def test_outside_of_its_prefix_a_token_is_good_for_nothing(
-    cluster: Cluster, id: int, held: int, admin: LockdClient
-) -> None:
+def test_calls_outside_the_tokens_prefix_are_denied(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
     """Unlock is still allowed, for the caller's own locks. Another caller's lock is treated as if it were free."""
     unlock = {name: {""} for name in ("Unlock", "Unlock by name")}
     cases = {**reads("db/held"), **writes("db/held"), **reads("c"), **writes("cx"), **ADMINS, **force(held)}
@@ -242,7 +240,7 @@ def test_outside_of_its_prefix_a_token_is_good_for_nothing(
         assert connection.reasons(reads("ci/")) == all_of("", reads("ci/"))
 
 
-def test_a_role_that_is_too_small(cluster: Cluster, id: int, held: int) -> None:
+def test_calls_with_an_insufficient_role_are_denied(cluster: Cluster, id: int, held: int) -> None:
     reader = {**writes("db/held"), **SESSIONS, **ADMINS, **force(held)}
     with Connection(cluster, id, f"Bearer {cluster.secured.secret('dashboard')}") as connection:
         assert connection.reasons(reader) == all_of(DENIED, reader)
@@ -257,7 +255,7 @@ def test_a_role_that_is_too_small(cluster: Cluster, id: int, held: int) -> None:
             admin.revoke_token(locker.id)
 
 
-def test_a_revoked_token(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
+def test_revoked_token_is_refused_on_every_node(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
     """The token is revoked through another node than the one where it is used.
 
     Calls that go through the log are refused at once. Local reads are refused once the node has applied the revocation.

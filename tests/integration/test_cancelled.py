@@ -99,7 +99,7 @@ print(waited, acquired)
 """
 
 
-def test_ctrl_c_in_the_middle_of_an_acquisition(cluster: Cluster) -> None:
+def test_ctrl_c_during_acquire_leaves_no_lock_or_waiter(cluster: Cluster) -> None:
     arguments = [sys.executable, "-c", INTERRUPTED, ",".join(cluster.endpoints())]
     done = subprocess.run(arguments, capture_output=True, text=True, cwd=ROOT, timeout=60)
     assert done.returncode == 0, done.stderr
@@ -111,7 +111,7 @@ def test_ctrl_c_in_the_middle_of_an_acquisition(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_a_process_that_ends_while_it_waits(cluster: Cluster, number: signal.Signals) -> None:
+def test_killed_process_leaves_no_waiter(cluster: Cluster, number: signal.Signals) -> None:
     waits = "import sys; from lockd_client import LockdClient; LockdClient(endpoints=[sys.argv[1]]).lock('a').acquire()"
     with cluster.client() as client, client.lock("a"):
         process = subprocess.Popen([sys.executable, "-c", waits, cluster.nodes[1].endpoint], cwd=ROOT)

@@ -8,7 +8,7 @@ from tests.integration.turns import check_nobody_is_passed, turns_of
 from tests.support.tally import Grant, check_grants
 
 
-def test_grants_that_follow_each_other_pass():
+def test_checker_accepts_consecutive_grants():
     check_grants([Grant("a", 1, 1.0, 2.0), Grant("b", 2, 1.5, None), Grant("a", 3, 2.1, None)])
 
 
@@ -21,12 +21,12 @@ def test_grants_that_follow_each_other_pass():
         ([Grant("a", 2, 1.0, 2.0), Grant("a", 1, 3.0, 4.0)], "token 1 came after 2"),
     ],
 )
-def test_grants_that_contradict_each_other_do_not(grants, said):
+def test_checker_rejects_conflicting_grants(grants, said):
     with pytest.raises(AssertionError, match=said):
         check_grants(grants)
 
 
-def test_a_spread_is_said_in_milliseconds():
+def test_spread_is_formatted_in_milliseconds():
     assert spread([0.002, 0.5, 0.025]) == "median 25 ms, 2 ms to 500 ms"
 
 

@@ -43,7 +43,7 @@ def test_the_examples_are_found(file: Path) -> None:
     assert (len(sessions(file)), len(code(file))) == SHOWN[file]
 
 
-def test_sessions_say_what_they_show(here: None) -> None:
+def test_migration_guide_doctests_pass(here: None) -> None:
     for text in sessions(MIGRATING):
         test = doctest.DocTestParser().get_doctest(text, {}, MIGRATING.name, str(MIGRATING), 0)
         assert test.examples
@@ -52,7 +52,7 @@ def test_sessions_say_what_they_show(here: None) -> None:
         client.close()
 
 
-def test_the_safe_way_to_hold_a_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
+def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
     (text,) = code(README)
     assert re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE) == ["lockd_client"]  # needs the client alone
     exec(text, {})

@@ -150,13 +150,13 @@ def test_node_with_certificate_from_unknown_ca_cannot_join(
         check_that_it_is_kept_out(cluster, "its CA is unknown here")
 
 
-def test_a_node_that_does_not_know_the_secret(cluster: Cluster) -> None:
+def test_node_with_wrong_peer_secret_cannot_join(cluster: Cluster) -> None:
     other = cluster.secured.write("other.secret", "another secret than the others have")
     with intruder(cluster, peer_secret_file=str(other)):
         check_that_it_is_kept_out(cluster, "no proof of the secret")
 
 
-def test_certificates_with_which_no_node_starts(
+def test_node_refuses_to_start_with_invalid_certificate(
     cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
 ) -> None:
     """Certificates are checked first, even before the node notices that it is already running."""
@@ -240,7 +240,7 @@ def knock(cluster: Cluster, context: ssl.SSLContext | None, *, secret: str | Non
     return ""
 
 
-def test_strangers_at_the_peers_port(cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path) -> None:
+def test_peer_port_rejects_invalid_credentials(cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path) -> None:
     authority = cluster.secured.authority
     right = write(tmp_path, "node-3", make_node(authority.pair, 3, ["127.0.0.1"]))
     expired = write(tmp_path, "expired", make_node(authority.pair, 3, ["127.0.0.1"], days=-1))
@@ -258,7 +258,9 @@ def test_strangers_at_the_peers_port(cluster: Cluster, foreign: CertificateAutho
 # ---- the clients' port
 
 
-def test_strangers_at_the_clients_port(cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path) -> None:
+def test_client_port_rejects_invalid_credentials(
+    cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
+) -> None:
     authority = cluster.secured.authority
     good = cluster.secured.credentials()
     expired = write(tmp_path, "expired", make_client(authority.pair, "backup", days=-1))
@@ -316,12 +318,12 @@ def loaded(tmp_path: Path) -> Iterator[list[bytes]]:
     assert not path.exists()
 
 
-def test_the_pickle_would_open_a_file(tmp_path: Path) -> None:
+def test_pickle_payload_creates_a_file_when_loaded(tmp_path: Path) -> None:
     with pickle.loads(pickle.dumps(Opened(tmp_path / "unpickled"))):
         assert (tmp_path / "unpickled").exists()
 
 
-def test_pickles_at_the_clients_port(cluster: Cluster, loaded: list[bytes]) -> None:
+def test_pickles_sent_to_the_client_port_are_not_loaded(cluster: Cluster, loaded: list[bytes]) -> None:
     certificate = cluster.secured.credentials()["cert"], cluster.secured.credentials()["key"]
     context = with_certificate(cluster, certificate)
     context.set_alpn_protocols(["h2"])
@@ -334,7 +336,7 @@ def test_pickles_at_the_clients_port(cluster: Cluster, loaded: list[bytes]) -> N
                     connection.sendall(message)
 
 
-def test_pickles_at_the_peers_port(cluster: Cluster, loaded: list[bytes], tmp_path: Path) -> None:
+def test_pickles_sent_to_the_peer_port_are_not_loaded(cluster: Cluster, loaded: list[bytes], tmp_path: Path) -> None:
     """Pickles are not loaded even if the sender has a node's certificate and the peer secret."""
     authority, node = cluster.secured.authority, cluster.nodes[1]
     secret = cluster.secured.peer_secret.read_text().strip()
@@ -352,7 +354,7 @@ def test_pickles_at_the_peers_port(cluster: Cluster, loaded: list[bytes], tmp_pa
                 peer.ended()
 
 
-def test_pickles_in_calls(cluster: Cluster, loaded: list[bytes]) -> None:
+def test_pickles_in_grpc_requests_are_refused(cluster: Cluster, loaded: list[bytes]) -> None:
     credentials = cluster.secured.credentials()
     ca, cert, key = (Path(credentials[name]).read_bytes() for name in ("cacert", "cert", "key"))
     metadata = (("authorization", f"Bearer {cluster.secured.secret('admin')}"),)

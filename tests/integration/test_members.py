@@ -70,7 +70,7 @@ def await_waiting(cluster: Cluster, *nodes: int) -> None:
     eventually(all_wait, PATIENCE_S)
 
 
-def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
+def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5) as cluster:
         nodes, endpoints = cluster.nodes, cluster.endpoints()
         begin_alone(cluster, nodes)
@@ -119,7 +119,7 @@ def await_replaced(cluster: Cluster, node: int) -> None:
 
 
 @pytest.mark.linux
-def test_a_member_gets_another_address(tmp_path: Path) -> None:
+def test_every_node_reports_the_new_address_of_a_moved_member(tmp_path: Path) -> None:
     """Follows docs/members.md. Every node must report the new address, and `lockd doctor` must accept it."""
     with running(tmp_path, tls="none") as cluster:
         at_the_cluster = ("--cluster", str(cluster.file))

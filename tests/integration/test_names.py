@@ -80,7 +80,7 @@ def test_a_name_is_locked_read_listed_and_let_go(client, name):
 
 
 @pytest.mark.parametrize("name", NAMES.values(), ids=NAMES)
-def test_the_same_by_the_go_lockds_calls(client, name):
+def test_valid_name_works_through_the_go_lockd_api(client, name):
     assert client.Lock(name)
     assert client.IsLocked(name)
     assert not client.Lock(name)
@@ -88,7 +88,7 @@ def test_the_same_by_the_go_lockds_calls(client, name):
     assert not client.IsLocked(name)
 
 
-def test_all_of_them_are_one_set(client):
+def test_all_valid_names_can_be_locked_as_one_set(client):
     with client.lock_all(NAMES.values(), ttl=30, wait=0):
         assert {holder.name for holder in client.list()} == set(NAMES.values())
 
@@ -130,12 +130,12 @@ def test_invalid_name_error_states_the_limit(channel, path, name, said):
         "lockapi.Locking/IsLocked",
     ],
 )
-def test_a_name_that_is_not_utf8(channel, path, name):
+def test_non_utf8_name_is_refused(channel, path, name):
     assert "not valid UTF-8" in refusal(channel, path, field(1, name))
 
 
 @pytest.mark.parametrize("name", NO_NAMES, ids=map(ascii, NO_NAMES))
-def test_the_client_says_the_same(client, name):
+def test_client_raises_invalid_argument_for_an_invalid_name(client, name):
     for call in (client.Lock, client.is_locked, client.get):
         with pytest.raises(InvalidArgument):
             call(name)
@@ -145,7 +145,7 @@ def test_the_client_says_the_same(client, name):
 
 
 @pytest.mark.parametrize(("name", "said"), NO_NAMES.items(), ids=map(ascii, NO_NAMES))
-def test_on_a_stream_the_operation_is_refused_and_the_stream_goes_on(channel, name, said):
+def test_invalid_name_on_a_stream_fails_only_its_operation(channel, name, said):
     refused = pb.Operation(id=1, lock=pb.LockRequest(name=name))
     sound = pb.Operation(id=2, is_locked=pb.IsLockedRequest(name="fine"))
     results = {result.id: result for result in answers(channel, pb.StreamRequest(operations=[refused, sound]))}

@@ -96,7 +96,7 @@ def with_http(folder: Path) -> tuple[Cluster, dict[int, str]]:
 
 
 @pytest.mark.external
-def test_their_lines_are_answered_through_each_node_while_the_leader_is_killed(tmp_path: Path) -> None:
+def test_compatibility_apis_keep_working_when_the_leader_is_killed(tmp_path: Path) -> None:
     cluster, addresses = with_http(tmp_path)
     rounds = dict.fromkeys(addresses, 0)
     is_over = threading.Event()

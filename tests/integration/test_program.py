@@ -43,7 +43,7 @@ def bad(folder: Path) -> str:
     raise AssertionError("a grant was lost")
 
 
-def test_one_that_fails_ends_it_with_1_and_the_others_run(program, monkeypatch, capsys):
+def test_runner_continues_after_a_failed_scenario_and_exits_with_1(program, monkeypatch, capsys):
     monkeypatch.setattr(program, "SCENARIOS", {"bad": bad, "good": good})
     monkeypatch.setattr(sys, "argv", ["integration"])
     assert program.main() == 1
@@ -72,7 +72,7 @@ def test_list_option_describes_every_scenario():
     assert all(line.endswith(".") for line in listed), "each has a docstring whose first line is a sentence"
 
 
-def test_a_name_that_it_does_not_know():
+def test_unknown_scenario_is_a_usage_error():
     wrong = run("no-such-thing")
     assert (wrong.returncode, wrong.stdout) == (2, "")
     assert "no such scenario: no-such-thing" in wrong.stderr

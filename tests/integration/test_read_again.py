@@ -106,7 +106,7 @@ def test_reload_applies_tokens_and_warns_of_fields_that_need_a_restart(
         hang_up(cluster)
 
 
-def test_to_ask_clients_for_certificates_needs_a_new_start(cluster: Cluster) -> None:
+def test_requiring_client_certificates_needs_a_restart(cluster: Cluster) -> None:
     tls = {**cluster.settings["tls"], "client_certificates": "required"}
     with logs(cluster, "some changes to cluster.yml require a restart") as said:
         hang_up(cluster, tls=tls)
@@ -117,7 +117,7 @@ def test_to_ask_clients_for_certificates_needs_a_new_start(cluster: Cluster) -> 
 
 
 @pytest.mark.parametrize("changes", [{"tls": None}, {"auth": None}, {"tls": None, "auth": None}])
-def test_to_end_with_tls_or_auth_needs_a_new_start(cluster: Cluster, changes: dict[str, Any]) -> None:
+def test_disabling_tls_or_auth_needs_a_restart(cluster: Cluster, changes: dict[str, Any]) -> None:
     with logs(cluster, "turning tls or auth on or off requires a restart") as said:
         hang_up(cluster, **changes)
     assert said[0]["level"] == "warning"
@@ -126,7 +126,7 @@ def test_to_end_with_tls_or_auth_needs_a_new_start(cluster: Cluster, changes: di
 
 
 @pytest.mark.slow
-def test_http_origins_come_and_go(tmp_path: Path) -> None:
+def test_reload_removes_and_adds_http_origins(tmp_path: Path) -> None:
     origin, port = "https://console.example", free_port()
 
     def status() -> int:
@@ -142,7 +142,7 @@ def test_http_origins_come_and_go(tmp_path: Path) -> None:
         assert status() == 200
 
 
-def test_a_file_that_is_wrong_is_not_taken(cluster: Cluster) -> None:
+def test_invalid_cluster_file_is_not_reloaded(cluster: Cluster) -> None:
     with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
         hang_up(cluster, auth={"tokens": [{"name": "admin", "role": "king", "file": "pki/admin.token"}]})
     assert "auth.tokens[0].role: must be read, lock or admin, not 'king'" in said[0]["reason"]
@@ -155,7 +155,7 @@ def test_a_file_that_is_wrong_is_not_taken(cluster: Cluster) -> None:
         hang_up(cluster)
 
 
-def test_with_certificates_that_cannot_be_used_nothing_of_the_file_is_taken(cluster: Cluster) -> None:
+def test_reload_with_unusable_certificates_applies_no_changes(cluster: Cluster) -> None:
     secret = new_secret()
     tls = {**cluster.settings["tls"], "cert": "pki/nowhere.crt"}
     with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
@@ -173,7 +173,7 @@ def test_with_certificates_that_cannot_be_used_nothing_of_the_file_is_taken(clus
 
 
 @pytest.mark.slow
-def test_certificates_that_are_broken_for_a_while(cluster: Cluster) -> None:
+def test_node_keeps_its_certificate_while_the_files_are_invalid(cluster: Cluster) -> None:
     authority, folder = cluster.secured.authority, cluster.secured.folder
     cert, key = folder / "node-1.crt", folder / "node-1.key"
     right = cert.read_bytes()
@@ -200,7 +200,7 @@ def expired(authority: CertificateAuthority) -> list[NewFile]:
 
 
 @pytest.mark.slow
-def test_tokens_that_are_broken_for_a_while(cluster: Cluster) -> None:
+def test_node_keeps_a_token_while_its_file_is_invalid(cluster: Cluster) -> None:
     secured = cluster.secured
     path, right = secured.folder / "dashboard.token", secured.secret("dashboard")
     for content, mode in ((b"short", 0o600), (right.encode(), 0o644)):
@@ -217,7 +217,7 @@ def test_tokens_that_are_broken_for_a_while(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_token_whose_file_is_gone_is_good_until_the_file_is_there_again(cluster: Cluster) -> None:
+def test_token_stays_valid_until_its_deleted_file_is_replaced(cluster: Cluster) -> None:
     path, right = cluster.secured.folder / "dashboard.token", cluster.secured.secret("dashboard")
     with logs(cluster, "access tokens were not reloaded"):
         path.unlink()

@@ -60,7 +60,7 @@ def check_that_it_starts_with_everything(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_second_daemon_on_one_directory(tmp_path):
+def test_node_refuses_a_data_directory_that_is_in_use(tmp_path):
     with running(tmp_path, 1) as cluster:
         with cluster.client() as client:
             take(client, LOCKS)
@@ -82,7 +82,7 @@ def identity(cluster: Cluster, value: bytes | None = None) -> bytes:
 
 
 @pytest.mark.slow
-def test_a_directory_of_a_newer_format(stopped):
+def test_node_refuses_a_data_directory_of_a_newer_format(stopped):
     newer = open_store._FORMAT_FIELD.pack(open_store.FORMAT + 1) + b"whatever it has there"
     before = identity(stopped, newer)
     refused = stopped.run_until_exit(1)
@@ -93,7 +93,7 @@ def test_a_directory_of_a_newer_format(stopped):
 
 
 @pytest.mark.slow
-def test_a_directory_of_another_node(stopped):
+def test_node_refuses_the_data_directory_of_another_node(stopped):
     another = open_store._IDENTITY_FIELDS.pack(open_store.FORMAT, 7)
     before = identity(stopped, leveldb._with_checksum(leveldb.IDENTITY, another))
     refused = stopped.run_until_exit(1)
@@ -121,7 +121,7 @@ def test_node_refuses_to_start_with_corrupted_store(stopped):
 
 
 @pytest.mark.slow
-def test_a_disk_that_is_full(tmp_path):
+def test_node_exits_on_a_full_disk_and_keeps_acknowledged_locks(tmp_path):
     with running(tmp_path, 1) as cluster:
         acknowledged = set()
         with cluster.client(timeout=3.0) as client:
@@ -158,7 +158,7 @@ def test_a_full_disk_of_the_leader_costs_the_cluster_no_call(tmp_path):
 
 @pytest.mark.linux
 @pytest.mark.external
-def test_a_disk_without_room_to_begin(tmp_path):
+def test_node_refuses_to_start_on_a_full_disk(tmp_path):
     with Cluster(tmp_path, 1, under=lambda _: ["prlimit", "--fsize=10"]) as cluster:
         refused = cluster.run_until_exit(1)
     assert refused.returncode == IO
@@ -169,7 +169,7 @@ def test_a_disk_without_room_to_begin(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_port_that_is_taken(tmp_path):
+def test_node_refuses_to_start_when_its_port_is_in_use(tmp_path):
     with running(tmp_path) as cluster:
         with cluster.client() as client:
             take(client, LOCKS)

@@ -152,7 +152,7 @@ class LeftBehind:
 
 
 @pytest.mark.parametrize("client_certificates", ["none", "required"])
-def test_certificates_and_authorities_are_replaced(tmp_path: Path, client_certificates: str) -> None:
+def test_no_call_fails_while_certificates_and_cas_are_rotated(tmp_path: Path, client_certificates: str) -> None:
     asks = client_certificates == "required"
     with rotation(tmp_path, client_certificates) as rotating:
         with rotating.step("every node's certificate renewed"), rotating.nodes_log("certificates renewed"):
@@ -186,7 +186,7 @@ def test_certificates_and_authorities_are_replaced(tmp_path: Path, client_certif
             left_behind.close()
 
 
-def test_tokens_are_replaced(tmp_path: Path) -> None:
+def test_no_call_fails_while_access_tokens_are_rotated(tmp_path: Path) -> None:
     with rotation(tmp_path, "none") as rotating, rotating.cluster.client() as admin:
         secured, cluster = rotating.secured, rotating.cluster
         first = admin.create_token("ci", "lock", ["ci/"])

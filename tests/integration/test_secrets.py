@@ -177,7 +177,7 @@ def test_the_command_line_prints_a_secret_when_it_is_made_and_never_again(tmp_pa
             assert found(parts_of(secret), transcript.text.encode() + cluster.nodes[1].log.read_bytes()) == set()
 
 
-def test_a_secret_in_the_place_of_its_hash_is_not_said(tmp_path: Path) -> None:
+def test_secret_given_instead_of_its_hash_is_not_logged(tmp_path: Path) -> None:
     secret = new_secret()
     grants = {"tokens": [{"name": "admin", "role": "admin"}, {"name": "ci", "role": "lock", "sha256": secret}]}
     with Cluster(tmp_path, 1, tls="none", auth=grants) as cluster:
@@ -188,7 +188,7 @@ def test_a_secret_in_the_place_of_its_hash_is_not_said(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("form", ["json", "text"])
-def test_what_callers_send_cannot_write_lines_of_a_log(tmp_path: Path, form: str) -> None:
+def test_caller_input_cannot_inject_control_characters_into_the_log(tmp_path: Path, form: str) -> None:
     options = ("--log-level", "debug", "--log-format", form)
     with running(tmp_path, 1, tls="none", options=options) as cluster, cluster.client() as admin:
         token = admin.try_lock(f"a{TURNED}", ttl=600, owner=TURNED, reason=TURNED).token
