@@ -45,7 +45,7 @@ def everything(store: Store) -> dict[bytes, bytes]:
     return dict(store.scan(b""))
 
 
-def test_it_implements_the_interface_that_the_replica_needs(store: Store):
+def test_store_implements_the_interface_that_the_replica_needs(store: Store):
     asked_for: ports.Store = store
     view: ports.View = asked_for.view()
     view.close()
@@ -97,7 +97,7 @@ def test_bookkeeping_is_not_scanned(store: Store):
     view.close()
 
 
-def test_a_view_stays_as_it_was(store: Store):
+def test_view_does_not_see_later_writes(store: Store):
     write(store, {b"a": b"1", b"b": b"2"})
     view = store.view()
     write(store, {b"a": None, b"b": b"3", b"c": b"4"})
@@ -171,7 +171,7 @@ def test_leveldb_and_memory_scans_agree(tmp_path_factory: pytest.TempPathFactory
     durable.close()
 
 
-def test_the_twin_can_begin_with_what_an_earlier_life_wrote():
+def test_memory_store_does_not_modify_its_initial_contents():
     earlier = {b"a": b"1"}
     store = MemoryStore(earlier)
     write(store, {b"a": None})
@@ -198,7 +198,7 @@ def test_the_directory_is_made_for_its_owner_alone(tmp_path: Path):
     assert path.stat().st_mode & 0o777 == 0o700
 
 
-def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
+def test_only_large_writes_are_offloaded(tmp_path: Path):
     offloaded: list[Callable[[], object]] = []
 
     def offload(blocking: Callable[[], object]) -> Awaitable[object]:
@@ -213,7 +213,7 @@ def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
     store.close()
 
 
-def test_writes_that_overlap_against_the_rules_leave_no_hole(tmp_path: Path):
+def test_store_reopens_with_all_records_after_concurrent_writes(tmp_path: Path):
     """Concurrent writes may happen in any order, but their numbers have no gap, so the store opens again."""
     with ThreadPoolExecutor(4) as pool:
         store = open_store(
@@ -231,7 +231,7 @@ def test_writes_that_overlap_against_the_rules_leave_no_hole(tmp_path: Path):
     again.close()
 
 
-def test_only_the_newest_numbers_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_only_the_newest_batch_numbers_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("lockd.persistence.leveldb.WINDOW", 10)
     for rounds in range(1, 6):
         store = level(tmp_path)

@@ -131,12 +131,12 @@ def plain_count(path: Path) -> int:
     return count
 
 
-def test_why_all_this_plain_leveldb_opens_with_batches_missing_from_the_middle(data: Path):
+def test_plain_leveldb_silently_drops_batches_from_a_damaged_log(data: Path):
     change(one(data, "*.log"), flip(60_000))
     assert plain_count(data) < BATCHES - 1
 
 
-def test_why_the_raw_iterator_plyvels_own_takes_an_unreadable_block_for_the_end(tmp_path: Path):
+def test_plyvel_iterator_silently_stops_at_an_unreadable_block(tmp_path: Path):
     db = plyvel.DB(str(tmp_path), create_if_missing=True, compression=None)
     for number in range(1000):
         db.put(b"%04d" % number, b"value %04d" % number + bytes(100))
@@ -148,7 +148,7 @@ def test_why_the_raw_iterator_plyvels_own_takes_an_unreadable_block_for_the_end(
     db.close()
 
 
-def test_undamaged_it_opens_with_everything(data: Path):
+def test_undamaged_store_opens_with_every_batch(data: Path):
     assert held(data) == BATCHES
     assert held(data) == BATCHES
 
@@ -197,7 +197,7 @@ def fill_one_more(path: Path) -> None:
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(place=st.floats(0, 1, exclude_max=True), mask=st.sampled_from([1, 0x80, 0xFF]), marked=st.booleans())
-def test_a_flip_anywhere_in_the_log(
+def test_store_with_a_bit_flip_in_the_log_is_read_whole_or_refused(
     pristine: Path, tmp_path_factory: pytest.TempPathFactory, place: float, mask: int, marked: bool
 ):
     path = Path(shutil.copytree(pristine, tmp_path_factory.mktemp("flip") / "data"))
@@ -209,7 +209,7 @@ def test_a_flip_anywhere_in_the_log(
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(which=st.integers(0, 10), place=st.floats(0, 1, exclude_max=True), mask=st.sampled_from([1, 0x80, 0xFF]))
-def test_a_flip_anywhere_in_any_file(
+def test_store_with_a_bit_flip_in_any_file_is_read_whole_or_refused(
     in_tables: Path, tmp_path_factory: pytest.TempPathFactory, which: int, place: float, mask: int
 ):
     path = Path(shutil.copytree(in_tables, tmp_path_factory.mktemp("flip") / "data"))
@@ -261,7 +261,7 @@ def test_a_refusal_deletes_nothing(data: Path):
     assert {file.name: file.stat().st_size for file in data.glob("0*")} == before
 
 
-def test_everything_deleted_but_the_mark(data: Path):
+def test_store_with_only_its_ack_file_left_is_refused(data: Path):
     for file in data.iterdir():
         if file.name != ACK_FILE_NAME:
             file.unlink()
@@ -270,7 +270,7 @@ def test_everything_deleted_but_the_mark(data: Path):
 
 
 @pytest.mark.parametrize("marked", [True, False])
-def test_a_log_file_deleted_is_noticed_by_the_mark(tables: Path, marked: bool):
+def test_deleted_log_is_detected_only_with_the_ack_file(tables: Path, marked: bool):
     one(tables, "*.log").unlink()
     if marked:
         with pytest.raises(StoreCorrupt, match="at the end, after they were acknowledged"):
@@ -301,7 +301,7 @@ def test_swapped_tables_are_read_whole_or_refused(tables: Path):
     held_or_refused(tables, at_least=120)
 
 
-def test_an_old_log_put_in_the_place_of_a_new_one(tmp_path: Path):
+def test_log_replaced_by_an_older_one_raises_store_corrupt(tmp_path: Path):
     path = tmp_path / "data"
     fill(path, 20)
     old = one(path, "*.log").read_bytes()
@@ -321,7 +321,7 @@ def test_corruption_error_names_the_missing_batches(data: Path):
         held(data)
 
 
-def test_a_number_missing_at_the_lower_end_is_named(data: Path):
+def test_corruption_error_names_a_missing_first_batch(data: Path):
     db = plyvel.DB(str(data))
     db.delete(leveldb._number_key(1))
     db.close()
@@ -329,13 +329,13 @@ def test_a_number_missing_at_the_lower_end_is_named(data: Path):
         held(data)
 
 
-def test_a_number_that_should_have_been_deleted_is_named(data: Path, monkeypatch: pytest.MonkeyPatch):
+def test_corruption_error_names_a_batch_older_than_the_window(data: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(leveldb, "WINDOW", 100)
     with pytest.raises(StoreCorrupt, match="batch 1 is still on record"):
         held(data)
 
 
-def test_a_number_whose_record_was_altered_is_named(data: Path):
+def test_corruption_error_names_a_batch_with_a_wrong_checksum(data: Path):
     db = plyvel.DB(str(data))
     db.put(leveldb._number_key(50), db.get(leveldb._number_key(51)))
     db.close()
@@ -357,7 +357,7 @@ RECORD_CHANGES: dict[str, Callable[[dict[bytes, bytes]], None]] = {
 
 
 @pytest.mark.parametrize("name", RECORD_CHANGES)
-def test_a_record_that_leveldb_itself_takes_for_whole_is_refused_by_its_key(data: Path, name: str):
+def test_record_checksum_detects_changes_that_leveldb_accepts(data: Path, name: str):
     db = plyvel.DB(str(data))
     before = dict(db.iterator())
     after = dict(before)
@@ -387,7 +387,7 @@ def test_a_store_of_format_1_is_read_and_is_of_format_2_from_then_on(data: Path)
         held(data)
 
 
-def test_the_numbers_are_kept_for_longer_than_the_logs_can_be(tmp_path: Path):
+def test_batch_number_window_covers_two_full_logs(tmp_path: Path):
     """Checks the calculation at WINDOW against LevelDB itself, with the smallest batches, unsynced to save time."""
     db = plyvel.DB(str(tmp_path), create_if_missing=True, write_buffer_size=leveldb.WRITE_BUFFER_BYTES)
     count = 0

@@ -77,7 +77,7 @@ def test_a_directory_of_another_node_is_refused_with_both_ids(tmp_path: Path):
 
 
 @pytest.mark.parametrize("identity", [b"", b"\x00\x00", b"\x00\x01", b"\x00\x01" + bytes(9)])
-def test_an_identity_that_makes_no_sense_is_damage(tmp_path: Path, identity: bytes):
+def test_malformed_identity_raises_store_corrupt(tmp_path: Path, identity: bytes):
     make(tmp_path)
     put_identity(tmp_path, identity)
     with pytest.raises(StoreCorrupt):
@@ -92,14 +92,14 @@ def test_a_leveldb_of_something_else_is_not_taken_over(tmp_path: Path):
         contents(tmp_path)
 
 
-def test_a_directory_that_cannot_be_made_is_told_with_the_reason(tmp_path: Path):
+def test_failure_to_create_the_directory_reports_the_os_error(tmp_path: Path):
     (tmp_path / "file").write_bytes(b"")
     for path in (tmp_path / "file", tmp_path / "file" / "data"):
         with pytest.raises(StoreFailed, match="Not a directory"):
             open_store(path, node_id=1)
 
 
-def test_a_refused_directory_is_let_go(tmp_path: Path):
+def test_refused_open_releases_the_directory_lock(tmp_path: Path):
     make(tmp_path, node_id=3)
     with pytest.raises(StoreForeign):
         open_store(tmp_path, node_id=1)
@@ -149,7 +149,7 @@ def test_a_write_that_fails_costs_nothing_that_was_acknowledged(tmp_path: Path):
     assert int(failed_at) > 10
 
 
-def test_why_writing_ends_plain_leveldb_loses_what_it_acknowledges_after_a_failed_write(tmp_path: Path):
+def test_plain_leveldb_loses_acknowledged_writes_after_a_failed_write(tmp_path: Path):
     db = plyvel.DB(str(tmp_path), create_if_missing=True)
     db.put(b"before", bytes(5000), sync=True)
     unlimited = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -166,7 +166,7 @@ def test_why_writing_ends_plain_leveldb_loses_what_it_acknowledges_after_a_faile
     db.close()
 
 
-def test_a_mark_that_cannot_be_read_proves_nothing(tmp_path: Path):
+def test_corrupt_ack_file_reads_as_zero(tmp_path: Path):
     mark = AckFile.acquire(tmp_path)
     assert mark.read() == 0
     mark.write(7)
@@ -179,7 +179,7 @@ def test_a_mark_that_cannot_be_read_proves_nothing(tmp_path: Path):
     again.release()
 
 
-def test_a_mark_that_cannot_be_written_ends_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_failed_ack_file_write_stops_further_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     def fail(*_: object) -> int:
         raise OSError(5, "Input/output error")
 

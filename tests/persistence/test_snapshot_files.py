@@ -22,7 +22,7 @@ def whole(shelf: SnapshotFiles, name: str) -> bytes:
     return shelf.read(name, 0, shelf.size(name))
 
 
-def test_a_new_shelf_is_empty(shelf: SnapshotFiles):
+def test_new_snapshot_store_is_empty(shelf: SnapshotFiles):
     assert shelf.names() == []
     assert shelf.size("snapshot-1") == 0
 
@@ -47,7 +47,7 @@ def test_put_replaces_and_remove_removes(shelf: SnapshotFiles):
     assert shelf.names() == ["a"]
 
 
-def test_a_put_whose_source_fails_leaves_what_was_there(shelf: SnapshotFiles):
+def test_failed_put_leaves_existing_files_unchanged(shelf: SnapshotFiles):
     def breaking() -> Iterator[bytes]:
         yield b"new"
         raise ConnectionError
@@ -100,7 +100,7 @@ def test_an_absent_file_is_not_read_as_an_empty_one(shelf: SnapshotFiles):
 # Tests of the files on disk only:
 
 
-def test_files_stay_and_what_was_half_put_goes(tmp_path: Path):
+def test_reopening_keeps_complete_files_and_deletes_partial_ones(tmp_path: Path):
     SnapshotDirectory(tmp_path).put("a", [b"abc"])
     (tmp_path / "b.part").write_bytes(b"half")
     again = SnapshotDirectory(tmp_path)
@@ -121,7 +121,7 @@ def test_a_file_has_its_name_only_once_it_is_whole(tmp_path: Path):
     assert shelf.names() == ["a"]
 
 
-def test_a_refusal_of_the_system_is_translated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_os_error_is_raised_as_store_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     def full(*_: object) -> NoReturn:
         raise OSError(28, "No space left on device")
 
@@ -132,7 +132,7 @@ def test_a_refusal_of_the_system_is_translated(tmp_path: Path, monkeypatch: pyte
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_shelf_in_a_file_is_refused(tmp_path: Path):
+def test_regular_file_is_refused_as_snapshot_directory(tmp_path: Path):
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StoreFailed):
         SnapshotDirectory(tmp_path / "file")

@@ -50,7 +50,7 @@ RECORDS = st.lists(st.integers(1, 700) | st.integers(30_000, 70_000), min_size=1
 )
 
 
-def test_this_is_the_format_that_leveldb_writes(tmp_path: Path):
+def test_examine_understands_a_real_leveldb_log(tmp_path: Path):
     db = plyvel.DB(str(tmp_path), create_if_missing=True)
     for number in range(50):
         db.put(b"%d" % number, os.urandom(3000), sync=True)
@@ -75,7 +75,7 @@ def test_an_empty_file_is_clean():
 
 
 @given(records=RECORDS, data=st.data())
-def test_a_file_that_ends_anywhere_is_never_damaged(records: list[bytes], data: st.DataObject):
+def test_truncated_log_is_not_reported_as_damage(records: list[bytes], data: st.DataObject):
     log, ends = log_of(*records)
     cut = data.draw(st.integers(0, len(log) - 1))
     finding = examine(log[:cut])
@@ -85,7 +85,7 @@ def test_a_file_that_ends_anywhere_is_never_damaged(records: list[bytes], data: 
 
 
 @given(records=RECORDS, data=st.data())
-def test_whatever_the_last_record_became_is_a_torn_end(records: list[bytes], data: st.DataObject):
+def test_garbled_last_record_is_not_reported_as_damage(records: list[bytes], data: st.DataObject):
     """The last record's pages reach the disk in any order, so each may be intact, zeroed or garbage."""
     log, ends = log_of(*records)
     start = ends[-2] if len(ends) > 1 else 0
