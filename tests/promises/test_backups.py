@@ -22,7 +22,7 @@ KIND = "three-nodes"
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(each.stem for each in BACKUPS.glob("*.backup")))
-def test_todays_cluster_begins_with_all_of_a_backup(name: str, tmp_path: Path):
+def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path):
     backup, found = BACKUPS / f"{name}.backup", json.loads((BACKUPS / f"{name}.json").read_text())
     with cluster_for(KIND, tmp_path) as cluster:
         where = ("--cluster", str(cluster.file), "--id", "1", "--data-dir", str(cluster.nodes[1].data))

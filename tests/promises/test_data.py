@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("commit", stored_releases())
-def test_todays_nodes_find_all_that_a_released_one_stored(commit: str, kind: str, tmp_path: Path):
+def test_data_directories_from_a_release_open_with_all_their_state(commit: str, kind: str, tmp_path: Path):
     kept = Kept(commit, kind)
     found = kept.found()
     with cluster_for(kind, tmp_path) as cluster:
@@ -49,7 +49,7 @@ def test_todays_nodes_find_all_that_a_released_one_stored(commit: str, kind: str
 
 
 @pytest.mark.parametrize("commit", stored_releases())
-def test_todays_machine_makes_the_same_of_a_released_log(commit: str, monkeypatch: pytest.MonkeyPatch):
+def test_replaying_a_released_log_gives_the_same_changes(commit: str, monkeypatch: pytest.MonkeyPatch):
     """A node has to, both beside released nodes in one cluster and when it replays its log after an upgrade."""
     log = RELEASES / commit / "log.xz"
     different = rules.first_difference(log)

@@ -18,7 +18,7 @@ from tests.promises.released import RELEASES, ROOT, SUPERSEDED, releases
 @pytest.mark.slow
 @pytest.mark.parametrize("interface", INTERFACES)
 @pytest.mark.parametrize("commit", releases())
-def test_nothing_of_a_release_is_broken(commit: str, interface: str):
+def test_released_interface_is_still_compatible(commit: str, interface: str):
     broken, idle = compare(commit, interface)
     told = "\n".join(f"  {each}" for each in broken)
     assert not broken, (
@@ -157,7 +157,7 @@ def test_a_changed_distribution_is_seen():
 
 
 @pytest.mark.parametrize("commit", releases())
-def test_the_kept_files_set_every_field(commit: str):
+def test_recorded_settings_override_every_default(commit: str):
     """Every setting must differ from its default in all.yml, or a change of its meaning would go unnoticed."""
     kept = json.loads((RELEASES / commit / "settings.json").read_text())
     same = {place for place, value in kept["least.yml"].items() if kept["all.yml"].get(place) == value}

@@ -39,7 +39,7 @@ def test_todays_clients_work_with_a_released_node(commit: str, tmp_path: Path, c
 
 @pytest.mark.parametrize("released_holds", [True, False])
 @pytest.mark.parametrize("commit", distinct_releases())
-def test_those_who_changed_over_from_other_libraries_meet(
+def test_released_and_current_drop_in_adapters_interoperate(
     commit: str, released_holds: bool, tmp_path: Path, code_of: Callable[[str], Path]
 ):
     """The released drop-in adapters and today's must use the same lock names and the same fencing marks."""

@@ -35,7 +35,7 @@ def why_not(client: LockdClient) -> str:
 
 
 @pytest.mark.slow
-def test_quotas_wait_for_all_nodes_and_the_last_upgrade_ends_the_way_back(
+def test_quotas_require_all_nodes_upgraded_and_then_downgrade_is_refused(
     tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:
     fleet = Fleet(tmp_path, code_of(BEFORE))
