@@ -89,7 +89,7 @@ def test_lockd_alone_brings_its_client(environment):
 @pytest.mark.parametrize(
     ("first", "second", "gone"), [("lockd", "lockd-client", "lockd"), ("lockd-client", "lockd", "lockd-client")]
 )
-def test_both_go_together_in_any_order_and_each_leaves_the_other_whole(environment, first, second, gone):
+def test_both_packages_install_in_any_order_and_uninstall_independently(environment, first, second, gone):
     environment.install(first, second)
     assert environment.client(CLIENT_ALONE) == APART
     assert environment.client(THROUGH_LOCKD) == BUNDLED
@@ -114,7 +114,7 @@ def test_lockd_runs_with_its_own_client_beside_one_of_another_version(environmen
 
 
 @pytest.mark.external
-def test_a_folder_that_is_only_on_the_path_will_do(environment):
+def test_bundled_client_is_found_after_pip_install_target(environment):
     """`pip install --target` creates such a folder."""
     target = environment.packages.parent / "target"
     run(

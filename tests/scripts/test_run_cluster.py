@@ -100,7 +100,7 @@ def test_a_signal_stops_all_nodes(script, number):
     assert "All nodes have stopped." in script.output()
 
 
-def test_the_end_of_its_parent_stops_all_nodes(script):
+def test_killing_the_parent_process_stops_all_nodes(script):
     """make forwards SIGTERM to the script, but it cannot forward SIGKILL."""
     script.start(under_a_shell=True)
     script.wait_until_ready()
@@ -118,14 +118,14 @@ def test_cluster_script_prints_example_command_and_console_url(script):
 
 
 @pytest.mark.parametrize(("place", "node"), [(1, 2), (3, 1), (8, 3)])
-def test_a_port_that_is_taken_is_named_with_who_has_it(script, place, node):
+def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
     with socket.create_server(("127.0.0.1", script.ports[place])):
         script.start()
         assert script.code() == 1
     assert f"port {script.ports[place]} of node {node} is taken by process {os.getpid()}" in script.output()
 
 
-def test_a_node_that_ends_by_itself_ends_the_others_and_is_quoted(script):
+def test_failed_node_stops_the_cluster_and_its_log_is_shown(script):
     (script.state / "node2.fails").touch()
     script.start()
     assert script.code() == 1
