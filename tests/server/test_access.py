@@ -84,7 +84,7 @@ async def refused(node: Node, secret: str, method: str, **fields: Any) -> str:
         bearer(ADMIN) + bearer(CI),
     ],
 )
-def test_without_a_token_that_is_known_nothing_is_answered(metadata):
+def test_calls_without_a_valid_token_are_unauthenticated(metadata):
     async def scenario(node: Node) -> None:
         calls: list[Any] = [
             node.locks.Lock(pb.LockRequest(name="a"), metadata=metadata),
@@ -146,7 +146,7 @@ def waits(node: Node, count: int) -> bool:
     return len(node.replica.state.waiters) == count
 
 
-def test_where_a_page_of_awaited_locks_ends_tells_nothing_of_those_of_others():
+def test_list_awaited_cursor_does_not_reveal_hidden_locks():
     async def scenario(node: Node) -> None:
         names = ("ci/a", "db/a", "db/b", "ci/b")
         session = (await ask(node, ADMIN, "OpenSession", ttl_ms=60_000)).session_id
@@ -165,7 +165,7 @@ def test_where_a_page_of_awaited_locks_ends_tells_nothing_of_those_of_others():
     on_a_node(scenario)
 
 
-def test_what_is_another_identitys_is_let_alone_but_by_force():
+def test_lock_of_another_identity_can_be_released_only_by_force():
     async def scenario(node: Node) -> None:
         token = (await ask(node, CI, "Lock", name="ci/a", ttl_ms=5_000)).token
         assert (await ask(node, ADMIN, "Unlock", token=token)).outcome == pb.NOT_HELD
@@ -183,7 +183,7 @@ def test_what_is_another_identitys_is_let_alone_but_by_force():
     on_a_node(scenario)
 
 
-def test_a_session_is_its_identitys():
+def test_another_identity_cannot_renew_or_close_a_session():
     async def scenario(node: Node) -> None:
         session = (await ask(node, CI, "OpenSession", ttl_ms=10_000)).session_id
         with pytest.raises(Refusal, match="SESSION_ENDED"):
@@ -273,7 +273,7 @@ def test_a_token_is_made_used_shown_and_revoked():
     on_a_node(scenario)
 
 
-def test_an_admin_of_prefixes_breaks_by_the_token_alone_what_is_within_them():
+def test_restricted_admin_breaks_by_fencing_token_only_within_its_prefixes():
     async def scenario(node: Node) -> None:
         await create(node, "n" * 40, role=pb.ADMIN, prefixes=("a/",))
         within = (await ask(node, ADMIN, "Lock", name="a/x")).token
@@ -291,7 +291,7 @@ def test_an_admin_of_prefixes_breaks_by_the_token_alone_what_is_within_them():
     on_a_node(scenario)
 
 
-def test_an_admin_of_prefixes_makes_no_tokens():
+def test_restricted_admin_cannot_create_tokens():
     async def scenario(node: Node) -> None:
         await create(node, "n" * 40, role=pb.ADMIN, prefixes=("a/",))
         fields = {"name": "more", "role": pb.ADMIN, "secret_sha256": hashed("m" * 40)}
@@ -398,7 +398,7 @@ def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
     on_a_node(scenario)
 
 
-def test_a_watch_ends_where_its_token_is_bound_to_other_prefixes():
+def test_watch_ends_when_its_token_loses_access_to_the_prefix():
     """Reloading cluster.yml can change the prefixes, and further events would then reveal names that are now hidden."""
 
     async def scenario(node: Node) -> None:
@@ -422,7 +422,7 @@ async def at_once() -> None:
     pass
 
 
-def test_streams_that_are_to_move_end_when_only_waits_are_left():
+def test_reconnect_request_ends_streams_and_watches_but_keeps_waiters():
     async def scenario(node: Node) -> None:
         await ask(node, ADMIN, "Lock", name="a")
         stream = StreamClient(node.locks.Stream(metadata=bearer(ADMIN)))
@@ -440,7 +440,7 @@ def test_streams_that_are_to_move_end_when_only_waits_are_left():
     on_a_node(scenario)
 
 
-def test_a_message_over_the_limit_is_named():
+def test_oversized_request_error_names_the_limit():
     async def scenario(node: Node) -> None:
         with pytest.raises(Refusal, match=r"INVALID_ARGUMENT: message_bytes: the request has \d+ bytes"):
             await ask(node, ADMIN, "Lock", name="a" * 20_000)
@@ -449,7 +449,7 @@ def test_a_message_over_the_limit_is_named():
     on_a_node(scenario, message_bytes=16 * 1024)
 
 
-def test_who_reads_no_answers_is_answered_no_more():
+def test_caller_with_too_many_unread_responses_is_throttled():
     """Unread responses take up memory on the node."""
 
     async def scenario(node: Node) -> None:

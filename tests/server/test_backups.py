@@ -47,7 +47,7 @@ async def taken(node: Node) -> Backup:
     return read(b"".join([part.data for part in await parts(node)]))
 
 
-def test_what_was_answered_before_is_in_it():
+def test_backup_contains_every_acknowledged_lock():
     async def run() -> None:
         async with running() as node:
             for number in range(200):
@@ -85,7 +85,7 @@ def test_a_restored_cluster_keeps_sizes_slots_trees_asks_and_tickets():
     asyncio.run(run())
 
 
-def test_progress_ends_with_all_records():
+def test_backup_progress_runs_from_zero_to_the_record_total():
     async def run() -> None:
         async with running() as node:
             await node.lock("a")
@@ -97,7 +97,7 @@ def test_progress_ends_with_all_records():
 
 
 @pytest.mark.parametrize("secret", [BOUND, CI, READER])
-def test_it_takes_an_admin_for_all_names(secret: str):
+def test_backup_requires_an_unrestricted_admin(secret: str):
     async def run() -> None:
         async with running(auth=AUTH) as node:
             with pytest.raises(Refusal) as refusal:
@@ -112,7 +112,7 @@ def test_it_takes_an_admin_for_all_names(secret: str):
 
 
 @pytest.mark.slow
-def test_a_node_that_is_new_has_nothing_to_save():
+def test_backup_is_refused_before_the_node_has_joined():
     async def run() -> None:
         async with running(leads=False) as node:
             with pytest.raises(Refusal, match="has not joined the cluster yet"):
@@ -121,7 +121,7 @@ def test_a_node_that_is_new_has_nothing_to_save():
     asyncio.run(run())
 
 
-def test_callers_that_leave_make_room():
+def test_cancelled_backups_free_their_slots():
     async def run() -> None:
         async with running() as node:
             for _ in range(2 * BACKUPS_MAX):

@@ -74,7 +74,7 @@ def test_a_lock_that_is_held_is_answered_with_its_holder_or_waited_for():
     on_a_node(scenario)
 
 
-def test_a_wait_that_ends_is_an_answer():
+def test_expired_wait_returns_timed_out_with_the_holder():
     async def scenario(node: Node) -> None:
         await node.lock("a", owner="first")
         late = await node.lock("a", wait_ms=1)
@@ -83,7 +83,7 @@ def test_a_wait_that_ends_is_an_answer():
     on_a_node(scenario, default_deadline_ms=5_000)
 
 
-def test_a_set_is_taken_whole():
+def test_lock_set_is_acquired_atomically():
     async def scenario(node: Node) -> None:
         wants = [pb.Want(name="a"), pb.Want(name="b", mode=pb.SHARED)]
         granted = await node.lock(wants=wants)
@@ -128,7 +128,7 @@ def test_lists_are_filtered_and_come_in_pages():
 # -- sessions
 
 
-def test_a_session_holds_and_frees():
+def test_session_holds_reentrant_locks_until_it_is_closed():
     async def scenario(node: Node) -> None:
         opened = await node.call("OpenSession", ttl_ms=5_000, owner="me")
         assert (opened.ttl_ms, opened.lease_remaining_ms) == (5_000, 5_000)
@@ -233,7 +233,7 @@ def test_a_deadline_bounds_the_wait_and_the_waiter_leaves():
     on_a_node(scenario)
 
 
-def test_a_wait_is_not_bounded_by_the_default_for_work():
+def test_default_deadline_does_not_limit_a_wait():
     async def scenario(node: Node) -> None:
         held = await node.lock("a")
         waits = [asyncio.ensure_future(node.lock(name, wait_ms=wait)) for name, wait in (("a", 60_000), ("a", -1))]
@@ -259,7 +259,7 @@ def test_a_caller_that_breaks_off_leaves_no_waiter():
     on_a_node(scenario)
 
 
-def test_without_a_leader_nothing_is_done_and_that_is_said():
+def test_without_a_leader_lock_fails_but_status_and_stale_reads_work():
     async def scenario(node: Node) -> None:
         refused = await refusal(node.lock("a"))
         assert (refused.code, refused.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
@@ -301,7 +301,7 @@ def test_every_answer_says_who_leads():
     on_a_node(scenario)
 
 
-def test_status_counts():
+def test_status_reports_counts_leader_and_versions():
     async def scenario(node: Node) -> None:
         session = await node.open_session()
         await node.lock("a")

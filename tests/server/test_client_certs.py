@@ -72,7 +72,7 @@ async def serving(ca: bytes) -> AsyncIterator[Server]:
         await server.server.stop(None)
 
 
-def test_those_of_an_authority_that_was_taken_out_end_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_from_a_removed_ca_close_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.3)
 
     async def scenario() -> None:
@@ -99,7 +99,7 @@ def test_those_of_an_authority_that_was_taken_out_end_after_a_while(monkeypatch:
     asyncio.run(scenario())
 
 
-def test_a_renewal_of_the_nodes_certificate_alone_ends_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_renewing_the_node_certificate_keeps_connections_open(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.0)
 
     async def scenario() -> None:
@@ -154,11 +154,11 @@ def test_client_cert_status_reports_trust_and_expiry() -> None:
         ("", None),
     ],
 )
-def test_how_grpc_writes_the_other_end(text: str, peer: Peer | None) -> None:
+def test_peer_of_parses_grpc_peer_strings(text: str, peer: Peer | None) -> None:
     assert peer_of(text) == peer
 
 
-def test_those_that_have_gone_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sweep_forgets_closed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.CONNECTIONS_MAX", 4)
     guests = ClientCertTracker(client_cert_status, OLD.cert)
     certificate = make_client(OLD, "ann").cert

@@ -39,7 +39,7 @@ def test_streams_and_watches_of_one_caller_leave_room_for_others():
     on_a_node(scenario, streams_max=20, watchers_max=20)
 
 
-def test_where_nobody_is_asked_a_caller_is_a_connection():
+def test_caller_limits_apply_per_connection_when_auth_is_disabled():
     async def run() -> None:
         async with running(sessions_per_caller_max=20, records_per_caller_max=100) as node, node.connect() as channel:
             another = lockd_pb2_grpc.LockServiceStub(channel)

@@ -42,7 +42,7 @@ def parts(command: str) -> tuple[str, dict[str, Any]]:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_command_fits_its_call(command):
+def test_grpcurl_example_is_a_valid_request(command):
     call, data = parts(command)
     service, _, name = call.rpartition("/")
     (method,) = (each.methods_by_name[name] for each in (*SERVICES, HEALTH) if each.full_name == service)

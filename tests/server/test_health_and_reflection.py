@@ -26,7 +26,7 @@ def watched(service: str = "") -> health.HealthCheckRequest:
     return health.HealthCheckRequest(service=service)
 
 
-def test_a_status_is_the_nodes_for_each_of_its_services():
+def test_every_service_reports_the_health_of_the_node():
     async def run() -> None:
         told = Health(SERVICES, 10)
         for serving, status in ((False, STATUS.NOT_SERVING), (True, STATUS.SERVING)):
@@ -100,7 +100,7 @@ def test_reflection_streams_over_the_limit_are_refused():
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
     ],
 )
-def test_what_does_not_decode_is_an_invalid_argument(path: str):
+def test_malformed_request_is_an_invalid_argument(path: str):
     async def run() -> None:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         edge = FrontEnd(Callers(None), Refusals(), lambda: "", 16 * 1024, SharedLimits(SendBuffers(1024)))

@@ -80,7 +80,7 @@ def test_invalid_history_request_is_refused(asked: dict[str, Any], message: str)
     on_a_node(scenario)
 
 
-def test_a_caller_reads_of_the_names_that_its_token_is_for():
+def test_history_shows_only_names_within_the_callers_prefixes():
     async def scenario(node: Node) -> None:
         wants = [pb.Want(name="ci/x"), pb.Want(name="secret")]
         token = (await ask(node, ADMIN, "Lock", wants=wants)).token

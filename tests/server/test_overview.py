@@ -73,7 +73,7 @@ def test_list_awaited_returns_the_locks_a_holder_waits_for() -> None:
     asyncio.run(go())
 
 
-def test_sessions_are_listed_with_what_hangs_on_them() -> None:
+def test_sessions_are_listed_in_pages_with_their_hold_counts() -> None:
     async def go() -> None:
         async with running() as node:
             ids = [await node.open_session(ttl_ms=WAIT_MS) for _ in range(3)]
@@ -87,7 +87,7 @@ def test_sessions_are_listed_with_what_hangs_on_them() -> None:
     asyncio.run(go())
 
 
-def test_who_has_prefixes_sees_what_is_within_them_and_sessions_of_their_own() -> None:
+def test_restricted_caller_sees_only_its_own_sessions_and_prefixes() -> None:
     async def go() -> None:
         async with serving(auth=Auth(tokens=(token("a", "a/"), token("b", "b/"), token("c")))) as (http, _):
             known = {name: {"Authorization": f"Bearer {secret_of(name)}"} for name in "abc"}

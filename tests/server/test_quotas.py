@@ -64,7 +64,7 @@ def test_session_quota_limits_only_its_identity():
     on_a_node(scenario, auth=AUTH)
 
 
-def test_admins_set_them_and_each_caller_sees_what_it_may_see():
+def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
     async def scenario(node: Node) -> None:
         for quota in ({"prefix": "ci/"}, {"prefix": "c"}, {"prefix": "db/"}, {"identity": "ci"}, {"identity": "ops"}):
             await ask(node, "SetQuota", ADMIN, holds=1, **quota)
@@ -98,7 +98,7 @@ def test_bad_quotas_are_refused_with_the_field(fields: dict[str, Any], said: str
     on_a_node(scenario, auth=AUTH)
 
 
-def test_where_nobody_is_asked_there_are_no_identities():
+def test_identity_quota_is_refused_when_auth_is_disabled():
     async def scenario(node: Node) -> None:
         refusal = await refused(node, "SetQuota", identity="ci", holds=1)
         assert "authentication is disabled" in refusal.message
@@ -106,7 +106,7 @@ def test_where_nobody_is_asked_there_are_no_identities():
     on_a_node(scenario)
 
 
-def test_before_the_first_quota_there_are_none_and_the_machine_version_is_as_it_was():
+def test_machine_version_rises_only_when_the_first_quota_is_set():
     async def scenario(node: Node) -> None:
         await async_eventually(lambda: node.replica.state.scalars.version == MEMBERS, WITHIN_S)
         before = (await ask(node, "Status")).version_in_force
@@ -120,7 +120,7 @@ def test_before_the_first_quota_there_are_none_and_the_machine_version_is_as_it_
     on_a_node(scenario, machine_version=4)
 
 
-def test_status_names_those_that_are_nearly_used_up():
+def test_status_lists_quotas_that_are_nearly_used_up():
     async def scenario(node: Node) -> None:
         await ask(node, "SetQuota", prefix="ci/", holds=5, waiters=5)
         await ask(node, "SetQuota", prefix="db/", holds=5)

@@ -42,7 +42,7 @@ async def listed(node: Node, kind: Any, secret: str = "", **fields: Any) -> list
     return [(entry.id, entry.name) for entry in answer.entries]
 
 
-def test_a_name_gets_an_id_and_keeps_it_until_it_is_taken_out():
+def test_registered_name_keeps_its_id_until_unregistered():
     async def scenario(node: Node) -> None:
         id = await register(node, pb.CLIENT, "ann")
         assert await register(node, pb.RESOURCE, "ann") != id
@@ -104,7 +104,7 @@ def test_registry_error_names_the_invalid_field(method, fields, said):
     on_a_node(scenario)
 
 
-def test_entries_have_a_limit_and_those_that_are_there_go_on():
+def test_registry_limit_refuses_only_new_entries():
     async def scenario(node: Node) -> None:
         id = await register(node, pb.CLIENT, "ann")
         with pytest.raises(Refusal, match="LIMIT_REACHED: registered_max: 1 of 1"):
@@ -116,7 +116,7 @@ def test_entries_have_a_limit_and_those_that_are_there_go_on():
     on_a_node(scenario, registered_max=1)
 
 
-def test_roles_and_prefixes():
+def test_registry_enforces_roles_and_prefixes():
     async def denied(node: Node, method: str, secret: str, **fields: Any) -> bool:
         with pytest.raises(Refusal) as refusal:
             await ask(node, method, secret, **fields)

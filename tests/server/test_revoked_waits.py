@@ -34,7 +34,7 @@ async def ends(waiting: "asyncio.Task[Any]") -> None:
         await asyncio.wait_for(waiting, WITHIN_S)
 
 
-def test_they_end_with_it_in_a_session_too():
+def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
     async def scenario(node: Node) -> None:
         id = await create(node, OLD)
         await held(node, "a", "b", "c")
@@ -71,7 +71,7 @@ def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
     on_a_node(scenario)
 
 
-def test_they_end_with_a_token_that_was_taken_out_of_the_file():
+def test_removing_a_declared_token_ends_its_waits():
     async def scenario(node: Node) -> None:
         (token,) = await held(node, "ci/a")
         waiting = await wait_for(node, "ci/a", CI)

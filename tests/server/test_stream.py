@@ -98,7 +98,7 @@ def test_stream_batches_simultaneous_results_in_one_message():
     on_a_node(scenario)
 
 
-def test_what_comes_in_one_message_is_one_entry_of_the_log(monkeypatch: pytest.MonkeyPatch):
+def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest.MonkeyPatch):
     """Each operation has its own outcome, and a refused one does not affect the others."""
     batches: list[int] = []
 
@@ -126,7 +126,7 @@ def test_what_comes_in_one_message_is_one_entry_of_the_log(monkeypatch: pytest.M
     on_a_node(scenario)
 
 
-def test_a_lock_that_waits_says_so_first_and_holds_nothing_up():
+def test_waiting_lock_reports_queued_and_does_not_block_the_stream():
     async def scenario(node: Node) -> None:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "a", wait_ms=-1)) as talk:
@@ -142,7 +142,7 @@ def test_a_lock_that_waits_says_so_first_and_holds_nothing_up():
     on_a_node(scenario)
 
 
-def test_an_operation_that_is_wrong_is_answered_and_the_others_go_on():
+def test_invalid_operation_fails_without_affecting_the_others():
     async def scenario(node: Node) -> None:
         await node.lock("held")
         wrong = [lock(1, ""), pb.Operation(id=2), lock(3, "held", wait_ms=-1), is_locked(4, "a", consistency=7)]
@@ -233,7 +233,7 @@ def test_a_client_that_has_sent_everything_still_gets_all_answers():
     on_a_node(scenario)
 
 
-def test_a_lost_stream_withdraws_what_waits_without_a_session_and_ends_no_session():
+def test_lost_stream_withdraws_only_waiters_without_a_session():
     async def scenario(node: Node) -> None:
         await node.lock("a")
         session = await node.open_session()
@@ -282,7 +282,7 @@ def test_a_grant_that_was_never_sent_is_taken_back():
     on_a_node(scenario)
 
 
-def test_bytes_that_are_no_request_end_the_stream():
+def test_malformed_request_ends_the_stream():
     async def scenario(node: Node) -> None:
         call: Any = node.channel.stream_stream("/lockd.v1.LockService/Stream")()
         talk = StreamClient(call)
@@ -317,7 +317,7 @@ def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
 # -- limits
 
 
-def test_a_list_that_the_node_itself_answers_takes_a_turn_of_its_own():
+def test_each_stale_list_runs_in_its_own_loop_iteration():
     """A stale List scans thousands of names at once, and 300 of them in one message once stalled a node for seconds."""
 
     async def scenario(node: Node) -> None:
@@ -347,7 +347,7 @@ def test_a_list_that_the_node_itself_answers_takes_a_turn_of_its_own():
     on_a_node(scenario)
 
 
-def test_what_keeps_a_session_does_not_wait_for_room_among_its_callers_locks():
+def test_keep_alive_is_admitted_at_the_callers_call_limit():
     """Otherwise lock requests on one stream could make the same caller's sessions on another stream expire."""
 
     async def scenario(node: Node) -> None:
@@ -364,7 +364,7 @@ def test_what_keeps_a_session_does_not_wait_for_room_among_its_callers_locks():
     on_a_node(scenario, leads=False, calls_per_caller_max=2)
 
 
-def test_a_message_of_many_operations_leaves_others_their_turns():
+def test_message_with_many_operations_yields_to_the_event_loop():
     """Otherwise twenty thousand locally answered operations would run without a break."""
     count = 4 * STARTS_PER_ITERATION
     turns = 0
@@ -434,7 +434,7 @@ def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
     on_a_node(scenario, stream_operations_max=1)
 
 
-def test_operations_in_flight_are_bounded_and_leave_room_for_what_frees():
+def test_stream_operation_limit_refuses_locks_but_allows_unlocks():
     async def scenario(node: Node) -> None:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "b"), unlock(3, held.token)) as talk:
@@ -449,7 +449,7 @@ def test_operations_in_flight_are_bounded_and_leave_room_for_what_frees():
     on_a_node(scenario, stream_operations_max=1)
 
 
-def test_streams_are_bounded():
+def test_streams_over_the_limit_are_refused():
     async def scenario(node: Node) -> None:
         async with node.stream(is_locked(1, "a")) as talk:
             await talk.result()

@@ -43,7 +43,7 @@ def test_every_call_is_in_the_table():
 @pytest.mark.parametrize(
     ("service_name", "methods"), [("AccessService", ACCESS_METHODS), ("RegistryService", REGISTRY_METHODS)]
 )
-def test_every_call_that_no_stream_carries_is_in_its_table(service_name, methods):
+def test_method_tables_of_other_services_match_the_proto(service_name, methods):
     service = pb.DESCRIPTOR.services_by_name[service_name]
     assert set(methods) == {method.name for method in service.methods}
     for name, method in methods.items():
@@ -62,7 +62,7 @@ def test_every_operation_of_a_stream_is_one_of_the_calls():
 
 
 @pytest.mark.parametrize("name", METHODS)
-def test_what_the_table_says_of_a_message_is_true(name):
+def test_method_table_agrees_with_the_request_fields(name):
     fields = set(SERVICE.methods_by_name[name].input_type.fields_by_name)
     method = METHODS[name]
     assert ("wait_ms" in method.command_type.__annotations__) == ("wait_ms" in fields)
@@ -70,7 +70,7 @@ def test_what_the_table_says_of_a_message_is_true(name):
     assert brings_an_id(method) == ("request" in fields and name != "Cancel")
 
 
-def test_every_kind_of_event_is_told():
+def test_every_event_kind_maps_to_a_proto_value():
     assert set(translate.EVENT_KINDS) == set(o.EventKind)
     assert set(translate.EVENT_KINDS.values()) == set(pb.EventKind.values()) - {pb.EVENT_UNSPECIFIED}
 
@@ -130,7 +130,7 @@ def test_every_answer_fits_its_message(outcome):
     assert fitting > 0
 
 
-def test_every_outcome_of_the_api_but_none_more_is_used():
+def test_encoded_outcomes_match_the_proto_enum():
     said = {METHODS["Lock"].encode(answer, 0)["outcome"] for answer in ANSWERS[:8]}
     said |= {METHODS["Unlock"].encode(answer, 0)["outcome"] for answer in ANSWERS[8:10]}
     said |= {METHODS["Renew"].encode(ANSWERS[10], 0)["outcome"]}

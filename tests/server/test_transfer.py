@@ -9,7 +9,7 @@ from tests.server.test_access import ADMIN, AUTH, CI, ask
 from tests.support.node import Refusal, running
 
 
-def test_it_takes_an_admin():
+def test_transfer_requires_an_admin():
     async def run() -> None:
         async with running(auth=AUTH) as node:
             with pytest.raises(Refusal) as refusal:
@@ -20,7 +20,7 @@ def test_it_takes_an_admin():
     asyncio.run(run())
 
 
-def test_there_has_to_be_another_node():
+def test_transfer_without_another_voter_is_refused():
     async def run() -> None:
         async with running(auth=AUTH) as node:
             with pytest.raises(Refusal, match="is not a member; the voters are 1") as refusal:
@@ -34,7 +34,7 @@ def test_there_has_to_be_another_node():
     asyncio.run(run())
 
 
-def test_a_node_that_stands_by_does_not_lead():
+def test_transfer_to_a_learner_is_refused():
     async def run() -> None:
         async with running(auth=AUTH) as node:
             members = node.replica.members
@@ -46,7 +46,7 @@ def test_a_node_that_stands_by_does_not_lead():
     asyncio.run(run())
 
 
-def test_only_the_leader_can():
+def test_transfer_is_refused_by_a_node_that_is_not_the_leader():
     async def run() -> None:
         async with running(auth=AUTH, leads=False) as node:
             with pytest.raises(Refusal, match="is not the leader") as refusal:

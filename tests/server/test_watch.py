@@ -30,7 +30,7 @@ async def events(talk: StreamClient, count: int) -> list[pb.Event]:
     return found
 
 
-def test_the_first_message_comes_at_once_and_from_then_on_nothing_is_missed():
+def test_watch_sends_the_current_revision_and_then_new_events():
     async def scenario(node: Node) -> None:
         await node.lock("a")
         async with node.watch() as watch:
@@ -44,7 +44,7 @@ def test_the_first_message_comes_at_once_and_from_then_on_nothing_is_missed():
     on_a_node(scenario)
 
 
-def test_no_watcher_waits_for_a_tick_and_the_past_is_kept_without_one(monkeypatch: pytest.MonkeyPatch):
+def test_past_and_live_events_are_delivered_without_a_tick(monkeypatch: pytest.MonkeyPatch):
     async def scenario(node: Node) -> None:
         await node.lock("a")
         await async_eventually(lambda: node.feed.revision == 1, WITHIN_S)
@@ -59,7 +59,7 @@ def test_no_watcher_waits_for_a_tick_and_the_past_is_kept_without_one(monkeypatc
     on_a_node(scenario)
 
 
-def test_the_life_of_a_lock():
+def test_watch_reports_the_lifecycle_events_of_a_lock_in_order():
     async def scenario(node: Node) -> None:
         async with node.watch("a") as watch:
             await watch.read()
@@ -81,7 +81,7 @@ def test_the_life_of_a_lock():
     on_a_node(scenario)
 
 
-def test_a_watcher_that_comes_back_goes_on_where_it_was():
+def test_watch_resumes_from_the_given_revision():
     async def scenario(node: Node) -> None:
         for number in range(5):
             await node.lock(f"name{number}")
@@ -94,7 +94,7 @@ def test_a_watcher_that_comes_back_goes_on_where_it_was():
     on_a_node(scenario)
 
 
-def test_a_past_that_takes_several_messages_can_be_gone_on_from_after_each(monkeypatch):
+def test_each_replay_message_carries_the_revision_of_its_last_event(monkeypatch):
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 100)
 
     async def scenario(node: Node) -> None:
@@ -111,7 +111,7 @@ def test_a_past_that_takes_several_messages_can_be_gone_on_from_after_each(monke
     on_a_node(scenario)
 
 
-def test_a_past_that_is_not_kept_is_compacted():
+def test_watch_from_a_compacted_revision_is_out_of_range():
     async def scenario(node: Node) -> None:
         for number in range(5):
             await node.lock(f"name{number}")
@@ -122,7 +122,7 @@ def test_a_past_that_is_not_kept_is_compacted():
     on_a_node(scenario, events_kept_max=3)
 
 
-def test_watchers_are_bounded_and_one_that_has_left_makes_room():
+def test_watcher_over_the_limit_is_refused_until_another_leaves():
     async def scenario(node: Node) -> None:
         async with node.watch() as watch:
             await watch.read()
@@ -144,7 +144,7 @@ def test_watchers_are_bounded_and_one_that_has_left_makes_room():
     on_a_node(scenario, watchers_max=1)
 
 
-def test_a_prefix_has_its_bound():
+def test_overlong_watch_prefix_is_refused():
     async def scenario(node: Node) -> None:
         with pytest.raises(Refusal) as raised:
             await node.watch("p" * 513).read()
@@ -165,7 +165,7 @@ def test_a_node_that_stops_ends_its_watches():
     on_a_node(scenario)
 
 
-def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pytest.MonkeyPatch):
+def test_concurrent_replays_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     """The test counts the work done in one event-loop iteration, rather than timing it."""
     looked_at: list[int] = []
     part = module.Watches._encode
@@ -196,7 +196,7 @@ def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pyte
     on_a_node(scenario)
 
 
-def test_events_are_shown_to_each_as_they_may_see_them():
+def test_encoded_event_contains_only_names_that_the_watcher_may_see():
     """Watchers with the same view share the encoded events. tests/server/test_access.py tests who may see what."""
 
     async def scenario(node: Node) -> None:

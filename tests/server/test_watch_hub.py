@@ -32,7 +32,7 @@ def revisions(watcher: Watcher) -> list[int]:
     return [event.revision for event in events]
 
 
-def test_a_watcher_is_given_what_happens_to_names_of_its_prefix():
+def test_watcher_receives_only_events_under_its_prefix():
     feed = fed()
     all, jobs, disks = feed.watch("", 0), feed.watch("jobs/", 0), feed.watch("disks", 0)
     publish(feed, "jobs/a")
@@ -55,7 +55,7 @@ def test_a_watcher_may_begin_in_the_past_or_in_the_future():
     assert [revisions(feed.watch("a", first)) for first in (6, 7, 2**64 - 1)] == [[6], [], []]
 
 
-def test_what_is_not_kept_any_more_is_compacted():
+def test_watch_from_a_compacted_revision_is_refused():
     feed = fed(*"abcdef", kept_max=3)
     assert revisions(feed.watch("", 4)) == [4, 5, 6]
     with pytest.raises(Refused, match="revision 3 has been compacted: the oldest revision on this node is 4") as raised:
@@ -63,7 +63,7 @@ def test_what_is_not_kept_any_more_is_compacted():
     assert raised.value.reason is Reason.COMPACTED
 
 
-def test_a_node_that_has_restarted_keeps_nothing_of_before():
+def test_watch_from_before_a_restart_is_refused():
     feed = WatchHub(7, 100, 10)
     assert feed.first == 8
     with pytest.raises(Refused):
@@ -71,7 +71,7 @@ def test_a_node_that_has_restarted_keeps_nothing_of_before():
     assert feed.watch("", 8).take() == ([], 7)
 
 
-def test_a_watcher_that_falls_behind_is_told_so_and_given_nothing_more():
+def test_watcher_that_falls_behind_ends_with_compacted():
     feed = fed(kept_max=3)
     slow = feed.watch("", 0)
     for name in "abcd":
@@ -93,7 +93,7 @@ def test_a_gap_in_revisions_ends_every_watcher(events):
     assert revisions(feed.watch("", feed.first)) == [event.revision for event in events]
 
 
-def test_a_watcher_of_quiet_names_is_told_the_revision_before_it_is_compacted():
+def test_idle_watcher_gets_a_new_revision_before_compaction():
     async def scenario():
         feed = fed(kept_max=100)
         quiet = feed.watch("quiet", 0)
@@ -111,7 +111,7 @@ def test_a_watcher_of_quiet_names_is_told_the_revision_before_it_is_compacted():
     asyncio.run(scenario())
 
 
-def test_watchers_are_bounded_and_leave_room_when_they_go():
+def test_watcher_over_the_limit_is_refused_until_another_closes():
     feed = fed(watchers_max=2)
     first, _ = feed.watch("a", 0), feed.watch("a", 0)
     with pytest.raises(Refused, match="watchers_max: 2 of 2 are in use") as raised:

@@ -53,7 +53,7 @@ def test_the_culprit_is_the_first_row_and_is_found_from_a_delayed_job() -> None:
     asyncio.run(scenario())
 
 
-def test_the_report_equals_what_real_calls_were_told() -> None:
+def test_report_agrees_with_the_responses_to_real_calls() -> None:
     async def scenario(node: Node) -> None:
         ann = await node.lock("db/a", owner="ann", reason="load")
         assert (await node.lock("db/a", owner="eve", wait_ms=20)).outcome == pb.TIMED_OUT
