@@ -75,7 +75,7 @@ def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Proxy,
         assert get_locking_client().get(lock.name) is None
 
 
-def test_what_cannot_be_released_in_redis_now_is_released_once_it_answers(one_redis: Peer, tmp_path: Path) -> None:
+def test_timed_out_redis_release_completes_once_redis_responds(one_redis: Peer, tmp_path: Path) -> None:
     config = {"host": one_redis.host, "port": one_redis.port, "ttl": TTL_S, "socket_timeout": stretched(0.1)}
     update_config([{"type": "redis", "config": config}])
     lock = get_lock(tmp_path / "x")
@@ -89,7 +89,7 @@ def test_what_cannot_be_released_in_redis_now_is_released_once_it_answers(one_re
 
 
 @pytest.mark.external
-def test_so_it_is_in_zookeeper(to_zookeeper: Proxy, tmp_path: Path) -> None:
+def test_zookeeper_acquire_and_release_survive_lost_replies(to_zookeeper: Proxy, tmp_path: Path) -> None:
     lock, another = get_lock(tmp_path / "x"), get_lock(tmp_path / "x")
     creates, deletes = b"\x00\x00\x00\x01", b"\x00\x00\x00\x02"  # kinds of requests; a request begins with two numbers
     to_zookeeper.lose_reply(lambda request: request[8:12] == creates and b"__lock__" in request)

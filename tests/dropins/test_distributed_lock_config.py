@@ -67,7 +67,7 @@ def redis_at(port: int, **config: Any) -> dict[str, Any]:
 # ---- which entry
 
 
-def test_the_first_that_answers_is_used(file: Path, one_redis: Peer) -> None:
+def test_first_reachable_server_is_used(file: Path, one_redis: Peer) -> None:
     """The entries after it are not contacted."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
@@ -101,7 +101,7 @@ def test_each_type_has_its_own_client(tmp_path: Path, one_redis: Peer) -> None:
         CHOICE.forget()
 
 
-def test_where_no_file_is_named_the_default_is_tried_in_its_order() -> None:
+def test_default_config_lists_lockd_then_redis_then_file() -> None:
     order = [
         ("lockd", {"host": "localhost", "port": 2080}),
         ("redis", {"host": "localhost", "port": 6379}),
@@ -112,7 +112,7 @@ def test_where_no_file_is_named_the_default_is_tried_in_its_order() -> None:
 
 
 @pytest.mark.parametrize("named", ["", "/nowhere/locking.yml"])
-def test_where_the_file_does_not_exist_the_default_is_used_and_that_is_logged(
+def test_missing_config_file_falls_back_to_the_default_with_a_warning(
     named: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv(VARIABLE, named)
@@ -123,7 +123,7 @@ def test_where_the_file_does_not_exist_the_default_is_used_and_that_is_logged(
     )
 
 
-def test_the_server_is_looked_for_once_by_however_many_threads(one_redis: Peer) -> None:
+def test_concurrent_threads_get_the_same_client(one_redis: Peer) -> None:
     update_config([redis_at(one_redis.port)])
     with ThreadPoolExecutor(8) as threads:
         clients = set(threads.map(lambda _: get_locking_client(), range(32)))
@@ -131,7 +131,7 @@ def test_the_server_is_looked_for_once_by_however_many_threads(one_redis: Peer) 
 
 
 @pytest.mark.external
-def test_a_server_that_was_chosen_stays_chosen_and_its_end_is_an_error(tmp_path: Path) -> None:
+def test_failure_of_the_chosen_server_raises_without_fallback(tmp_path: Path) -> None:
     """Switching to the next entry would admit clients that the first server is keeping out."""
     with redis_server() as peer:
         update_config([redis_at(peer.port), FILE])
@@ -157,13 +157,13 @@ def test_update_config_takes_effect_at_the_next_acquire_and_leaves_what_is_held(
         assert (tmp_path / ".held.lock").exists()
 
 
-def test_a_child_looks_for_its_own_server(file: Path, one_redis: Peer) -> None:
+def test_forked_child_gets_its_own_client(file: Path, one_redis: Peer) -> None:
     file.write_text(json.dumps([redis_at(one_redis.port)]))
     with User({VARIABLE: str(file)}) as parent:
         assert parent.call("client_in_a_fork") == [True, True]
 
 
-def test_the_examples_of_the_documentation_are_configurations() -> None:
+def test_documented_configs_are_valid() -> None:
     """The second example is the default configuration."""
     text = (ROOT / "docs" / "adapters.md").read_text()
     first, second = (yaml.safe_load(part.split("```")[0]) for part in text.split("```yaml\n")[1:])
@@ -174,7 +174,7 @@ def test_the_examples_of_the_documentation_are_configurations() -> None:
 # ---- none
 
 
-def test_where_nothing_answers_every_entry_is_named_with_what_it_said(tmp_path: Path) -> None:
+def test_no_locking_server_error_lists_each_entry_and_its_failure(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(3)]
     update_config(
         [
@@ -196,7 +196,7 @@ def test_where_nothing_answers_every_entry_is_named_with_what_it_said(tmp_path: 
 
 
 @pytest.mark.external
-def test_it_is_looked_for_again_after_nothing_answered(tmp_path: Path) -> None:
+def test_server_discovery_is_retried_after_a_failure(tmp_path: Path) -> None:
     with redis_server() as peer:
         port = peer.port
     update_config([redis_at(port)])
@@ -216,9 +216,7 @@ QUIET = """
 
 @pytest.mark.slow
 @pytest.mark.parametrize("are_silent", [False, True], ids=["refuse", "say nothing"])
-def test_those_that_do_not_answer_cost_some_seconds_and_leave_no_word_and_no_thread(
-    file: Path, are_silent: bool
-) -> None:
+def test_unreachable_servers_are_skipped_without_output_or_leaked_threads(file: Path, are_silent: bool) -> None:
     """None of the loggers is configured, as in most programs: warnings would go to stderr."""
     ports = [free_port() for _ in range(3)]
     sockets = [socket.create_server(("127.0.0.1", port)) for port in ports if are_silent]
@@ -241,7 +239,7 @@ def test_those_that_do_not_answer_cost_some_seconds_and_leave_no_word_and_no_thr
         each.close()
 
 
-def test_what_is_not_chosen_is_closed(tmp_path: Path, one_redis: Peer) -> None:
+def test_rejected_redis_connection_is_closed(tmp_path: Path, one_redis: Peer) -> None:
     """Nothing stays open to a Redis that rejects this client."""
     admin = redis.Redis(port=one_redis.port)
     before = len(admin.client_list())
@@ -351,7 +349,7 @@ FORGOTTEN_DASH = """
         ("\x01", " is not YAML: "),
     ],
 )
-def test_what_is_wrong_is_named_with_its_file_entry_and_field(file: Path, text: str, what: str) -> None:
+def test_config_error_names_the_file_entry_and_field(file: Path, text: str, what: str) -> None:
     file.write_text(text)
     with pytest.raises(BadLockingConfig) as raised:
         get_lock("/x")
@@ -368,9 +366,7 @@ def test_what_is_wrong_is_named_with_its_file_entry_and_field(file: Path, text: 
         ({"cacert": "/nowhere/ca.crt"}, "/nowhere/ca.crt"),
     ],
 )
-def test_what_the_client_has_to_say_of_its_arguments_names_the_entry(
-    file: Path, config: dict[str, Any], what: str
-) -> None:
+def test_invalid_client_argument_error_names_the_entry(file: Path, config: dict[str, Any], what: str) -> None:
     """The invalid entry is not skipped, because the intended server may well be running."""
     file.write_text(json.dumps([{"type": "lockd", "config": config}, FILE]))
     with pytest.raises(BadLockingConfig) as raised:
@@ -385,14 +381,14 @@ def test_a_file_that_cannot_be_read_is_named(tmp_path: Path, monkeypatch: pytest
         get_lock("/x")
 
 
-def test_a_list_that_is_of_no_use_changes_nothing(tmp_path: Path) -> None:
+def test_invalid_update_config_keeps_the_previous_config(tmp_path: Path) -> None:
     update_config([FILE])
     with pytest.raises(BadLockingConfig, match="the list given to update_config, entry 1: there is no type"):
         update_config([{}])
     assert get_locking_server() == FILE
 
 
-def test_a_list_that_is_changed_afterwards_is_not_noticed(one_redis: Peer) -> None:
+def test_update_config_copies_its_argument(one_redis: Peer) -> None:
     given = [redis_at(one_redis.port)]
     update_config(given)
     given[0]["config"]["port"] = 1
@@ -412,7 +408,7 @@ def test_the_port_of_a_zookeeper_entry_is_for_hosts_that_have_none(hosts: str, e
     assert with_port(hosts, 2181) == expected
 
 
-def test_names_that_differ_have_nodes_that_differ_one_level_deep() -> None:
+def test_distinct_names_map_to_distinct_sibling_znodes() -> None:
     names = ["/a/b", "a/b", "/a/b/", "/a//b", "/a%2Fb", ".", "..", "/zookeeper", "a b", "a+b", "\udcff"]
     nodes = {node_of(name) for name in names}
     assert len(nodes) == len(names)
@@ -427,7 +423,7 @@ def config_of(file: Path, text: str) -> dict[str, Any]:
     return dict(entry.config)
 
 
-def test_values_are_what_the_fields_take(file: Path) -> None:
+def test_config_values_are_converted_to_their_field_types(file: Path) -> None:
     found = config_of(file, "- {type: redis, config: {port: '6379', db: 1, password: 0777, ssl: 'no', ttl: 1.5}}")
     assert found == {"port": 6379, "db": 1, "password": "0777", "ssl": False, "ttl": 1.5}
     found = config_of(file, "- {type: lockd, config: {endpoints: [db1, db2:2080], token: 123, insecure: 'no'}}")
@@ -441,12 +437,12 @@ def test_values_are_what_the_fields_take(file: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_windows_saves_it(file: Path, encoding: str) -> None:
+def test_config_with_windows_encoding_and_line_endings_is_read(file: Path, encoding: str) -> None:
     file.write_bytes("# Zürich\r\n- type: lockd\r\n  config: {host: db1}\r\n".encode(encoding))
     assert [entry.given for entry in read_config()] == [{"type": "lockd", "config": {"host": "db1"}}]
 
 
-def test_a_server_that_refuses_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejection_by_a_server_raises_without_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
     """The clients that it accepts take their locks there, and would not see locks on the next entry's server."""
 
     def refuse(config: Mapping[str, Any]) -> Server:
@@ -462,11 +458,11 @@ def test_a_server_that_refuses_is_not_passed_over(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("name", ["fasteners", "kazoo", "redis", "yaml"])
-def test_what_is_not_installed_is_told_with_the_extra_that_has_it(name: str) -> None:
+def test_missing_dependency_error_names_the_extra(name: str) -> None:
     program = f"import sys; sys.modules[{name!r}] = None; import lockd_client; import lockd_client.distributed_lock"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=60)
     assert f"{name} is not installed: pip install 'lockd-client[distributed-lock]'" in done.stderr
 
 
-def test_all_that_is_offered_is_there() -> None:
+def test_every_exported_name_exists() -> None:
     assert [name for name in distributed_lock.__all__ if not hasattr(distributed_lock, name)] == []

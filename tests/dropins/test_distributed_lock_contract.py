@@ -98,7 +98,7 @@ def backend(server: tuple[str, Any], tmp_path: Path) -> Iterator[Backend]:
     CHOICE.forget()
 
 
-def test_the_processes_of_a_name_are_alone_in_turn(backend: Backend) -> None:
+def test_processes_exclude_each_other(backend: Backend) -> None:
     counter = backend.folder / "counter"
     counter.write_text("0")
     with ExitStack() as stack:
@@ -109,7 +109,7 @@ def test_the_processes_of_a_name_are_alone_in_turn(backend: Backend) -> None:
     assert counter.read_text() == str(PROCESSES * ROUNDS)
 
 
-def test_the_threads_of_a_process_are_alone_in_turn(backend: Backend) -> None:
+def test_threads_exclude_each_other(backend: Backend) -> None:
     counter = backend.folder / "counter"
     counter.write_text("0")
 
@@ -151,7 +151,7 @@ def test_a_held_lock_is_refused_to_others_and_its_release_lets_the_next_one_in(
     assert first.acquire(name, timeout=REFUSED_S) is False
 
 
-def test_readers_are_together_where_the_server_can(backend: Backend, first: User, second: User) -> None:
+def test_read_locks_are_shared_if_the_backend_supports_sharing(backend: Backend, first: User, second: User) -> None:
     name = backend.name("shared")
     with get_read_lock(name):
         assert first.acquire(name, "read", timeout=REFUSED_S) is backend.shares_reads
@@ -176,7 +176,7 @@ def test_a_writer_keeps_readers_out_until_it_goes(backend: Backend, first: User,
     assert second.acquire(name, "read", timeout=LET_IN_S) is True
 
 
-def test_the_readers_of_one_process_leave_one_by_one(backend: Backend, first: User) -> None:
+def test_readers_in_one_process_release_independently(backend: Backend, first: User) -> None:
     name = backend.name("readers")
     stays = get_read_lock(name)
     with get_read_lock(name):
@@ -196,7 +196,7 @@ def test_a_holder_that_is_killed_lets_others_in(backend: Backend, first: User, k
         assert first.acquire(name, timeout=LET_IN_S) is True
 
 
-def test_one_that_is_killed_while_it_waits_keeps_nobody_out(backend: Backend, first: User, second: User) -> None:
+def test_killed_waiter_does_not_block_others(backend: Backend, first: User, second: User) -> None:
     name = backend.name("killed waiting")
     with backend.user() as waiting:
         assert first.acquire(name) is True
@@ -207,7 +207,7 @@ def test_one_that_is_killed_while_it_waits_keeps_nobody_out(backend: Backend, fi
         assert second.answer() is True
 
 
-def test_one_that_is_interrupted_while_it_waits_keeps_nobody_out(backend: Backend, first: User, second: User) -> None:
+def test_interrupted_waiter_does_not_block_others(backend: Backend, first: User, second: User) -> None:
     name = backend.name("interrupted")
     with backend.user() as waiting:
         assert first.acquire(name) is True
@@ -216,7 +216,7 @@ def test_one_that_is_interrupted_while_it_waits_keeps_nobody_out(backend: Backen
         assert second.acquire(name, timeout=LET_IN_S) is True
 
 
-def test_a_holder_that_stood_still_for_too_long_is_told_so(backend: Backend, first: User) -> None:
+def test_holder_paused_past_its_ttl_gets_lock_lost(backend: Backend, first: User) -> None:
     """The file backend is an exception, because its locks do not expire."""
     name = backend.name("stood still")
     with backend.user() as holder:
@@ -230,7 +230,7 @@ def test_a_holder_that_stood_still_for_too_long_is_told_so(backend: Backend, fir
         assert first.acquire(name, timeout=REFUSED_S if is_let_in else LET_IN_S) is not is_let_in
 
 
-def test_one_that_gave_up_waiting_keeps_nobody_out(backend: Backend, first: User, second: User) -> None:
+def test_timed_out_waiter_does_not_block_others(backend: Backend, first: User, second: User) -> None:
     name = backend.name("gave up")
     assert first.acquire(name, "read") is True
     assert second.acquire(name, "write", timeout=REFUSED_S) is False
@@ -238,7 +238,7 @@ def test_one_that_gave_up_waiting_keeps_nobody_out(backend: Backend, first: User
     assert first.acquire(name, "write", timeout=LET_IN_S) is True
 
 
-def test_the_body_of_a_with_has_the_lock_and_an_exception_in_it_gives_it_back(backend: Backend, first: User) -> None:
+def test_with_block_holds_the_lock_and_releases_it_on_an_exception(backend: Backend, first: User) -> None:
     name = backend.name("body")
     with pytest.raises(ZeroDivisionError), get_write_lock(name) as lock:
         assert lock.name == name
@@ -266,7 +266,7 @@ def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend
         assert parent.acquire(name, timeout=LET_IN_S) is True
 
 
-def test_a_child_that_ends_takes_nothing_from_its_parent_and_waits_for_nothing(backend: Backend, first: User) -> None:
+def test_forked_child_exits_promptly_without_releasing_its_parents_lock(backend: Backend, first: User) -> None:
     name = backend.name("ended child")
     with backend.user() as parent:
         assert parent.acquire(name) is True
@@ -277,7 +277,7 @@ def test_a_child_that_ends_takes_nothing_from_its_parent_and_waits_for_nothing(b
         assert parent.release(name) == "released"
 
 
-def test_an_object_holds_once(backend: Backend) -> None:
+def test_lock_object_rejects_a_second_acquire_or_release(backend: Backend) -> None:
     lock = get_lock(backend.name("once"))
     with pytest.raises(NotOwned):
         lock.release()
@@ -313,7 +313,7 @@ def test_a_lock_stays_held_as_long_as_its_process_lives_even_if_its_object_is_fo
     assert first.acquire(name, timeout=LET_IN_S) is True
 
 
-def test_a_thread_that_would_wait_for_itself_by_another_object(backend: Backend) -> None:
+def test_only_lockd_detects_self_deadlock_through_a_second_object(backend: Backend) -> None:
     """Only lockd detects this deadlock, because the other backends do not know about threads."""
     name = backend.name("itself")
     with get_lock(name):
@@ -327,7 +327,7 @@ def test_a_thread_that_would_wait_for_itself_by_another_object(backend: Backend)
 @pytest.mark.parametrize(
     "word", ["with a space, a 'quote' and a \\", "日本語", "a%2Fb", "-dash", "e\u0301 is not é", "..x", ".", "x" * 100]
 )
-def test_paths_that_are_names_everywhere(backend: Backend, first: User, word: str) -> None:
+def test_unusual_paths_are_valid_names_on_every_backend(backend: Backend, first: User, word: str) -> None:
     name = backend.name(word)
     with get_lock(name):
         assert first.acquire(name, timeout=0) is False
@@ -342,18 +342,18 @@ def test_a_path_object_is_a_name(backend: Backend) -> None:
 
 
 @pytest.mark.parametrize("name", ["", b"/bytes"])
-def test_what_is_no_name(backend: Backend, name: Any) -> None:
+def test_invalid_name_is_rejected(backend: Backend, name: Any) -> None:
     with pytest.raises(InvalidArgument, match="name must be a non-empty path, not"):
         get_lock(name)
 
 
 @pytest.mark.parametrize("timeout", [-0.5, -2, float("nan")])
-def test_timeouts_that_are_none(backend: Backend, timeout: float) -> None:
+def test_invalid_timeout_is_rejected(backend: Backend, timeout: float) -> None:
     with pytest.raises(InvalidArgument, match="timeout must be at least 0 seconds"):
         get_lock(backend.name("timeout")).acquire(timeout=timeout)
 
 
-def test_the_entry_in_use_can_be_asked_for(backend: Backend) -> None:
+def test_get_locking_server_returns_the_entry_in_use(backend: Backend) -> None:
     assert get_locking_server() == backend.entry
 
 

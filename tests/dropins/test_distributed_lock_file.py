@@ -65,7 +65,7 @@ def nothing(path: Path) -> None:
 
 
 @pytest.mark.parametrize(("make", "beside"), [(a_file, ["data"]), (Path.mkdir, ["data"]), (nothing, [])])
-def test_what_is_locked_is_a_file_beside_the_path(
+def test_lock_file_is_created_beside_the_path(
     folder: Path, other: User, make: Callable[[Path], object], beside: list[str]
 ) -> None:
     path = folder / "data"
@@ -106,7 +106,9 @@ def test_the_directories_of_a_path_are_made(folder: Path, other: User) -> None:
         assert other.acquire(str(path), timeout=REFUSED_S) is False
 
 
-def test_ways_to_write_one_path(folder: Path, other: User, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_different_spellings_of_a_path_share_one_lock(
+    folder: Path, other: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (folder / "real" / "inner").mkdir(parents=True)
     (folder / "link").symlink_to("real")
     (folder / "deep").symlink_to("real/inner")
@@ -119,7 +121,7 @@ def test_ways_to_write_one_path(folder: Path, other: User, monkeypatch: pytest.M
         assert other.acquire(f"{folder}/real/inner/..", timeout=0) is False
 
 
-def test_a_link_is_not_what_it_points_to(folder: Path, other: User) -> None:
+def test_symlink_and_its_target_have_separate_locks(folder: Path, other: User) -> None:
     """A lock on a symbolic link's name may be meant to protect the link itself."""
     (folder / "current").symlink_to("nightly-1")
     with InterProcessLockNoWritePermission(folder / "current"):
@@ -128,7 +130,7 @@ def test_a_link_is_not_what_it_points_to(folder: Path, other: User) -> None:
 
 
 @pytest.mark.parametrize("make", [a_file, Path.mkdir])
-def test_what_may_not_be_written_to_is_not_locked(folder: Path, make: Callable[[Path], object]) -> None:
+def test_read_only_path_is_not_locked(folder: Path, make: Callable[[Path], object]) -> None:
     path = folder / "read-only"
     make(path)
     path.chmod(0o555)
@@ -141,7 +143,7 @@ def test_what_may_not_be_written_to_is_not_locked(folder: Path, make: Callable[[
     assert files_in(folder) == ["read-only"]
 
 
-def test_what_may_be_written_to_is_locked_whoever_owns_it(folder: Path) -> None:
+def test_writable_path_is_locked_regardless_of_its_owner(folder: Path) -> None:
     folder.chmod(0o777)
     path = folder / "data"
     a_file(path)
@@ -150,7 +152,7 @@ def test_what_may_be_written_to_is_locked_whoever_owns_it(folder: Path) -> None:
         assert InterProcessLockNoWritePermission(path).acquire(timeout=0) is False
 
 
-def test_what_is_not_there_and_may_not_be_made_is_an_error_and_not_unlocked(folder: Path) -> None:
+def test_missing_path_in_a_read_only_directory_raises_permission_error(folder: Path) -> None:
     folder.chmod(0o555)
     lock = InterProcessLockNoWritePermission(folder / "new")
     with without_privileges(), pytest.raises(PermissionError, match=r"\.new\.lock"):
@@ -183,7 +185,7 @@ def test_lock_files_may_be_tidied_up_while_nobody_uses_them(folder: Path, other:
         assert other.acquire(path, timeout=REFUSED_S) is False
 
 
-def test_a_lock_file_that_is_tidied_up_between_its_opening_and_its_locking_is_not_taken(
+def test_lock_file_deleted_during_acquire_is_recreated_and_locked(
     folder: Path, other: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the next process would create a new file and lock that."""
@@ -211,7 +213,7 @@ def test_the_content_of_a_file_that_is_there_already_is_left_alone(folder: Path)
     assert (folder / ".data.lock").read_text() == "kept"
 
 
-def test_shared_by_one_process_and_by_many(folder: Path, other: User) -> None:
+def test_shared_lock_admits_readers_of_any_process_and_excludes_writers(folder: Path, other: User) -> None:
     path = str(folder / "data")
     reader = InterProcessLockNoWritePermission(path, shared=True)
     with reader, reader, InterProcessLockNoWritePermission(path, shared=True):

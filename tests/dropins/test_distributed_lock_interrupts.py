@@ -57,7 +57,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind_that_keeps_others_out(
     CHOICE.forget()
 
 
-def test_so_it_is_with_the_lock_on_a_file_alone(handled: list[int], tmp_path: Path) -> None:
+def test_interrupt_at_any_line_does_not_leak_a_file_lock(handled: list[int], tmp_path: Path) -> None:
     lock = InterProcessLockNoWritePermission(tmp_path / "x")
     for line in itertools.count(1):
         handled.clear()

@@ -64,7 +64,7 @@ def test_a_key_that_was_deleted_in_redis_is_a_lost_lock(one_redis: Peer, tmp_pat
         pass
 
 
-def test_the_key_of_another_is_not_deleted(one_redis: Peer, tmp_path: Path) -> None:
+def test_release_does_not_delete_another_holders_redis_key(one_redis: Peer, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     with pytest.raises(LockLost), lock:
         get_locking_client().set(lock.name, "another's")
@@ -79,7 +79,7 @@ def test_a_redis_that_comes_back_empty_has_lost_the_locks(one_redis: Peer, tmp_p
     again.__exit__(None, None, None)
 
 
-def test_a_redis_whose_answers_stay_away_for_less_than_the_ttl_loses_nothing(one_redis: Peer, tmp_path: Path) -> None:
+def test_lock_survives_a_redis_pause_shorter_than_the_ttl(one_redis: Peer, tmp_path: Path) -> None:
     use_redis(one_redis, ttl=3, socket_timeout=stretched(0.1))
     client = redis.Redis(port=one_redis.port)
     lock = get_lock(tmp_path / "x")
@@ -109,7 +109,7 @@ def test_a_renewal_that_fails_is_made_again(one_redis: Peer, tmp_path: Path, mon
     assert failures == []
 
 
-def test_locks_in_redis_are_those_of_redis_py_under_the_same_key(one_redis: Peer, tmp_path: Path) -> None:
+def test_lock_and_redis_py_lock_of_the_same_name_exclude_each_other(one_redis: Peer, tmp_path: Path) -> None:
     """These locks and those of `redis.Redis.lock()` with the same name exclude each other."""
     lock = get_lock(tmp_path / "x")
     theirs = get_locking_client().lock(lock.name, timeout=30)
@@ -148,7 +148,7 @@ def test_a_session_of_zookeeper_that_expired_is_a_lost_lock(zookeeper: Peer, tmp
         pass
 
 
-def test_a_release_waits_for_a_zookeeper_that_stands_still(zookeeper: Peer, tmp_path: Path) -> None:
+def test_release_waits_for_a_paused_zookeeper(zookeeper: Peer, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     lock.acquire()
     with ThreadPoolExecutor(1) as thread:

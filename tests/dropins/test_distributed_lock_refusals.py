@@ -33,7 +33,7 @@ def refused(kind: str, **config: Any) -> str:
     return text
 
 
-def test_a_node_that_refuses_is_not_passed_over(tmp_path: Path) -> None:
+def test_rejection_by_lockd_raises_without_fallback(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         cacert, endpoints = str(cluster.secured.authority.ca), cluster.endpoints()
         assert "unknown access token" in refused("lockd", endpoints=endpoints, cacert=cacert, token="t" * 40)
@@ -43,7 +43,7 @@ def test_a_node_that_refuses_is_not_passed_over(tmp_path: Path) -> None:
         assert "TLS handshake failed" in refused("lockd", endpoints=endpoints, cacert=another)
 
 
-def test_one_node_that_takes_this_client_is_enough(tmp_path: Path) -> None:
+def test_one_reachable_lockd_endpoint_is_enough(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:
         entry = {"type": "lockd", "config": {"endpoints": [f"{HOST}:{free_port()}", *cluster.endpoints()]}}
         update_config([entry, FILE])
@@ -51,13 +51,13 @@ def test_one_node_that_takes_this_client_is_enough(tmp_path: Path) -> None:
 
 
 @pytest.mark.external
-def test_a_redis_that_refuses_is_not_passed_over() -> None:
+def test_rejection_by_redis_raises_without_fallback() -> None:
     with redis_server() as peer:
         assert "password" in refused("redis", host=HOST, port=peer.port, username="u", password="wrong")
 
 
 @pytest.mark.slow
-def test_a_redis_that_speaks_tls_is_not_passed_over(tmp_path: Path) -> None:
+def test_redis_tls_mismatch_raises_without_fallback(tmp_path: Path) -> None:
     """A lockd node stands in for the TLS server. The client never gets far enough to notice."""
     with running(tmp_path, 1, tls="none") as cluster:
         port = int(cluster.endpoints()[0].rpartition(":")[2])
@@ -66,12 +66,12 @@ def test_a_redis_that_speaks_tls_is_not_passed_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.external
-def test_a_zookeeper_that_refuses_is_not_passed_over() -> None:
+def test_rejection_by_zookeeper_raises_without_fallback() -> None:
     with zookeeper_server() as peer:
         assert "auth_data" in refused("zookeeper", hosts=f"{HOST}:{peer.port}", auth_data=[["nonsense", "x"]])
 
 
-def test_what_closes_each_connection_at_once_does_not_answer() -> None:
+def test_server_that_closes_every_connection_counts_as_unreachable() -> None:
     """A proxy behaves like this when the server behind it is down."""
     with Proxy(free_port()) as proxy:
         at = {"host": HOST, "port": proxy.port}

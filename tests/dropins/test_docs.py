@@ -21,14 +21,14 @@ def _here(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(("page", "heading"), [("resource-locker.md", ""), ("adapters.md", "tooz")])
-def test_a_url_leads_to_the_cluster(cluster: Cluster, client: LockdClient, page: str, heading: str) -> None:
+def test_url_examples_run_against_a_cluster(cluster: Cluster, client: LockdClient, page: str, heading: str) -> None:
     (example,) = examples(page, heading)
     assert THREE in example
     exec(example.replace(THREE, cluster.nodes[1].endpoint), {})
     assert not list(client.list())
 
 
-def test_calls_of_redis_py_get_locks_of_lockd(client: LockdClient, one_redis: Peer) -> None:
+def test_redis_py_example_holds_a_lockd_lock(client: LockdClient, one_redis: Peer) -> None:
     (example,) = examples("adapters.md", "redis-py")
     example = example.replace("redis.Redis()", f"redis.Redis(port={one_redis.port})")
     seen: list[bool] = []
@@ -39,7 +39,7 @@ def test_calls_of_redis_py_get_locks_of_lockd(client: LockdClient, one_redis: Pe
     given["r"].close()
 
 
-def test_locks_on_whichever_server_is_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_distributed_lock_example_runs_on_the_file_backend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "locking.yml").write_text("[{type: file}]")
     monkeypatch.setenv("ISF_DISTRIBUTED_LOCK_CONFIG", str(tmp_path / "locking.yml"))
     (example,) = examples("adapters.md", "distributed_lock")

@@ -43,7 +43,7 @@ def ids(locks: list[ResourceLock]) -> list[int]:
 # ---- locks
 
 
-def test_a_lock_tells_who_has_what(locker: ResourceLocker) -> None:
+def test_lock_reports_its_type_client_and_resource(locker: ResourceLocker) -> None:
     before = datetime.now(UTC).replace(tzinfo=None)
     lock = locker.lock(ANN, DB, "write")
     assert (lock.lock_type, lock.client.name, lock.resource.uri) == ("write", ANN, DB)
@@ -67,7 +67,7 @@ def test_a_lock_tells_who_has_what(locker: ResourceLocker) -> None:
     assert locker.get_locks() == [lock]
 
 
-def test_reads_are_shared_each_under_an_id_of_its_own_also_of_one_client(locker: ResourceLocker) -> None:
+def test_read_locks_are_shared_and_have_distinct_ids(locker: ResourceLocker) -> None:
     locks = [locker.lock(name, DB, "read") for name in (ANN, BOB, ANN)]
     assert ids(locker.get_locks(resource_uri=DB)) == sorted(set(ids(locks)))
     locker.unlock(locks[0])
@@ -76,7 +76,9 @@ def test_reads_are_shared_each_under_an_id_of_its_own_also_of_one_client(locker:
 
 @pytest.mark.parametrize(("first", "second"), [("write", "read"), ("read", "write"), ("write", "write")])
 @pytest.mark.parametrize("who", [ANN, BOB])
-def test_a_write_is_alone_and_nobody_waits(locker: ResourceLocker, first: str, second: str, who: str) -> None:
+def test_conflict_with_a_write_lock_raises_without_waiting(
+    locker: ResourceLocker, first: str, second: str, who: str
+) -> None:
     """A write lock also conflicts with the same client's other locks."""
     lock = locker.lock(ANN, DB, first)
     with pytest.raises(LockException) as conflict:
@@ -91,14 +93,14 @@ def test_a_write_is_alone_and_nobody_waits(locker: ResourceLocker, first: str, s
     assert locker.lock(who, DB, second).resource_lock_id > lock.resource_lock_id
 
 
-def test_a_conflict_names_some_of_those_in_the_way(locker: ResourceLocker) -> None:
+def test_conflict_error_lists_three_blockers_and_counts_the_rest(locker: ResourceLocker) -> None:
     for _ in range(5):
         locker.lock(ANN, DB, "read")
     with pytest.raises(LockException, match=f"(read lock [0-9]+ of {ANN}, ){{3}}2 more$"):
         locker.lock(BOB, DB, "write")
 
 
-def test_whoever_has_the_id_unlocks(locker: ResourceLocker, url: str) -> None:
+def test_another_locker_can_unlock_by_id(locker: ResourceLocker, url: str) -> None:
     first, second = locker.lock(ANN, DB, "read"), locker.lock(ANN, DB, "read")
     with ResourceLocker(url) as another:
         another.unlock(first.resource_lock_id)
@@ -132,7 +134,7 @@ def test_a_lock_has_no_time_limit_and_outlives_whoever_took_it(url: str, client:
         another.unlock(lock)
 
 
-def test_filters_go_together(locker: ResourceLocker) -> None:
+def test_get_locks_combines_filters(locker: ResourceLocker) -> None:
     a_read, a_write = locker.lock(ANN, DB, "read"), locker.lock(ANN, "another", "write")
     b_read = locker.lock(BOB, DB, "read")
     assert locker.get_locks(client_name=ANN) == [a_read, a_write]
@@ -197,7 +199,7 @@ def test_bad_values_are_value_errors_and_change_nothing(
     assert locker.get_resources() == []
 
 
-def test_the_longest_names(locker: ResourceLocker) -> None:
+def test_names_of_maximum_length_are_accepted(locker: ResourceLocker) -> None:
     lock = locker.lock("\U0001f512" * 64, "ä" * 256, "write")
     assert locker.get_locks() == [lock]
 
@@ -205,9 +207,7 @@ def test_the_longest_names(locker: ResourceLocker) -> None:
 # ---- other holds on the same names
 
 
-def test_holds_that_were_taken_otherwise_are_in_the_way_and_are_shown(
-    locker: ResourceLocker, client: LockdClient
-) -> None:
+def test_native_lockd_holds_conflict_and_are_listed(locker: ResourceLocker, client: LockdClient) -> None:
     token = client.try_lock(DB, ttl=60, owner="handover:4711").token
     with pytest.raises(LockException, match=f"write lock {token} of handover:4711$"):
         locker.lock(ANN, DB, "read")
@@ -222,7 +222,7 @@ def test_holds_that_were_taken_otherwise_are_in_the_way_and_are_shown(
 
 
 @pytest.mark.parametrize("created", ["yesterday", "2026-11-26T12:00:00+00:00", ""])
-def test_a_time_that_another_program_wrote_is_not_believed(
+def test_invalid_creation_time_in_metadata_is_ignored(
     locker: ResourceLocker, client: LockdClient, created: str
 ) -> None:
     token = client.try_lock(DB, ttl=60, metadata={ensembl.CREATED: created}).token
@@ -246,7 +246,7 @@ def test_a_set_is_shown_under_each_of_its_names_and_found_under_the_first(
         assert found.resource == locks[0].resource
 
 
-def test_readers_stand_behind_a_writer_that_waits(locker: ResourceLocker, client: LockdClient) -> None:
+def test_read_lock_is_refused_while_a_writer_waits(locker: ResourceLocker, client: LockdClient) -> None:
     lock = locker.lock(ANN, DB, "read")
     writer = client.lock(DB, ttl=60)
     thread = threading.Thread(target=writer.acquire)
@@ -295,7 +295,7 @@ def test_resources_are_made_found_listed_and_deleted(locker: ResourceLocker) -> 
             locker.delete_resource(gone)
 
 
-def test_what_has_active_locks_stays(locker: ResourceLocker) -> None:
+def test_client_or_resource_with_active_locks_cannot_be_deleted(locker: ResourceLocker) -> None:
     """Otherwise a listing would find a lock without a client."""
     lock = locker.lock(ANN, DB, "read")
     for client in (ANN, lock.client_id, lock.client):
@@ -312,9 +312,7 @@ def test_what_has_active_locks_stays(locker: ResourceLocker) -> None:
 
 
 @pytest.mark.slow
-def test_while_a_lock_is_held_its_ids_are_those_of_entries_whoever_deletes_at_the_same_time(
-    locker: ResourceLocker, url: str
-) -> None:
+def test_client_id_of_a_held_lock_stays_valid_during_concurrent_deletes(locker: ResourceLocker, url: str) -> None:
     is_over = threading.Event()
 
     def delete() -> None:
@@ -337,7 +335,7 @@ def test_while_a_lock_is_held_its_ids_are_those_of_entries_whoever_deletes_at_th
         thread.join(WITHIN_S)
 
 
-def test_bad_names_make_nothing(locker: ResourceLocker) -> None:
+def test_invalid_names_create_no_client_or_resource(locker: ResourceLocker) -> None:
     odd: Any
     for odd, said in (
         ("", "0 characters"),
@@ -361,7 +359,7 @@ def test_bad_names_make_nothing(locker: ResourceLocker) -> None:
     assert locker.get_resources() == []
 
 
-def test_a_lock_of_which_nobody_knows_whether_it_was_granted_is_given_back() -> None:
+def test_lock_is_released_after_an_unknown_outcome() -> None:
     with FakeNode() as node, ResourceLocker(f"lockd://127.0.0.1:{node.port}?timeout={stretched(0.4)}") as locker:
         assert locker.get_locks() == []
         node.after.extend([Fail(grpc.StatusCode.UNAVAILABLE)] * 200)
@@ -373,7 +371,7 @@ def test_a_lock_of_which_nobody_knows_whether_it_was_granted_is_given_back() -> 
 
 
 @pytest.mark.slow
-def test_a_lock_whose_names_get_no_ids_is_given_back(tmp_path: Path) -> None:
+def test_lock_is_released_if_the_registry_is_full(tmp_path: Path) -> None:
     with (
         running(tmp_path, 1, settings={"limits": {"registered_max": 1}}) as cluster,
         ResourceLocker(f"lockd://{cluster.nodes[1].endpoint}") as locker,

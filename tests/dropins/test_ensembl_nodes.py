@@ -73,7 +73,7 @@ def test_a_url_that_cannot_be_used_is_a_value_error(url: str, said: str) -> None
 
 @pytest.mark.parametrize("scheme", ["mysql", "mysql+pymysql", "sqlite", "postgresql", "mariadb"])
 @pytest.mark.parametrize("source", ["url", "LOCK_URI"])
-def test_a_database_gets_an_answer_that_says_how_to_move(
+def test_database_url_is_rejected_with_migration_advice(
     monkeypatch: pytest.MonkeyPatch, scheme: str, source: str
 ) -> None:
     database = f"{scheme}://user:hidden@myhost:3306/my_hive_db"
@@ -86,7 +86,7 @@ def test_a_database_gets_an_answer_that_says_how_to_move(
     assert "hidden" not in said
 
 
-def test_an_argument_goes_before_the_environment_and_that_before_the_clients_own(
+def test_url_argument_overrides_lock_uri_which_overrides_lockd_endpoints(
     monkeypatch: pytest.MonkeyPatch, endpoint: str
 ) -> None:
     monkeypatch.setenv("LOCKD_ENDPOINTS", endpoint)
@@ -119,7 +119,7 @@ def test_of_processes_that_race_for_read_locks_all_win(endpoint: str) -> None:
 
 
 @pytest.mark.slow
-def test_any_node_of_a_cluster_does_and_locks_outlive_a_leader(tmp_path: Path) -> None:
+def test_locker_works_through_any_node_and_locks_survive_failover(tmp_path: Path) -> None:
     with running(tmp_path) as cluster:
         leader = cluster.wait_until_healthy()
         follower, other = cluster.others(leader)
@@ -152,7 +152,7 @@ def as_caller(cluster: Cluster, token: str) -> ResourceLocker:
 
 
 @pytest.mark.slow
-def test_where_the_cluster_asks_who_calls(tmp_path: Path) -> None:
+def test_locker_respects_identities_roles_and_prefixes(tmp_path: Path) -> None:
     """A lock belongs to its identity, a reader can only inspect, and a caller with prefixes sees only those names."""
     with (
         running(tmp_path, 1, tls="none") as cluster,

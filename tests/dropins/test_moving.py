@@ -51,7 +51,9 @@ def test_the_etcd3_example_names_the_holder_after_a_timeout(
     assert capsys.readouterr().out == "still held by ['ada@host1']\n"
 
 
-def test_the_old_calls_and_the_new_lock(cluster: Cluster, client: LockdClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_go_lockd_example_holds_the_lock_with_both_apis(
+    cluster: Cluster, client: LockdClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Runs the examples in the section for users of the Go lockd."""
     monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
     (both,) = examples(PAGE, "The Go lockd")
@@ -60,7 +62,7 @@ def test_the_old_calls_and_the_new_lock(cluster: Cluster, client: LockdClient, m
     assert held == [True, True]
 
 
-def test_the_cluster_file_for_users_of_the_go_lockd() -> None:
+def test_go_lockd_example_cluster_file_is_valid() -> None:
     (text,) = re.findall(r"```yaml\n(.*?)```", section(PAGE, "The Go lockd"), re.DOTALL)
     cluster = parse(dedent(text), "cluster.yml")
     assert cluster.insecure
@@ -68,7 +70,7 @@ def test_the_cluster_file_for_users_of_the_go_lockd() -> None:
 
 
 @pytest.mark.external
-def test_what_the_page_shows_of_kazoo() -> None:
+def test_kazoo_example_runs_against_zookeeper() -> None:
     before, _ = examples(PAGE, "kazoo and ZooKeeper")
     written: list[str] = []
     with zookeeper_server() as peer:
@@ -80,7 +82,7 @@ def test_what_the_page_shows_of_kazoo() -> None:
 
 
 @pytest.mark.external
-def test_the_requests_that_take_the_place_of_consuls(tmp_path: Path) -> None:
+def test_curl_examples_for_consul_users_acquire_renew_and_release(tmp_path: Path) -> None:
     lines = re.findall(r"^curl .*:2081.*$", section(PAGE, "Consul"), re.MULTILINE)
     http = f"127.0.0.1:{free_port()}"
     answers: list[Any] = []

@@ -47,7 +47,7 @@ def test_a_lock_is_held_inside_and_free_after(side: Side) -> None:
     assert (lock.locked(), lock.owned(), lock.local.token) == (False, False, None)
 
 
-def test_another_object_does_not_get_it(side: Side) -> None:
+def test_second_object_cannot_acquire_a_held_lock(side: Side) -> None:
     other = side.lock(timeout=30)
     with side.lock(timeout=30):
         assert other.acquire(blocking=False) is False
@@ -62,7 +62,7 @@ def test_another_object_does_not_get_it(side: Side) -> None:
     other.release()
 
 
-def test_a_waiter_gets_it_when_it_is_released(side: Side) -> None:
+def test_waiter_acquires_the_lock_after_release(side: Side) -> None:
     held, other = side.lock(timeout=30), side.lock(timeout=30)
     assert held.acquire()
     with ThreadPoolExecutor(1) as pool:
@@ -72,13 +72,13 @@ def test_a_waiter_gets_it_when_it_is_released(side: Side) -> None:
     assert other.locked()
 
 
-def test_it_is_not_reentrant(side: Side) -> None:
+def test_lock_is_not_reentrant(side: Side) -> None:
     with side.lock(timeout=30) as lock:
         assert not lock.acquire(blocking=False)
         assert lock.owned()
 
 
-def test_what_is_not_held_is_refused(side: Side) -> None:
+def test_operations_on_an_unheld_lock_raise_lock_error(side: Side) -> None:
     lock = side.lock(timeout=30)
     check_not_held(lock, LockError)
     with lock:
@@ -86,7 +86,7 @@ def test_what_is_not_held_is_refused(side: Side) -> None:
     check_not_held(lock, LockError)
 
 
-def test_it_ends_after_its_timeout(side: Side) -> None:
+def test_lock_expires_after_its_timeout(side: Side) -> None:
     lock, other = side.lock(timeout=TIMEOUT_S), side.lock(timeout=30)
     assert lock.acquire()
     assert other.acquire(blocking_timeout=WITHIN_S)
@@ -94,7 +94,7 @@ def test_it_ends_after_its_timeout(side: Side) -> None:
     assert other.owned()
 
 
-def test_what_was_lost_is_not_owned(side: Side) -> None:
+def test_lost_lock_is_not_owned(side: Side) -> None:
     for timeout in (30, None):
         lock = side.lock(timeout=timeout)
         assert lock.acquire()
@@ -108,7 +108,7 @@ def test_what_was_lost_is_not_owned(side: Side) -> None:
             lock.local.token = token
 
 
-def test_the_end_of_the_with_may_log_a_loss_instead(side: Side, caplog: pytest.LogCaptureFixture) -> None:
+def test_loss_is_logged_if_raise_on_release_error_is_false(side: Side, caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(LockNotOwnedError), side.lock(timeout=30):
         side.lose()
     with caplog.at_level(logging.WARNING), side.lock(timeout=30, raise_on_release_error=False):
@@ -116,7 +116,7 @@ def test_the_end_of_the_with_may_log_a_loss_instead(side: Side, caplog: pytest.L
     assert len(caplog.records) == 1
 
 
-def test_extending_adds_to_what_is_left(side: Side) -> None:
+def test_extend_adds_to_the_remaining_ttl(side: Side) -> None:
     with side.lock(timeout=10) as lock:
         assert lock.extend(10) is True
         assert 18 < side.remaining() < 25
@@ -154,7 +154,7 @@ def test_without_a_timeout_there_is_nothing_to_extend(side: Side, timeout: float
 
 
 @pytest.mark.parametrize("token", ["worker 7", b"worker 7", b"\xff\x00%2f"])
-def test_a_token_of_ones_own_releases_it_from_anywhere(side: Side, token: bytes | str) -> None:
+def test_custom_token_releases_the_lock_from_another_object(side: Side, token: bytes | str) -> None:
     lock, other = side.lock(timeout=30), side.lock(timeout=30)
     assert lock.acquire(token=token)
     assert lock.local.token == (token.encode() if isinstance(token, str) else token)
@@ -169,7 +169,7 @@ def test_a_token_of_ones_own_releases_it_from_anywhere(side: Side, token: bytes 
 
 
 @pytest.mark.parametrize("timeout", [30, None])
-def test_a_token_that_was_made_releases_it_from_anywhere(side: Side, timeout: float | None) -> None:
+def test_generated_token_releases_the_lock_from_another_object(side: Side, timeout: float | None) -> None:
     lock, other = side.lock(timeout=timeout), side.lock()
     assert lock.acquire()
     other.local.token = lock.local.token
@@ -187,7 +187,7 @@ def test_another_token_releases_nothing(side: Side, token: bytes) -> None:
         assert lock.owned()
 
 
-def test_a_token_is_of_one_acquisition(side: Side) -> None:
+def test_token_is_valid_for_only_one_acquisition(side: Side) -> None:
     lock = side.lock(timeout=30)
     assert lock.acquire()
     token = lock.local.token
@@ -201,7 +201,7 @@ def test_a_token_is_of_one_acquisition(side: Side) -> None:
         check_not_held(other, LockNotOwnedError)
 
 
-def test_a_token_that_was_replaced_is_the_one_that_counts(side: Side) -> None:
+def test_ownership_follows_the_current_local_token(side: Side) -> None:
     lock = side.lock(timeout=30)
     with lock:
         mine, lock.local.token = lock.local.token, b"another"
@@ -210,7 +210,7 @@ def test_a_token_that_was_replaced_is_the_one_that_counts(side: Side) -> None:
         assert lock.owned()
 
 
-def test_another_thread_releases_it_only_where_it_was_told_that_it_may(side: Side) -> None:
+def test_another_thread_can_release_only_if_thread_local_is_false(side: Side) -> None:
     lock = side.lock(timeout=30, thread_local=False)
     assert lock.acquire()
     in_another_thread(lock.release)
@@ -234,14 +234,14 @@ def test_threads_that_share_an_object_take_turns(side: Side) -> None:
             done.result(WITHIN_S)
 
 
-def test_bytes_are_a_name(side: Side) -> None:
+def test_lock_name_may_be_bytes(side: Side) -> None:
     with side.lock("日本語".encode(), timeout=30) as lock:
         assert lock.name == "日本語".encode()
         assert side.lock("日本語").locked()
         assert not side.lock(memoryview("日本語".encode()), timeout=30).acquire(blocking=False)
 
 
-def test_where_nobody_answers_there_is_no_connection(side: Side) -> None:
+def test_unreachable_server_raises_connection_error(side: Side) -> None:
     port = free_port()
     client = redis.Redis(port=port) if side.lock_class is redis.lock.Lock else LockdClient(port=port, timeout=0.2)
     with contextlib.closing(client), pytest.raises(redis.exceptions.ConnectionError):

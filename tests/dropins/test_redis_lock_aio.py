@@ -105,7 +105,7 @@ def test_a_lock_is_held_inside_and_free_after(run: Run) -> None:
     run(body)
 
 
-def test_another_object_does_not_get_it(run: Run) -> None:
+def test_second_object_cannot_acquire_a_held_lock(run: Run) -> None:
     async def body(make: Make) -> None:
         other = make(timeout=30)
         async with make(timeout=30):
@@ -119,7 +119,7 @@ def test_another_object_does_not_get_it(run: Run) -> None:
     run(body)
 
 
-def test_it_ends_after_its_timeout(run: Run) -> None:
+def test_lock_expires_after_its_timeout(run: Run) -> None:
     async def body(make: Make) -> None:
         lock, other = make(timeout=TIMEOUT_S), make(timeout=30)
         assert await lock.acquire()
@@ -131,7 +131,7 @@ def test_it_ends_after_its_timeout(run: Run) -> None:
 
 
 @pytest.mark.parametrize("timeout", [30, None])
-def test_what_was_lost_is_not_owned(run: Run, timeout: float | None, caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_lock_is_not_owned(run: Run, timeout: float | None, caplog: pytest.LogCaptureFixture) -> None:
     async def body(make: Make) -> None:
         lock = make(timeout=timeout)
         with pytest.raises(LockNotOwnedError):
@@ -150,7 +150,7 @@ def test_what_was_lost_is_not_owned(run: Run, timeout: float | None, caplog: pyt
 
 
 @pytest.mark.parametrize("token", ["worker 7", b"\xff"])
-def test_a_token_of_ones_own_releases_it_from_anywhere(run: Run, token: bytes | str) -> None:
+def test_custom_token_releases_the_lock_from_another_object(run: Run, token: bytes | str) -> None:
     async def body(make: Make) -> None:
         lock, other = make(timeout=30), make(timeout=30)
         assert await lock.acquire(token=token)
@@ -258,7 +258,7 @@ def test_the_error_of_the_body_is_not_masked_by_the_loss(run_ours: Run) -> None:
     run_ours(body)
 
 
-def test_the_fencing_token_is_the_token_and_nothing_stays_in_the_client(run_ours: Run) -> None:
+def test_token_is_the_fencing_token_and_only_locks_without_a_timeout_are_renewed(run_ours: Run) -> None:
     async def body(make: Make) -> None:
         async with make(timeout=3600) as lock:
             assert lock.local.token == str(lock.fencing_token).encode()

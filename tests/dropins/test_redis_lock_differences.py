@@ -22,7 +22,7 @@ from tests.support.eventually import eventually, stretched
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
 
-def test_no_call_makes_it_live_shorter(original: OverRedis, ours: OverLockd) -> None:
+def test_extend_and_reacquire_never_shorten_the_ttl(original: OverRedis, ours: OverLockd) -> None:
     left = {}
     for side in (original, ours):
         with side.lock(timeout=10) as lock:
@@ -52,7 +52,7 @@ def test_a_thread_that_has_no_token_gets_a_lock_error(original: OverRedis, ours:
         in_another_thread(lock.release)
 
 
-def test_nobody_sleeps_between_two_tries(ours: OverLockd) -> None:
+def test_waiter_ignores_the_sleep_interval(ours: OverLockd) -> None:
     held = ours.lock(timeout=30)
     assert held.acquire()
     with ThreadPoolExecutor(1) as pool:
@@ -62,7 +62,7 @@ def test_nobody_sleeps_between_two_tries(ours: OverLockd) -> None:
         assert waiting.result(WITHIN_S)
 
 
-def test_those_who_wait_are_served_in_the_order_of_their_arrival(ours: OverLockd) -> None:
+def test_waiters_are_served_in_arrival_order(ours: OverLockd) -> None:
     order: list[int] = []
 
     def wait(number: int) -> None:
@@ -95,9 +95,7 @@ def test_a_number_as_token_is_not_taken_for_the_fencing_token(ours: OverLockd) -
     check_not_held(other, LockNotOwnedError)
 
 
-def test_a_token_of_ones_own_that_another_has_too_does_not_make_its_hold_ones_own(
-    original: OverRedis, ours: OverLockd
-) -> None:
+def test_lost_lock_is_not_owned_when_another_holder_uses_the_same_token(original: OverRedis, ours: OverLockd) -> None:
     owned = {}
     for side in (original, ours):
         lock = side.lock(timeout=30)
@@ -109,7 +107,7 @@ def test_a_token_of_ones_own_that_another_has_too_does_not_make_its_hold_ones_ow
 
 
 @pytest.mark.slow
-def test_without_a_timeout_it_is_renewed_and_ends_with_its_client(
+def test_lock_without_a_timeout_is_renewed_until_its_client_closes(
     ours: OverLockd, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Lock, "renewed_ttl", TIMEOUT_S)
@@ -123,7 +121,7 @@ def test_without_a_timeout_it_is_renewed_and_ends_with_its_client(
 
 
 @pytest.mark.slow
-def test_without_a_timeout_the_clients_own_clock_says_that_it_was_lost(
+def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Lock, "renewed_ttl", TIMEOUT_S)
@@ -173,7 +171,7 @@ def _until_it_answers(call: Callable[[], Any]) -> None:
     eventually(answers, WITHIN_S)
 
 
-def test_with_a_timeout_nothing_stays_in_the_client(ours: OverLockd) -> None:
+def test_client_tracks_no_lease_for_a_lock_with_a_timeout(ours: OverLockd) -> None:
     with ours.lock(timeout=3600), ours.client._transport.locked_engine() as engine:
         assert len(engine.leases) == 0
     with ours.lock(), ours.client._transport.locked_engine() as engine:
@@ -181,18 +179,18 @@ def test_with_a_timeout_nothing_stays_in_the_client(ours: OverLockd) -> None:
 
 
 @pytest.mark.parametrize("timeout", [0.5, 90_000, -1, float("nan")])
-def test_a_timeout_beyond_the_bounds_is_refused(ours: OverLockd, timeout: float) -> None:
+def test_timeout_out_of_range_raises_data_error(ours: OverLockd, timeout: float) -> None:
     with pytest.raises(redis.exceptions.DataError):
         ours.lock(timeout=timeout).acquire()
 
 
 @pytest.mark.parametrize("name", ["", "x" * 513, "a\nb", 7])
-def test_names_are_those_of_locks(ours: OverLockd, name: Any) -> None:
+def test_invalid_lock_name_raises_data_error(ours: OverLockd, name: Any) -> None:
     with pytest.raises(redis.exceptions.DataError):
         ours.lock(name).locked()
 
 
-def test_bytes_that_are_no_text_are_no_name(ours: OverLockd) -> None:
+def test_non_utf8_name_raises_data_error(ours: OverLockd) -> None:
     with pytest.raises(redis.exceptions.DataError, match="is not UTF-8"):
         ours.lock(b"\xff")
 
@@ -210,7 +208,7 @@ ERRORS = [
 
 
 @pytest.mark.parametrize(("kind", "theirs"), ERRORS, ids=[kind.__name__ for kind, _ in ERRORS])
-def test_errors_are_those_of_redis_and_carry_ours(kind: type[errors.LockdError], theirs: type[Exception]) -> None:
+def test_lockd_errors_are_wrapped_in_redis_errors(kind: type[errors.LockdError], theirs: type[Exception]) -> None:
     def failing() -> Any:
         yield from ()
         raise kind("why")
@@ -221,7 +219,7 @@ def test_errors_are_those_of_redis_and_carry_ours(kind: type[errors.LockdError],
     assert isinstance(caught.value.__cause__, kind)
 
 
-def test_who_may_not_is_told_so(tmp_path: Path) -> None:
+def test_auth_failures_raise_redis_permission_and_authentication_errors(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         with cluster.client(token="ci") as client:
             with Lock(client, "ci/a", timeout=30) as lock:
@@ -235,7 +233,9 @@ def test_who_may_not_is_told_so(tmp_path: Path) -> None:
             Lock(client, "a", timeout=30).acquire()
 
 
-def test_one_line_moves_all_the_calls_of_an_application(original: OverRedis, ours: OverLockd) -> None:
+def test_replacing_the_lock_method_of_a_redis_client_moves_its_locks_to_lockd(
+    original: OverRedis, ours: OverLockd
+) -> None:
     r = original.client
     r.lock = partial(Lock, ours.client)  # type: ignore[method-assign]  # what the documents propose
     with r.lock("report", timeout=30, blocking_timeout=5):

@@ -46,7 +46,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], time
 
 
 @each_timeout
-def test_after_it_the_object_can_be_used_again(handled: list[int], timeout: float | None) -> None:
+def test_lock_object_is_reusable_after_an_interrupted_acquire(handled: list[int], timeout: float | None) -> None:
     """After an interrupt, the object's token must match what it really holds."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = Lock(client, "a", timeout=timeout)
@@ -82,7 +82,7 @@ def test_an_interrupted_release_either_has_not_begun_or_goes_on(handled: list[in
     assert line > LINES_MIN
 
 
-def test_an_interrupted_wait_takes_nothing_from_the_thread_that_holds_it_by_the_same_object(handled: list[int]) -> None:
+def test_interrupted_acquire_keeps_another_threads_hold_on_the_same_object(handled: list[int]) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client, ThreadPoolExecutor(1) as pool:
         lock = Lock(client, "a", thread_local=False)
         assert pool.submit(lock.acquire).result(WITHIN_S)

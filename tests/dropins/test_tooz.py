@@ -143,12 +143,12 @@ def test_a_lock_is_found_under_the_namespace_with_its_member_and_a_fencing_token
         (b"\xff\x00%41 \xc2\x85", "%FF%00%2541 %C2%85"),
     ],
 )
-def test_any_bytes_are_a_name(url: str, client: LockdClient, name: bytes, key: str) -> None:
+def test_lock_name_may_be_any_bytes(url: str, client: LockdClient, name: bytes, key: str) -> None:
     with started(url, namespace="names") as coordinator, coordinator.get_lock(name):
         assert [holder.name for holder in client.list("names/")] == [f"names/locks/{key}"]
 
 
-def test_a_wait_has_a_bound_in_either_of_two_ways(coordinator: LockdDriver, url: str) -> None:
+def test_blocking_and_timeout_arguments_both_limit_the_wait(coordinator: LockdDriver, url: str) -> None:
     with started(url, b"m2") as other, other.get_lock(b"bounded"):
         lock = coordinator.get_lock(b"bounded")
         assert not lock.acquire(blocking=0.1)
@@ -157,9 +157,7 @@ def test_a_wait_has_a_bound_in_either_of_two_ways(coordinator: LockdDriver, url:
         assert not lock.acquire(blocking=False, timeout=60)
 
 
-def test_those_who_wait_are_served_in_the_order_of_their_arrival(
-    coordinator: LockdDriver, client: LockdClient, url: str
-) -> None:
+def test_waiters_are_served_in_arrival_order(coordinator: LockdDriver, client: LockdClient, url: str) -> None:
     order: list[int] = []
 
     def wait(number: int) -> None:
@@ -176,7 +174,7 @@ def test_those_who_wait_are_served_in_the_order_of_their_arrival(
     assert order == [0, 1, 2, 3]
 
 
-def test_a_thread_that_would_wait_for_itself_is_told_so(coordinator: LockdDriver) -> None:
+def test_self_deadlock_raises_lock_acquire_failed(coordinator: LockdDriver) -> None:
     with coordinator.get_lock(b"ring"), pytest.raises(coordination.LockAcquireFailed, match="waits for"):
         coordinator.get_lock(b"ring").acquire()
 
@@ -203,7 +201,7 @@ def test_threads_that_share_an_object_release_their_own_hold(coordinator: LockdD
     assert not client.is_locked("tooz/locks/own")
 
 
-def test_another_thread_may_release_it(coordinator: LockdDriver) -> None:
+def test_another_thread_may_release_the_lock(coordinator: LockdDriver) -> None:
     lock = coordinator.get_lock(b"handed over")
     lock.acquire()
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
@@ -211,7 +209,7 @@ def test_another_thread_may_release_it(coordinator: LockdDriver) -> None:
     assert not lock.acquired
 
 
-def test_breaking_frees_all_who_share_it(coordinator: LockdDriver, client: LockdClient, url: str) -> None:
+def test_break_releases_all_shared_holders(coordinator: LockdDriver, client: LockdClient, url: str) -> None:
     with started(url, b"m2") as other:
         mine, others = coordinator.get_lock(b"shared"), other.get_lock(b"shared")
         assert mine.acquire(shared=True)
@@ -239,7 +237,7 @@ def test_a_heartbeat_renews_what_is_held(url: str, client: LockdClient) -> None:
             assert (coordinator.heartbeat(), lock.acquired, lock.is_still_owner()) == (200, True, True)
 
 
-def test_a_heartbeat_tells_of_a_loss_once(coordinator: LockdDriver, client: LockdClient) -> None:
+def test_heartbeat_reports_a_lost_lock_once(coordinator: LockdDriver, client: LockdClient) -> None:
     lost, kept = coordinator.get_lock(b"lost"), coordinator.get_lock(b"kept")
     with kept:
         lost.acquire()
@@ -258,7 +256,7 @@ def test_locks_live_longer_than_their_timeout_without_a_heartbeat(url: str, clie
         assert lock.is_still_owner()
 
 
-def test_stopping_frees_what_is_held_and_led(url: str, client: LockdClient) -> None:
+def test_stop_releases_locks_and_leadership(url: str, client: LockdClient) -> None:
     with started(url, namespace="ended") as coordinator:
         coordinator.watch_elected_as_leader(b"g", lambda event: None)
         coordinator.run_watchers()
@@ -271,7 +269,7 @@ def test_stopping_frees_what_is_held_and_led(url: str, client: LockdClient) -> N
 
 
 @pytest.mark.slow
-def test_stopping_ends_though_the_heart_and_the_cluster_do_not_answer(tmp_path: Path) -> None:
+def test_stop_returns_while_the_cluster_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:
         url = f"lockd://{cluster.nodes[1].endpoint}?timeout=1&lock_timeout=600"
         coordinator = coordination.get_coordinator(url, b"m1")
@@ -289,7 +287,7 @@ def test_stopping_ends_though_the_heart_and_the_cluster_do_not_answer(tmp_path: 
 # ---- elections
 
 
-def test_a_lead_that_was_lost_is_taken_again_and_told_of(coordinator: LockdDriver, client: LockdClient) -> None:
+def test_lost_leadership_is_reported_and_regained(coordinator: LockdDriver, client: LockdClient) -> None:
     elected: list[tuple[bytes, bytes]] = []
 
     def called_back(event: coordination.LeaderElected) -> None:
@@ -323,7 +321,7 @@ def test_leading_a_group_is_not_holding_a_lock_of_its_name(coordinator: LockdDri
     assert coordinator.get_lock(b"g").acquire(blocking=False)
 
 
-def test_any_bytes_are_a_member(url: str) -> None:
+def test_member_id_may_be_any_bytes(url: str) -> None:
     member_id = b"\xff\x00%41" + "日本語".encode() * 100
     with started(url, member_id) as coordinator:
         coordinator.watch_elected_as_leader(b"g", lambda event: None)
@@ -331,7 +329,7 @@ def test_any_bytes_are_a_member(url: str) -> None:
         assert coordinator.get_leader(b"g").get(WITHIN_S) == member_id
 
 
-def test_callbacks_of_members_are_refused(coordinator: LockdDriver) -> None:
+def test_join_and_leave_watchers_are_not_implemented(coordinator: LockdDriver) -> None:
     for watch in (coordinator.watch_join_group, coordinator.watch_leave_group):
         with pytest.raises(tooz.NotImplemented):
             watch(b"g", lambda event: None)
@@ -348,13 +346,13 @@ def test_several_hosts_are_tried_in_turn(cluster: Cluster, form: str) -> None:
         assert len(coordinator.client.endpoints) == 2
 
 
-def test_without_a_host_the_environment_says_where(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_url_without_a_host_uses_lockd_endpoints(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_ENDPOINTS", url.removeprefix("lockd://"))
     with started("lockd://") as coordinator:
         assert coordinator.get_lock(b"a").acquire(blocking=False)
 
 
-def test_options_of_the_url(url: str, client: LockdClient) -> None:
+def test_url_options_set_the_namespace_and_lock_timeout(url: str, client: LockdClient) -> None:
     with started(f"{url}?timeout=5&namespace=app&membership_timeout=9") as coordinator:
         assert coordinator.lock_timeout == 5
         with coordinator.get_lock(b"a"):
@@ -380,7 +378,7 @@ def test_options_that_make_no_sense_are_refused(url: str, message: str) -> None:
     assert "secret" not in str(caught.value)
 
 
-def test_what_the_client_refuses_is_an_error_of_tooz() -> None:
+def test_client_validation_error_becomes_a_tooz_error() -> None:
     coordinator = coordination.get_coordinator("lockd://db1?token=short", b"m1")
     with pytest.raises(tooz.ToozError, match="token has 5 characters") as caught:
         coordinator.start()
@@ -388,14 +386,14 @@ def test_what_the_client_refuses_is_an_error_of_tooz() -> None:
     assert not coordinator.is_started
 
 
-def test_what_the_node_refuses_is_an_error_of_tooz(url: str) -> None:
+def test_server_validation_error_becomes_a_tooz_error(url: str) -> None:
     with started(url, lock_timeout=0.5) as coordinator:
         with pytest.raises(tooz.ToozError, match="^lock_timeout .* 2 s to") as caught:
             coordinator.get_lock(b"a").acquire()
         assert caught.value.cause is caught.value.__cause__
 
 
-def test_before_the_start_there_is_no_client(url: str) -> None:
+def test_acquire_before_start_raises(url: str) -> None:
     coordinator = coordination.get_coordinator(url, b"m1")
     with pytest.raises(tooz.ToozError, match="not started"):
         coordinator.get_lock(b"a").acquire()
@@ -415,7 +413,7 @@ def test_breaking_needs_the_admin_role(tmp_path: Path) -> None:
             assert admin.get_lock(b"a").break_()
 
 
-def test_characteristics_are_asked_for_by_name(url: str) -> None:
+def test_get_coordinator_checks_the_required_characteristics(url: str) -> None:
     wanted = (coordination.Characteristics.LINEARIZABLE, coordination.Characteristics.DISTRIBUTED_ACROSS_HOSTS)
     assert isinstance(coordination.get_coordinator(url, b"m1", characteristics=wanted), LockdDriver)
     with pytest.raises(coordination.ToozDriverChosenPoorly):
