@@ -60,7 +60,7 @@ def names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return names
 
 
-def test_a_holder_writes_and_says_under_which_token(names: dict[str, Any], tmp_path: Path) -> None:
+def test_holder_examples_write_and_send_the_fencing_token(names: dict[str, Any], tmp_path: Path) -> None:
     assert inspect(names["engine"]).get_table_names() == ["lockd_fence"]
     with names["engine"].connect() as connection:
         assert set(connection.scalars(text("SELECT name FROM lockd_fence"))) == {"nightly-report", "shard\t0"}
@@ -68,7 +68,7 @@ def test_a_holder_writes_and_says_under_which_token(names: dict[str, Any], tmp_p
     assert names["sent"] == [{"Lockd-Fence": f"nightly-report {names['token']}"}]
 
 
-def test_a_service_refuses_who_is_late(names: dict[str, Any]) -> None:
+def test_service_example_rejects_a_stale_token(names: dict[str, Any]) -> None:
     *imports, wrapped, added = SERVICE.strip().split("\n")
     exec("\n".join(imports), names)
     app = names["app"] = Application()
@@ -81,7 +81,7 @@ def test_a_service_refuses_who_is_late(names: dict[str, Any]) -> None:
     assert asyncio.run(put_to_asgi(app.guarded, {}))[0] == 428
 
 
-def test_a_framework_that_answers_for_every_exception(names: dict[str, Any]) -> None:
+def test_error_handler_example_returns_409_for_a_stale_token(names: dict[str, Any]) -> None:
     names["app"] = Application()
     exec(ERRORS, names)
     body, status, fields = names["stale"](StaleToken("nightly-report", 1, 2))

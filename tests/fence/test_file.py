@@ -37,7 +37,7 @@ def test_a_lower_token_is_refused_before_the_body_runs(path):
     assert path.read_text() == "by 7"
 
 
-def test_the_same_token_passes_again_and_a_higher_one_always(path):
+def test_equal_or_higher_token_is_accepted(path):
     fence = FileFence(path)
     for token in (3, 3, 4, 2**53 - 1, 2**53 - 1):
         fence.check(token)
@@ -63,7 +63,7 @@ def test_a_readers_token_is_compared_and_leaves_no_mark(path, mark):
 
 
 @pytest.mark.parametrize("token", [0, -1, 2**53, True, 1.0, "5", None])
-def test_what_is_no_token_is_refused(path, token):
+def test_invalid_token_is_rejected(path, token):
     for is_shared in (False, True):
         with pytest.raises(InvalidArgument, match="a number from 1 to 9007199254740991"):
             FileFence(path).check(token, shared=is_shared)
@@ -90,7 +90,7 @@ def test_a_mark_is_a_line_of_text(path, mark):
         b"7\n",
     ],
 )
-def test_a_mark_that_cannot_be_read_lets_nobody_in(path, mark, content):
+def test_damaged_mark_fails_every_check(path, mark, content):
     mark.write_bytes(content)
     for is_shared in (False, True):
         with pytest.raises(DamagedMark, match=f"then delete the mark.* {mark}") as damaged:
@@ -113,20 +113,20 @@ def test_no_single_changed_byte_of_a_mark_goes_unseen(path, mark):
             FileFence(path).check(2**53 - 1)
 
 
-def test_a_mark_that_is_no_file_lets_nobody_in(path, mark):
+def test_directory_in_place_of_the_mark_fails_every_check(path, mark):
     mark.mkdir()
     for is_shared in (False, True):
         with pytest.raises(IsADirectoryError):
             FileFence(path).check(9, shared=is_shared)
 
 
-def test_a_mark_that_is_deleted_begins_anew(path, mark):
+def test_deleting_the_mark_resets_the_fence(path, mark):
     FileFence(path).check(7)
     mark.unlink()
     FileFence(path).check(5)
 
 
-def test_a_mark_that_was_not_finished_is_as_if_it_had_not_been_begun(path, tmp_path):
+def test_partly_written_mark_is_ignored(path, tmp_path):
     FileFence(path).check(7)
     (tmp_path / "report.csv.fence-new").write_bytes(b"lockd-fen")
     with pytest.raises(StaleToken):
@@ -134,7 +134,7 @@ def test_a_mark_that_was_not_finished_is_as_if_it_had_not_been_begun(path, tmp_p
     FileFence(path).check(8)
 
 
-def test_a_mark_that_cannot_be_written_lets_nobody_in(path, mark):
+def test_body_does_not_run_if_the_mark_cannot_be_written(path, mark):
     FileFence(path).check(7)
     path.with_name("report.csv.fence-new").mkdir()
     with pytest.raises(OSError), FileFence(path).write(8):  # noqa: PT011  which one is the system's business
@@ -182,12 +182,12 @@ def test_linked_and_relative_folders_lead_to_the_same_mark(tmp_path, monkeypatch
         FileFence(tmp_path / "link" / "file").check(5)
 
 
-def test_the_root_has_nothing_beside_it():
+def test_root_directory_cannot_be_fenced():
     with pytest.raises(InvalidArgument, match="must have a parent directory"):
         FileFence("/")
 
 
-def test_marks_for_middleware_are_one_a_lock_whatever_its_name(tmp_path):
+def test_file_marks_keep_a_separate_mark_for_each_lock_name(tmp_path):
     for name in ("a", "A", "a/b", "../a", "x" * 512, "é" * 256):
         FileMarks(tmp_path).check(name, 7)
         FileMarks(tmp_path).check(name, 9, shared=True)
@@ -200,7 +200,7 @@ def test_marks_for_middleware_are_one_a_lock_whatever_its_name(tmp_path):
 # ---- who is inside
 
 
-def test_while_one_writes_no_other_token_is_checked(path):
+def test_fence_is_busy_during_a_write(path):
     with FileFence(path).write(7):
         for token, is_shared in ((5, False), (9, False), (9, True)):
             with pytest.raises(FenceBusy):
@@ -208,13 +208,13 @@ def test_while_one_writes_no_other_token_is_checked(path):
     FileFence(path).check(9, wait=0)
 
 
-def test_readers_are_inside_together_and_keep_writers_out(path):
+def test_readers_share_the_fence_and_exclude_writers(path):
     with FileFence(path).read(7), FileFence(path).read(8), pytest.raises(FenceBusy):
         FileFence(path).check(9, wait=0.05)
 
 
 @pytest.mark.parametrize("wait", [None, WITHIN_S])
-def test_one_that_waited_is_compared_with_what_it_waited_for(path, wait):
+def test_waiting_check_is_compared_with_the_new_mark(path, wait):
     with ThreadPoolExecutor(1) as pool:
         with FileFence(path).write(7):
             begun = threading.Event()

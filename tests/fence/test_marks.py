@@ -68,7 +68,7 @@ def passes(marks: Marks, name: str, token: int, shared: bool = False) -> int:
 @pytest.mark.slow
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(requests, max_size=12))
-def test_marks_do_what_the_highest_exclusive_token_of_each_lock_says(marks, sequence):
+def test_marks_reject_tokens_below_the_highest_exclusive_token_of_each_lock(marks, sequence):
     this_round = next(_rounds)
     highest: dict[str, int] = {}
     for name, token, shared in sequence:
@@ -150,7 +150,7 @@ def test_marks_in_memory_are_bounded_and_none_is_forgotten():
 
 
 @pytest.mark.parametrize(("name", "token"), [("", 1), ("x" * 513, 1), ("a\n", 1), ("a", 0), ("a", 2**53), ("a", True)])
-def test_what_is_no_name_or_no_token_is_refused_everywhere(marks, name, token):
+def test_marks_and_fence_reject_invalid_names_and_tokens(marks, name, token):
     with pytest.raises(InvalidArgument):
         marks.check(name, token)
     with pytest.raises(InvalidArgument):
@@ -168,7 +168,7 @@ def test_what_is_no_name_or_no_token_is_refused_everywhere(marks, name, token):
         FenceRequired(),
     ],
 )
-def test_errors_are_of_one_family_say_what_to_do_and_travel_between_processes(error):
+def test_fence_errors_share_a_base_class_and_can_be_pickled(error):
     assert isinstance(error, FenceError)
     assert isinstance(error, LockdError)
     copy = pickle.loads(pickle.dumps(error))

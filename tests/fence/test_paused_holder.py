@@ -124,7 +124,7 @@ def let_the_next_holder_write(endpoint: str, paused: Paused) -> int:
 
 
 @pytest.mark.parametrize("guard", GUARDS)
-def test_what_a_paused_holder_writes_after_the_next_one_is_refused(endpoint, holders, guard):
+def test_stale_write_of_a_paused_holder_is_rejected(endpoint, holders, guard):
     paused = holders[guard]
     highest = let_the_next_holder_write(endpoint, paused)
     refused = paused.go_on()
@@ -134,7 +134,7 @@ def test_what_a_paused_holder_writes_after_the_next_one_is_refused(endpoint, hol
     assert read(paused.resource, guard) == "fresh"
 
 
-def test_without_a_guard_it_overwrites_what_the_next_holder_wrote(endpoint, holders):
+def test_unfenced_paused_holder_overwrites_the_next_holders_data(endpoint, holders):
     let_the_next_holder_write(endpoint, holders["none"])
     assert holders["none"].go_on() == {"reason": "written"}
     assert read(holders["none"].resource, "none") == "stale"

@@ -50,7 +50,7 @@ def test_among_processes_no_token_is_written_after_a_higher_one(resource):
     assert refused, "some were late"
 
 
-def test_the_first_token_ever_is_disputed_by_all(resource):
+def test_processes_racing_to_create_the_mark_write_in_token_order(resource):
     refused = compete(resource, [[token] for token in range(1, RIVALS + 1)])
     done = written(resource)
     assert done == sorted(done)

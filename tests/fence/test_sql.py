@@ -70,7 +70,7 @@ def highest(engine: Engine, name: str) -> int:
 # ---- one after the other
 
 
-def test_a_lower_token_is_refused_and_the_error_says_by_which(engine, name):
+def test_lower_token_is_rejected_and_the_error_names_the_highest(engine, name):
     check(engine, name, 7)
     with pytest.raises(StaleToken, match=f"{name!r}: token 5, the highest seen is 7.") as refused:
         check(engine, name, 5)
@@ -78,7 +78,7 @@ def test_a_lower_token_is_refused_and_the_error_says_by_which(engine, name):
     assert highest(engine, name) == 7
 
 
-def test_the_same_token_passes_again_and_a_higher_one_always(engine, name):
+def test_equal_or_higher_token_is_accepted(engine, name):
     for token in (3, 3, 4, 2**53 - 1, 2**53 - 1):
         check(engine, name, token)
     assert highest(engine, name) == 2**53 - 1
@@ -108,7 +108,7 @@ def test_a_transaction_that_is_rolled_back_leaves_no_mark(engine, name):
     check(engine, name, 5)
 
 
-def test_a_refused_transaction_goes_on_where_its_caller_wants_that(engine, name):
+def test_transaction_stays_usable_after_a_stale_token(engine, name):
     check(engine, name, 7)
     with engine.begin() as connection:
         with pytest.raises(StaleToken):
@@ -118,13 +118,13 @@ def test_a_refused_transaction_goes_on_where_its_caller_wants_that(engine, name)
 
 
 @pytest.mark.parametrize("token", [0, -1, 2**53, True, 1.0, "5", None])
-def test_what_is_no_token_is_refused(engine, name, token):
+def test_invalid_token_is_rejected(engine, name, token):
     with engine.begin() as connection, pytest.raises(InvalidArgument, match="a number from 1 to 9007199254740991"):
         FENCE.check(connection, name, token)
 
 
 @pytest.mark.parametrize("bad", ["", "x" * 513, "é" * 257, "a\0b", "a\n", "\udcff"])
-def test_what_is_no_name_is_refused(engine, bad):
+def test_invalid_name_is_rejected(engine, bad):
     with engine.begin() as connection, pytest.raises(InvalidArgument, match="name is"):
         FENCE.check(connection, bad, 1)
 
@@ -175,7 +175,7 @@ def test_the_table_is_in_the_callers_metadata_under_a_name_of_their_choice():
     assert [column.name for column in fence.table.primary_key] == ["name"]
 
 
-def test_without_a_metadata_it_brings_its_own(tmp_path):
+def test_fence_creates_its_own_metadata_by_default(tmp_path):
     fence, engine = SqlFence(), create_engine(f"sqlite:///{tmp_path}/own.db", poolclass=NullPool)
     fence.metadata.create_all(engine)
     assert inspect(engine).get_table_names() == ["lockd_fence"]
@@ -216,7 +216,7 @@ def engine_in_autocommit(url: str) -> Engine:
     return engine
 
 
-def test_so_is_the_autocommit_of_the_driver_alone_and_nothing_is_written(database, name):
+def test_driver_level_autocommit_is_rejected_and_leaves_no_mark(database, name):
     engine = engine_in_autocommit(database)
     for connect in (engine.begin, engine.connect):
         with connect() as connection, pytest.raises(InvalidArgument, match="AUTOCOMMIT"):
@@ -226,7 +226,7 @@ def test_so_is_the_autocommit_of_the_driver_alone_and_nothing_is_written(databas
     check(engine_of(database), name, 5)
 
 
-def test_a_transaction_that_the_caller_begins_is_one_whatever_the_drivers_setting(database, name):
+def test_explicit_transaction_is_accepted_despite_driver_level_autocommit(database, name):
     """SQLAlchemy's documentation recommends this setup for SQLite."""
     engine = engine_in_autocommit(database)
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
@@ -246,7 +246,7 @@ def test_a_check_outside_a_transaction_is_never_committed_on_its_own(database, e
     assert highest(engine, name) == 5
 
 
-def test_a_database_that_it_was_not_made_for_is_refused(name):
+def test_unsupported_dialect_is_rejected(name):
     class Stranger:
         name = "oracle"
 
@@ -308,7 +308,7 @@ def test_the_later_one_of_two_transactions_waits_until_the_earlier_has_written(s
     assert highest(shared_engine, name) == 7
 
 
-def test_one_that_waited_passes_where_the_other_is_rolled_back(shared_engine, name):
+def test_waiting_lower_token_passes_if_the_higher_one_is_rolled_back(shared_engine, name):
     with shared_engine.connect() as fresh:
         FENCE.check(fresh, name, 7)
         with in_a_thread(lambda: check(shared_engine, name, 5)) as stale:
@@ -319,7 +319,7 @@ def test_one_that_waited_passes_where_the_other_is_rolled_back(shared_engine, na
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-def test_at_no_isolation_level_does_an_old_view_let_a_stale_token_in(server, name, level):
+def test_old_snapshot_admits_no_stale_token_at_any_isolation_level(server, name, level):
     engine = engine_of(server, isolation_level=level)
     with engine.connect() as stale:
         look(stale)

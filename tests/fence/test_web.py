@@ -28,7 +28,7 @@ fences = st.builds(Fence, names, st.integers(1, 2**53 - 1), st.booleans())
 
 
 @given(st.lists(fences, min_size=1, max_size=8, unique_by=lambda fence: fence.name))
-def test_what_is_written_is_read_again_and_is_visible_ascii(holds):
+def test_header_round_trips_and_is_printable_ascii(holds):
     value = header(*holds)[HEADER]
     assert parse(value) == tuple(holds)
     assert value.isascii()
@@ -90,13 +90,13 @@ def test_blanks_empty_elements_and_needless_escapes_are_read():
         ", ".join(f"{number} 1" for number in range(65)),
     ],
 )
-def test_what_is_no_header_is_refused(value):
+def test_malformed_header_is_rejected(value):
     with pytest.raises(BadFence, match="`Lockd-Fence: nightly-report 42`"):
         parse(value)
 
 
 @given(st.text(st.characters(max_codepoint=255)))
-def test_whatever_a_client_sends_is_read_or_refused(value):
+def test_arbitrary_header_is_parsed_or_raises_bad_fence(value):
     try:
         read = parse(value)
     except BadFence:
@@ -104,7 +104,7 @@ def test_whatever_a_client_sends_is_read_or_refused(value):
     assert parse(header(*read)[HEADER]) == read
 
 
-def test_a_header_of_nothing_cannot_be_written():
+def test_header_requires_at_least_one_fence():
     with pytest.raises(InvalidArgument):
         header()
 
@@ -199,12 +199,12 @@ def test_a_header_that_cannot_be_read_is_answered_400_for_any_method(guarded, va
 
 
 @pytest.mark.parametrize("method", ["DELETE", "PATCH", "POST", "PUT"])
-def test_what_writes_without_a_header_is_answered_428(guarded, method):
+def test_write_request_without_a_header_gets_428(guarded, method):
     status, problem = guarded(accept, marks=MemoryMarks())(method=method)
     assert (status, problem["status"], problem["reason"]) == (428, 428, "FENCE_REQUIRED")
 
 
-def test_what_reads_needs_no_header_and_is_checked_where_it_has_one(guarded):
+def test_header_of_a_read_request_is_optional_but_checked(guarded):
     seen: list[tuple[Fence, ...]] = []
     ask = guarded(seen.append, marks=MemoryMarks())
     ask("a 7")
@@ -220,12 +220,12 @@ def test_a_readers_token_is_not_enough_to_write(guarded):
     assert ask("a 7, b 7 shared")[0] == 200
 
 
-def test_which_methods_need_it_can_be_chosen(guarded):
+def test_methods_that_require_the_header_are_configurable(guarded):
     assert guarded(accept, marks=MemoryMarks(), methods=())()[0] == 200
     assert guarded(accept, marks=MemoryMarks(), methods={"OPTIONS"})(method="OPTIONS")[0] == 428
 
 
-def test_of_a_named_lock_no_other_locks_token_will_do(guarded):
+def test_middleware_for_a_named_lock_ignores_other_locks_tokens(guarded):
     seen: list[tuple[Fence, ...]] = []
     ask = guarded(seen.append, marks=MemoryMarks(names_max=1), name="a")
     status, problem = ask("b 9")
@@ -248,7 +248,7 @@ def test_each_lock_of_a_set_is_checked(guarded):
     assert ask("a 5, b 5")[1]["name"] == "b"
 
 
-def test_the_strict_form_the_handlers_own_guard_refuses_and_that_is_the_answer(guarded):
+def test_stale_token_raised_by_the_handler_becomes_409(guarded):
     marks = MemoryMarks()
 
     def handler(fences: tuple[Fence, ...]) -> None:
@@ -262,7 +262,7 @@ def test_the_strict_form_the_handlers_own_guard_refuses_and_that_is_the_answer(g
     assert ask()[0] == 428
 
 
-def test_where_the_marks_cannot_be_read_nobody_is_let_in(guarded):
+def test_handler_does_not_run_if_the_mark_is_damaged(guarded):
     class Damaged:
         def check(self, name: str, token: int, *, shared: bool = False) -> None:
             raise DamagedMark("/srv/a.fence")
@@ -273,7 +273,7 @@ def test_where_the_marks_cannot_be_read_nobody_is_let_in(guarded):
     assert seen == []
 
 
-def test_more_names_than_are_remembered_are_answered_503(guarded):
+def test_request_beyond_names_max_gets_503(guarded):
     ask = guarded(accept, marks=MemoryMarks(names_max=1))
     assert [ask("a 7")[0], ask("b 7")[0], ask("a 8")[0]] == [200, 503, 200]
 
@@ -302,7 +302,7 @@ def ask_asgi(app: asgi.FenceMiddleware, *lines: bytes) -> list[asgi.Message]:
     return sent
 
 
-def test_asgi_has_repeated_headers_for_one_list_and_answers_with_a_problem():
+def test_asgi_merges_repeated_headers_and_rejects_with_problem_json():
     marks = MemoryMarks()
     marks.check("b", 9)
     start, body = ask_asgi(asgi.FenceMiddleware(answered, marks), b"a 7", b"b 7")
@@ -312,7 +312,7 @@ def test_asgi_has_repeated_headers_for_one_list_and_answers_with_a_problem():
     assert fields[b"content-length"] == b"%d" % len(body["body"])
 
 
-def test_asgi_lets_what_is_no_http_through():
+def test_asgi_passes_non_http_scopes_through():
     seen: list[str] = []
 
     async def app(scope: asgi.Scope, receive: asgi.Receive, send: asgi.Send) -> None:
@@ -353,7 +353,7 @@ def test_asgi_leaves_an_error_to_the_server_once_a_part_of_the_answer_was_sent()
         ask_asgi(asgi.FenceMiddleware(app), b"a 5")
 
 
-def test_asgi_replaces_the_head_of_an_answer_that_is_streamed():
+def test_asgi_replaces_a_started_response_with_409_before_its_body():
     async def app(scope: asgi.Scope, receive: asgi.Receive, send: asgi.Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         raise StaleToken("a", 5, 7)
@@ -362,7 +362,7 @@ def test_asgi_replaces_the_head_of_an_answer_that_is_streamed():
     assert (start["status"], json.loads(body["body"])["highest"]) == (409, 7)
 
 
-def test_asgi_sends_the_head_at_once_where_the_request_is_under_no_hold():
+def test_asgi_sends_response_headers_at_once_for_an_unfenced_request():
     """An event stream may take a long time to send the first part of its body."""
     sent: list[str] = []
 
@@ -407,7 +407,7 @@ class Served:
 
 
 @pytest.mark.parametrize("begins", [True, False])
-def test_wsgi_hears_a_generator_refuse(begins: bool):
+def test_wsgi_returns_409_when_a_generator_raises_stale_token(begins: bool):
     closed: list[bool] = []
 
     def app(environ: Any, start_response: Any) -> Iterable[bytes]:
