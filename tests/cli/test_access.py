@@ -57,7 +57,7 @@ def guarded(authority: CertificateAuthority) -> Iterator[FakeNode]:
         ("token", "revoke", "1", "--yes"),
     ],
 )
-def test_every_command_takes_them(
+def test_commands_accept_credentials_from_options_and_the_environment(
     guarded: FakeNode, authority: CertificateAuthority, token_file: Path, arguments: tuple[str, ...]
 ) -> None:
     options = ("--cacert", str(authority.ca), "--token-file", str(token_file))
@@ -75,7 +75,7 @@ def test_every_command_takes_them(
     assert OTHER not in wrong.stderr
 
 
-def test_watch_takes_them(guarded: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
+def test_watch_accepts_credentials(guarded: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
     guarded.state.events.append(
         lockd_pb2.Event(
             revision=1,
@@ -98,7 +98,7 @@ def test_watch_takes_them(guarded: FakeNode, authority: CertificateAuthority, to
     assert "not authenticated" in refused.stderr
 
 
-def test_a_certificate(authority: CertificateAuthority) -> None:
+def test_client_certificate_authenticates_and_requires_its_key(authority: CertificateAuthority) -> None:
     cert, key = authority.client("ann")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:
         options = ("--cacert", str(authority.ca), "--cert", str(cert), "--key", str(key))
@@ -108,7 +108,7 @@ def test_a_certificate(authority: CertificateAuthority) -> None:
         assert "cert is given without key" in half.stderr
 
 
-def test_what_does_not_fit_is_said(guarded: FakeNode, tmp_path: Path) -> None:
+def test_wrong_or_missing_ca_is_reported(guarded: FakeNode, tmp_path: Path) -> None:
     other = CertificateAuthority(tmp_path / "other")
     wrong = run(guarded, "lock", "a", "--cacert", str(other.ca))
     assert (wrong.exit_code, wrong.stdout) == (69, "")
@@ -121,7 +121,7 @@ def test_what_does_not_fit_is_said(guarded: FakeNode, tmp_path: Path) -> None:
     assert f"cacert: {tmp_path}/nothing: No such file" in missing.stderr
 
 
-def test_a_token_in_clear() -> None:
+def test_sending_a_token_without_tls_requires_insecure() -> None:
     refused = run("db1:2080", "list", env={"LOCKD_TOKEN": TOKEN})
     assert (refused.exit_code, refused.stdout) == (65, "")
     assert "LOCKD_TOKEN would be sent to db1:2080 in clear" in refused.stderr
@@ -130,7 +130,9 @@ def test_a_token_in_clear() -> None:
     assert run("db1.invalid", "list", "--insecure", "--timeout", "1", env={"LOCKD_TOKEN": TOKEN}).exit_code == 69
 
 
-def test_client_toml(guarded: FakeNode, authority: CertificateAuthority, tmp_path: Path) -> None:
+def test_client_toml_with_a_token_is_used_only_if_private(
+    guarded: FakeNode, authority: CertificateAuthority, tmp_path: Path
+) -> None:
     file = tmp_path / "client.toml"
     file.write_text(f'endpoints = ["{guarded.endpoint}"]\ncacert = "pki/ca.crt"\ntoken = "{TOKEN}"\n')
     file.chmod(0o600)
@@ -163,7 +165,7 @@ auth:
     return path
 
 
-def test_all_that_a_cluster_file_says(guarded: FakeNode, token_file: Path, tmp_path: Path) -> None:
+def test_cluster_file_supplies_endpoints_ca_and_token(guarded: FakeNode, token_file: Path, tmp_path: Path) -> None:
     path = cluster_file(tmp_path, guarded.port, 1)
     shown = run(None, "status", "--cluster", str(path), "-o", "json")
     assert shown.exit_code == 0
@@ -198,7 +200,7 @@ def test_a_cluster_file_without_a_token_leaves_it_to_the_environment(
         ("nodes: [{id: 1, host: h}]\ntsl: {}", "cluster.yml: tsl: is not a valid field; did you mean tls?"),
     ],
 )
-def test_a_cluster_file_that_is_wrong(tmp_path: Path, text: str | None, message: str) -> None:
+def test_invalid_cluster_file_exits_78(tmp_path: Path, text: str | None, message: str) -> None:
     path = tmp_path / "cluster.yml"
     if text is not None:
         path.write_text(text)
@@ -231,7 +233,7 @@ def test_refusals_are_counted_in_the_status(node: FakeNode) -> None:
 # ---- lockd token
 
 
-def test_a_secret_is_all_that_is_printed(node: FakeNode) -> None:
+def test_token_create_prints_only_the_secret_on_stdout(node: FakeNode) -> None:
     made = run(node, "token", "create", "ci", "--role", "lock", "--prefix", "ci/", "--prefix", "db/")
     secret = made.stdout.removesuffix("\n")
     assert (made.exit_code, len(secret.split())) == (0, 1)
@@ -244,7 +246,7 @@ def test_a_secret_is_all_that_is_printed(node: FakeNode) -> None:
     assert list(request.prefixes) == ["ci/", "db/"]
 
 
-def test_a_secret_in_a_file(node: FakeNode, tmp_path: Path) -> None:
+def test_token_create_writes_the_secret_to_a_private_file(node: FakeNode, tmp_path: Path) -> None:
     out = tmp_path / "a token"
     made = run(node, "token", "create", "ci", "--role", "read", "--out", str(out))
     assert (made.exit_code, made.stdout) == (0, "")
@@ -256,7 +258,7 @@ def test_a_secret_in_a_file(node: FakeNode, tmp_path: Path) -> None:
     assert request.secret_sha256 == hashlib.sha256(out.read_text().strip().encode()).digest()
 
 
-def test_a_file_that_is_there_stays_as_it_is(node: FakeNode, tmp_path: Path) -> None:
+def test_token_create_does_not_overwrite_a_file(node: FakeNode, tmp_path: Path) -> None:
     out = tmp_path / "token"
     out.write_text("before")
     for path in (out, tmp_path / "no" / "folder"):
@@ -277,7 +279,7 @@ def test_no_file_is_left_where_no_token_was_made(node: FakeNode, tmp_path: Path)
 
 
 @pytest.mark.linux
-def test_a_secret_that_cannot_be_printed(node: FakeNode) -> None:
+def test_token_create_suggests_revoking_if_the_secret_cannot_be_printed(node: FakeNode) -> None:
     with (
         open("/dev/full", "w") as full,
         Process(node, "token", "create", "ci", "--role", "read", stdout=full) as process,
@@ -287,7 +289,7 @@ def test_a_secret_that_cannot_be_printed(node: FakeNode) -> None:
     assert "token 1 was created, but its secret could not be written. To revoke it:\nlockd token revoke 1\n" in err
 
 
-def test_a_token_that_may_have_been_made(node: FakeNode) -> None:
+def test_token_create_reports_an_unknown_outcome(node: FakeNode) -> None:
     node.guard.access.after += [Fail(grpc.StatusCode.UNAVAILABLE)] * 1000
     lost = run(node, "token", "create", "ci", "--role", "read", "--timeout", "3")
     assert (lost.exit_code, lost.stdout) == (75, "")
@@ -352,12 +354,12 @@ def test_revoking_asks_first(node: FakeNode) -> None:
         (("token", "revoke", "one"), 64),
     ],
 )
-def test_wrong_command_lines(node: FakeNode, arguments: tuple[str, ...], code: int) -> None:
+def test_invalid_token_command_sends_no_request(node: FakeNode, arguments: tuple[str, ...], code: int) -> None:
     assert run(node, *arguments).exit_code == code
     assert node.guard.access.requests == []
 
 
-def test_a_name_given_for_an_id_is_told_where_ids_are_found(node: FakeNode) -> None:
+def test_revoking_by_name_points_to_token_list(node: FakeNode) -> None:
     refused = run(node, "token", "revoke", "ci", "--yes")
 
     assert refused.exit_code == 64

@@ -26,7 +26,7 @@ def restore(data: Path, *options: str, file: Path = SAMPLE) -> tuple[int, str, s
     return result.exit_code, result.stdout, result.stderr
 
 
-def test_a_directory_is_made_that_a_node_opens(data: Path):
+def test_restore_creates_a_usable_data_directory(data: Path):
     code, said, _ = restore(data, "-o", "json")
     assert code == 0
     made = json.loads(said)
@@ -53,7 +53,7 @@ def test_a_directory_in_use_is_refused_and_stays_as_it_is(data: Path):
     assert {path: path.stat().st_mtime_ns for path in data.rglob("*")} == before
 
 
-def test_whatever_is_there_is_left_alone(data: Path):
+def test_restore_refuses_a_directory_with_unrelated_files(data: Path):
     data.mkdir()
     (data / "notes.txt").write_text("mine")
     code, _, why = restore(data)
@@ -65,7 +65,7 @@ def test_whatever_is_there_is_left_alone(data: Path):
     assert sorted(each.name for each in data.iterdir()) == ["lost+found", "store"]
 
 
-def test_what_fails_leaves_nothing(data: Path, monkeypatch: pytest.MonkeyPatch):
+def test_failed_restore_leaves_the_directory_empty(data: Path, monkeypatch: pytest.MonkeyPatch):
     def full(*_: object, **__: object) -> None:
         raise StoreFailed(data, "No space left on device")
 
@@ -90,7 +90,7 @@ def test_a_clock_that_lies_behind_the_backup_is_refused(data: Path, monkeypatch:
     assert (code, "Set the clock first" in why, data.exists()) == (65, True, False)
 
 
-def test_callers_tokens_can_be_left_out(data: Path):
+def test_restore_can_omit_access_tokens(data: Path):
     assert read(SAMPLE.read_bytes()).header.tokens == 1
     assert restore(data, "--without-tokens")[0] == 0
     store = open_store(data / "store", node_id=1)

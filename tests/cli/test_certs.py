@@ -79,7 +79,7 @@ MADE = [
 # ---- init
 
 
-def test_the_example_is_ready_after_one_command(folder: Path) -> None:
+def test_init_creates_every_file_of_the_example_cluster(folder: Path) -> None:
     assert init() == dict.fromkeys(MADE, "made")
     configs = [load(Flags(cluster=Path("cluster.yml"), id=id), {}) for id in (1, 2, 3)]
     assert {config.peer_secret for config in configs} == {Path("pki/peer.secret").read_bytes().strip()}
@@ -100,7 +100,7 @@ def test_secrets_are_not_printed(folder: Path) -> None:
         assert not any(line in output for line in path.read_text().splitlines())
 
 
-def test_what_is_there_is_left_alone(folder: Path) -> None:
+def test_init_keeps_existing_files(folder: Path) -> None:
     init()
     before = contents(folder)
     assert init() == dict.fromkeys(MADE, "left alone")
@@ -111,7 +111,7 @@ def test_what_is_there_is_left_alone(folder: Path) -> None:
         assert init() == dict.fromkeys(MADE, "left alone") | dict.fromkeys(missing, "made")
 
 
-def test_files_without_the_authoritys_key(folder: Path) -> None:
+def test_init_needs_the_ca_key_only_to_issue_missing_certificates(folder: Path) -> None:
     """The CA's key may be moved elsewhere once the nodes have their certificates."""
     init()
     Path("pki/ca.key").unlink()
@@ -128,7 +128,7 @@ def test_files_without_the_authoritys_key(folder: Path) -> None:
     ("there", "missing"),
     [("pki/node-2.crt", "pki/node-2.key"), ("pki/node-2.key", "pki/node-2.crt"), ("pki/ca.key", "pki/ca.crt")],
 )
-def test_half_a_pair(folder: Path, there: str, missing: str) -> None:
+def test_init_refuses_an_incomplete_certificate_and_key_pair(folder: Path, there: str, missing: str) -> None:
     Path("pki").mkdir()
     Path(there).write_text("x")
     said = refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
@@ -136,7 +136,7 @@ def test_half_a_pair(folder: Path, there: str, missing: str) -> None:
     assert list(contents(folder / "pki")) == [folder / there]
 
 
-def test_old_files_that_do_not_fit_the_new_ones(folder: Path) -> None:
+def test_init_reports_existing_files_that_are_invalid_or_from_another_ca(folder: Path) -> None:
     init()
     for name in ("pki/ca.crt", "pki/ca.key", "pki/node-1.crt", "pki/node-1.key"):
         Path(name).unlink()
@@ -183,13 +183,13 @@ def edited(old: str, new: str) -> None:
         ("host: 127.0.0.1", "host: 'a b'", "host: 'a b' is not a host name or an address"),
     ],
 )
-def test_a_cluster_file_that_will_not_do(folder: Path, old: str, new: str, message: str) -> None:
+def test_init_creates_nothing_for_an_invalid_cluster_file(folder: Path, old: str, new: str, message: str) -> None:
     edited(old, new)
     assert message in refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
     assert not Path("pki").exists()
 
 
-def test_a_cluster_file_that_names_no_files(folder: Path) -> None:
+def test_cluster_file_with_nothing_to_create_is_rejected(folder: Path) -> None:
     Path("cluster.yml").write_text("nodes: [{id: 1, host: 127.0.0.1}]")
     said = refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
     assert "cluster.yml: tls: is missing, and so are peer_secret_file and auth: there is nothing to create" in said
@@ -198,7 +198,7 @@ def test_a_cluster_file_that_names_no_files(folder: Path) -> None:
     assert init() == {"pki/secret": "made"}
 
 
-def test_hosts_beyond_loopback(folder: Path) -> None:
+def test_init_issues_certificates_for_non_loopback_hosts(folder: Path) -> None:
     """Only `serve` decides whether a node may listen on such an address."""
     Path("cluster.yml").write_text(
         "peer_secret_file: secret\ntls: {ca: ca.pem, cert: '{id}.pem', key: '{id}.key'}\n"
@@ -214,7 +214,7 @@ def hosts(cert: Path) -> set[str]:
     return {*names, *addresses}
 
 
-def test_a_folder_gets_an_authority(folder: Path) -> None:
+def test_init_creates_a_ca_in_a_directory(folder: Path) -> None:
     assert ok("init", "own") == {"own/ca.crt": "made", "own/ca.key": "made"}
     assert ok("init", "own") == {"own/ca.crt": "left alone", "own/ca.key": "left alone"}
 
@@ -224,16 +224,16 @@ def test_init_takes_a_folder_or_a_cluster(folder: Path, arguments: tuple[str, ..
     assert "pass either --cluster FILE or a directory" in refused(exits.USAGE, "init", *arguments)
 
 
-def test_a_cluster_file_that_is_not_there(folder: Path) -> None:
+def test_init_reports_a_missing_cluster_file(folder: Path) -> None:
     assert "none.yml: --cluster: cannot be read" in refused(exits.CONFIG, "init", "--cluster", "none.yml")
 
 
-def test_a_folder_that_cannot_be_made(folder: Path) -> None:
+def test_init_reports_a_directory_that_cannot_be_created(folder: Path) -> None:
     said = refused(exits.IO, "init", "cluster.yml/pki")
     assert "Not a directory: 'cluster.yml/pki'" in said
 
 
-def test_what_was_made_before_it_failed_is_said(folder: Path) -> None:
+def test_failed_init_lists_the_files_already_created(folder: Path) -> None:
     Path("pki").mkdir()
     Path("pki/node-2.key").symlink_to("nowhere")
     result = certs("init", "--cluster", "cluster.yml")
@@ -244,7 +244,7 @@ def test_what_was_made_before_it_failed_is_said(folder: Path) -> None:
     assert sorted(path.name for path in Path("pki").iterdir()) == sorted(Path(name).name for name in said)
 
 
-def test_two_at_once_mix_nothing_up(folder: Path) -> None:
+def test_concurrent_ca_creation_leaves_a_matching_certificate_and_key(folder: Path) -> None:
     with futures.ThreadPoolExecutor(8) as pool:
         for round in range(5):
             place = PairPaths.named(Path(f"pki{round}"), "ca")
@@ -258,7 +258,7 @@ def test_two_at_once_mix_nothing_up(folder: Path) -> None:
 # ---- node and client
 
 
-def test_one_more_node_of_a_folder(folder: Path) -> None:
+def test_node_certificate_is_issued_from_a_ca_directory(folder: Path) -> None:
     ok("init", "pki")
     assert ok("node", "--ca", "pki", "--id", "4", "--host", "db4", "--host", "10.0.0.4") == {
         "pki/node-4.crt": "made",
@@ -271,7 +271,7 @@ def test_one_more_node_of_a_folder(folder: Path) -> None:
     }
 
 
-def test_renewing_a_node(folder: Path) -> None:
+def test_renew_replaces_only_the_nodes_certificate_and_key(folder: Path) -> None:
     init()
     before = contents(folder)
     node = ("node", "--cluster", "cluster.yml", "--id", "2")
@@ -288,7 +288,7 @@ def test_renewing_a_node(folder: Path) -> None:
     assert init() == dict.fromkeys(MADE, "left alone")
 
 
-def test_renew_makes_what_is_not_there(folder: Path) -> None:
+def test_renew_creates_a_missing_certificate(folder: Path) -> None:
     ok("init", "pki")
     assert ok("client", "ci", "--ca", "pki", "--renew") == {"pki/client-ci.crt": "made", "pki/client-ci.key": "made"}
     assert ok("client", "ci", "--ca", "pki", "--renew") == {
@@ -297,7 +297,7 @@ def test_renew_makes_what_is_not_there(folder: Path) -> None:
     }
 
 
-def test_nothing_outlives_its_authority(folder: Path) -> None:
+def test_certificate_expires_no_later_than_its_ca(folder: Path) -> None:
     root = forge.authority(days=(-1, 20))
     Path("ca.crt").write_bytes(root.cert)
     Path("ca.key").write_bytes(root.key)
@@ -306,7 +306,7 @@ def test_nothing_outlives_its_authority(folder: Path) -> None:
     assert certificate.not_valid_after_utc == root.certificate.not_valid_after_utc
 
 
-def test_a_bundle_of_authorities_issues_with_the_one_of_the_key(folder: Path) -> None:
+def test_issuer_is_the_ca_in_the_bundle_that_matches_the_key(folder: Path) -> None:
     old, new = forge.authority("old"), forge.authority("new")
     Path("ca.crt").write_bytes(old.cert + new.cert)
     Path("ca.key").write_bytes(new.key)
@@ -328,7 +328,7 @@ NODE = ("node", "--ca", ".", "--id", "1", "--host", "a")
         (forge.authority().cert, forge.node(forge.authority(), private=forge.ed25519_key()).key, "neither an EC nor"),
     ],
 )
-def test_an_authority_that_cannot_issue(folder: Path, cert: bytes | None, key: bytes | None, message: str) -> None:
+def test_unusable_ca_issues_no_certificate(folder: Path, cert: bytes | None, key: bytes | None, message: str) -> None:
     for path, content in ((Path("ca.crt"), cert), (Path("ca.key"), key)):
         if content is not None:
             path.write_bytes(content)
@@ -336,7 +336,7 @@ def test_an_authority_that_cannot_issue(folder: Path, cert: bytes | None, key: b
     assert not Path("node-1.crt").exists()
 
 
-def test_an_authority_that_has_expired(folder: Path) -> None:
+def test_expired_ca_is_rejected(folder: Path) -> None:
     root = forge.authority(days=(-9, -1))
     Path("ca.crt").write_bytes(root.cert)
     Path("ca.key").write_bytes(root.key)
@@ -368,7 +368,7 @@ def test_an_authority_that_has_expired(folder: Path) -> None:
         (exits.DATA, ("client", "a" * 65, "--ca", "pki"), "is not 1 to 64 letters"),
     ],
 )
-def test_a_command_line_that_is_wrong(folder: Path, code: int, arguments: tuple[str, ...], message: str) -> None:
+def test_invalid_arguments_change_no_files(folder: Path, code: int, arguments: tuple[str, ...], message: str) -> None:
     ok("init", "pki")
     before = contents(folder)
     assert message in refused(code, *arguments)
@@ -386,7 +386,7 @@ def openssl(*arguments: str) -> str:
 
 @pytest.mark.external
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
-def test_openssl_verifies_them(folder: Path) -> None:
+def test_openssl_verifies_the_generated_certificates(folder: Path) -> None:
     init()
     ok("client", "ci", "--ca", "pki")
     verify = ("verify", "-x509_strict", "-CAfile", "pki/ca.crt", "-purpose")
@@ -418,7 +418,7 @@ def ask(port: int, host: str, ca: Path, cert: Path, key: Path) -> int:
         return int(stub.Check(health_pb2.HealthCheckRequest(), timeout=WITHIN_S).status)
 
 
-def test_grpc_takes_them(folder: Path) -> None:
+def test_grpc_accepts_the_generated_certificates(folder: Path) -> None:
     init()
     ok("client", "ci", "--ca", "pki")
     pki = Path("pki")
@@ -436,7 +436,7 @@ def test_grpc_takes_them(folder: Path) -> None:
             assert raised.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-def test_authorities_take_turns(folder: Path) -> None:
+def test_documented_ca_rotation_works(folder: Path) -> None:
     """Rotates the CA as docs/security.md describes: trust both, reissue the certificates, drop the old CA."""
     init()
     pki = Path("pki")
@@ -459,7 +459,7 @@ def test_authorities_take_turns(folder: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
-def test_the_documented_openssl_certificates_are_taken(folder: Path) -> None:
+def test_documented_openssl_certificates_are_accepted(folder: Path) -> None:
     (script,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / "security.md").read_text(), re.DOTALL)
     run = subprocess.run(["sh", "-eu"], input=script, capture_output=True, text=True, timeout=WITHIN_S)
     assert run.returncode == 0, run.stderr

@@ -13,7 +13,7 @@ from tests.support.examples import DOCS
 PAGE = (DOCS / "cluster.md").read_text()
 
 
-def test_each_node_takes_the_files_that_are_copied_to_its_host(tmp_path: Path) -> None:
+def test_each_node_loads_its_config_from_the_files_copied_to_its_host(tmp_path: Path) -> None:
     written = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
     copied = re.findall(r"scp -p (.*) root@", PAGE)
     assert (len(written), len(copied)) == (1, 1)

@@ -48,15 +48,15 @@ def answered(node: FakeNode | str, *words: str) -> list[str]:
         (("help", "unl"), ["unlock"]),
     ],
 )
-def test_words(held: FakeNode, words: tuple[str, ...], found: list[str]) -> None:
+def test_completion_offers_the_matching_words(held: FakeNode, words: tuple[str, ...], found: list[str]) -> None:
     assert answered(held, *words) == found
 
 
-def test_nodes(held: FakeNode) -> None:
+def test_endpoint_option_completes_to_node_addresses(held: FakeNode) -> None:
     assert answered(held, "list", "--endpoint", "") == [held.endpoint, "127.0.0.1:2"]
 
 
-def test_silence_where_there_is_no_node() -> None:
+def test_completion_without_a_node_offers_commands_but_no_lock_names() -> None:
     assert answered(NOWHERE, "info", "") == []
     assert answered(NOWHERE, "") == list(main.commands)
 
@@ -74,7 +74,9 @@ def test_silence_where_there_is_no_node() -> None:
         ("lockd run plain -- ec", ["lockd", "run", "plain", "--", "ec"], [""]),
     ],
 )
-def test_bash(held: FakeNode, tmp_path: Path, line: str, words: list[str], replies: list[str]) -> None:
+def test_bash_script_returns_the_completions(
+    held: FakeNode, tmp_path: Path, line: str, words: list[str], replies: list[str]
+) -> None:
     lockd = tmp_path / "lockd"
     lockd.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{MAIN}'\n")
     lockd.chmod(0o755)
@@ -96,7 +98,7 @@ def test_bash(held: FakeNode, tmp_path: Path, line: str, words: list[str], repli
         ("fish", ".config/fish/completions/lockd.fish"),
     ],
 )
-def test_one_command_installs_it(tmp_path: Path, shell: str, place: str) -> None:
+def test_completion_install_is_idempotent(tmp_path: Path, shell: str, place: str) -> None:
     rc = tmp_path / ".zshrc"
     rc.write_text("alias l=lockd")
     env = {"HOME": str(tmp_path), "SHELL": f"/bin/{shell}", "XDG_DATA_HOME": "", "XDG_CONFIG_HOME": "", "ZDOTDIR": ""}
@@ -109,6 +111,6 @@ def test_one_command_installs_it(tmp_path: Path, shell: str, place: str) -> None
         subprocess.run([program, "-n", str(tmp_path / place)], check=True)
 
 
-def test_a_shell_that_is_not_known() -> None:
+def test_unknown_shell_is_a_usage_error() -> None:
     refused = run(None, "completion", env={"SHELL": "/bin/tcsh"})
     assert (refused.exit_code, refused.stderr.splitlines()[0]) == (64, "lockd: specify a shell: bash, zsh, fish")

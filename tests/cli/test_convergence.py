@@ -12,7 +12,7 @@ def lacks(*statuses: object) -> list[str]:
     return Convergence().missing(tuple(StatusResult("", status) for status in statuses))  # type: ignore[arg-type]  # each a Status
 
 
-def test_a_node_that_waits_to_be_let_in_is_told_apart_from_one_that_learns():
+def test_node_waiting_to_be_added_is_distinguished_from_a_joining_node():
     joining = replace(WELL[1], role="joining", leader_id=0)
     assert lacks(*WELL) == []
     assert lacks(WELL[0], joining) == ["node 2 is still joining the cluster, and does not vote yet"]

@@ -47,7 +47,7 @@ def test_every_option_is_described_by_its_command_or_once_by_lockd_help() -> Non
     assert [title for title, text in texts.items() if "--cacert" in row.findall(text)] == ["lockd"]
 
 
-def test_the_table_of_exit_codes_is_whole() -> None:
+def test_exit_code_table_is_complete() -> None:
     assert {int(row[0]): row[1] for row in table("Exit codes")} == exits.MEANINGS
 
 

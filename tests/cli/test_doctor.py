@@ -43,11 +43,11 @@ def found(*changed: Status) -> list[str]:
     return [f"{each.about}: {each.what}" for each in checks]
 
 
-def test_nothing_is_found_where_all_is_well():
+def test_healthy_cluster_has_no_findings():
     assert found() == []
 
 
-def test_nodes_that_wait_to_be_let_in_are_told_apart_from_those_that_look_for_others():
+def test_doctor_reports_nodes_waiting_to_be_added():
     members = tuple(
         Member(node_id=id, part="votes" if id == 1 else "waits", address="", connected=True) for id in PLACES
     )
@@ -83,12 +83,12 @@ def test_nodes_that_wait_to_be_let_in_are_told_apart_from_those_that_look_for_ot
         ),
     ],
 )  # fmt: skip
-def test_each_thing_is_found(changes: dict[str, object], said: str):
+def test_doctor_reports_each_kind_of_node_problem(changes: dict[str, object], said: str):
     first, *_ = found(replace(WELL[1], **changes))  # type: ignore[arg-type]  # fields of Status
     assert first.startswith(said)
 
 
-def test_a_node_that_stands_by_sees_the_same_members():
+def test_standby_node_causes_no_membership_finding():
     parts = {1: "votes", 2: "votes", 3: "votes", 4: "learns", 5: "waits"}
     members = tuple(Member(node_id=id, part=part, address=f"db{id}:2080", connected=True) for id, part in parts.items())
     voters = [replace(each, members=members) for each in WELL]
@@ -96,26 +96,26 @@ def test_a_node_that_stands_by_sees_the_same_members():
     assert found(*voters, stands_by) == []
 
 
-def test_a_slow_answer_is_no_wrong_clock():
+def test_slow_response_is_not_reported_as_clock_skew():
     answers = [StatusResult(place, status(id), queried_at=1000.0) for id, place in PLACES.items()]
     for uncertainty_s, are_apart in ((0.1, True), (2.0, False)):
         late = replace(answers[1], queried_at=1003.0, uncertainty_s=uncertainty_s)
         assert bool([*findings.clocks((answers[0], late, answers[2]))]) == are_apart
 
 
-def test_a_small_disk_may_be_small():
+def test_small_half_empty_disk_is_not_reported():
     assert found(replace(WELL[1], disk_free=GIB // 2, disk_size=GIB)) == []
     assert found(replace(WELL[1], disk_free=0, disk_size=0)) == []
 
 
-def test_a_cluster_that_does_not_answer(node: FakeNode):
+def test_doctor_reports_an_unreachable_cluster(node: FakeNode):
     result = run(None, "doctor", "--json")
     assert result.exit_code == 1
     (only,) = json.loads(result.stdout)["findings"]
     assert (only["about"], "connection refused" in only["what"]) == ("nodes", True)
 
 
-def test_a_real_cluster_and_its_file(tmp_path: Path):
+def test_doctor_finds_a_stopped_node_in_a_real_cluster_and_leaves_no_files(tmp_path: Path):
     with running(tmp_path) as cluster:
         where = ("--cluster", str(cluster.file))
         before = {path for path in tmp_path.rglob("*") if "store" not in path.parts}

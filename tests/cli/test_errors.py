@@ -33,7 +33,7 @@ def test_failures_have_their_exit_codes(node: FakeNode, step: Fail, code: int, t
     assert result.stderr.startswith("lockd: ")
 
 
-def test_an_outcome_that_is_not_known(node: FakeNode) -> None:
+def test_unknown_outcome_exits_75(node: FakeNode) -> None:
     node.after.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 1000)
     assert run(node, "lock", "a", "--timeout", "2").exit_code == 75
 
@@ -51,13 +51,13 @@ def test_an_outcome_that_is_not_known(node: FakeNode) -> None:
         ("break", "a", "--token", "1", "--reason", "x", "--yes"),
     ],
 )
-def test_no_node(arguments: tuple[str, ...]) -> None:
+def test_unreachable_node_exits_69(arguments: tuple[str, ...]) -> None:
     result = run(None, *arguments, "--timeout", "0.3")
     assert (result.exit_code, result.stdout) == (69, "")
     assert NOWHERE in result.stderr
 
 
-def test_no_node_to_wait_by() -> None:
+def test_wait_exits_69_if_no_node_is_reachable() -> None:
     result = run(None, "wait", "a", "--timeout", "0.1")
     assert (result.exit_code, result.stdout) == (69, "")
 
@@ -81,7 +81,7 @@ def test_no_node_to_wait_by() -> None:
         ("serve", "--id", "one"),
     ],
 )
-def test_a_wrong_command_line(arguments: tuple[str, ...]) -> None:
+def test_usage_error_exits_64(arguments: tuple[str, ...]) -> None:
     assert run(None, *arguments).exit_code == 64
 
 
@@ -97,7 +97,7 @@ def test_a_wrong_command_line(arguments: tuple[str, ...]) -> None:
         ("status", "--endpoint", "host:0"),
     ],
 )
-def test_values_out_of_bounds(node: FakeNode, arguments: tuple[str, ...]) -> None:
+def test_value_out_of_range_exits_65(node: FakeNode, arguments: tuple[str, ...]) -> None:
     assert run(node, *arguments).exit_code == 65
 
 
@@ -116,7 +116,7 @@ def test_values_out_of_bounds(node: FakeNode, arguments: tuple[str, ...]) -> Non
         ("lock", "a", "--owner", "\udcff"),
     ],
 )
-def test_bytes_that_are_no_text(node: FakeNode, arguments: tuple[str, ...]) -> None:
+def test_non_utf8_argument_exits_65(node: FakeNode, arguments: tuple[str, ...]) -> None:
     """Python decodes invalid UTF-8 in arguments as surrogates."""
     refused = run(node, *arguments)
     assert (refused.exit_code, refused.stdout) == (65, "")
@@ -124,7 +124,7 @@ def test_bytes_that_are_no_text(node: FakeNode, arguments: tuple[str, ...]) -> N
     assert not node.seen
 
 
-def test_version_and_help() -> None:
+def test_version_is_printed_and_help_lists_the_exit_codes() -> None:
     assert run(None, "--version").output == f"lockd {lockd.__version__}\n"
     assert run(None, "--help").exit_code == 0
     text = run(None, "--help").output
@@ -132,7 +132,7 @@ def test_version_and_help() -> None:
         assert f"{code:>5}  {meaning}\n" in text
 
 
-def test_a_reader_that_has_enough_is_no_error_to_tell_of(node: FakeNode) -> None:
+def test_broken_pipe_exits_74_silently(node: FakeNode) -> None:
     run(node, "lock", "a")
     reading, writing = os.pipe()
     os.close(reading)
@@ -147,7 +147,7 @@ def test_a_reader_that_has_enough_is_no_error_to_tell_of(node: FakeNode) -> None
     [(("nothing",), 64), (("lock", "a", "--ttl", "-1"), 65), (("unlock", "a", "--token", "1"), 69)],
 )
 @pytest.mark.parametrize("how", ["2>/dev/full", "2>&-", ">&- 2>&-"])
-def test_errors_that_cannot_be_told_are_in_the_exit_code(
+def test_exit_code_is_kept_if_stderr_is_unusable(
     node: FakeNode, arguments: tuple[str, ...], code: int, how: str
 ) -> None:
     """An error must not go to stdout when stderr is unusable."""
@@ -158,13 +158,13 @@ def test_errors_that_cannot_be_told_are_in_the_exit_code(
 
 @pytest.mark.linux
 @pytest.mark.parametrize("arguments", [("--version",), ("--help",), ("lock", "--help"), ("list",)])
-def test_output_that_cannot_be_written(node: FakeNode, arguments: tuple[str, ...]) -> None:
+def test_unwritable_stdout_exits_74(node: FakeNode, arguments: tuple[str, ...]) -> None:
     run(node, "lock", "a")
     with open("/dev/full", "wb") as full, Process(node, *arguments, stdout=full) as process:
         assert process.end() == (74, "", "lockd: [Errno 28] No space left on device\n")
 
 
-def test_names_that_a_terminal_cannot_show(node: FakeNode) -> None:
+def test_characters_outside_the_output_encoding_are_escaped(node: FakeNode) -> None:
     run(node, "lock", "café/東京", "--owner", "ann")
     code = "import sys; sys.stdout.reconfigure(encoding='latin-1'); from lockd.cli import main; main()"
     program = [sys.executable, "-c", code, "list", "--endpoint", node.endpoint]

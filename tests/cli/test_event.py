@@ -62,7 +62,7 @@ def test_an_event_is_submitted_and_its_jobs_shown_and_deleted(service: Service) 
         (("new_assembly", "x", "--field", "uri=mysql://u:s3cret@h/x"), exits.DATA, "contains a password"),
     ],
 )
-def test_what_cannot_be_submitted_is_told_with_the_reason(
+def test_rejected_event_is_reported_with_the_reason(
     service: Service, arguments: tuple[str, ...], code: int, said: str
 ) -> None:
     result = run(service, "submit", *arguments)

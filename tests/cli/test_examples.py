@@ -40,7 +40,7 @@ def commands() -> list[tuple[str, str]]:
 
 
 @pytest.mark.slow
-def test_the_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_commands_print_the_documented_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lockd = tmp_path / "bin" / "lockd"
     lockd.parent.mkdir()
     lockd.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{MAIN}' \"$@\"\n")

@@ -80,7 +80,7 @@ def chain(cluster: Cluster) -> AbstractContextManager[None]:
     return people(cluster, ("carl", "c", ""), ("bob", "db/b", "c"), ("ann", "db/a", "db/b"))
 
 
-def test_a_free_lock(cluster: Cluster) -> None:
+def test_explain_reports_a_free_lock(cluster: Cluster) -> None:
     assert explained(cluster, "free") == (0, "", "free is free: it has no holder and no waiters\n")
 
 
@@ -97,7 +97,7 @@ def test_explain_shows_holder_reason_ttl_and_waiters(cluster: Cluster, client: L
     assert "unless ann renews it" in stdout
 
 
-def test_a_lease_that_was_renewed_says_when(cluster: Cluster, client: LockdClient) -> None:
+def test_explain_shows_when_a_lease_was_renewed(cluster: Cluster, client: LockdClient) -> None:
     held = client.try_lock("renewed", ttl=100)
 
     def renewed() -> bool:
@@ -108,7 +108,7 @@ def test_a_lease_that_was_renewed_says_when(cluster: Cluster, client: LockdClien
     client.unlock(held.token)
 
 
-def test_the_chain_of_waits_across_names(cluster: Cluster, client: LockdClient) -> None:
+def test_explain_follows_the_wait_chain_across_locks(cluster: Cluster, client: LockdClient) -> None:
     with chain(cluster):
         code, stdout, _ = explained(cluster, "db/a")
         parsed = json.loads(explained(cluster, "db/a", "-o", "json")[1])
@@ -128,7 +128,7 @@ def test_the_chain_of_waits_across_names(cluster: Cluster, client: LockdClient) 
     assert (parsed["is_whole"], found.is_whole) == (True, True)
 
 
-def test_a_caller_who_may_not_see_all_names_is_told_so(cluster: Cluster) -> None:
+def test_explain_warns_a_restricted_caller_that_the_result_is_incomplete(cluster: Cluster) -> None:
     with chain(cluster):
         code, stdout, _ = explained(cluster, "db/a", token="db")
     assert code == 0
@@ -137,7 +137,7 @@ def test_a_caller_who_may_not_see_all_names_is_told_so(cluster: Cluster) -> None
     assert "carl" not in stdout
 
 
-def test_a_lock_delay(cluster: Cluster, client: LockdClient) -> None:
+def test_explain_reports_a_lock_delay(cluster: Cluster, client: LockdClient) -> None:
     client.break_hold(client.try_lock("delayed", ttl=30, lock_delay=30).token, reason="for the test")
     _, stdout, _ = explained(cluster, "delayed")
     assert "delayed is blocked by a lock delay" in stdout

@@ -57,13 +57,13 @@ def test_a_handover_is_submitted_shown_and_deleted(service: Service, tmp_path: P
     assert run(service, "get", token).exit_code == exits.ANSWER_IS_NO
 
 
-def test_what_is_not_taken_in_is_told_with_the_reason(service: Service, tmp_path: Path) -> None:
+def test_rejected_handover_is_reported_with_the_reason(service: Service, tmp_path: Path) -> None:
     result = run(service, "submit", f"sqlite:///{tmp_path}/nothing_core_100_1.db", *WHO)
     assert result.exit_code == exits.DATA
     assert "does not exist" in result.stderr
 
 
-def test_a_password_does_not_stand_on_the_command_line(service: Service) -> None:
+def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service) -> None:
     result = run(service, "submit", f"mysql://ann:s3cret@127.0.0.1:1/{MOUSE}", *WHO)
     assert result.exit_code == exits.DATA
     assert "pass -p" in result.stderr
@@ -127,7 +127,7 @@ def test_following_prints_each_report_and_ends_with_the_handover(service: Servic
     assert (code, "was not handed over" in said) == (exits.ANSWER_IS_NO, True)
 
 
-def test_who_finds_no_service_is_told_how_to_start_one() -> None:
+def test_unreachable_service_error_suggests_handover_serve() -> None:
     result = CliRunner().invoke(main, ["handover", "list", "--service", NOWHERE, "--timeout", "0.3"])
     assert result.exit_code == exits.UNAVAILABLE
     assert "lockd handover serve" in result.stderr

@@ -41,17 +41,15 @@ def asked(days: float, **fields: object) -> StatusResult:
         ),
     ],
 )
-def test_a_certificate_that_ends_soon_is_told_with_what_replaces_it(
-    days: float, cluster: Path | None, line: str
-) -> None:
+def test_expiring_certificate_is_reported_with_renewal_advice(days: float, cluster: Path | None, line: str) -> None:
     assert expiring((StatusResult("db1:2080", None, "silent"), asked(days), asked(31)), cluster) == [line]
 
 
-def test_a_node_without_tls_has_none_that_ends() -> None:
+def test_node_without_tls_has_no_expiry_warning() -> None:
     assert expiring((StatusResult("db2:2080", status_of(lockd_pb2.StatusResponse(node_id=2))),), None) == []
 
 
-def test_totals_that_a_caller_is_not_told_are_no_numbers() -> None:
+def test_totals_hidden_from_the_caller_are_shown_as_dashes() -> None:
     assert _row(asked(100, held_locks=3))[7:10] == ("3", "0", "0")
     assert _row(asked(100, prefixes=["ci/"]))[7:10] == ("-", "-", "-")
 
@@ -83,7 +81,7 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
         ((StatusResult("db1:2080", None, "silent"),), ""),
     ],
 )
-def test_who_holds_newer_rules_back_is_told(answers: tuple[StatusResult, ...], who: str) -> None:
+def test_pending_upgrade_names_the_nodes_that_block_it(answers: tuple[StatusResult, ...], who: str) -> None:
     line = f"machine version 2 takes effect once {who} a newer lockd; until then, you can still downgrade"
     assert pending_upgrade(answers) == ([line] if who else [])
 

@@ -28,7 +28,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield endpoint
 
 
-def test_the_table_tells_who_had_it_and_why_that_ended(endpoint: str) -> None:
+def test_history_table_shows_owners_and_how_each_hold_ended(endpoint: str) -> None:
     result = run(endpoint, "history", "db/main")
     assert result.exit_code == 0, result.output
     heading, held, broken, waited = result.stdout.splitlines()
@@ -53,7 +53,7 @@ def test_a_name_that_looks_like_a_prefix_gets_a_hint(endpoint: str, name: str) -
     assert "  lockd history db/ --prefix\n" in run(endpoint, "history", name).stderr
 
 
-def test_json_has_all_of_it(endpoint: str) -> None:
+def test_history_json_has_the_details_of_each_entry(endpoint: str) -> None:
     content = json.loads(run(endpoint, "history", "db/main", "-o", "json").stdout)
     assert (content["is_whole"], content["complete_since"]) == (True, None)
     held, broken, waited = content["entries"]
@@ -62,7 +62,7 @@ def test_json_has_all_of_it(endpoint: str) -> None:
     assert abs(broken["began"] - time.time()) < 3600
 
 
-def test_a_moment_can_be_asked_for(endpoint: str) -> None:
+def test_at_and_since_filter_history_by_time(endpoint: str) -> None:
     result = run(endpoint, "history", "db/main", "--at", "2h")
     assert (result.exit_code, result.stdout) == (0, "")
     assert "no history for db/main at that time" in result.stderr
@@ -70,7 +70,7 @@ def test_a_moment_can_be_asked_for(endpoint: str) -> None:
     assert "'noon' is not a valid time" in run(endpoint, "history", "db/main", "--at", "noon").stderr
 
 
-def test_moments_as_people_write_them() -> None:
+def test_relative_and_absolute_times_are_parsed() -> None:
     with time_zone("Europe/Berlin"):
         now = time.mktime((2026, 3, 30, 12, 0, 0, 0, 0, -1))
         assert moment("90m", now) == now - 5400
@@ -83,7 +83,7 @@ def test_moments_as_people_write_them() -> None:
         assert [moment(text, now) for text in ("", "m", "25:00", "-1h", "soon")] == [None] * 5
 
 
-def test_both_clients_tell_the_same(endpoint: str) -> None:
+def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
     async def read() -> object:
         async with AsyncLockdClient(endpoints=[endpoint]) as client:
             return (await client.history("db/main")).entries[1:]

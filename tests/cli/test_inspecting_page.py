@@ -19,7 +19,7 @@ def report(client: LockdClient) -> None:
         client.lock("db/main", owner="bob@host2", reason="report", session=session).acquire()
 
 
-def test_the_answer_of_explain(lockd_server: InProcessLockd) -> None:
+def test_explain_prints_the_documented_output(lockd_server: InProcessLockd) -> None:
     ada, bob, eve = (lockd_server.client() for _ in range(3))
     with ada.lock("db/main", owner="ada@host1", reason="backup", ttl=30):
         reporting = threading.Thread(target=report, args=(bob,))

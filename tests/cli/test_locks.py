@@ -18,7 +18,7 @@ from tests.support.eventually import eventually
 # ---- lock and unlock
 
 
-def test_lock_list_unlock(node: FakeNode) -> None:
+def test_lock_is_acquired_listed_and_released(node: FakeNode) -> None:
     locked = run(node, "lock", "jobs/nightly", "--ttl", "60", "--owner", "ann", "--reason", "the report")
     assert (locked.exit_code, locked.stdout, locked.stderr) == (0, "1\n", "")
     listed = run(node, "list")
@@ -32,7 +32,7 @@ def test_lock_list_unlock(node: FakeNode) -> None:
     assert not node.holds
 
 
-def test_what_is_asked_for(node: FakeNode) -> None:
+def test_lock_passes_its_options_to_the_request(node: FakeNode) -> None:
     options = ["--ttl", "60", "--lock-delay", "2.5", "--shared", "--reason", "why", "--owner", "ann"]
     run(node, "lock", "a", "b", *options)
     (request,) = node.calls(lockd_pb2.LockRequest)
@@ -51,19 +51,19 @@ def test_what_is_asked_for(node: FakeNode) -> None:
         (("--wait", "forever"), -1),
     ],
 )
-def test_how_long_it_waits(node: FakeNode, options: tuple[str, ...], wait_ms: int) -> None:
+def test_wait_option_sets_the_wait_of_the_request(node: FakeNode, options: tuple[str, ...], wait_ms: int) -> None:
     assert run(node, "lock", "a", *options).exit_code == 0
     assert node.calls(lockd_pb2.LockRequest)[0].wait_ms == wait_ms
 
 
-def test_several_are_taken_whole_with_one_token(node: FakeNode) -> None:
+def test_several_locks_are_acquired_atomically_with_one_token(node: FakeNode) -> None:
     assert run(node, "lock", "a", "b").stdout == "1\n"
     assert sorted(node.holds) == ["a", "b"]
     assert run(node, "lock", "b", "c").exit_code == 1
     assert sorted(node.holds) == ["a", "b"]
 
 
-def test_a_lock_that_is_held(node: FakeNode) -> None:
+def test_locking_a_held_lock_exits_1_and_describes_the_holder(node: FakeNode) -> None:
     run(node, "lock", "a", "--ttl", "60", "--owner", "ann", "--reason", "tests")
     node.clock_ms += 192_000
     refused = run(node, "lock", "a")
@@ -72,13 +72,13 @@ def test_a_lock_that_is_held(node: FakeNode) -> None:
     assert re.fullmatch(told, refused.stderr)
 
 
-def test_a_hold_without_a_ttl(node: FakeNode) -> None:
+def test_hold_without_a_ttl_is_shown_as_no_ttl(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     assert "a is held by ann for 0s: token 1, no TTL" in run(node, "lock", "a").stderr
     assert "no TTL" in run(node, "list").stdout
 
 
-def test_it_waits_for_its_turn(node: FakeNode) -> None:
+def test_lock_with_wait_acquires_once_the_lock_is_free(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob") as waiting:
         eventually(lambda: node.state.waiters, WITHIN_S)
@@ -88,7 +88,7 @@ def test_it_waits_for_its_turn(node: FakeNode) -> None:
     assert node.holds["a"].owner == "bob"
 
 
-def test_a_wait_that_is_over(node: FakeNode) -> None:
+def test_timed_out_wait_exits_1_and_names_the_holder(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "-o", "json") as waiting:
         eventually(lambda: node.state.waiters, WITHIN_S)
@@ -122,14 +122,14 @@ def test_refused_lock_suggests_a_retry_if_the_holder_has_left(node: FakeNode) ->
     )
 
 
-def test_no_remains_no_where_the_reason_cannot_be_had(node: FakeNode) -> None:
+def test_refused_lock_exits_1_even_if_the_holder_lookup_fails(node: FakeNode) -> None:
     run(node, "lock", "a")
     node.before.extend([lambda _: None, Fail(grpc.StatusCode.PERMISSION_DENIED)])
     refused = run(node, "lock", "a")
     assert (refused.exit_code, refused.stderr) == (1, "lockd: a was not acquired\n")
 
 
-def test_json(node: FakeNode) -> None:
+def test_lock_and_unlock_print_their_outcomes_as_json(node: FakeNode) -> None:
     assert json.loads(run(node, "lock", "a", "--owner", "ann", "-o", "json").stdout)["token"] == 1
     again = run(node, "lock", "a", "-o", "json")
     assert again.exit_code == 1
@@ -163,7 +163,7 @@ def test_unlock_without_a_token_says_what_to_type(node: FakeNode) -> None:
     assert "is not held" in run(node, "unlock", "other").stderr
 
 
-def test_the_line_to_type_for_a_name_that_looks_like_an_option(node: FakeNode) -> None:
+def test_suggested_command_puts_dashes_before_a_name_that_looks_like_an_option(node: FakeNode) -> None:
     run(node, "lock", "--owner", "ann", "--", "-x")
     line = run(node, "unlock", "--", "-x").stderr.splitlines()[-1]
     assert line == "lockd break --token 1 --reason WHY -- -x"
@@ -190,7 +190,7 @@ def test_break_without_a_token_says_what_to_type(node: FakeNode) -> None:
     assert not node.holds
 
 
-def test_unlocking_what_is_not_held(node: FakeNode) -> None:
+def test_unlock_with_a_wrong_token_fails(node: FakeNode) -> None:
     assert run(node, "unlock", "a", "--token", "7").stderr == "lockd: token 7 does not hold a\n"
     run(node, "lock", "a", "--owner", "ann")
     refused = run(node, "unlock", "a", "--token", "7")
@@ -221,7 +221,7 @@ def test_break_shows_the_holder_and_says_why(node: FakeNode) -> None:
     assert not node.holds
 
 
-def test_break_as_json(node: FakeNode) -> None:
+def test_break_prints_its_outcome_as_json(node: FakeNode) -> None:
     run(node, "lock", "a")
     broken = run(node, "break", "a", "--token", "1", "--reason", "x", "--yes", "-o", "json")
     assert json.loads(broken.stdout) == {
@@ -233,7 +233,7 @@ def test_break_as_json(node: FakeNode) -> None:
     }
 
 
-def test_break_of_another_hold(node: FakeNode) -> None:
+def test_break_with_a_wrong_token_keeps_the_lock(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     refused = run(node, "break", "a", "--token", "7", "--reason", "x", "--yes")
     assert (refused.exit_code, refused.stdout) == (1, "")
@@ -251,7 +251,7 @@ def test_break_of_another_hold(node: FakeNode) -> None:
         ("--token", "1", "--reason", "x"),  # and no terminal
     ],
 )
-def test_break_wants_a_token_and_a_reason_and_somebody_to_ask(node: FakeNode, options: tuple[str, ...]) -> None:
+def test_break_requires_a_token_a_reason_and_confirmation(node: FakeNode, options: tuple[str, ...]) -> None:
     run(node, "lock", "a")
     assert run(node, "break", "a", *options).exit_code == 64
     assert node.holds
@@ -259,7 +259,7 @@ def test_break_wants_a_token_and_a_reason_and_somebody_to_ask(node: FakeNode, op
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("typed", "code", "is_held"), [("y\n", 0, False), ("n\n", 1, True), ("\n", 1, True)])
-def test_break_asks(node: FakeNode, typed: str, code: int, is_held: bool) -> None:
+def test_break_asks_for_confirmation(node: FakeNode, typed: str, code: int, is_held: bool) -> None:
     run(node, "lock", "a", "--owner", "ann")
     ours, theirs = pty.openpty()
     with open(ours, "wb") as keyboard, open(theirs) as terminal:
@@ -271,7 +271,7 @@ def test_break_asks(node: FakeNode, typed: str, code: int, is_held: bool) -> Non
     assert err.startswith("a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]: ")
 
 
-def test_ctrl_c_at_the_question(node: FakeNode) -> None:
+def test_ctrl_c_at_the_break_prompt_keeps_the_lock(node: FakeNode) -> None:
     run(node, "lock", "a")
     ours, theirs = pty.openpty()
     with (

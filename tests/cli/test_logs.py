@@ -32,7 +32,7 @@ def json_lines(stream: io.StringIO) -> list[dict[str, object]]:
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
-def test_json_lines_where_there_is_no_terminal() -> None:
+def test_logs_are_json_lines_without_a_terminal() -> None:
     stream = io.StringIO()
     logs.configure(stream=stream)
     structlog.get_logger("lockd.x").info("it leads", term=3)
@@ -42,7 +42,7 @@ def test_json_lines_where_there_is_no_terminal() -> None:
     assert list(line) == ["timestamp", "level", "logger", "event", "term"]
 
 
-def test_the_standard_librarys_loggers_go_the_same_way() -> None:
+def test_standard_library_logs_use_the_same_format() -> None:
     stream = io.StringIO()
     logs.configure(stream=stream)
     logging.getLogger("pysyncobj").warning("lost %s", "a peer", extra={"peer": 2})
@@ -55,7 +55,7 @@ def test_the_standard_librarys_loggers_go_the_same_way() -> None:
     assert "DeprecationWarning" in str(second["event"])
 
 
-def test_key_value_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_logs_are_key_value_pairs_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     stream = Terminal()
     logs.configure(stream=stream)
@@ -76,7 +76,7 @@ def test_a_value_cannot_forge_a_line(format: logs.Format) -> None:
 
 
 @pytest.mark.parametrize("format", ["json", "text"])
-def test_tracebacks(format: logs.Format) -> None:
+def test_tracebacks_are_logged_with_control_characters_escaped(format: logs.Format) -> None:
     stream = io.StringIO()
     logs.configure("info", format, stream)
     try:
@@ -91,7 +91,7 @@ def test_tracebacks(format: logs.Format) -> None:
         assert len(json_lines(stream)) == 2
 
 
-def test_levels() -> None:
+def test_messages_below_the_log_level_are_dropped() -> None:
     stream = io.StringIO()
     logs.configure("warning", "json", stream)
     structlog.get_logger().info("no")

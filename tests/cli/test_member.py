@@ -22,7 +22,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield endpoint
 
 
-def test_a_list_for_people_and_one_for_programs(endpoint: str) -> None:
+def test_member_list_prints_a_table_or_json(endpoint: str) -> None:
     listed = run(endpoint, "member", "list")
     assert listed.stdout.split() == ["NODE", "ROLE", "ADDRESS", "LINK", "1", "voter", endpoint, "ok"]
     (member,) = json.loads(run(endpoint, "member", "list", "-o", "json").stdout)["members"]
@@ -42,7 +42,9 @@ def test_a_list_for_people_and_one_for_programs(endpoint: str) -> None:
         ),
     ],
 )
-def test_what_cannot_be_done_is_refused_with_its_reason(endpoint: str, arguments: tuple[str, ...], said: str) -> None:
+def test_impossible_membership_change_is_refused_with_the_reason(
+    endpoint: str, arguments: tuple[str, ...], said: str
+) -> None:
     result = run(endpoint, "member", *arguments)
     assert (result.exit_code, result.stderr.strip()) == (1, f"lockd: {said}")
 

@@ -19,7 +19,7 @@ def waiter(name: str, place: int, owner: str, **more: object) -> lockd_pb2.Waite
 # ---- list
 
 
-def test_an_empty_list_says_so_beside_the_output(node: FakeNode) -> None:
+def test_empty_list_prints_a_note_on_stderr(node: FakeNode) -> None:
     assert (run(node, "list").stdout, run(node, "list").stderr) == ("", "no locks are held\n")
     assert run(node, "list", "jobs/").stderr == "no matching locks are held\n"
     assert run(node, "list", "-o", "json").stdout == '{"holders": []}\n'
@@ -48,7 +48,7 @@ def test_list_by_prefix_and_owner(node: FakeNode) -> None:
         ("web1", []),
     ],
 )
-def test_owners_by_their_user_or_their_host(node: FakeNode, owner: str, found: list[str]) -> None:
+def test_owner_filter_matches_a_user_or_a_host(node: FakeNode, owner: str, found: list[str]) -> None:
     for name, holder in (
         ("a", "ann"),
         ("b", "ann@web1:812"),
@@ -61,7 +61,7 @@ def test_owners_by_their_user_or_their_host(node: FakeNode, owner: str, found: l
     assert [each["name"] for each in held] == found
 
 
-def test_columns_are_shown_where_there_is_something_in_them(node: FakeNode) -> None:
+def test_list_omits_empty_columns(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     assert run(node, "list").stdout.splitlines()[0].split() == ["NAME", "TOKEN", "OWNER", "AGE", "REMAINING"]
     run(node, "lock", "東京", "--shared", "--owner", "bob", "--reason", "x")
@@ -72,7 +72,7 @@ def test_columns_are_shown_where_there_is_something_in_them(node: FakeNode) -> N
     ]
 
 
-def test_list_with_those_who_wait(node: FakeNode) -> None:
+def test_list_with_waiters_shows_the_queue(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob"):
         eventually(lambda: node.state.waiters, WITHIN_S)
@@ -93,7 +93,7 @@ def test_lockapi_holds_are_listed_like_others(node: FakeNode) -> None:
     assert node.calls(lockapi_pb2.LockName)
 
 
-def test_what_callers_sent_cannot_move_the_terminals_cursor(node: FakeNode) -> None:
+def test_control_characters_from_callers_are_escaped(node: FakeNode) -> None:
     node.holds["x\u202ey"] = lockd_pb2.Holder(name="x\u202ey", token=5, owner="\x1b[2Jann\n", reason="\\")
     outputs = [
         run(node, *arguments).output
@@ -118,7 +118,7 @@ def test_what_callers_sent_cannot_move_the_terminals_cursor(node: FakeNode) -> N
 # ---- info
 
 
-def test_info(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_info_shows_holders_waiters_and_the_lock_delay(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     holder = lockd_pb2.Holder(name="a", token=5, owner="ann", acquired_ms=808_000, ttl_ms=60_000, session_id=9)
     holder.lease_remaining_ms, holder.count, holder.names, holder.metadata["job"] = 12_000, 2, 3, "17"
     answer = lockd_pb2.GetResponse(
@@ -159,7 +159,7 @@ def test_info(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     ]
 
 
-def test_info_of_a_lock_that_many_hold(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_shared_holders_are_summarized(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     holders = [lockd_pb2.Holder(name="a", token=n, owner=f"r{n}", mode=lockd_pb2.SHARED) for n in range(1, 9)]
     answer = lockd_pb2.GetResponse(holders=holders, holders_count=8)
     monkeypatch.setattr(node, "_get", lambda _: answer)
@@ -169,7 +169,7 @@ def test_info_of_a_lock_that_many_hold(node: FakeNode, monkeypatch: pytest.Monke
     assert said[-1] == "a is held by 3 more: lockd info a"
 
 
-def test_info_of_a_free_lock(node: FakeNode) -> None:
+def test_info_reports_a_free_lock_on_stderr(node: FakeNode) -> None:
     free = run(node, "info", "a")
     assert (free.exit_code, free.stdout, free.stderr) == (0, "", "a: free, no waiters\n")
 
@@ -193,7 +193,7 @@ def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
         assert process.end() == (0, "", "")
 
 
-def test_other_names_and_other_news_free_nothing(node: FakeNode) -> None:
+def test_wait_ignores_unrelated_events(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
         eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
@@ -208,7 +208,7 @@ def test_other_names_and_other_news_free_nothing(node: FakeNode) -> None:
     assert len(node.calls(lockd_pb2.GetRequest)) == asked + 1
 
 
-def test_wait_begins_again_where_events_are_gone(node: FakeNode) -> None:
+def test_wait_checks_the_lock_again_after_compaction(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
         eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
@@ -217,7 +217,7 @@ def test_wait_begins_again_where_events_are_gone(node: FakeNode) -> None:
         assert process.end() == (0, "", "")
 
 
-def test_wait_has_an_end(node: FakeNode) -> None:
+def test_wait_exits_1_after_its_timeout(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     late = run(node, "wait", "a", "--timeout", "0.2", "-o", "json")
     assert (late.exit_code, json.loads(late.stdout)["is_free"]) == (1, False)
@@ -228,7 +228,7 @@ def test_wait_has_an_end(node: FakeNode) -> None:
 # ---- status
 
 
-def test_status_of_a_cluster(node: FakeNode) -> None:
+def test_status_shows_a_row_for_each_node(node: FakeNode) -> None:
     with FakeNode(2) as second:
         node.peers = [
             lockd_pb2.Peer(node_id=2, address=second.endpoint, connected=True),
@@ -245,14 +245,14 @@ def test_status_of_a_cluster(node: FakeNode) -> None:
     assert result.exit_code == 0
 
 
-def test_status_as_json(node: FakeNode) -> None:
+def test_status_json_has_each_nodes_status_or_error(node: FakeNode) -> None:
     (status,) = json.loads(run(node, "status", "-o", "json").stdout)
     assert (status["endpoint"], status["role"], status["peers"]) == (node.endpoint, "leader", [])
     (silent,) = json.loads(run(None, "status", "-o", "json").stdout)
     assert (silent["endpoint"], set(silent)) == (NOWHERE, {"endpoint", "error"})
 
 
-def test_status_without_a_leader(node: FakeNode) -> None:
+def test_status_without_a_leader_exits_69(node: FakeNode) -> None:
     node.leader_id = 0
     result = run(node, "status")
     assert result.exit_code == 69

@@ -22,7 +22,7 @@ def none_left(endpoint: str) -> Iterator[None]:
         run(endpoint, "quota", "remove", "--prefix", quota["prefix"])
 
 
-def test_what_is_set_is_listed_and_counts(endpoint: str) -> None:
+def test_quota_is_listed_and_enforced(endpoint: str) -> None:
     assert run(endpoint, "quota", "list").stderr == "there are no quotas\n"
     done = run(endpoint, "quota", "set", "--prefix", "ci/", "--holds", "1", "--waiters", "5")
     assert (done.exit_code, done.output) == (0, "")
@@ -51,7 +51,7 @@ def test_what_is_set_is_listed_and_counts(endpoint: str) -> None:
     assert run(endpoint, "lock", "ci/b", "--ttl", "2").exit_code == 0
 
 
-def test_one_below_the_use_says_so(endpoint: str) -> None:
+def test_quota_below_current_usage_warns_and_keeps_existing_holds(endpoint: str) -> None:
     token = run(endpoint, "lock", "old/a").stdout.strip()
     done = run(endpoint, "quota", "set", "--prefix", "old/", "--holds", "0")
     assert done.exit_code == 0
@@ -59,7 +59,7 @@ def test_one_below_the_use_says_so(endpoint: str) -> None:
     assert run(endpoint, "unlock", "old/a", "--token", token).exit_code == 0
 
 
-def test_a_quota_that_is_removed_does_not_count(endpoint: str) -> None:
+def test_removed_quota_is_not_enforced(endpoint: str) -> None:
     run(endpoint, "quota", "set", "--prefix", "no/", "--holds", "0")
     assert run(endpoint, "quota", "remove", "--prefix", "no/").exit_code == 0
     again = run(endpoint, "quota", "remove", "--prefix", "no/")

@@ -35,7 +35,7 @@ def ok(endpoint: str, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_names_that_work_everywhere(endpoint: str, name: str) -> None:
+def test_unusual_names_work_in_the_lock_commands(endpoint: str, name: str) -> None:
     token = ok(endpoint, "lock", "--owner", "ann", "--", name).strip()
     assert run(endpoint, "lock", "--", name).exit_code == 1
     (hold,) = json.loads(ok(endpoint, "info", "-o", "json", "--", name))["holders"]
@@ -69,12 +69,12 @@ def test_names_that_work_everywhere(endpoint: str, name: str) -> None:
         ("break", "--token", "1", "--reason", "x", "--yes"),
     ],
 )
-def test_names_that_are_refused(endpoint: str, command: tuple[str, ...], name: str, text: str) -> None:
+def test_invalid_names_are_rejected(endpoint: str, command: tuple[str, ...], name: str, text: str) -> None:
     check_refused(run(endpoint, *command, name), text)
 
 
 @pytest.mark.parametrize("command", ["list", "watch"])
-def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
+def test_invalid_prefixes_are_rejected(endpoint: str, command: str) -> None:
     check_refused(run(endpoint, command, "x" * 513), "prefix has 513 bytes; the limit is 512")
     check_refused(run(endpoint, command, "a\x1b"), "prefix has the control character U+001B at position 2")
     check_refused(run(endpoint, command, "\udcff"), "is not valid UTF-8")
@@ -92,7 +92,7 @@ def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
         (tuple(str(number) for number in range(65)), "the command has 65 names; it must have 1 to 64"),
     ],
 )
-def test_values_that_are_refused(endpoint: str, arguments: tuple[str, ...], text: str) -> None:
+def test_invalid_lock_arguments_are_rejected(endpoint: str, arguments: tuple[str, ...], text: str) -> None:
     check_refused(run(endpoint, "lock", *arguments), text)
 
 
@@ -101,7 +101,7 @@ def check_refused(result: Result, text: str) -> None:
     assert text in result.stderr
 
 
-def test_readers_together_writers_alone(endpoint: str) -> None:
+def test_shared_holders_coexist_and_exclude_a_writer(endpoint: str) -> None:
     first = ok(endpoint, "lock", "db/a", "db/b", "--shared", "--owner", "r1").strip()
     second = ok(endpoint, "lock", "db/b", "--shared", "--owner", "r2", "--ttl", "60").strip()
     refused = run(endpoint, "lock", "db/b").stderr.splitlines()
@@ -115,7 +115,7 @@ def test_readers_together_writers_alone(endpoint: str) -> None:
     assert run(endpoint, "list", "db/").stderr == "no matching locks are held\n"
 
 
-def test_a_wait_that_is_over_says_who_holds_it(endpoint: str) -> None:
+def test_timed_out_wait_names_the_holder(endpoint: str) -> None:
     token = ok(endpoint, "lock", "crane", "--owner", "ann").strip()
     late = run(endpoint, "lock", "crane", "--wait", "0.3", "-o", "json")
     assert (late.exit_code, json.loads(late.stdout)["outcome"]) == (1, "TIMED_OUT")
@@ -133,6 +133,6 @@ def test_a_broken_lock_has_its_delay(endpoint: str) -> None:
     assert (lock["holders"], lock["is_free"], lock["delay_remaining"] > 0) == ([], False, True)
 
 
-def test_the_only_node_goes_on_leading(endpoint: str) -> None:
+def test_transfer_is_refused_on_a_single_node(endpoint: str) -> None:
     refused = run(endpoint, "transfer")
     assert (refused.exit_code, refused.stderr) == (1, "lockd: node 1 is the only voter, and remains the leader\n")

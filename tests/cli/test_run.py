@@ -73,7 +73,7 @@ def test_the_commands_exit_code_is_passed_on(node: FakeNode, script: str, code: 
         (("a", "--", "/"), 127, "/: not found or not executable"),
     ],
 )
-def test_what_is_wrong_is_said_before_the_lock_is_taken(
+def test_invalid_arguments_are_reported_before_the_lock_is_requested(
     node: FakeNode, arguments: tuple[str, ...], code: int, text: str
 ) -> None:
     result = run(node, "run", *arguments)  # These mistakes are caught before the fork, so no subprocess is needed.
@@ -82,7 +82,7 @@ def test_what_is_wrong_is_said_before_the_lock_is_taken(
     assert not node.calls(lockd_pb2.LockRequest)
 
 
-def test_a_file_that_is_no_program(node: FakeNode, tmp_path: Path) -> None:
+def test_invalid_executable_exits_126_and_releases_the_lock(node: FakeNode, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x7fELF nonsense")
     program.chmod(0o755)
@@ -91,7 +91,7 @@ def test_a_file_that_is_no_program(node: FakeNode, tmp_path: Path) -> None:
     assert not node.holds
 
 
-def test_a_lock_that_is_held_by_another(node: FakeNode) -> None:
+def test_nonblocking_run_skips_the_command_if_the_lock_is_held(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0, owner="ann")
         code, stdout, stderr = ended(node, "-n", "a", "--", "echo", "ran")
@@ -107,7 +107,7 @@ def test_where_there_is_no_node_the_command_does_not_run(node: FakeNode) -> None
     assert "no node answered" in stderr
 
 
-def test_it_waits_for_its_turn(node: FakeNode) -> None:
+def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         held = client.try_lock("a", ttl=0)
         with Process(node, "run", "a", "--", "echo", "ran") as process:
@@ -137,7 +137,7 @@ def test_run_lists_one_lock_per_line_in_lockd_name(node: FakeNode) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_no_signal_is_ignored_or_blocked_for_it(node: FakeNode) -> None:
+def test_run_adds_no_ignored_or_blocked_signals(node: FakeNode) -> None:
     """The command inherits only the signal settings that `lockd run` itself inherited."""
     looks = ("grep", "^Sig[IB]", "/proc/self/status")
     assert ended(node, "a", "--", *looks)[1] == subprocess.run(looks, capture_output=True, text=True).stdout
@@ -148,7 +148,7 @@ def test_no_signal_is_ignored_or_blocked_for_it(node: FakeNode) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1])
-def test_signals_are_passed_on_to_all_that_it_started(node: FakeNode, number: signal.Signals) -> None:
+def test_signals_are_forwarded_to_the_command_and_its_children(node: FakeNode, number: signal.Signals) -> None:
     with starts(node, f"sh -c 'echo; {ENDLESS}'; exit 3") as process:
         assert process.line() == "\n"  # before it runs, the inner shell is a copy of the outer one, and loses signals
         process.popen.send_signal(number)
@@ -156,16 +156,14 @@ def test_signals_are_passed_on_to_all_that_it_started(node: FakeNode, number: si
         eventually(lambda: not node.holds, WITHIN_S)
 
 
-def test_a_command_that_minds_a_signal_ends_as_it_likes(node: FakeNode) -> None:
+def test_command_that_handles_a_signal_keeps_its_exit_code(node: FakeNode) -> None:
     with starts(node, ENDLESS, trap="'exit 5' TERM") as process:
         process.popen.send_signal(signal.SIGTERM)
         assert process.popen.wait(WITHIN_S) == 5
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_interrupted_while_it_waits_it_leaves_the_queue_and_nothing_runs(
-    node: FakeNode, number: signal.Signals
-) -> None:
+def test_interrupted_wait_leaves_the_queue_and_skips_the_command(node: FakeNode, number: signal.Signals) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
         with Process(node, "run", "a", "--", "echo", "ran") as process:
@@ -188,7 +186,7 @@ def test_the_command_does_not_outlive_lockd_run(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_node_it_is_told_to_end_and_killed_in_time(node: FakeNode, tmp_path: Path) -> None:
+def test_command_gets_sigterm_then_sigkill_if_renewal_fails(node: FakeNode, tmp_path: Path) -> None:
     told = tmp_path / "told"
     script = f"trap 'echo told > {told}' TERM; sh -c 'trap \"\" TERM; echo $$; {ENDLESS}' & {ENDLESS}"
     with Process(node, "run", "--ttl", "2", "--timeout", "3", "a", "--", "sh", "-c", script) as process:
@@ -203,7 +201,7 @@ def test_without_a_node_it_is_told_to_end_and_killed_in_time(node: FakeNode, tmp
 
 
 @pytest.mark.slow
-def test_a_command_that_ends_when_it_is_told_to(node: FakeNode) -> None:
+def test_failed_renewal_exits_75_even_if_the_command_exits_cleanly(node: FakeNode) -> None:
     with starts(node, ENDLESS, "--ttl", "2", "--grace", "1", "--timeout", "3", trap="'exit 0' TERM") as process:
         node.stop()
         assert process.popen.wait(WITHIN_S) == 75
@@ -211,7 +209,7 @@ def test_a_command_that_ends_when_it_is_told_to(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_what_the_command_has_started_does_not_outlive_the_lock(node: FakeNode) -> None:
+def test_children_of_the_command_do_not_outlive_the_lock(node: FakeNode) -> None:
     """The command exits on SIGTERM, but its child ignores the signal."""
     script = f"sh -c 'trap \"\" TERM; echo $$; {ENDLESS}' & trap 'exit 0' TERM; {ENDLESS}"
     options = ("--ttl", "2", "--grace", "1", "--timeout", "3")
@@ -222,7 +220,7 @@ def test_what_the_command_has_started_does_not_outlive_the_lock(node: FakeNode) 
         eventually(lambda: not is_alive(below), WITHIN_S)
 
 
-def test_a_parent_that_ignores_the_ends_of_its_children(node: FakeNode) -> None:
+def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
     ignoring = (
         "import os, signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN); os.execv(sys.argv[1], sys.argv[1:])"
     )
@@ -231,7 +229,7 @@ def test_a_parent_that_ignores_the_ends_of_its_children(node: FakeNode) -> None:
         assert process.end()[0] == 7
 
 
-def test_a_lock_that_was_broken_ends_it_at_once(node: FakeNode) -> None:
+def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
     with starts(node, ENDLESS, "--ttl", "3", trap="'' TERM") as process:
         token = node.holds["a"].token
         node.state.events.append(
@@ -252,7 +250,7 @@ def test_a_lock_that_was_broken_ends_it_at_once(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_a_loss_that_is_seen_after_the_command_has_ended(node: FakeNode) -> None:
+def test_loss_detected_after_the_command_ends_exits_75(node: FakeNode) -> None:
     with Process(node, "run", "a", "--", "sh", "-c", "echo $$; read line", stdin=subprocess.PIPE) as process:
         process.line()
         node.lose(node.holds["a"].token)
@@ -298,7 +296,7 @@ def quoted(command: tuple[str, ...]) -> str:
     return " ".join(f"'{word}'" for word in command)
 
 
-def test_ctrl_z_stops_it_and_fg_lets_it_go_on(node: FakeNode) -> None:
+def test_ctrl_z_suspends_the_command_and_fg_resumes_it(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('echo re"ad"y; read x; echo "g"ot $x')) + "\n")
         terminal.sees("ready")

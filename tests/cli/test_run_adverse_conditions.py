@@ -65,9 +65,7 @@ def test_a_terminal_that_hangs_up_ends_the_command(node: FakeNode, tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "trap '' HUP; "], ids=["the command ignores it", "both do, as under nohup"])
-def test_a_command_that_does_not_mind_a_hangup_holds_the_lock_until_it_ends(
-    node: FakeNode, tmp_path: Path, first: str
-) -> None:
+def test_command_that_ignores_sighup_holds_the_lock_until_it_exits(node: FakeNode, tmp_path: Path, first: str) -> None:
     end, said = tmp_path / "end", tmp_path / "said"
     script = f"trap '' HUP; echo ready; until [ -e {end} ]; do sleep 0.05; done; exit 5"
     with on_a_terminal(node, *redirected(lockd_run(script, "--ttl", "6"), f"2>{said}", first)) as terminal:
@@ -89,7 +87,7 @@ def test_a_shell_whose_terminal_hangs_up_takes_the_command_with_it(node: FakeNod
     assert said.read_text() == ""
 
 
-def test_a_hangup_while_it_waits_takes_it_out_of_the_queue(node: FakeNode, tmp_path: Path) -> None:
+def test_hangup_while_waiting_leaves_the_queue(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
@@ -101,7 +99,7 @@ def test_a_hangup_while_it_waits_takes_it_out_of_the_queue(node: FakeNode, tmp_p
     assert not ran.exists()
 
 
-def test_under_nohup_it_goes_on_waiting(node: FakeNode, tmp_path: Path) -> None:
+def test_run_under_nohup_keeps_waiting_after_a_hangup(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
         held = client.try_lock("a", ttl=0)
@@ -115,7 +113,7 @@ def test_under_nohup_it_goes_on_waiting(node: FakeNode, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_loss_that_cannot_be_told_to_a_terminal_that_hung_up_is_in_the_exit_code(node: FakeNode) -> None:
+def test_lost_lock_exits_75_after_the_terminal_hangs_up(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run(f"trap '' HUP; echo ready; {ENDLESS}", "--ttl", "3")) as terminal:
         terminal.sees("ready")
         terminal.hang_up()
@@ -123,7 +121,7 @@ def test_a_loss_that_cannot_be_told_to_a_terminal_that_hung_up_is_in_the_exit_co
         assert terminal.ends_with() == 75
 
 
-def test_so_is_that_it_was_interrupted_while_it_waited(node: FakeNode) -> None:
+def test_hangup_while_waiting_exits_130_without_a_usable_stderr(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
         with on_a_terminal(node, *lockd_run("true")) as terminal:
@@ -144,7 +142,7 @@ def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: Fake
 # ---- a terminal that is another's
 
 
-def test_who_called_it_has_the_terminal_again_once_it_has_ended(node: FakeNode) -> None:
+def test_caller_gets_the_terminal_back_after_the_run(node: FakeNode) -> None:
     """A shell without job control does not take it back by itself."""
     script = '"$@"; read x; echo "g"ot "$x"'
     with on_a_terminal(node, "sh", "-c", script, "sh", *lockd_run("read x; echo ready")) as terminal:
@@ -180,7 +178,7 @@ def test_a_terminal_that_is_another_sessions_can_be_read_from(node: FakeNode) ->
         ),
     ],
 )
-def test_a_command_that_starts_a_session_of_its_own(node: FakeNode, tmp_path: Path, how: str) -> None:
+def test_command_in_its_own_session_keeps_its_exit_code(node: FakeNode, tmp_path: Path, how: str) -> None:
     """With --ctty, the new session takes the terminal, which hangs up when that session ends."""
     said = tmp_path / "said"
     run = lockd_run(f"exec setsid {how} sh -c 'echo ready; read x; exit 7'")
@@ -217,7 +215,7 @@ def test_a_command_of_another_user_is_waited_for(node: FakeNode) -> None:
 
 @pytest.mark.external
 @as_root
-def test_a_command_of_another_user_may_outlive_the_lock_but_not_end_well(node: FakeNode) -> None:
+def test_run_exits_75_if_another_users_command_outlives_the_lock(node: FakeNode) -> None:
     with Started(node, *of_another_user("echo ready; read x; exit 0")) as process:
         process.line()
         node.lose(node.holds["a"].token)
@@ -229,7 +227,7 @@ def test_a_command_of_another_user_may_outlive_the_lock_but_not_end_well(node: F
 
 
 @pytest.mark.slow
-def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
+def test_stopped_command_is_terminated_if_renewal_fails(node: FakeNode) -> None:
     script = f"trap 'exit 0' TERM; echo $$; kill -STOP $$; {ENDLESS}"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "3")) as process:
         command = psutil.Process(int(process.line()))
@@ -245,7 +243,7 @@ def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
 @pytest.mark.linux
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1), (0, 1, 2)])
-def test_what_is_closed_is_closed_for_the_command_too(node: FakeNode, closed: tuple[int, ...]) -> None:
+def test_closed_descriptors_stay_closed_for_the_command(node: FakeNode, closed: tuple[int, ...]) -> None:
     script = "".join(f"[ ! -e /proc/$$/fd/{fd} ] && " for fd in closed) + "exit 7"
     with Started(node, *redirected(lockd_run(script), " ".join(f"{fd}>&-" for fd in closed))) as process:
         assert process.end() == (7, "", "")
@@ -254,7 +252,7 @@ def test_what_is_closed_is_closed_for_the_command_too(node: FakeNode, closed: tu
 
 @pytest.mark.linux
 @pytest.mark.parametrize("how", ["2>&-", "2>/dev/full"])
-def test_a_file_that_is_no_program_where_nobody_can_be_told(node: FakeNode, tmp_path: Path, how: str) -> None:
+def test_invalid_executable_exits_126_without_a_usable_stderr(node: FakeNode, tmp_path: Path, how: str) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x7fELF nonsense")
     program.chmod(0o755)
@@ -276,7 +274,7 @@ def ran_nothing(node: FakeNode, process: Started) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_signal_while_the_grant_is_on_its_way(node: FakeNode, number: signal.Signals) -> None:
+def test_signal_while_the_grant_is_in_flight_skips_the_command(node: FakeNode, number: signal.Signals) -> None:
     process_of_it: queue.SimpleQueue[subprocess.Popen[str]] = queue.SimpleQueue()
     node.after.append(lambda _context: process_of_it.get().send_signal(number))
     with Started(node, *lockd_run("echo ran")) as process:
@@ -364,9 +362,7 @@ main()
     [(ENDLESS, RAISES), ("sleep 60 & wait", RAISES.removesuffix("main()\n") + REST_DIES_LATER)],
     ids=["the command", "what it started"],
 )
-def test_an_error_of_its_own_ends_the_command_before_the_lock_is_released(
-    node: FakeNode, script: str, raises: str
-) -> None:
+def test_internal_error_ends_the_command_before_the_lock_is_released(node: FakeNode, script: str, raises: str) -> None:
     ran_at_the_release: list[list[psutil.Process]] = []
 
     def look(_context: object) -> None:
@@ -381,7 +377,7 @@ def test_an_error_of_its_own_ends_the_command_before_the_lock_is_released(
     assert not node.holds
 
 
-def test_a_release_that_fails_does_not_hide_it(node: FakeNode) -> None:
+def test_failed_release_does_not_mask_an_internal_error(node: FakeNode) -> None:
     node.before.extend([lambda _context: None, Fail(grpc.StatusCode.PERMISSION_DENIED)])
     with Started(node, *run_of(("sh", "-c", ENDLESS), code=RAISES)) as process:
         code, _, stderr = process.end()
@@ -413,6 +409,6 @@ finally:
 """
 
 
-def test_a_loss_that_is_told_after_its_end_is_written_to_no_other_file(node: FakeNode) -> None:
+def test_late_loss_notification_does_not_write_to_a_reused_descriptor(node: FakeNode) -> None:
     with Started(node, *run_of(("true",), code=TOLD_LATE)) as process:
         assert process.end() == (0, "1 []\n", "")

@@ -41,7 +41,9 @@ def test_another_host_whose_clock_is_late_does_not_run_the_job_again(
     assert not hold(lockd_client)
 
 
-def test_so_it_is_where_the_host_dies(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_at_least_keeps_the_lock_if_lockd_run_is_killed(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     with runs(lockd_server, "--at-least", "50", "job", "--", "sh", "-c", f"echo; {ENDLESS}") as process:
         process.line()
         process.popen.kill()
@@ -52,7 +54,7 @@ def test_so_it_is_where_the_host_dies(lockd_server: InProcessLockd, lockd_client
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_so_it_is_where_the_job_is_interrupted(
+def test_at_least_keeps_the_lock_if_the_job_is_interrupted(
     lockd_server: InProcessLockd, lockd_client: LockdClient, number: signal.Signals
 ) -> None:
     with runs(lockd_server, "--at-least", "50", "job", "--", "sh", "-c", f"echo; {ENDLESS}") as process:
@@ -62,7 +64,7 @@ def test_so_it_is_where_the_job_is_interrupted(
     assert hold(lockd_client)
 
 
-def test_a_set_is_kept_whole(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_at_least_keeps_every_lock_of_a_set(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
     with runs(lockd_server, "-s", "--at-least", "50", "a", "b", "--", "true") as process:
         assert process.end() == (0, "", "")
     assert [each.name for each in lockd_client.list()] == ["a", "b"]
@@ -71,7 +73,9 @@ def test_a_set_is_kept_whole(lockd_server: InProcessLockd, lockd_client: LockdCl
 
 
 @pytest.mark.slow
-def test_a_time_shorter_than_the_lease_is_waited_for(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_run_waits_out_an_at_least_shorter_than_the_ttl(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     """The process must stay, because a lease can only be extended, not shortened."""
     with runs(lockd_server, "--at-least", "2", "job", "--", "echo", "done") as process:
         assert process.line() == "done\n"
@@ -82,7 +86,7 @@ def test_a_time_shorter_than_the_lease_is_waited_for(lockd_server: InProcessLock
 
 
 @pytest.mark.slow
-def test_interrupted_there_it_leaves_the_lock_to_its_lease(
+def test_interrupt_during_the_at_least_wait_keeps_the_lock(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     options = ("--at-least", "20", "--ttl", "30")
@@ -95,13 +99,17 @@ def test_interrupted_there_it_leaves_the_lock_to_its_lease(
     assert hold(lockd_client)
 
 
-def test_a_longer_job_keeps_it_no_longer_than_it_runs(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_job_longer_than_at_least_releases_the_lock_on_exit(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     with runs(lockd_server, "--at-least", "1", "job", "--", "sleep", "1.2") as process:
         assert process.end()[0] == 0
     assert not hold(lockd_client)
 
 
-def test_who_says_how_long_to_wait_waits(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_at_least_with_an_explicit_wait_queues_for_the_lock(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     lock = lockd_client.lock("job", ttl=0)
     assert lock.acquire()
     with runs(lockd_server, "--at-least", "50", "-w", "forever", "job", "--", "echo", "done") as process:
@@ -111,7 +119,7 @@ def test_who_says_how_long_to_wait_waits(lockd_server: InProcessLockd, lockd_cli
         assert process.end()[:2] == (0, "done\n")
 
 
-def test_broken_before_the_job_had_ended(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_lock_broken_during_the_job_exits_75(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
     with runs(
         lockd_server, "--at-least", "50", "job", "--", "sh", "-c", "echo; read x", stdin=subprocess.PIPE
     ) as process:
@@ -124,7 +132,7 @@ def test_broken_before_the_job_had_ended(lockd_server: InProcessLockd, lockd_cli
     assert (code, "the lock job was broken by ann: for a test" in stderr) == (75, True)
 
 
-def test_a_time_that_no_node_takes_runs_nothing(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_at_least_above_the_cluster_limit_is_rejected(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
     with runs(lockd_server, "--at-least", "90000", "job", "--", "echo", "ran") as process:
         code, stdout, stderr = process.end()
     assert (code, stdout) == (65, "")

@@ -48,7 +48,7 @@ def says_what_it_waits_for(process: Started) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("script", WHERE.values(), ids=WHERE)
-def test_the_lock_is_held_until_the_last_of_it_has_ended(node: FakeNode, end: Path, script: str) -> None:
+def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, end: Path, script: str) -> None:
     with Started(node, *lockd_run(f"{script} exit 3", "--ttl", "3")) as process:
         said = says_what_it_waits_for(process)
         assert said.startswith("lockd: sh exited and left ")
@@ -62,7 +62,7 @@ def test_the_lock_is_held_until_the_last_of_it_has_ended(node: FakeNode, end: Pa
     assert not node.holds
 
 
-def test_with_close_it_is_released_when_the_command_has_ended(node: FakeNode, end: Path) -> None:
+def test_close_releases_the_lock_when_the_command_exits(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"({UNTIL_TOLD}; echo over) & exit 3", "--close")) as process:
         assert process.popen.wait(WITHIN_S) == 3
         assert not node.holds
@@ -85,12 +85,12 @@ def test_a_daemon_does_not_hold_the_lock(node: FakeNode, end: Path) -> None:
         assert " in a separate session, like a daemon" in said
 
 
-def test_what_ended_soon_after_the_command_is_not_told(node: FakeNode) -> None:
+def test_short_lived_background_process_is_not_reported(node: FakeNode) -> None:
     with Started(node, *lockd_run("sleep 0.05 & exit 4")) as process:
         assert process.end() == (4, "", "")
 
 
-def test_others_that_a_shell_had_started_before_are_not_waited_for(node: FakeNode, end: Path) -> None:
+def test_children_inherited_from_the_shell_are_not_waited_for(node: FakeNode, end: Path) -> None:
     shell = ("sh", "-c", f'({UNTIL_TOLD}) >&- 2>&- & timeout 60 sh -c "{UNTIL_TOLD}" >&- 2>&- & exec "$@"', "sh")
     with Started(node, *shell, *lockd_run("exit 3")) as process:
         assert process.end() == (3, "", "")
@@ -103,7 +103,7 @@ def test_others_that_a_shell_had_started_before_are_not_waited_for(node: FakeNod
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signals_end_it(node: FakeNode, end: Path, number: signal.Signals) -> None:
+def test_signals_end_background_processes(node: FakeNode, end: Path, number: signal.Signals) -> None:
     """This includes SIGINT, although shells start background processes with SIGINT ignored."""
     with Started(node, *lockd_run(f"({UNTIL_TOLD}) &")) as process:
         says_what_it_waits_for(process)
@@ -112,7 +112,7 @@ def test_signals_end_it(node: FakeNode, end: Path, number: signal.Signals) -> No
     assert not node.holds
 
 
-def test_ctrl_c_ends_it(node: FakeNode, end: Path) -> None:
+def test_ctrl_c_ends_background_processes(node: FakeNode, end: Path) -> None:
     with on_a_terminal(node, "env", f"END={end}", *lockd_run(f"({UNTIL_TOLD}) &")) as terminal:
         terminal.sees("Ctrl-C stops")
         terminal.type("\x03")
@@ -121,7 +121,7 @@ def test_ctrl_c_ends_it(node: FakeNode, end: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_lock_that_is_lost_ends_it(node: FakeNode, end: Path) -> None:
+def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None:
     script = f"trap '' TERM; timeout 60 sh -c '{UNTIL_TOLD}' & ({UNTIL_TOLD}) & exit 0"
     with Started(node, *lockd_run(script, "--ttl", "3")) as process:
         says_what_it_waits_for(process)
@@ -134,7 +134,7 @@ def test_a_lock_that_is_lost_ends_it(node: FakeNode, end: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_process_in_a_group_apart_does_not_outlive_the_lock(node: FakeNode, end: Path) -> None:
+def test_process_in_another_group_does_not_outlive_the_lock(node: FakeNode, end: Path) -> None:
     """This also holds while the command is still running."""
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'", "--ttl", "3")) as process:
         process.line()
@@ -160,7 +160,7 @@ def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
 
 
 @pytest.mark.slow
-def test_a_session_that_does_not_end_when_told_to_is_killed(node: FakeNode, end: Path) -> None:
+def test_session_that_ignores_sigterm_is_killed(node: FakeNode, end: Path) -> None:
     """The session's parent exits first, after which the session would look like a daemon."""
     script = f"setsid --wait sh -c 'trap \"\" TERM; echo; {UNTIL_TOLD}'"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "2")) as process:
@@ -172,7 +172,7 @@ def test_a_session_that_does_not_end_when_told_to_is_killed(node: FakeNode, end:
 
 
 @pytest.mark.slow
-def test_what_a_command_has_started_has_its_grace_too(node: FakeNode, tmp_path: Path) -> None:
+def test_children_of_the_command_get_the_grace_period(node: FakeNode, tmp_path: Path) -> None:
     """The command exits immediately on SIGTERM, but its children still get the grace period to clean up."""
     ended = tmp_path / "ended"
     script = f"sh -c 'trap \"sleep 0.5; touch {ended}; exit\" TERM; echo; while :; do sleep 0.05; done'; exit 1"
@@ -196,7 +196,7 @@ main()
 """
 
 
-def test_without_a_proc_its_process_group_is_waited_for(node: FakeNode, end: Path) -> None:
+def test_run_waits_for_the_process_group_without_procfs(node: FakeNode, end: Path) -> None:
     with Started(node, *run_of(("sh", "-c", f"({UNTIL_TOLD}) & exit 3"), code=WITHOUT_PROC)) as process:
         assert "sh exited and left the process group " in says_what_it_waits_for(process)
         assert "a" in node.holds
@@ -205,7 +205,7 @@ def test_without_a_proc_its_process_group_is_waited_for(node: FakeNode, end: Pat
     assert not node.holds
 
 
-def test_signals_reach_what_has_left_the_group(node: FakeNode, end: Path) -> None:
+def test_signals_reach_processes_that_left_the_group(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}' & wait")) as process:
         process.line()
         process.popen.send_signal(signal.SIGTERM)

@@ -74,7 +74,7 @@ def in_background_then_foreground(node: FakeNode, run: str, end: Path) -> Iterat
 # ---- what stops it stops the command
 
 
-def test_in_a_pipeline_the_command_is_stopped_with_it(node: FakeNode, end: Path) -> None:
+def test_ctrl_z_stops_the_command_in_a_pipeline(node: FakeNode, end: Path) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run(until(end) + '; echo "do"ne')) + " | cat\n")
         command, _ = processes(end)
@@ -87,7 +87,7 @@ def test_in_a_pipeline_the_command_is_stopped_with_it(node: FakeNode, end: Path)
     eventually(lambda: not node.holds, WITHIN_S)
 
 
-def test_so_it_is_where_it_came_from_the_background(node: FakeNode, end: Path) -> None:
+def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNode, end: Path) -> None:
     with in_background_then_foreground(node, quoted(lockd_run(until(end) + "; exit 3")), end) as terminal:
         command, _ = processes(end)
         terminal.type(CTRL_Z)
@@ -135,7 +135,7 @@ def test_a_command_that_is_stopped_alone_keeps_its_lock(node: FakeNode, end: Pat
 
 
 @pytest.mark.parametrize("inside", ['exec "$@"', '"$@"; true'], ids=["the command", "in a script"])
-def test_another_lockd_run_in_it_stops_its_command_too(node: FakeNode, end: Path, inside: str) -> None:
+def test_ctrl_z_stops_the_command_of_a_nested_run(node: FakeNode, end: Path, inside: str) -> None:
     inner = run_of(("sh", "-c", until(end)))
     outer = run_of(("sh", "-c", inside, "sh", *(word if word != "a" else "b" for word in inner)))
     with shell(node) as terminal:
@@ -150,7 +150,7 @@ def test_another_lockd_run_in_it_stops_its_command_too(node: FakeNode, end: Path
         eventually(lambda: not node.holds, WITHIN_S)
 
 
-def test_a_command_that_was_given_the_terminal_in_a_pipeline_stops_all_of_it(node: FakeNode) -> None:
+def test_ctrl_z_stops_the_whole_pipeline_when_the_command_has_the_terminal(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('read x; echo "g"ot $x; read y; echo "th"en $y')) + " | cat\n")
         eventually(lambda: node.holds, WITHIN_S)
@@ -164,7 +164,7 @@ def test_a_command_that_was_given_the_terminal_in_a_pipeline_stops_all_of_it(nod
 
 
 @pytest.mark.slow
-def test_lost_while_it_was_stopped_the_command_does_not_go_on(node: FakeNode, end: Path, tmp_path: Path) -> None:
+def test_command_is_not_resumed_if_the_lock_was_lost_while_suspended(node: FakeNode, end: Path, tmp_path: Path) -> None:
     went_on = tmp_path / "went_on"
     run = lockd_run(until(end, f"echo >> {went_on};"), "--ttl", "2", "--timeout", "3")
     with in_background_then_foreground(node, quoted(run), end) as terminal:
@@ -183,7 +183,7 @@ def test_lost_while_it_was_stopped_the_command_does_not_go_on(node: FakeNode, en
 
 
 @as_root
-def test_where_the_command_may_not_be_stopped_nothing_of_the_job_is(node: FakeNode) -> None:
+def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: FakeNode) -> None:
     """Otherwise the command would keep running while the lock is not renewed."""
     with shell(node) as terminal, TemporaryDirectory() as for_all:
         Path(for_all).chmod(0o755)
@@ -199,7 +199,7 @@ def test_where_the_command_may_not_be_stopped_nothing_of_the_job_is(node: FakeNo
         eventually(lambda: not node.holds, WITHIN_S)
 
 
-def test_a_signal_that_was_ignored_before_is_ignored(node: FakeNode, end: Path) -> None:
+def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Path) -> None:
     run = redirected(lockd_run(until(end), "--ttl", "3"), "", 'trap "" TSTP; ')
     with shell(node) as terminal:
         terminal.type(quoted(run) + " | cat\n")
@@ -212,7 +212,7 @@ def test_a_signal_that_was_ignored_before_is_ignored(node: FakeNode, end: Path) 
 
 
 @pytest.mark.slow
-def test_where_no_shell_could_let_it_go_on_it_tries_again_in_peace(node: FakeNode, end: Path) -> None:
+def test_orphaned_run_does_not_spin_while_its_command_is_stopped(node: FakeNode, end: Path) -> None:
     """Job control never stops an orphaned process group, but it can stop the command, which has its own group."""
     run = lockd_run(f"echo $$ $PPID > {end}.new; mv {end}.new {end}.of; exec cat </dev/tty")
     with shell(node) as terminal:
@@ -229,7 +229,7 @@ def test_where_no_shell_could_let_it_go_on_it_tries_again_in_peace(node: FakeNod
 # ---- who wants the terminal gets it
 
 
-def test_who_writes_to_the_commands_pipe_reads_from_the_terminal(node: FakeNode) -> None:
+def test_earlier_pipeline_stage_can_read_from_the_terminal(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type("cat | " + quoted(lockd_run('echo re"ad"y; exec sed -u s/^/got-/')) + "\n")
         terminal.sees("ready")

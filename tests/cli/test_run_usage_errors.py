@@ -34,17 +34,17 @@ def typed(result: Result | subprocess.CompletedProcess[str]) -> str:
         ("", "lockd run NAME -- COMMAND"),
     ],
 )
-def test_without_the_dashes_before_the_command(arguments: str, meant: str) -> None:
+def test_missing_double_dash_gets_a_corrected_command(arguments: str, meant: str) -> None:
     result = run(None, "run", *arguments.split())
     assert (result.exit_code, result.stdout) == (64, "")
     assert typed(result) == meant
 
 
-def test_words_are_quoted_as_a_shell_needs_them() -> None:
+def test_suggested_command_is_shell_quoted() -> None:
     assert typed(run(None, "run", "a b", "sh", "-c", "echo $HOME")) == "lockd run 'a b' -- sh -c 'echo $HOME'"
 
 
-def test_the_commands_own_dashes_were_taken_for_those_after_the_names() -> None:
+def test_double_dash_only_inside_the_command_gets_a_corrected_command() -> None:
     result = run(None, "run", "x", "ls", "-n", "--", "no-such-file")
     assert result.exit_code == 127
     assert "no-such-file: not found" in result.stderr
@@ -65,7 +65,9 @@ def test_the_commands_own_dashes_were_taken_for_those_after_the_names() -> None:
         ("--ttl 10 --grace 6", "--grace is 6s, but it must be at most half of the TTL of 10s", "--ttl 10 --grace 5"),
     ],
 )
-def test_a_time_out_of_its_bounds(lockd_server: InProcessLockd, given: str, text: str, meant: str) -> None:
+def test_duration_out_of_range_gets_a_corrected_command(
+    lockd_server: InProcessLockd, given: str, text: str, meant: str
+) -> None:
     # The command forks before it connects, which is only safe in a process without the node's threads.
     command = [sys.executable, "-m", "lockd", "run", *given.split(), "x", "--", "echo", "a b"]
     environment = os.environ | {"LOCKD_ENDPOINTS": lockd_server.endpoint}

@@ -27,7 +27,7 @@ def run(folder: Path, *arguments: str) -> Result:
         (("--cluster", "one\x1b.yml"), "one\\x1b.yml"),
     ],
 )
-def test_a_wrong_configuration(
+def test_invalid_configuration_exits_78_without_a_traceback(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], text: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -37,5 +37,5 @@ def test_a_wrong_configuration(
     assert "Traceback" not in result.stderr
 
 
-def test_the_choices_are_those_of_logs() -> None:
+def test_log_option_choices_match_the_logs_module() -> None:
     assert (FORMATS, LEVELS) == (logs.FORMATS, logs.LEVELS)

@@ -9,7 +9,7 @@ from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 
 
-def test_of_a_process_that_does_not_end_its_stacks_are_shown(node: FakeNode) -> None:
+def test_timeout_shows_the_stacks_of_a_hung_process(node: FakeNode) -> None:
     with pytest.raises(subprocess.TimeoutExpired) as failure, Process(node, "watch") as process:
         eventually(lambda: node.seen, WITHIN_S)
         process.popen.wait(0.1)
@@ -18,7 +18,7 @@ def test_of_a_process_that_does_not_end_its_stacks_are_shown(node: FakeNode) -> 
     assert "in watch_command" in shown
 
 
-def test_of_one_that_has_ended_who_keeps_its_output_open(node: FakeNode) -> None:
+def test_exited_process_report_names_the_holder_of_its_stdout(node: FakeNode) -> None:
     with Started(node, "sh", "-c", "exec 3<&0; cat <&3 & exit 3") as process:
         eventually(lambda: process.popen.poll() is not None, WITHIN_S)
         eventually(lambda: "['cat']" in process.where(), WITHIN_S)

@@ -33,7 +33,7 @@ def read(endpoint: str, *arguments: str) -> tuple[int, str]:
         return terminal.ends_with(), terminal.text.replace("\r\n", "\n")
 
 
-def test_a_lock_says_how_to_give_it_back(endpoint: str) -> None:
+def test_lock_prints_the_unlock_command(endpoint: str) -> None:
     code, text = read(endpoint, "lock", "report", "--ttl", "60")
     held = r"(\d+)\nYou hold report for 1m00s, until \d\d:\d\d UTC. To release it:\n"
     found = re.fullmatch(held + r"(lockd unlock report --token \1)\n", text)
@@ -45,7 +45,7 @@ def test_a_lock_says_how_to_give_it_back(endpoint: str) -> None:
 
 
 @pytest.mark.slow
-def test_who_waits_reads_for_whom_and_when_it_is_their_turn(endpoint: str) -> None:
+def test_waiting_lock_shows_the_holder_and_queue_position(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         first = client.try_lock("crane", ttl=60, owner="ann", reason="beams")
         with typed(endpoint, "lock", "crane", "--wait", "60") as bob:
@@ -62,7 +62,7 @@ def test_who_waits_reads_for_whom_and_when_it_is_their_turn(endpoint: str) -> No
         client.unlock(client.holders("crane")[0].token)
 
 
-def test_who_waits_until_it_is_free_reads_why_it_is_not(endpoint: str) -> None:
+def test_wait_shows_the_holder(endpoint: str) -> None:
     token = run(endpoint, "lock", "kiln", "--owner", "ann").stdout.strip()
     with typed(endpoint, "wait", "kiln") as terminal:
         terminal.sees("waiting for kiln, which is held by ann since ")
@@ -70,7 +70,7 @@ def test_who_waits_until_it_is_free_reads_why_it_is_not(endpoint: str) -> None:
         assert terminal.ends_with() == 0
 
 
-def test_who_does_not_get_it_reads_how_to_wait(endpoint: str) -> None:
+def test_refused_lock_suggests_the_wait_option(endpoint: str) -> None:
     token = run(endpoint, "lock", "press", "--owner", "ann").stdout.strip()
     _, text = read(endpoint, "lock", "press", "--reason", "my turn", "--ttl", "60")
     assert text.splitlines()[-1] == "lockd lock press --reason 'my turn' --ttl 60 --wait forever"
@@ -97,7 +97,7 @@ def test_reports_and_errors_do_not_break_words(endpoint: str) -> None:
     run(endpoint, "unlock", "vault", "--token", token)
 
 
-def test_a_break_asks_why(endpoint: str) -> None:
+def test_break_prompts_for_a_reason(endpoint: str) -> None:
     token = run(endpoint, "lock", "saw", "--owner", "ann").stdout.strip()
     with typed(endpoint, "break", "saw", "--token", token, "--reason", "WHY") as terminal:
         terminal.sees("Reason for breaking it")

@@ -26,7 +26,7 @@ from tests.support.time_zones import time_zone
         (86400 * 3 + 4 * 3600 + 59, "3d04h"),
     ],
 )
-def test_durations(seconds: float, text: str) -> None:
+def test_durations_are_formatted(seconds: float, text: str) -> None:
     assert duration(seconds) == text
 
 
@@ -44,12 +44,12 @@ def test_durations(seconds: float, text: str) -> None:
         ("\xa0", "\\xa0"),
     ],
 )
-def test_escaping(text: str, shown: str) -> None:
+def test_escaped_text_is_printable(text: str, shown: str) -> None:
     assert escaped(text) == shown
     assert escaped(text).isprintable()
 
 
-def test_escaping_can_leave_lines_alone() -> None:
+def test_escaping_can_keep_newlines_and_tabs() -> None:
     assert escaped("a\n\tb\x1b", keep="\n\t") == "a\n\tb\\x1b"
 
 
@@ -57,17 +57,17 @@ def test_escaping_can_leave_lines_alone() -> None:
     ("text", "word"),
     [("a", "a"), ("a b", "'a b'"), ("it's", "'it'\"'\"'s'"), ("", "''"), ("\u202e'\\", "$'\\u202e\\'\\\\'")],
 )
-def test_words_for_a_shell(text: str, word: str) -> None:
+def test_shell_words_are_quoted(text: str, word: str) -> None:
     assert shell_word(text) == word
 
 
-def test_a_table() -> None:
+def test_table_aligns_columns_and_omits_empty_ones() -> None:
     assert aligned(("A", "LONG"), [("xxx", ""), ("y", "z")]) == ["A    LONG", "xxx", "y    z"]
     assert aligned(("A", "B", "C"), [("x", "", "1"), ("y", "", "2")]) == ["A  C", "x  1", "y  2"]
     assert aligned(("A", "B"), []) == ["A  B"]
 
 
-def test_a_table_of_wide_and_combining_characters() -> None:
+def test_table_aligns_wide_and_combining_characters() -> None:
     assert aligned(("A", "B"), [("東京", "1"), ("e\u0301", "2")]) == ["A     B", "東京  1", "e\u0301     2"]
 
 
@@ -80,12 +80,12 @@ def test_a_table_of_wide_and_combining_characters() -> None:
         ("東京タワー", 7, "東…ー"),
     ],
 )
-def test_what_is_too_long_keeps_both_ends(text: str, width: int, shown: str) -> None:
+def test_shortened_text_keeps_both_ends(text: str, width: int, shown: str) -> None:
     assert shortened(text, width) == shown
     assert columns(shown) <= width
 
 
-def test_a_table_that_is_too_wide() -> None:
+def test_wide_table_is_shortened_or_shown_as_records() -> None:
     headings, rows = ("NAME", "TERM", "OWNER"), [("a" * 30, "3", "b" * 30), ("short", "4", "c")]
     whole = aligned(headings, rows)
     assert whole[1] == f"{'a' * 30}  3     {'b' * 30}"

@@ -19,7 +19,7 @@ from tests.cli.command import run
         (("break", "x", "--force"), "lockd break x --yes"),
     ],
 )
-def test_the_command_that_was_meant(typed: tuple[str, ...], meant: str) -> None:
+def test_mistyped_command_gets_a_suggestion(typed: tuple[str, ...], meant: str) -> None:
     refused = run(None, *typed)
     assert (refused.exit_code, refused.stdout) == (64, "")
     assert refused.stderr.splitlines()[1:3] == ["Did you mean this?", f"  {meant}"]
@@ -48,14 +48,14 @@ def test_a_group_does_not_suggest_an_option_that_it_lacks() -> None:
         (("qwerty",), "lockd: unknown command qwerty"),
     ],
 )
-def test_what_is_wrong_and_where_help_is(typed: tuple[str, ...], answer: str) -> None:
+def test_usage_error_states_the_problem_and_points_to_help(typed: tuple[str, ...], answer: str) -> None:
     refused = run(None, *typed)
     assert (refused.exit_code, refused.stdout) == (64, "")
     assert refused.stderr.splitlines()[0] == answer
     assert refused.stderr.splitlines()[-1].startswith("Help: lockd help")
 
 
-def test_help_is_that_of_the_command() -> None:
+def test_help_command_matches_the_help_option() -> None:
     for verbs in ((), ("lock",), ("token", "create")):
         assert run(None, "help", *verbs).stdout == run(None, *verbs, "--help").stdout
     assert run(None, "help", "lokc").exit_code == 64
@@ -66,6 +66,6 @@ def test_the_help_of_every_command_can_be_asked_for() -> None:
         assert f" {verb} " in run(None, "help", verb).stdout.splitlines()[0]
 
 
-def test_an_option_is_offered_in_the_place_of_one_like_it_alone() -> None:
+def test_only_similar_options_are_suggested() -> None:
     assert "lockd member remove 1 --cert x" in run(None, "member", "remove", "1", "--certs", "x").stderr
     assert "Did you mean" not in run(None, "member", "remove", "1", "--yes").stderr

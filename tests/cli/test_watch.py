@@ -32,7 +32,7 @@ BROKEN = lockd_pb2.Event(
 )
 
 
-def test_lines_as_they_come(node: FakeNode) -> None:
+def test_watch_prints_events_as_they_arrive(node: FakeNode) -> None:
     node.state.events.append(GRANTED)
     with Process(node, "watch", "--from", "1") as process:
         assert process.line() == "1  61.500s  granted      a, b\\x1b (shared)  token 7, ann\n"
@@ -42,7 +42,7 @@ def test_lines_as_they_come(node: FakeNode) -> None:
         assert process.end() == (130, "", "")
 
 
-def test_one_object_a_line(node: FakeNode) -> None:
+def test_watch_json_prints_one_object_per_line(node: FakeNode) -> None:
     node.state.events += [GRANTED, BROKEN]
     with Process(node, "watch", "-o", "json", "--from", "1") as process:
         events = [json.loads(process.line()) for _ in range(2)]
@@ -51,7 +51,7 @@ def test_one_object_a_line(node: FakeNode) -> None:
     assert (events[1]["by"], events[1]["reason"], events[1]["revision"]) == ("ops", "gone\n", 2)
 
 
-def test_from_now_on_unless_told_otherwise(node: FakeNode) -> None:
+def test_watch_starts_at_the_current_revision_by_default(node: FakeNode) -> None:
     node.state.events.append(GRANTED)
     with Process(node, "watch", "a") as process:
         (request,) = eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
@@ -60,7 +60,7 @@ def test_from_now_on_unless_told_otherwise(node: FakeNode) -> None:
     assert (request.prefix, request.from_revision) == ("a", 0)
 
 
-def test_events_that_are_gone(node: FakeNode) -> None:
+def test_watch_from_a_compacted_revision_exits_65(node: FakeNode) -> None:
     node.before.append(Fail(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", "revision 5 is not kept any more"))
     gone = run(node, "watch", "--from", "5")
     assert (gone.exit_code, gone.stdout) == (65, "")
@@ -68,7 +68,7 @@ def test_events_that_are_gone(node: FakeNode) -> None:
     assert "revision 5" in gone.stderr
 
 
-def test_a_reader_that_has_enough(node: FakeNode, tmp_path: Path) -> None:
+def test_watch_exits_74_silently_on_a_broken_pipe(node: FakeNode, tmp_path: Path) -> None:
     node.state.events.append(GRANTED)
     reading, writing = os.pipe()
     os.close(reading)
@@ -77,5 +77,5 @@ def test_a_reader_that_has_enough(node: FakeNode, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("revision", "code"), [("0", 64), ("-1", 64), ("now", 64), (str(2**64), 65)])
-def test_revisions(node: FakeNode, revision: str, code: int) -> None:
+def test_watch_rejects_an_invalid_revision(node: FakeNode, revision: str, code: int) -> None:
     assert run(node, "watch", "--from", revision).exit_code == code
