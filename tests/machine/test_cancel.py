@@ -29,7 +29,7 @@ def test_a_request_that_was_not_seen_yet_is_refused_when_it_comes(machine):
     assert list(machine.names()) == []
 
 
-def test_so_is_every_request_under_that_id_whatever_it_asks(machine):
+def test_cancelled_request_id_also_cancels_opening_a_session(machine):
     ask = open_session()
     machine.run(cancel(ask.request.key))
     assert machine.run(ask) == Cancelled()
@@ -45,7 +45,7 @@ def test_an_id_cancelled_unseen_is_kept_for_a_while(machine):
     assert machine.state.records == {}
 
 
-def test_a_waiter_leaves(machine):
+def test_cancel_removes_a_waiter_from_the_queue(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs")
     cancelling = cancel(ask)
@@ -55,7 +55,7 @@ def test_a_waiter_leaves(machine):
     assert not machine.waits(ask)
 
 
-def test_so_does_one_in_a_session_which_is_never_withdrawn(machine):
+def test_cancel_ends_a_wait_in_a_session(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs", session=machine.session())
     machine.run(cancel(ask))
@@ -70,7 +70,7 @@ def test_a_hold_is_freed_without_lock_delay(machine):
     assert machine.state.leases == {}
 
 
-def test_it_is_freed_also_where_the_grant_was_delivered_by_another_attempt(machine):
+def test_cancel_releases_a_grant_that_a_retry_delivered(machine):
     """Cancel refers to the request, not to one of its calls."""
     ask = lock("jobs")
     machine.run(ask)
@@ -79,7 +79,7 @@ def test_it_is_freed_also_where_the_grant_was_delivered_by_another_attempt(machi
     assert list(machine.names()) == []
 
 
-def test_what_it_frees_goes_to_the_one_who_waits(machine):
+def test_cancelling_a_hold_grants_the_lock_to_the_next_waiter(machine):
     ask = lock("jobs")
     machine.run(ask)
     waiting = machine.wait("jobs")
@@ -87,7 +87,7 @@ def test_what_it_frees_goes_to_the_one_who_waits(machine):
     assert granted(machine.last_answer(waiting))
 
 
-def test_a_late_attempt_of_what_was_cancelled_is_told_so(machine):
+def test_retry_of_a_cancelled_request_returns_cancelled(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(cancel(ask))
@@ -115,7 +115,7 @@ def test_a_count_is_taken_off_once_however_often_it_is_cancelled(machine):
     assert [holder.count for holder in machine.holders("jobs")] == [2]
 
 
-def test_what_has_ended_is_left_as_it_is(machine):
+def test_cancelling_a_released_hold_changes_nothing(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(unlock(1))
@@ -128,7 +128,7 @@ def test_what_has_ended_is_left_as_it_is(machine):
 
 
 @pytest.mark.parametrize("make", [lambda: unlock(1), lambda: open_session(), lambda: lock("jobs")])
-def test_cancelling_what_ended_otherwise_changes_nothing(machine, make):
+def test_cancel_does_not_undo_a_release_an_opened_session_or_a_refusal(machine, make):
     """A release stays in effect, a session stays open, and a refused request stays refused."""
     machine.hold("jobs")
     machine.hold("mail")
@@ -167,7 +167,7 @@ def test_a_wait_whose_session_has_ended_is_cancelled_and_stays_ended(machine):
     assert machine.run(again(ask)) == SessionEnded()
 
 
-def test_releasing_what_was_cancelled_is_not_held(machine):
+def test_cancelled_hold_cannot_be_released(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(cancel(ask))

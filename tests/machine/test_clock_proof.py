@@ -79,5 +79,5 @@ class EndsAtTheDeadline(State):
         pytest.param({"state": EndsAtTheDeadline}, id="ends at the deadline"),
     ],
 )
-def test_schedules_find_what_is_wrong_with(mutant):
+def test_schedules_detect_early_expiry_in_each_mutant(mutant):
     assert any(Schedule(seed, **mutant).run().early for seed in range(SCHEDULES))

@@ -138,12 +138,12 @@ def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
 
 
 @given(commands)
-def test_a_command(command):
+def test_command_round_trips(command):
     assert codec.decode_command(codec.encode_command(command)) == command
 
 
 @pytest.mark.parametrize("command_type", COMMANDS)
-def test_every_field_of_a_command(command_type):
+def test_every_command_field_round_trips(command_type):
     command = filled(command_type)
     assert codec.decode_command(codec.encode_command(command)) == command
 
@@ -163,18 +163,18 @@ def test_every_field_of_a_command(command_type):
         c.Barrier(call=c.CallId(0, 0, 0)),
     ],
 )
-def test_zeros_and_what_is_empty(command):
+def test_zero_and_empty_fields_round_trip(command):
     assert codec.decode_command(codec.encode_command(command)) == command
 
 
 @given(uint64s, uint64s, st.lists(commands, max_size=5))
-def test_a_batch(epoch, stamp_ms, asked):
+def test_batch_round_trips(epoch, stamp_ms, asked):
     data = codec.encode_batch(epoch, stamp_ms, [codec.encode_command(command) for command in asked])
     assert codec.decode_entry(data) == c.Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(asked))
 
 
 @given(uint64s, uint32s)
-def test_a_beginning(epoch, version):
+def test_begin_epoch_entry_round_trips(epoch, version):
     assert codec.decode_entry(codec.encode_begin(epoch, version)) == c.BeginEpoch(epoch=epoch, version=version)
 
 
@@ -182,7 +182,7 @@ def test_a_beginning(epoch, version):
 @example(change_to(t.Scalars()))
 @example(change_to(t.Record(key=c.Key("", b""), asked=b"", outcome="Queued")))
 @example(change_to(t.Delay("", c.Mode.EXCLUSIVE, 0)))
-def test_a_record_of_the_state(change):
+def test_state_record_round_trips(change):
     key, value = codec.encode_change(change)
     assert value is not None
     assert list(codec.decode_records(iter([(key, value)]))) == [change]
@@ -190,7 +190,7 @@ def test_a_record_of_the_state(change):
 
 
 @pytest.mark.parametrize("value_type", VALUES)
-def test_every_field_of_a_record(value_type):
+def test_every_record_field_round_trips(value_type):
     change = change_to(filled(value_type))
     key, value = codec.encode_change(change)
     assert value is not None
@@ -198,7 +198,7 @@ def test_every_field_of_a_record(value_type):
 
 
 @pytest.mark.parametrize("outcome", t.RECORDED)
-def test_every_outcome_of_a_record(outcome):
+def test_every_recorded_outcome_round_trips(outcome):
     change = change_to(t.Record(key=c.Key("ann", b"1"), asked=b"", outcome=outcome))
     key, value = codec.encode_change(change)
     assert list(codec.decode_records(iter([(key, value or b"")]))) == [change]
@@ -239,7 +239,7 @@ def test_no_two_records_share_a_key(one, other):
 
 
 @given(st.sampled_from(["holds", "leases", "registry"]), st.lists(uint64s, max_size=5))
-def test_what_is_numbered_is_stored_in_the_order_of_its_numbers(table, numbers):
+def test_encoded_numeric_keys_sort_in_numeric_order(table, numbers):
     keys = [codec.encode_change(t.Change(table, number, None))[0] for number in sorted(numbers)]
     assert keys == sorted(keys)
 
@@ -251,7 +251,7 @@ def test_text_is_kept_as_it_is():
         assert codec.decode_command(codec.encode_command(command)) == command
 
 
-def test_calls_are_not_mixed_up():
+def test_call_id_with_the_largest_incarnation_round_trips():
     call = CALL._replace(life=2**64 - 1)
     assert codec.decode_command(codec.encode_command(c.Barrier(call=call))).call == call
 
@@ -274,13 +274,13 @@ garbage = st.binary(max_size=200)
 
 
 @given(garbage)
-def test_garbage_is_a_value_or_a_codec_error(data):
+def test_arbitrary_bytes_decode_or_raise_codec_error(data):
     read(codec.decode_entry, data)
     read(codec.decode_command, data)
 
 
 @given(prefixes | st.binary(max_size=4), garbage, garbage)
-def test_a_garbled_record_is_a_value_or_a_codec_error(prefix, key, value):
+def test_garbled_record_decodes_or_raises_codec_error(prefix, key, value):
     read_record(prefix + key, value)
 
 
@@ -302,7 +302,7 @@ def damaged(draw, data):
 
 @pytest.mark.slow
 @given(st.data())
-def test_damage_is_a_value_or_a_codec_error(data):
+def test_damaged_data_decodes_or_raises_codec_error(data):
     whole = codec.encode_command(data.draw(commands))
     read(codec.decode_command, data.draw(damaged(whole)))
     read(codec.decode_entry, data.draw(damaged(codec.encode_batch(1, 2, [whole, whole]))))
@@ -367,13 +367,13 @@ def restored(stored: dict[bytes, bytes]) -> State:
     return State.restored(codec.decode_records(iter(sorted(stored.items()))))
 
 
-def test_the_store_that_is_damaged_below_is_sound():
+def test_undamaged_sample_store_restores_all_records():
     assert [change.value for change in restored(image()).all_records()] == list(SOUND)
 
 
 @given(st.data())
 @settings(max_examples=300)
-def test_a_damaged_store_is_refused_or_sound(data):
+def test_damaged_store_is_rejected_or_satisfies_the_invariants(data):
     stored = dict(image())
     key = data.draw(st.sampled_from(sorted(stored)))
     stored[key] = data.draw(damaged(stored[key]))
@@ -401,7 +401,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("data", HOSTILE.values(), ids=list(HOSTILE))
-def test_what_is_no_message_is_a_codec_error(data):
+def test_invalid_protobuf_raises_codec_error(data):
     with pytest.raises(CodecError):
         codec.decode_command(data)
     with pytest.raises(CodecError):
@@ -429,7 +429,7 @@ def test_a_command_without_content_is_a_codec_error(data):
         codec.decode_command(data)
 
 
-def test_a_field_of_a_later_version_is_passed_over():
+def test_unknown_field_from_a_later_version_is_ignored():
     """Read commands may gain fields in later versions (docs/adr/0022)."""
     data = codec.encode_command(c.ListHolds(call=CALL, prefix="a"))
     later = pb.Command.FromString(data)
@@ -438,7 +438,7 @@ def test_a_field_of_a_later_version_is_passed_over():
     assert codec.decode_command(later.SerializeToString()) == c.ListHolds(call=CALL, prefix="a")
 
 
-def test_one_bad_command_spoils_its_entry():
+def test_entry_with_one_invalid_command_raises_codec_error():
     good = codec.encode_command(c.Renew(call=CALL, caller="ann", token=1, ttl_ms=1))
     with pytest.raises(CodecError):
         codec.decode_entry(codec.encode_batch(1, 1, [good, b"", good]))
@@ -454,13 +454,13 @@ def test_a_large_entry_is_decoded():
 
 
 @pytest.mark.parametrize("key", [b"", b"s", b"s/", b"s/x", b"t/h", b"j/1", b"S/h"])
-def test_a_key_of_no_known_table_is_named(key):
+def test_error_for_an_unknown_table_includes_the_key(key):
     with pytest.raises(CodecError, match="no known table") as error:
         list(codec.decode_records(iter([(key, b"")])))
     assert repr(key) in str(error.value)
 
 
-def test_a_record_that_does_not_decode_is_named():
+def test_error_for_an_undecodable_record_includes_the_key():
     with pytest.raises(CodecError) as error:
         list(codec.decode_records(iter([(b"s/h12345678", b"\xff")])))
     assert "s/h12345678" in str(error.value)
@@ -473,7 +473,7 @@ def test_an_outcome_of_a_later_version_is_a_codec_error():
 
 
 @pytest.mark.parametrize("value", SOUND, ids=lambda value: type(value).__name__)
-def test_a_record_under_another_records_key_is_named(value):
+def test_error_for_a_record_under_the_wrong_key_includes_the_key(value):
     key, data = codec.encode_change(change_to(value))
     for other in (key + b"x", key[:3] + b"x" + key[4:], key[:-1]):
         with pytest.raises(CodecError) as error:

@@ -48,7 +48,7 @@ def test_a_credential_is_found_by_the_hash_of_its_secret(machine):
     assert machine.state.credential_of(b"hasp") is None
 
 
-def test_creating_acts_once(machine):
+def test_creating_a_credential_is_idempotent(machine):
     ask = create()
     machine.run(ask)
     assert machine.run(replace(ask, call=call(2))) == CredentialCreated(1)
@@ -71,7 +71,7 @@ def test_several_credentials_may_have_one_name(machine):
     ]
 
 
-def test_one_that_was_revoked_is_gone_and_its_id_is_not_used_again(machine):
+def test_revoked_credential_is_removed_and_its_id_is_not_reused(machine):
     machine.run(create())
     assert machine.run(revoke(1)) == CredentialRevoked(True)
     assert machine.state.credential_of(b"hash") is None
@@ -80,7 +80,7 @@ def test_one_that_was_revoked_is_gone_and_its_id_is_not_used_again(machine):
     assert machine.run(create()) == CredentialCreated(2)
 
 
-def test_they_are_listed_in_pages_without_their_hashes(machine):
+def test_credentials_are_listed_in_pages_without_their_hashes(machine):
     machine.entry(*(create(name, sha256=name.encode()) for name in ("c", "a", "b")))
     first = machine.run(listed(limit=2))
     assert first == Credentials(tuple(shown(id, name) for id, name in ((1, "c"), (2, "a"))), next=2)
@@ -91,7 +91,7 @@ def shown(id, name):
     return CredentialInfo(id=id, name=name, role=Role.LOCK, prefixes=("ci/",), created_ms=0, created_by="ops")
 
 
-def test_what_a_leader_denies_changes_nothing(machine):
+def test_deny_command_returns_a_refusal_and_changes_nothing(machine):
     before = whole(machine.state)
     assert machine.run(Deny(call=call(), is_known=True)) is Refusal.DENIED
     assert machine.run(Deny(call=call(), is_known=False)) is Refusal.UNKNOWN_CALLER
@@ -101,7 +101,7 @@ def test_what_a_leader_denies_changes_nothing(machine):
 # -- other callers' holds and sessions
 
 
-def test_a_hold_is_released_by_nobody_but_whom_it_belongs_to(machine):
+def test_caller_cannot_release_another_callers_hold(machine):
     token = machine.hold("jobs")
     (holder,) = machine.holders("jobs")
     assert machine.run(unlock(token, caller="eve")) == NotHeld((holder,))
@@ -109,19 +109,19 @@ def test_a_hold_is_released_by_nobody_but_whom_it_belongs_to(machine):
     assert machine.run(unlock(token)) == Released(token)
 
 
-def test_a_lease_is_renewed_by_nobody_but_whom_it_belongs_to(machine):
+def test_caller_cannot_renew_another_callers_lease(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     assert machine.run(renew(token, 9_000, caller="eve")) == NotHeld()
     assert machine.run(renew(token, 2_000)) == Renewed(2_000)
 
 
-def test_by_name_alone_a_caller_frees_its_own_holds_alone(machine):
+def test_release_by_name_frees_only_the_callers_own_hold(machine):
     token = machine.run(lock("jobs", by_name=True)).token
     assert isinstance(machine.run(unlock_by_name("jobs", caller="eve")), NotHeld)
     assert machine.run(unlock_by_name("jobs")) == Released(token)
 
 
-def test_whoever_may_force_frees_the_holds_of_others(machine):
+def test_forced_release_frees_another_callers_hold(machine):
     token = machine.hold("jobs")
     assert machine.run(break_lock(token, caller="ops")) == Released(token)
     assert machine.tokens("jobs") == []

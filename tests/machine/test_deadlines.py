@@ -9,7 +9,7 @@ from lockd.machine.index.deadlines import NEVER, DeadlineIndex
 
 
 @pytest.mark.parametrize("looks_every", [1, 97])
-def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch, looks_every: int):
+def test_deadlines_are_due_in_time_order_then_key_order(monkeypatch: pytest.MonkeyPatch, looks_every: int):
     """Reading the first deadline sorts all keys, so rare reads leave a mix of sorted and buffered keys."""
     monkeypatch.setattr(sorted_set, "CHUNK_SIZE", 2)
     monkeypatch.setattr("lockd.machine.index.deadlines.UNSORTED_MAX", 5)

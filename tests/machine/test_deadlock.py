@@ -48,14 +48,14 @@ def ring(outcome):
     return " ".join(f"{link.agent}-{link.name}" for link in outcome.cycle)
 
 
-def test_two_agents_that_want_what_the_other_holds(agents):
+def test_deadlock_of_two_agents_is_detected(agents):
     agents.holds("a", "jobs")
     agents.holds("b", "mail")
     agents.waits_for("a", "mail")
     assert ring(agents.asks("b", "jobs")) == "b-jobs a-mail"
 
 
-def test_five_agents_in_a_ring(agents):
+def test_deadlock_of_five_agents_is_detected(agents):
     names = dict(zip("abcde", "vwxyz", strict=True))
     for agent, name in names.items():
         agents.holds(agent, name)
@@ -64,7 +64,7 @@ def test_five_agents_in_a_ring(agents):
     assert ring(agents.asks("e", "v")) == "e-v a-w b-x c-y d-z"
 
 
-def test_each_link_names_session_and_owner_too(agents):
+def test_deadlock_cycle_reports_each_session_and_owner(agents):
     agents.holds("a", "jobs")
     agents.holds("b", "mail")
     agents.waits_for("a", "mail")
@@ -73,7 +73,7 @@ def test_each_link_names_session_and_owner_too(agents):
     assert (second.owner, second.session) == ("thread a", agents.one_session)
 
 
-def test_waiting_for_oneself_is_a_ring_of_one(agents):
+def test_agent_waiting_for_its_own_lock_is_a_deadlock(agents):
     agents.holds("a", "jobs")
     assert ring(agents.asks("a", "jobs")) == "a-jobs"
 
@@ -101,7 +101,7 @@ def test_without_a_wait_there_is_no_deadlock(agents):
 # -- through sets
 
 
-def test_through_a_set_that_waits(agents):
+def test_deadlock_through_a_waiting_lock_set_is_detected(agents):
     """Agent b waits for both locks because mail is held, and so is ahead of anyone who wants jobs."""
     agents.holds("a", "mail")
     agents.holds("b", "post")
@@ -109,7 +109,7 @@ def test_through_a_set_that_waits(agents):
     assert ring(agents.asks("a", "jobs")) == "a-jobs b-mail"
 
 
-def test_a_set_closes_a_ring_by_any_of_its_names(agents):
+def test_any_name_of_a_lock_set_can_cause_a_deadlock(agents):
     agents.holds("a", "jobs")
     agents.holds("b", "mail")
     agents.waits_for("a", "mail")
@@ -119,7 +119,7 @@ def test_a_set_closes_a_ring_by_any_of_its_names(agents):
 # -- through queues
 
 
-def test_through_the_queue_to_those_ahead(agents):
+def test_deadlock_through_an_earlier_waiter_is_detected(agents):
     """Agent c wants to read a lock that a is waiting to write, while a waits for a lock that c holds."""
     agents.holds("x", "jobs", mode=SHARED)
     agents.holds("c", "mail")
@@ -127,7 +127,7 @@ def test_through_the_queue_to_those_ahead(agents):
     assert ring(agents.asks("c", "jobs", mode=SHARED)) == "c-jobs a-mail"
 
 
-def test_readers_ahead_are_in_a_writers_way_back_to_the_nearest_writer(agents):
+def test_deadlock_of_a_writer_with_an_earlier_queued_reader_is_detected(agents):
     """Agent r1 waits for a lock that z holds. In the queue between r1 and z there is a reader, but no writer."""
     agents.holds("x", "jobs")
     agents.holds("z", "mail")
@@ -136,7 +136,7 @@ def test_readers_ahead_are_in_a_writers_way_back_to_the_nearest_writer(agents):
     assert ring(agents.asks("z", "jobs")) == "z-jobs r1-mail"
 
 
-def test_what_is_ahead_of_the_nearest_writer_is_in_that_ones_way(agents):
+def test_deadlock_through_a_queued_writer_and_the_reader_ahead_is_detected(agents):
     agents.holds("x", "jobs")
     agents.holds("z", "mail")
     agents.waits_for("r1", shared("jobs"), "mail")
@@ -144,14 +144,14 @@ def test_what_is_ahead_of_the_nearest_writer_is_in_that_ones_way(agents):
     assert ring(agents.asks("z", "jobs", mode=SHARED)) == "z-jobs w-jobs r1-mail"
 
 
-def test_readers_are_in_no_readers_way(agents):
+def test_reader_does_not_deadlock_with_an_earlier_queued_reader(agents):
     agents.holds("x", "jobs")
     agents.holds("z", "mail")
     agents.waits_for("r1", shared("jobs"), "mail")
     assert agents.asks("z", "jobs", mode=SHARED) == Queued(1)
 
 
-def test_a_writer_without_an_agent_hides_nobody_ahead_of_it(agents):
+def test_deadlock_is_detected_past_a_queued_writer_without_an_agent(agents):
     agents.holds("x", "jobs")
     agents.holds("z", "mail")
     agents.waits_for("r1", shared("jobs"), "mail")
@@ -159,7 +159,7 @@ def test_a_writer_without_an_agent_hides_nobody_ahead_of_it(agents):
     assert ring(agents.asks("z", "jobs")) == "z-jobs r1-mail"
 
 
-def test_through_readers_that_hold_together(agents):
+def test_deadlock_with_one_of_several_shared_holders_is_detected(agents):
     agents.holds("a", "jobs", mode=SHARED)
     agents.holds("b", "jobs", mode=SHARED)
     agents.holds("c", "mail")
@@ -171,7 +171,7 @@ def test_through_readers_that_hold_together(agents):
 
 
 @pytest.mark.parametrize("mode", [EXCLUSIVE, SHARED], ids=str)
-def test_sixteen_agents_of_one_session_on_one_name_never_see_it(agents, mode):
+def test_agents_of_one_session_contending_for_one_lock_never_deadlock(agents, mode):
     """The threads or tasks of one client take the same lock in turn, again and again."""
     threads = [f"thread {number}" for number in range(16)]
     for _ in range(3):
@@ -181,7 +181,7 @@ def test_sixteen_agents_of_one_session_on_one_name_never_see_it(agents, mode):
             agents.run(*map(unlock, tokens))
 
 
-def test_agents_are_told_apart_by_session_and_caller(agents):
+def test_agents_with_the_same_name_in_different_sessions_are_distinct(agents):
     agents.hold("jobs", session=agents.session(), agent="a")
     agents.hold("mail", agent="a")
     agents.holds("a", "post")
@@ -196,7 +196,7 @@ def test_a_request_without_an_agent_is_not_checked(agents):
     agents.wait("mail")
 
 
-def test_who_waits_for_nobody_in_the_ring_is_let_in(agents):
+def test_wait_that_closes_no_cycle_is_queued(agents):
     agents.holds("a", "jobs")
     agents.holds("b", "mail")
     agents.waits_for("a", "mail")
@@ -204,7 +204,7 @@ def test_who_waits_for_nobody_in_the_ring_is_let_in(agents):
     assert agents.asks("d", "mail") == Queued(1)
 
 
-def test_an_agent_that_holds_nothing_closes_no_ring(agents):
+def test_agent_without_holds_causes_no_deadlock(agents):
     """The agent's previous wait is being cancelled, but the Cancel is still in flight."""
     agents.holds("x", "jobs")
     old = agents.waits_for("a", "jobs")
@@ -213,7 +213,7 @@ def test_an_agent_that_holds_nothing_closes_no_ring(agents):
     assert agents.lock_state("jobs").waiters_count == 1
 
 
-def test_another_wait_of_the_same_agent_closes_no_ring(agents):
+def test_second_wait_of_an_agent_for_the_same_lock_is_not_a_deadlock(agents):
     """Only an agent's holds can close a cycle, and here it holds an unrelated lock."""
     agents.holds("x", "jobs")
     agents.holds("a", "mail")
@@ -221,7 +221,7 @@ def test_another_wait_of_the_same_agent_closes_no_ring(agents):
     assert agents.asks("a", "jobs") == Queued(1)
 
 
-def test_a_ring_that_time_will_open_is_one_all_the_same(agents):
+def test_deadlock_is_reported_even_if_a_timeout_would_resolve_it(agents):
     """The cycle includes a wait with a timeout and a lease, but the request is refused without waiting for either."""
     agents.hold("jobs", ttl_ms=0, **agents.who("a"))
     agents.holds("b", "mail")
@@ -231,7 +231,7 @@ def test_a_ring_that_time_will_open_is_one_all_the_same(agents):
     assert agents.asks("b", "jobs") == Queued(0)
 
 
-def test_a_lock_delay_is_nobody_to_wait_for(agents):
+def test_waiting_for_a_lock_delay_is_not_a_deadlock(agents):
     session = agents.session(100)
     agents.hold("jobs", session=session, agent="a", lock_delay_ms=60_000)
     agents.holds("b", "mail")
@@ -242,7 +242,7 @@ def test_a_lock_delay_is_nobody_to_wait_for(agents):
 # -- the search limit
 
 
-def test_a_search_that_takes_too_long_admits_the_wait_and_says_so(agents, monkeypatch):
+def test_wait_is_queued_as_unchecked_when_the_deadlock_search_reaches_its_limit(agents, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 3)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     for agent, name in zip("abcde", "vwxyz", strict=True):

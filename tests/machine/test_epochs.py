@@ -44,7 +44,7 @@ def test_beginning_an_epoch_moves_no_clock_and_ends_nothing(machine):
         "far ahead",
     ],
 )
-def test_a_beginning_that_is_repeated_or_older_or_of_another_term_changes_nothing(epoch, append_term, version):
+def test_repeated_older_or_wrong_term_begin_epoch_changes_nothing(epoch, append_term, version):
     machine = Machine(epoch=5)
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
@@ -110,7 +110,7 @@ def test_an_entry_that_moves_nothing_writes_nothing(machine):
     assert machine.changed == []
 
 
-def test_a_lease_goes_on_over_a_change_of_leader(machine):
+def test_lease_keeps_its_deadline_across_leader_changes(machine):
     """Time without a leader is not counted: the new leader continues from the clock that it finds."""
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=600)
@@ -121,7 +121,7 @@ def test_a_lease_goes_on_over_a_change_of_leader(machine):
     assert ended(machine.entry(at=1_001)) == [token]
 
 
-def test_so_do_a_wait_a_delay_and_a_session(machine):
+def test_wait_lock_delay_and_session_keep_their_deadlines_across_a_leader_change(machine):
     machine.hold("jobs", ttl_ms=500, lock_delay_ms=1_000)
     waiting = machine.wait("jobs", wait_ms=1_500, session=machine.session(1_500))
     machine.entry(at=501)
@@ -135,7 +135,7 @@ def test_so_do_a_wait_a_delay_and_a_session(machine):
     assert list(machine.names()) == []
 
 
-def test_a_beginning_serves_nobody_and_the_next_entry_does(machine):
+def test_begin_epoch_grants_nothing_until_the_clock_advances(machine):
     """Nothing expires until the new leader advances the clock."""
     machine.hold("jobs", ttl_ms=500)
     waiting = machine.wait("jobs")

@@ -26,7 +26,7 @@ def told(applied: Applied):
     return [(event.kind.name, "".join(want.name for want in event.wants)) for event in applied.events]
 
 
-def test_a_grant_says_who_took_what(machine):
+def test_granted_event_reports_the_owner_locks_and_token(machine):
     applied = machine.entry(lock("jobs", shared("mail"), owner="ann", reason="nightly"), at=100)
     assert applied.events == (
         Event(
@@ -42,7 +42,7 @@ def test_a_grant_says_who_took_what(machine):
     )
 
 
-def test_the_life_of_a_wait(machine):
+def test_wait_emits_one_waiting_event_and_then_a_granted_event(machine):
     machine.hold("a")
     asked = lock("a", wait_ms=-1)
     assert told(machine.entry(asked)) == [("WAITING", "a")]
@@ -70,7 +70,7 @@ def test_a_waiter_that_leaves_says_why(machine: Machine, leave, why):
     assert (event.kind, event.reason) == (EventKind.LEFT, why)
 
 
-def test_one_that_timed_out_says_so_too(machine: Machine):
+def test_timed_out_waiter_emits_a_left_event_with_the_reason(machine: Machine):
     machine.hold("a")
     machine.wait("a", wait_ms=10)
     (event,) = machine.entry(at=11).events
@@ -95,7 +95,7 @@ def test_a_hold_that_ends_says_how(machine: Machine, end, what):
     assert (event.kind, event.token, event.owner) == (what, 1, "ann")
 
 
-def test_a_broken_lock_says_who_broke_it_and_why(machine):
+def test_forced_release_event_reports_the_operator_and_reason(machine):
     machine.hold("a", owner="ann")
     ask = break_lock(1, reason="stuck", by="operator", caller="ops", credential="token 3")
     (event,) = machine.entry(ask).events
@@ -103,14 +103,14 @@ def test_a_broken_lock_says_who_broke_it_and_why(machine):
     assert (event.by_identity, event.by_credential) == ("ops", "token 3")
 
 
-def test_a_lock_that_has_rested_says_so(machine):
+def test_end_of_a_lock_delay_emits_an_event_for_each_name(machine):
     machine.hold("a", "b", ttl_ms=10, lock_delay_ms=100)
     machine.wait("a")
     machine.entry(at=11)
     assert told(machine.entry(at=112)) == [("DELAY_ENDED", "a"), ("DELAY_ENDED", "b"), ("GRANTED", "a")]
 
 
-def test_the_end_of_a_session_tells_of_its_waiters_then_of_its_holds_then_of_whom_it_lets_in(machine):
+def test_closing_a_session_emits_left_then_released_then_granted(machine):
     session = machine.session()
     machine.hold("a", session=session)
     machine.wait("a", session=session)
@@ -120,14 +120,14 @@ def test_the_end_of_a_session_tells_of_its_waiters_then_of_its_holds_then_of_who
     assert [event.session for event in applied.events] == [session, session, 0]
 
 
-def test_one_count_more_or_less_is_no_event(machine):
+def test_changing_a_reentrant_hold_count_emits_no_event(machine):
     how = {"session": machine.session(), "agent": "worker", "reentrant": True}
     machine.run(lock("a", **how))
     assert told(machine.entry(lock("a", **how), unlock(1))) == []
     assert told(machine.entry(unlock(1))) == [("RELEASED", "a")]
 
 
-def test_what_changes_no_lock_is_no_event(machine):
+def test_commands_that_change_no_lock_emit_no_events(machine):
     session = machine.session()
     machine.hold("a", ttl_ms=5_000)
     quiet = [renew(1, 9_000), keep_alive(session), lock("a"), unlock(99), cancel(lock("b")), open_node(1, 7)]
@@ -146,7 +146,7 @@ def test_revisions_rise_by_one_over_entries_epochs_and_restarts():
     assert machine.state.scalars.revision == 24
 
 
-def test_a_stale_entry_tells_nothing(machine):
+def test_stale_entry_emits_no_events(machine):
     machine.begin(2)
     assert machine.entry(lock("a"), epoch=1).events == ()
     assert machine.state.scalars.revision == 0

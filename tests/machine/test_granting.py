@@ -54,7 +54,7 @@ def test_without_a_wait_a_held_name_is_refused_with_its_holder(machine):
 @pytest.mark.parametrize(
     ("held", "asked", "is_granted"), [(S, S, True), (S, X, False), (X, S, False), (X, X, False)], ids=str
 )
-def test_many_share_or_one_excludes(machine, held, asked, is_granted):
+def test_shared_holds_coexist_and_exclusive_holds_conflict(machine, held, asked, is_granted):
     machine.hold("jobs", mode=held)
     assert granted(machine.run(lock("jobs", mode=asked))) is is_granted
 
@@ -114,7 +114,7 @@ def test_a_refusal_uses_up_no_token(machine):
 # -- queues: first come, first served
 
 
-def test_a_release_grants_to_the_one_who_waits_in_the_same_entry(machine):
+def test_release_grants_the_lock_to_the_next_waiter_in_the_same_entry(machine):
     token = machine.hold("jobs")
     waiting = machine.wait("jobs")
     machine.run(unlock(token))
@@ -137,7 +137,7 @@ def test_the_queue_tells_each_its_place(machine):
     assert places == [Queued(0), Queued(1), Queued(2)]
 
 
-def test_whoever_tries_does_not_pass_those_who_wait(machine):
+def test_try_lock_does_not_overtake_waiters(machine):
     machine.hold("jobs", mode=S)
     machine.wait("jobs", mode=X)
     assert machine.run(read_lock("jobs")) == HeldByOther(Conflict(machine.holders("jobs"), waiters=1))
@@ -184,7 +184,7 @@ def test_each_command_serves_the_queues_before_the_next_one_runs(machine):
     assert granted(machine.last_answer(waiting))
 
 
-def test_what_time_ends_is_served_in_arrival_order_before_the_commands_run(machine):
+def test_expired_locks_go_to_waiters_in_arrival_order_before_commands_run(machine):
     """Two leases expire in one entry, and the later one holds the lock that the first waiter wants."""
     machine.hold("jobs", ttl_ms=2_000)
     machine.hold("mail", ttl_ms=1_000)
@@ -225,7 +225,7 @@ def test_a_set_that_waits_holds_nothing_and_has_its_place_on_every_name(machine)
     assert [waiting.position for waiting in state.waiters] == [0]
 
 
-def test_a_set_is_not_starved_by_those_who_want_one_of_its_names(machine):
+def test_lock_set_is_not_starved_by_single_lock_requests(machine):
     """Its queue positions block later requests, even on the lock that is free."""
     token = machine.hold("mail")
     both = machine.wait("jobs", "mail")
@@ -236,7 +236,7 @@ def test_a_set_is_not_starved_by_those_who_want_one_of_its_names(machine):
     assert machine.waits(single)
 
 
-def test_a_set_stops_only_what_it_is_incompatible_with(machine):
+def test_waiting_lock_set_does_not_block_compatible_requests(machine):
     machine.hold("mail")
     machine.wait(shared("jobs"), "mail")
     assert granted(machine.run(read_lock("jobs")))
@@ -251,7 +251,7 @@ def test_a_set_waits_until_the_last_of_its_names_is_free(machine):
     assert granted(machine.last_answer(both))
 
 
-def test_a_set_does_not_pass_whoever_is_ahead_of_it_on_another_of_its_names(machine):
+def test_lock_set_does_not_overtake_an_earlier_waiter_on_any_name(machine):
     """This holds even if the earlier waiter only wants to read that lock and is blocked elsewhere."""
     machine.hold("jobs")
     machine.hold("post")
@@ -265,7 +265,7 @@ def test_a_set_does_not_pass_whoever_is_ahead_of_it_on_another_of_its_names(mach
     assert machine.waits(both)
 
 
-def test_a_set_that_leaves_lets_all_of_its_queues_go_on(machine):
+def test_cancelling_a_waiting_lock_set_unblocks_all_its_queues(machine):
     machine.hold("post")
     both = machine.wait("jobs", "mail", "post")
     behind = [machine.wait("jobs"), machine.wait("mail"), machine.wait("post")]

@@ -17,7 +17,7 @@ def test_a_lease_ends_when_the_clock_is_past_its_deadline_and_not_at_it(machine)
     assert machine.state.leases == {}
 
 
-def test_at_its_deadline_nothing_remains_of_it_and_it_is_still_held(machine):
+def test_lease_is_still_held_at_its_deadline_with_zero_remaining(machine):
     machine.hold("jobs", ttl_ms=1_000)
     outcome = machine.run(lock("jobs"), at=1_000)
     assert isinstance(outcome, HeldByOther)
@@ -137,7 +137,7 @@ def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(ma
 # -- the next deadline
 
 
-def test_the_next_bound_is_the_nearest_deadline_of_a_living_lease(machine):
+def test_next_deadline_is_that_of_the_earliest_live_lease(machine):
     nothing = machine.state.next_deadline_ms()
     assert nothing == FOREVER  # the leases of this test's nodes
     short, long = machine.hold("short", ttl_ms=1_000), machine.hold("long", ttl_ms=3_000)
@@ -151,7 +151,7 @@ def test_the_next_bound_is_the_nearest_deadline_of_a_living_lease(machine):
     assert machine.state.next_deadline_ms() == nothing
 
 
-def test_looking_for_the_next_bound_changes_nothing(machine):
+def test_reading_the_next_deadline_changes_nothing(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.run(renew(token, 2_000))
     assert [machine.state.next_deadline_ms() for _ in range(3)] == [2_000] * 3
@@ -182,7 +182,7 @@ def crowded(machine, monkeypatch):
     return machine
 
 
-def test_what_the_bound_left_over_is_alive_until_its_turn(crowded):
+def test_overdue_lease_beyond_the_entry_limit_stays_held_and_renewable(crowded):
     """A lease is fully valid until it begins to end: others cannot get the lock, and the holder can renew it."""
     refused, granted, renewed = outcomes(crowded.entry(lock("3"), lock("0"), renew(4, 5_000), at=4_000))
     assert isinstance(refused, HeldByOther)
@@ -193,7 +193,7 @@ def test_what_the_bound_left_over_is_alive_until_its_turn(crowded):
     assert list(crowded.names()) == ["0", "3"]
 
 
-def test_names_of_sets_are_bounded_too(machine, monkeypatch):
+def test_expiry_of_lock_sets_respects_the_limit_of_names_per_entry(machine, monkeypatch):
     """A hold on several locks ends at once. If it exceeds the budget, it and all later ones wait for the next entry."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 4)
     tokens = [machine.hold(*names, ttl_ms=100 + at) for at, names in enumerate(("ab", "cde", "f"))]
@@ -207,7 +207,7 @@ def test_nothing_more_is_due_at_the_deadline_itself(machine):
     assert not more_is_due(machine.state)
 
 
-def test_nothing_more_is_due_where_nothing_runs(machine):
+def test_no_expiry_is_due_for_a_hold_without_a_lease(machine):
     machine.hold("jobs")
     machine.entry(at=10**9)
     assert not more_is_due(machine.state)

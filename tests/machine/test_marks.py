@@ -41,17 +41,17 @@ def mark(machine, client=1):
     return next(mark.answered for mark in machine.state.marks.values() if mark.client == client.to_bytes(16, "big"))
 
 
-def test_records_below_a_mark_go(five):
+def test_request_records_below_the_mark_are_dropped(five):
     five.run(lock("jobs", req=asked(9, below=3)))
     assert on_record(five) == [3, 4, 9]
 
 
-def test_records_in_ranges_above_it_go_too(five):
+def test_request_records_in_acknowledged_ranges_are_dropped(five):
     five.run(lock("jobs", req=asked(9, below=1, ranges=((2, 3),))))
     assert on_record(five) == [1, 4, 9]
 
 
-def test_what_was_answered_is_refused_and_its_hold_stays(five):
+def test_retry_of_an_acknowledged_request_is_refused_and_its_hold_stays(five):
     five.run(lock("jobs", req=asked(9, below=1, ranges=((3, 3),))))
     for sequence, outcome in ((0, Refusal.ANSWERED), (3, Refusal.ANSWERED), (2, Granted(3, 0))):
         assert five.run(lock(f"{sequence}", req=asked(sequence))) == outcome
@@ -59,12 +59,12 @@ def test_what_was_answered_is_refused_and_its_hold_stays(five):
 
 
 @pytest.mark.parametrize("make", [unlock, lambda token, *, req: open_session(req=req)], ids=["release", "open session"])
-def test_it_holds_for_every_request_with_an_id(five, make):
+def test_acknowledged_request_id_is_refused_for_other_commands_too(five, make):
     assert five.run(make(1, req=asked(0, below=1))) is Refusal.ANSWERED
     assert five.tokens("0") == [1]
 
 
-def test_a_message_may_say_that_it_is_answered_itself(five):
+def test_request_that_acknowledges_its_own_id_is_refused(five):
     assert five.run(lock("jobs", req=asked(9, below=10))) is Refusal.ANSWERED
     assert five.tokens("jobs") == []
 
@@ -76,7 +76,7 @@ def test_a_mark_never_falls(five):
     assert five.run(lock("2", req=asked(2))) is Refusal.ANSWERED
 
 
-def test_marks_join(machine):
+def test_acknowledged_ranges_are_merged(machine):
     said = [(0, ((2, 3),)), (0, ((5, 5),)), (1, ()), (0, ((4, 4), (9, 9))), (2, ((7, 8),))]
     marks = []
     for sequence, (below, ranges) in enumerate(said, start=20):
@@ -91,7 +91,7 @@ def test_marks_join(machine):
     ]
 
 
-def test_ranges_are_bounded_and_what_is_beyond_is_said_again_later(five, monkeypatch):
+def test_acknowledged_ranges_over_the_limit_are_ignored(five, monkeypatch):
     """Only the mark's lower bound advances, and the records in the extra ranges stay."""
     monkeypatch.setattr("lockd.machine.dedup.MARK_RANGES_MAX", 1)
     five.run(lock("jobs", req=asked(9, below=1, ranges=((2, 2), (4, 4)))))
@@ -101,7 +101,7 @@ def test_ranges_are_bounded_and_what_is_beyond_is_said_again_later(five, monkeyp
     assert on_record(five) == [4, 9, 10]
 
 
-def test_a_mark_that_jumps_far_costs_no_more_than_what_is_on_record(five):
+def test_large_jump_of_the_mark_visits_only_existing_records(five):
     five.run(lock("jobs", req=asked(2**63, below=2**62)))
     assert on_record(five) == [2**63]
 
@@ -120,7 +120,7 @@ def test_ids_of_free_form_have_no_mark(five):
     assert granted(five.run(again(ask)))
 
 
-def test_whoever_waits_keeps_its_record_and_its_place(machine):
+def test_acknowledged_waiter_keeps_waiting_and_is_granted(machine):
     """A client that acknowledges a waiting request is faulty. The request keeps waiting, and later attempts are
     refused.
     """
@@ -135,14 +135,14 @@ def test_whoever_waits_keeps_its_record_and_its_place(machine):
     assert granted(machine.last_answer(ask))
 
 
-def test_cancelling_what_was_answered_is_refused(five):
+def test_cancelling_an_acknowledged_request_is_refused(five):
     five.run(lock("jobs", req=asked(9, below=1)))
     assert five.run(cancel(client_key(0))) is Refusal.ANSWERED
     assert five.run(cancel(client_key(1))) == Cancelled()
     assert five.tokens("0") == [1]
 
 
-def test_a_withdrawal_of_what_was_answered_changes_nothing(machine):
+def test_withdrawing_an_acknowledged_request_keeps_its_hold(machine):
     ask = lock("jobs", req=asked(0))
     machine.run(ask)
     machine.run(lock("mail", req=asked(1, below=1)))
@@ -150,7 +150,7 @@ def test_a_withdrawal_of_what_was_answered_changes_nothing(machine):
     assert machine.tokens("jobs") == [1]
 
 
-def test_a_mark_goes_a_while_after_the_last_message_that_carried_one(machine):
+def test_mark_expires_one_retention_period_after_its_last_message(machine):
     machine.run(lock("jobs", req=asked(0, below=1)))
     machine.run(lock("jobs", req=asked(5, below=1)), at=1_000)
     machine.entry(at=1_000 + RECORD_KEEP_MS)
@@ -159,7 +159,7 @@ def test_a_mark_goes_a_while_after_the_last_message_that_carried_one(machine):
     assert machine.state.marks == {}
 
 
-def test_a_mark_is_heeded_whatever_becomes_of_its_request(five):
+def test_mark_is_applied_even_if_its_request_is_retried_refused_or_queued(five):
     """The acknowledgements count whether the request is a retry, is refused as too old, or waits."""
     five.run(lock("3", req=asked(3, below=1)))
     assert on_record(five) == [1, 2, 3, 4]

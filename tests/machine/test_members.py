@@ -25,30 +25,30 @@ def listed(machine):
     return machine
 
 
-def test_the_first_change_makes_the_table(machine):
+def test_first_membership_change_creates_the_member_table(machine):
     assert Configuration.of(machine.state, frozenset({1, 2, 3})) == Configuration({1: 1, 2: 2, 3: 3})
     roster = changed(machine, LEARNER, 4, NEW, after=0, founders=FOUNDERS)
     assert roster == Configuration({1: 1, 2: 2, 3: 3}, {4: NEW}, is_replicated=True)
 
 
-def test_without_founders_there_is_no_table(machine):
+def test_member_table_is_not_created_without_founders(machine):
     assert not changed(machine, LEARNER, 4, NEW, after=0).is_replicated
 
 
-def test_a_change_that_was_overtaken_changes_nothing(listed):
+def test_outdated_membership_change_is_ignored(listed):
     before = whole(listed.state)
     changed(listed, VOTER, 4, NEW, after=0)
     assert whole(listed.state) == before
 
 
-def test_a_learner_votes_and_goes(listed):
+def test_learner_can_be_promoted_and_then_removed(listed):
     assert changed(listed, VOTER, 4, NEW, after=1).voters == {1: 1, 2: 2, 3: 3, 4: NEW}
     assert changed(listed, REMOVED, 4, NEW, after=2) == Configuration(
         {1: 1, 2: 2, 3: 3}, {}, frozenset({NEW}), is_replicated=True
     )
 
 
-def test_a_new_disk_takes_over_and_learns(listed):
+def test_voter_with_a_new_disk_becomes_a_learner(listed):
     roster = changed(listed, LEARNER, 2, OTHER, after=1)
     assert (roster.voters, roster.learners, roster.removed) == ({1: 1, 3: 3}, {2: OTHER, 4: NEW}, frozenset({2}))
 
@@ -62,14 +62,14 @@ def test_a_new_disk_takes_over_and_learns(listed):
         (REMOVED, 5, OTHER),  # it is not a member
     ],
 )
-def test_what_is_no_next_step_changes_nothing(listed, part, node, disk):
+def test_invalid_membership_transition_is_ignored(listed, part, node, disk):
     changed(listed, REMOVED, 4, NEW, after=1)
     before = whole(listed.state)
     changed(listed, part, node, disk, after=2)
     assert whole(listed.state) == before
 
 
-def test_a_refusal_is_an_answer_and_no_change(listed):
+def test_refused_membership_change_returns_its_reason_and_changes_nothing(listed):
     before = whole(listed.state)
     asked = ChangeMember(call=call(), part=REMOVED, node=4, after=1, refused="busy", is_passing=True)
     assert listed.run(asked) == MemberChanged("busy", is_passing=True)

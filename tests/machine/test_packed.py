@@ -25,19 +25,19 @@ def packed_entry(epoch: int, stamp_ms: int, packed: list[bytes], wall_ms: int) -
 
 
 @given(commands)
-def test_a_command_comes_back(command):
+def test_packed_command_round_trips(command):
     assert codec.unpack(codec.pack(command)) == command
 
 
 @given(st.lists(commands, min_size=1, max_size=5))
-def test_an_entry_comes_back_and_says_what_one_of_messages_says(asked):
+def test_packed_and_protobuf_entries_decode_to_the_same_batch(asked):
     packed = packed_entry(3, 4, [codec.pack(command) for command in asked], 5)
     messages = codec.encode_batch(3, 4, [codec.encode_command(command) for command in asked], 5)
     assert codec.decode_entry(packed) == codec.decode_entry(messages)
 
 
 @given(st.data())
-def test_damage_is_a_value_or_a_codec_error(data):
+def test_damaged_data_decodes_or_raises_codec_error(data):
     packed = codec.pack(data.draw(commands))
     read(codec.decode_entry, packed_entry(1, 2, [packed, data.draw(damaged(packed))], 3))
 
@@ -48,7 +48,7 @@ def test_an_unknown_command_is_a_codec_error():
 
 
 @pytest.mark.parametrize("kind", COMMANDS)
-def test_the_form_stays(kind: type[c.Command]):
+def test_packed_format_is_backward_compatible(kind: type[c.Command]):
     """Moving a field or changing a tag would change the meaning of the commands in older logs."""
     saved = dict(line.split() for line in SAVED.read_text().splitlines())
     assert kind.__name__ in saved, f"add to {SAVED.name}: {kind.__name__} {codec.pack(filled(kind)).hex()}"

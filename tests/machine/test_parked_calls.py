@@ -31,7 +31,7 @@ def parked(machine):
 # -- attempts
 
 
-def test_a_higher_attempt_takes_the_place_of_a_lower_one_which_is_told_so(parked):
+def test_higher_attempt_supersedes_the_waiting_one(parked):
     machine, first = parked
     second = again(first, attempt=2)
     applied = machine.entry(second)
@@ -42,7 +42,7 @@ def test_a_higher_attempt_takes_the_place_of_a_lower_one_which_is_told_so(parked
     assert machine.answers[second.call] == [Queued(0), Granted(2, 0)]
 
 
-def test_it_keeps_the_place_in_the_queue(parked):
+def test_retry_keeps_its_queue_position(parked):
     machine, first = parked
     behind = machine.wait("jobs")
     second = again(first, attempt=2)
@@ -75,14 +75,14 @@ def test_an_attempt_without_a_number_counts_as_higher_than_all_before(parked):
     assert machine.run(again(first, attempt=8)) == Superseded()
 
 
-def test_the_same_call_that_is_proposed_again_is_told_that_it_waits(parked):
+def test_reproposed_waiting_call_returns_queued_and_changes_nothing(parked):
     machine, first = parked
     before = whole(machine.state)
     assert machine.run(first) == Queued(0)
     assert whole(machine.state) == before
 
 
-def test_waited_counts_from_the_entry_that_took_this_attempt_in(parked):
+def test_wait_time_counts_from_the_first_entry_of_the_current_attempt(parked):
     machine, first = parked
     second = again(first, attempt=2)
     machine.run(second, at=1_000)
@@ -91,7 +91,7 @@ def test_waited_counts_from_the_entry_that_took_this_attempt_in(parked):
     assert machine.last_answer(second) == Granted(2, 0, waited_ms=4_000)
 
 
-def test_the_bound_of_the_wait_stays_that_of_the_first_attempt(machine):
+def test_retry_keeps_the_wait_deadline_of_the_first_attempt(machine):
     machine.hold("jobs")
     first = machine.wait("jobs", wait_ms=1_000)
     second = again(first, attempt=2)
@@ -131,7 +131,7 @@ def test_a_grant_that_was_not_delivered_is_freed_without_lock_delay(machine):
     assert machine.run(again(ask)) == Withdrawn()
 
 
-def test_so_is_one_that_was_granted_at_once(machine):
+def test_withdrawal_releases_a_lock_that_was_granted_immediately(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(withdraw(ask))
@@ -152,7 +152,7 @@ def test_a_withdrawal_counts_only_while_its_call_stands(parked):
     assert machine.tokens("jobs") == [2]
 
 
-def test_an_attempt_that_is_answered_with_the_grant_ends_every_right_to_take_it_back(parked):
+def test_grant_returned_to_a_retry_cannot_be_withdrawn(parked):
     """The client may have received the lock through that answer, although the original call never did."""
     machine, first = parked
     machine.run(unlock(1))
@@ -163,7 +163,7 @@ def test_an_attempt_that_is_answered_with_the_grant_ends_every_right_to_take_it_
     assert machine.tokens("jobs") == [2]
 
 
-def test_the_same_call_proposed_again_ends_no_right(parked):
+def test_grant_returned_to_a_reproposed_call_can_still_be_withdrawn(parked):
     """It is still the same call, and only its node knows whether the client received the answer."""
     machine, ask = parked
     machine.run(unlock(1))
@@ -212,7 +212,7 @@ def test_an_attempt_from_a_node_without_a_lease_changes_nothing(machine):
     assert outcomes(machine.entry(open_node(4, 40), stranger)) == [Passed(), Granted(1, 0)]
 
 
-def test_it_does_not_take_the_place_of_one_that_waits_either(parked):
+def test_attempt_from_a_node_without_a_lease_does_not_supersede_a_waiter(parked):
     machine, first = parked
     assert machine.run(again(first, node=4, attempt=2)) is Refusal.STALE_NODE
     assert machine.waits(first)
@@ -229,7 +229,7 @@ def node_4(machine):
     return machine, machine.wait("jobs", call=call(4, 40)), machine.wait("jobs", call=call(4, 40), session=session)
 
 
-def test_when_its_lease_ends_the_calls_that_it_parked_without_a_session_leave(node_4):
+def test_node_lease_expiry_withdraws_its_waiters_without_a_session(node_4):
     machine, ask, in_session = node_4
     machine.entry(at=NODE_LEASE_MS)
     assert machine.waits(ask)
@@ -239,14 +239,14 @@ def test_when_its_lease_ends_the_calls_that_it_parked_without_a_session_leave(no
     assert machine.run(lock("mail", call=call(4, 40))) is Refusal.STALE_NODE
 
 
-def test_a_lease_that_is_renewed_in_time_goes_on(node_4):
+def test_renewing_a_node_lease_keeps_its_calls_waiting(node_4):
     machine, ask, _ = node_4
     for turn in range(1, 10):
         assert machine.run(open_node(4, 40), at=turn * NODE_LEASE_MS) == Passed()
     assert machine.waits(ask)
 
 
-def test_a_later_life_of_the_node_ends_the_lease_of_the_one_before(node_4):
+def test_node_restart_ends_the_lease_of_its_previous_incarnation(node_4):
     machine, ask, in_session = node_4
     machine.run(open_node(4, 41))
     assert machine.last_answer(ask) == Withdrawn()

@@ -24,13 +24,13 @@ NAMES = ["a", "a/1", "a/2", "a/2/x", "a0", "b", "é", "\uffff", "\U0001f512"]
 # -- one lock
 
 
-def test_what_nobody_holds_is_not_locked(machine):
+def test_name_without_holders_is_not_locked(machine):
     assert machine.run(is_locked("jobs")) == LockState()
     machine.run(unlock(machine.hold("jobs")))
     assert machine.run(is_locked("jobs")) == LockState()
 
 
-def test_is_locked_counts_who_waits_and_get_lists_them(machine):
+def test_is_locked_counts_waiters_and_get_lists_them(machine):
     machine.hold("jobs")
     machine.wait("jobs")
     seen = machine.run(is_locked("jobs"))
@@ -65,7 +65,7 @@ def test_get_lists_holders_and_waiters_in_order(machine):
     assert (state.holders_count, state.waiters_count) == (2, 2)
 
 
-def test_get_shows_a_bounded_number_of_each_and_counts_the_rest(machine):
+def test_get_limits_listed_holders_and_waiters_but_counts_all(machine):
     machine.entry(*(lock("jobs", mode=SHARED) for _ in range(5)))
     machine.entry(*(lock("jobs", wait_ms=-1) for _ in range(4)))
     state = machine.run(get("jobs", limit=2))
@@ -97,7 +97,7 @@ def test_a_token_is_current_while_it_is_that_of_a_hold_of_this_name(machine):
     assert machine.run(check("mail", token)) == TokenState(False)
 
 
-def test_all_who_share_have_current_tokens(machine):
+def test_tokens_of_all_shared_holders_are_current(machine):
     tokens = [machine.hold("jobs", mode=SHARED) for _ in range(3)]
     assert [machine.run(check("jobs", token)).is_current for token in tokens] == [True] * 3
 
@@ -161,7 +161,7 @@ def test_a_page_begins_after_a_name_that_need_not_be_held(listed, prefix, after,
     assert listed(prefix=prefix, after=after) == (found, "")
 
 
-def test_pages_join_into_the_whole(listed):
+def test_pagination_returns_every_name_once(listed):
     for limit in range(1, len(NAMES) + 2):
         found: list[str] = []
         after, more = "", "more"
@@ -184,18 +184,18 @@ def test_an_owner_filters_before_the_limit_counts(listed):
     assert listed(owner="nobody") == ([], "")
 
 
-def test_what_is_released_is_listed_no_more(full, listed):
+def test_released_holds_are_not_listed(full, listed):
     full.run(unlock(1), unlock(2))  # the last two names were taken first
     assert listed() == (NAMES[:-2], "")
 
 
-def test_a_mode_filters_too(full, listed):
+def test_listing_filters_by_mode(full, listed):
     full.hold("a/0", mode=SHARED)
     assert listed(mode=SHARED) == (["a/0"], "")
     assert listed(mode=EXCLUSIVE, prefix="a/") == (["a/1", "a/2", "a/2/x"], "")
 
 
-def test_a_page_looks_at_so_many_names_and_says_where_to_go_on(listed, monkeypatch):
+def test_page_scans_a_limited_number_of_names_and_returns_a_cursor(listed, monkeypatch):
     """Otherwise a listing for an owner without holds would scan every lock in one entry, on every node."""
     monkeypatch.setattr("lockd.machine.queries.NAMES_PER_PAGE", 3)
     assert listed(owner="nobody") == ([], NAMES[2])
@@ -224,7 +224,7 @@ def test_waiters_are_listed_if_they_are_asked_for_and_count(machine):
     assert [(row.owner, row.position) for row in page.waiters] == [("ann", 1)]
 
 
-def test_of_one_name_at_most_limit_of_each_are_listed_that_were_asked_for(machine):
+def test_listing_limits_matching_holders_and_waiters_per_name(machine):
     machine.entry(*(lock("jobs", mode=SHARED, owner=owner) for owner in ("ann", "bob", "bob", "bob")))
     machine.entry(*(lock("jobs", wait_ms=-1, owner=owner) for owner in ("ann", "bob", "bob", "bob")))
     page = machine.run(ListHolds(call=call(), with_waiters=True, owner="bob", limit=2))
@@ -259,7 +259,7 @@ def test_a_hold_of_a_set_is_found_under_all_of_its_names_whatever_the_limit(mach
     assert rows_of(machine, token, limit=1, with_waiters=True) == [(name, token) for name in names]
 
 
-def test_a_name_that_only_rests_is_passed_over(machine):
+def test_listing_skips_a_name_that_has_only_a_lock_delay(machine):
     machine.hold("jobs", ttl_ms=10, lock_delay_ms=1_000)
     machine.entry(at=11)
     assert list(machine.names()) == ["jobs"]

@@ -70,7 +70,7 @@ def test_beyond_a_quota_nothing_more_is_held_under_the_prefix(machine):
     assert granted(machine.run(lock("ci/c")))
 
 
-def test_who_could_wait_is_refused_at_once_too(machine):
+def test_blocking_request_over_the_hold_quota_is_refused_immediately(machine):
     machine.run(quota("ci/", holds=0))
     assert isinstance(machine.run(lock("ci/a", wait_ms=-1)), OverQuota)
     assert not machine.state.waiters
@@ -83,13 +83,13 @@ def test_a_set_counts_each_of_its_names(machine):
     assert used(machine) == 2
 
 
-def test_a_shared_lock_counts_for_each_who_has_it(machine):
+def test_each_shared_holder_counts_toward_the_quota(machine):
     machine.run(quota("ci/", holds=2))
     assert granted(machine.run(read_lock("ci/a"), read_lock("ci/a")))
     assert isinstance(machine.run(read_lock("ci/a")), OverQuota)
 
 
-def test_what_is_taken_again_reentrantly_counts_once_and_is_never_refused(machine):
+def test_reentrant_hold_counts_once_toward_the_quota(machine):
     machine.run(quota("ci/", holds=1))
     session = machine.session()
     how = {"session": session, "agent": "t1", "reentrant": True}
@@ -102,7 +102,7 @@ def test_what_is_taken_again_reentrantly_counts_once_and_is_never_refused(machin
     assert used(machine) == 0
 
 
-def test_the_innermost_and_the_outermost_prefix_both_bound(machine):
+def test_quotas_of_nested_prefixes_both_apply(machine):
     machine.run(quota("ci/", holds=3), quota("ci/a/", holds=1))
     machine.hold("ci/a/1")
     assert machine.run(lock("ci/a/2")) == OverQuota(QuotaUsage("ci/a/", "", HOLDS, 1, 1))
@@ -111,14 +111,14 @@ def test_the_innermost_and_the_outermost_prefix_both_bound(machine):
     assert machine.run(lock("ci/b/3")) == OverQuota(QuotaUsage("ci/", "", HOLDS, 3, 3))
 
 
-def test_an_identity_is_bound_wherever_it_asks(machine):
+def test_identity_quota_applies_across_lock_names(machine):
     machine.run(quota(identity="bo", holds=1))
     assert granted(machine.run(lock("a", **of("bo"))))
     assert isinstance(machine.run(lock("b", **of("bo"))), OverQuota)
     assert granted(machine.run(lock("b", **of("ann"))))
 
 
-def test_an_identity_has_so_many_sessions(machine):
+def test_session_quota_limits_the_open_sessions_of_an_identity(machine):
     machine.run(quota(identity="ann", sessions=1))
     session = machine.session()
     assert machine.run(open_session()) == OverQuota(QuotaUsage("", "ann", SESSIONS, 1, 1))
@@ -127,7 +127,7 @@ def test_an_identity_has_so_many_sessions(machine):
     assert isinstance(machine.run(open_session()), Opened)
 
 
-def test_so_many_wait(machine):
+def test_waiter_quota_limits_the_number_of_waiters(machine):
     machine.run(quota("ci/", waiters=1))
     machine.hold("ci/a")
     first = machine.wait("ci/a")
@@ -181,7 +181,7 @@ def test_every_end_of_a_hold_gives_its_place_back(machine, how):
 
 
 @pytest.mark.parametrize("closes", [True, False])
-def test_a_session_gives_back_what_it_held_and_waited_for(machine, closes):
+def test_ending_a_session_frees_its_quota_usage(machine, closes):
     machine.run(quota("ci/", holds=9, waiters=9), quota(identity="ann", sessions=9))
     session = machine.session()
     machine.hold("ci/a", session=session)
@@ -194,13 +194,13 @@ def test_a_session_gives_back_what_it_held_and_waited_for(machine, closes):
     assert (used(machine), used(machine, WAITERS), used(machine, SESSIONS)) == (1, 0, 0)
 
 
-def test_what_is_not_named_stays(machine):
+def test_quota_update_keeps_the_limits_that_it_omits(machine):
     machine.run(quota("ci/", holds=5, waiters=7))
     machine.run(quota("ci/", holds=6))
     assert [(bound.counts, bound.most) for bound in listed(machine)] == [(HOLDS, 6), (WAITERS, 7)]
 
 
-def test_without_bounds_the_quota_goes(machine):
+def test_setting_a_quota_without_limits_removes_it(machine):
     machine.run(quota("ci/", holds=0))
     assert machine.run(quota("ci/")) == QuotaSet(was_there=True, bounds=())
     assert machine.run(quota("ci/")) == QuotaSet(was_there=False, bounds=())
@@ -226,13 +226,13 @@ def test_a_late_copy_of_a_refused_request_is_refused_again(machine):
     assert ask.request.key not in machine.state.records
 
 
-def test_there_are_so_many_quotas(machine):
+def test_number_of_quotas_is_limited(machine):
     machine.entry(*[quota(f"{each}/", holds=1) for each in range(QUOTAS_MAX)])
     assert machine.run(quota("more/", holds=1)) is Refusal.TOO_MANY_QUOTAS
     assert isinstance(machine.run(quota("1/", holds=2)), QuotaSet)
 
 
-def test_a_restart_has_the_counts(machine):
+def test_quota_usage_survives_a_restart(machine):
     machine.run(quota("ci/", holds=9, waiters=9))
     machine.hold("ci/a", "ci/b")
     machine.wait("ci/a")
@@ -243,7 +243,7 @@ def test_a_restart_has_the_counts(machine):
 
 
 @pytest.mark.parametrize(("whose", "holds", "waiters"), [({"prefix": "ci/"}, 5, 2), ({"identity": "ann"}, 5, 3)])
-def test_a_new_quota_counts_names_with_one_hold_with_several_and_with_none(machine, whose, holds, waiters):
+def test_new_quota_counts_existing_holds_and_waiters(machine, whose, holds, waiters):
     machine.hold("ci/one", "ci/awaited", "db")
     machine.hold("ci/other", **of("bob"))
     readers = [machine.hold("ci/shared", mode=SHARED) for _ in range(3)]

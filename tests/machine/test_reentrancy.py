@@ -46,7 +46,7 @@ def test_the_second_grant_has_the_token_of_the_first(machine, worker):
     assert machine.hold("mail") == 2
 
 
-def test_the_last_release_frees_it(machine, worker):
+def test_last_release_frees_a_reentrant_hold(machine, worker):
     machine.entry(*(lock("jobs", **worker) for _ in range(3)))
     waiting = machine.wait("jobs")
     released = [machine.run(unlock(1)) for _ in range(3)]
@@ -54,7 +54,7 @@ def test_the_last_release_frees_it(machine, worker):
     assert machine.last_answer(waiting) == Granted(2, 0)
 
 
-def test_release_by_session_agent_and_name_counts_too(machine, session, worker):
+def test_release_by_session_agent_and_name_decrements_the_hold_count(machine, session, worker):
     machine.entry(*(lock("jobs", **worker) for _ in range(2)))
     assert machine.run(unlock_in(session, "jobs", "worker")) == Released(1, count=1)
     assert machine.run(unlock_in(session, "jobs", "worker")) == Released(1, count=0)
@@ -82,14 +82,14 @@ def test_the_same_or_a_weaker_mode_is_granted_and_a_stronger_one_refused(machine
     assert [holder.mode for holder in machine.holders("jobs")] == [held]
 
 
-def test_it_goes_past_those_who_wait(machine, worker):
+def test_reentrant_acquire_bypasses_waiters(machine, worker):
     machine.run(read_lock("jobs", **worker))
     writer = machine.wait("jobs")
     assert machine.run(read_lock("jobs", **worker)) == Granted(1, 10_000, count=2)
     assert machine.waits(writer)
 
 
-def test_it_goes_past_a_lock_delay(machine, worker):
+def test_reentrant_acquire_bypasses_a_lock_delay(machine, worker):
     """The lock delay comes from another reader, whose lease has expired."""
     machine.run(read_lock("jobs", **worker))
     machine.hold("jobs", mode=S, ttl_ms=100, lock_delay_ms=60_000)
@@ -97,31 +97,31 @@ def test_it_goes_past_a_lock_delay(machine, worker):
     assert machine.run(read_lock("jobs", **worker)) == Granted(1, 9_899, count=2)
 
 
-def test_one_of_another_agent_or_session_is_none_of_its_own(machine, session, worker):
+def test_another_agent_or_session_cannot_reenter_a_hold(machine, session, worker):
     machine.run(lock("jobs", **worker))
     others = [{**worker, "agent": "another"}, {**worker, "session": machine.session()}, {"agent": "worker"}]
     for other in others:
         assert isinstance(machine.run(lock("jobs", **other)), HeldByOther)
 
 
-def test_one_of_another_caller_is_not_either(machine, worker):
+def test_another_caller_cannot_reenter_a_hold(machine, worker):
     machine.run(lock("jobs", **worker))
     bob = {**worker, "session": machine.session(caller="bob")}
     assert isinstance(machine.run(lock("jobs", req=request(free_key(caller="bob")), **bob)), HeldByOther)
 
 
-def test_without_a_session_nothing_is_anybodys_own(machine):
+def test_reentry_requires_a_session(machine):
     """Two clients of the same caller may use the same names for their threads."""
     machine.run(lock("jobs", agent="worker", reentrant=True))
     assert isinstance(machine.run(lock("jobs", agent="worker", reentrant=True)), HeldByOther)
 
 
-def test_it_has_to_be_asked_for(machine, worker):
+def test_reentry_requires_the_reentrant_flag(machine, worker):
     machine.run(lock("jobs", **worker))
     assert isinstance(machine.run(lock("jobs", **{**worker, "reentrant": False})), HeldByOther)
 
 
-def test_what_is_not_held_yet_is_asked_for_as_by_anybody(machine, worker):
+def test_first_reentrant_acquire_waits_like_any_other(machine, worker):
     machine.hold("jobs")
     waiting = machine.wait("jobs", **worker)
     machine.run(unlock(1))
@@ -135,13 +135,13 @@ def test_a_name_of_a_set_is_counted_on_the_set(machine, worker):
     assert count(machine, "jobs") == 1
 
 
-def test_a_forced_release_frees_it_whatever_its_count(machine: Machine, worker):
+def test_forced_release_frees_a_reentrant_hold_regardless_of_its_count(machine: Machine, worker):
     machine.entry(*(lock("jobs", **worker) for _ in range(3)))
     assert machine.run(break_lock(1)) == Released(1, count=0)
     assert list(machine.names()) == []
 
 
-def test_the_end_of_the_session_frees_it_whatever_its_count(machine: Machine, worker):
+def test_session_expiry_frees_a_reentrant_hold_regardless_of_its_count(machine: Machine, worker):
     asks = [lock("jobs", **worker) for _ in range(3)]
     machine.entry(*asks)
     applied = machine.entry(at=10_001)

@@ -79,7 +79,7 @@ def resting(machine):
 
 
 @pytest.mark.parametrize("use", [held, waited_for, resting])
-def test_a_resource_stays_while_its_name_is_held_or_waited_for_or_rests(machine, use):
+def test_resource_cannot_be_unregistered_while_held_awaited_or_delayed(machine, use):
     machine.run(register(RESOURCE, "jobs"))
     end, at = use(machine)
     before = whole(machine.state)
@@ -89,7 +89,7 @@ def test_a_resource_stays_while_its_name_is_held_or_waited_for_or_rests(machine,
     assert machine.run(unregister(RESOURCE, 1)) == Unregistered(found=True)
 
 
-def test_an_owner_is_no_resource_and_a_lock_no_client(machine):
+def test_name_in_use_as_the_other_registry_kind_does_not_block_unregistering(machine):
     machine.entry(register(RESOURCE, "ann"), register(CLIENT, "jobs"), lock("jobs", owner="ann"))
     assert outcomes(machine.entry(unregister(RESOURCE, 1), unregister(CLIENT, 2))) == [Unregistered(found=True)] * 2
 
@@ -102,20 +102,20 @@ def test_entries_are_listed_in_pages_by_their_ids(machine):
     assert machine.run(registered(RESOURCE, limit=3)) == Registered(RESOURCE, ((2, "c"), (4, "a"), (6, "b")))
 
 
-def test_one_is_found_by_its_name(machine):
+def test_registry_entry_is_found_by_name(machine):
     machine.entry(register(CLIENT, "ann"), register(RESOURCE, "jobs"))
     assert machine.run(registered(RESOURCE, name="jobs")) == Registered(RESOURCE, ((2, "jobs"),))
     assert machine.run(registered(RESOURCE, name="ann")) == Registered(RESOURCE, ())
 
 
-def test_one_is_found_by_its_id(machine):
+def test_registry_entry_is_found_by_id(machine):
     machine.entry(register(CLIENT, "ann"), register(RESOURCE, "jobs"))
     assert machine.run(registered(RESOURCE, id=2)) == Registered(RESOURCE, ((2, "jobs"),))
     for ask in (registered(CLIENT, id=2), registered(CLIENT, id=3)):
         assert machine.run(ask) == Registered(CLIENT, ())
 
 
-def test_what_is_removed_is_listed_no_more(machine):
+def test_unregistered_entries_are_not_listed(machine):
     machine.entry(*(register(RESOURCE, name) for name in "abcd"))
     machine.entry(unregister(RESOURCE, 2), unregister(RESOURCE, 4))
     assert machine.run(registered(RESOURCE, limit=1)) == Registered(RESOURCE, ((1, "a"),), next=1)
@@ -123,7 +123,7 @@ def test_what_is_removed_is_listed_no_more(machine):
     assert machine.run(registered(RESOURCE, limit=2)) == Registered(RESOURCE, ((1, "a"), (3, "c")))
 
 
-def test_a_page_of_none_is_empty_also_where_there_are_entries(machine):
+def test_registry_listing_with_limit_zero_is_empty(machine):
     """No front end asks for an empty page, but a member that does must not crash the nodes that apply the command."""
     machine.run(register(CLIENT, "ann"))
     assert machine.run(registered(CLIENT, limit=0)) == Registered(CLIENT, ())

@@ -53,7 +53,7 @@ def test_a_set_is_freed_whole_under_any_of_its_names(machine, name):
     assert list(machine.names()) == []
 
 
-def test_releasing_what_is_not_held_names_the_holder(machine):
+def test_release_with_an_unknown_token_reports_the_current_holder(machine):
     machine.hold("jobs", owner="ann")
     outcome = machine.run(unlock(99, name="jobs"))
     assert [holder.owner for holder in outcome.holders] == ["ann"]
@@ -87,12 +87,12 @@ def test_session_agent_and_name_free_that_agents_hold(worker):
 @pytest.mark.parametrize(
     ("session", "name", "agent"), [(1, "jobs", "c"), (1, "jobs", ""), (2, "jobs", "a"), (1, "mail", "a")]
 )
-def test_all_three_have_to_be_right(worker, session, name, agent):
+def test_release_requires_matching_session_agent_and_name(worker, session, name, agent):
     assert worker.run(unlock_in(session, name, agent)) == NotHeld(worker.holders(name))
     assert worker.tokens("jobs") == [1, 2]
 
 
-def test_a_session_of_another_caller_is_not_right(worker):
+def test_release_in_another_callers_session_is_refused(worker):
     bob = request(free_key(caller="bob"))
     assert worker.run(unlock_in(1, "jobs", "a", req=bob)) == NotHeld(worker.holders("jobs"))
 
@@ -118,7 +118,7 @@ def test_a_name_alone_frees_no_other_hold(machine, how):
     assert machine.tokens("jobs") == [token]
 
 
-def test_a_token_beside_a_name_alone_counts_for_nothing(machine):
+def test_release_by_name_ignores_the_token(machine):
     token = machine.hold("jobs")
     assert isinstance(machine.run(replace(unlock_by_name("jobs"), token=token)), NotHeld)
 
@@ -140,7 +140,7 @@ def test_force_frees_any_hold_by_its_token(machine):
     assert list(machine.state.leases) == [session]
 
 
-def test_what_was_broken_goes_to_the_one_who_waits_unless_it_rests(machine):
+def test_forced_release_grants_to_the_next_waiter_unless_there_is_a_lock_delay(machine):
     machine.hold("jobs")
     machine.hold("mail", lock_delay_ms=100)
     waiting = [machine.wait("jobs"), machine.wait("mail")]
@@ -181,7 +181,7 @@ def closing(machine, ask):
 
 
 @pytest.mark.parametrize(("end", "ttl_ms"), [(expiry, 1_000), (force, 1_000), (force, 0)])
-def test_after_an_expiry_or_force_the_lock_rests(machine, end, ttl_ms):
+def test_expiry_or_forced_release_starts_the_lock_delay(machine, end, ttl_ms):
     ask = lock("jobs", ttl_ms=ttl_ms, lock_delay_ms=500)
     machine.entry(ask)
     if ttl_ms and end is force:
@@ -194,7 +194,7 @@ def test_after_an_expiry_or_force_the_lock_rests(machine, end, ttl_ms):
 
 
 @pytest.mark.parametrize("end", [release, cancelling, withdrawal])
-def test_after_any_other_end_it_does_not(machine, end):
+def test_voluntary_end_of_a_hold_starts_no_lock_delay(machine, end):
     ask = lock("jobs", lock_delay_ms=60_000)
     machine.entry(ask)
     end(machine, ask)
@@ -222,7 +222,7 @@ def test_a_session_that_began_to_expire_is_not_closed_any_more(machine, monkeypa
     assert sorted(key.name for key in machine.state.delays) == ["a", "b", "c"]
 
 
-def test_who_waits_is_granted_when_the_delay_has_passed(machine):
+def test_waiter_is_granted_after_the_lock_delay(machine):
     machine.hold("jobs", ttl_ms=1_000, lock_delay_ms=500)
     waiting = machine.wait("jobs")
     machine.entry(at=1_001)
@@ -234,20 +234,20 @@ def test_who_waits_is_granted_when_the_delay_has_passed(machine):
 
 
 @pytest.mark.parametrize(("held", "asked", "is_granted"), [(S, S, True), (S, X, False), (X, S, False)])
-def test_it_holds_back_what_was_incompatible_with_the_hold(machine, held, asked, is_granted):
+def test_lock_delay_blocks_only_modes_that_conflict_with_the_lost_hold(machine, held, asked, is_granted):
     machine.hold("jobs", mode=held, ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)
     assert granted(machine.run(lock("jobs", mode=asked))) is is_granted
 
 
-def test_each_name_of_a_set_rests_in_its_mode(machine):
+def test_lock_delay_of_a_set_uses_the_mode_of_each_name(machine):
     machine.hold("jobs", shared("mail"), ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)
     assert not granted(machine.run(read_lock("jobs")))
     assert granted(machine.run(read_lock("mail")))
 
 
-def test_of_several_delays_the_latest_counts(machine):
+def test_longest_of_several_lock_delays_applies(machine):
     for delay_ms in (500, 900, 100):
         machine.hold("jobs", mode=S, ttl_ms=1_000, lock_delay_ms=delay_ms)
     machine.entry(at=1_001)

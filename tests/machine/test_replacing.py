@@ -94,7 +94,7 @@ class TestBothCommands:
         machine.run(unlock(outcome.token))
         assert machine.run(again(command)) == machine.run(cancel(command)) == Lost(outcome.token)
 
-    def test_the_lock_is_never_free_in_between(self, machine, replace_hold):
+    def test_lock_is_never_free_during_a_replacement(self, machine, replace_hold):
         old = machine.hold("a")
         waiter = machine.wait("a")
         released, new = machine.entry(replace_hold(old)).events
@@ -102,7 +102,7 @@ class TestBothCommands:
         assert (new.kind, new.replaces) == (EventKind.GRANTED, old)
         assert machine.waits(waiter)
 
-    def test_a_grant_is_never_undone(self, machine, replace_hold):
+    def test_cancel_and_withdraw_do_not_undo_a_replacement(self, machine, replace_hold):
         first = lock("a")
         command = replace_hold(machine.run(first).token)
         outcome = machine.run(command)
@@ -156,7 +156,7 @@ def test_quotas_count_only_what_a_replacement_adds(machine):
     assert machine.run(take_over(token, caller="worker")).usage.identity == "worker"
 
 
-def test_the_first_ask_stands_and_survives_a_restart(machine):
+def test_first_request_to_release_is_kept_and_survives_a_restart(machine):
     token = machine.hold("a")
     first = HoldAsked(Asked("deploy", "ops", "bo", 5))
     assert machine.run(c.Ask(call=call(), token=token, caller="bo", reason="deploy", owner="ops"), at=5) == first

@@ -44,7 +44,7 @@ def test_a_repeated_lock_takes_nothing_more(machine):
     assert machine.state.scalars.last_token == 1
 
 
-def test_a_repeated_lock_says_what_remains_of_the_lease(machine):
+def test_retried_acquire_reports_the_remaining_lease(machine):
     ask = lock("jobs", ttl_ms=10_000)
     machine.run(ask)
     assert machine.run(again(ask), at=4_000) == Granted(1, 6_000)
@@ -63,7 +63,7 @@ def test_a_repeated_lock_whose_hold_has_ended_is_lost(machine, end):
     assert machine.run(again(ask)) == Lost(1)
 
 
-def test_a_repeated_lock_that_waited_is_told_the_grant_once_it_was_made(machine):
+def test_retry_of_a_granted_wait_returns_the_grant(machine):
     """The waiting time counts from the entry that accepted this attempt, and in that entry it is granted at once."""
     token = machine.hold("jobs")
     ask = machine.wait("jobs", ttl_ms=10_000)
@@ -164,7 +164,7 @@ def test_a_wait_that_ended_is_answered_as_it_was_also_after_a_restart(machine, e
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_its_record_is_kept_for_a_while(machine, end):
+def test_record_of_an_ended_wait_is_kept_for_the_retention_period(machine, end):
     ask, _ = end(machine)
     over = machine.clock_ms + RECORD_KEEP_MS
     machine.entry(at=over)
@@ -184,7 +184,7 @@ def test_another_request_under_the_same_id_is_refused(machine):
     assert whole(machine.state) == before
 
 
-def test_the_id_of_one_who_waits_is_not_for_what_never_waits(machine):
+def test_request_id_of_a_waiter_cannot_be_reused_for_another_command(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs")
     assert machine.run(unlock(1, req=ask.request)) is Refusal.ID_REUSED
@@ -274,7 +274,7 @@ def test_no_retry_acts_twice_whenever_it_comes(machine):
         assert machine.run(again(ask), at=at) in (Lost(1), Refusal.TOO_OLD)
 
 
-def test_a_retry_repeats_its_wait_and_the_bound_counts_from_the_first_attempt(machine):
+def test_retried_wait_times_out_at_the_deadline_of_the_first_attempt(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs", wait_ms=1_000)
     last = again(ask, attempt=2)

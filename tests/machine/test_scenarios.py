@@ -12,7 +12,7 @@ SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_scenario(path):
+def test_scenario_matches_its_transcript(path):
     written = path.read_text()
     now = played(written)
     if os.environ.get("REWRITE_SCENARIOS"):
@@ -22,11 +22,11 @@ def test_scenario(path):
     assert written == now, "\n".join(["REWRITE_SCENARIOS=1 accepts this:", *diff])
 
 
-def test_there_are_scenarios():
+def test_scenario_files_are_found():
     assert len(SCENARIOS) >= 12
 
 
-def test_playing_is_settled():
+def test_rewriting_a_transcript_is_idempotent():
     """Rewriting a transcript a second time changes nothing."""
     for path in SCENARIOS:
         assert played(played(path.read_text())) == played(path.read_text())

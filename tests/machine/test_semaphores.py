@@ -45,7 +45,7 @@ def test_callers_need_not_agree_on_the_number_of_slots(machine):
 
 
 @pytest.mark.parametrize(("size", "limit", "bound"), [(0, 0, 0), (0, 2, 2), (2, 0, 2), (2, 8, 2), (8, 2, 2)])
-def test_a_request_for_more_than_its_bound_is_refused(machine, size, limit, bound):
+def test_request_for_more_slots_than_the_limit_is_refused(machine, size, limit, bound):
     machine.run(set_size("gpu", size))
     request = lock(slots("gpu", 3, of=limit), wait_ms=-1)
     assert machine.run(request) == machine.run(again(request)) == TooFewSlots("gpu", 3, bound)

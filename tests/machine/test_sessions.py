@@ -43,7 +43,7 @@ def test_a_session_is_opened_with_a_lease(machine):
     assert [(lease.deadline_ms, lease.owner) for lease in machine.state.leases.values()] == [(5_100, "ann@a:1")]
 
 
-def test_sessions_and_leases_of_holds_share_their_numbers_so_that_none_is_used_twice(machine):
+def test_sessions_and_leases_share_one_id_sequence(machine):
     machine.hold("jobs", ttl_ms=1_000)
     assert machine.session() == 2
     machine.entry(at=10_001)
@@ -58,7 +58,7 @@ def test_a_session_opened_again_under_its_id_is_the_same_one(machine):
     assert machine.state.leases == {}
 
 
-def test_keeping_alive_lets_a_session_end_its_ttl_from_now(machine):
+def test_keep_alive_restarts_the_session_ttl(machine):
     session = machine.session(1_000)
     token = machine.hold("jobs", session=session)
     assert machine.run(keep_alive(session), at=600) == Kept(1_000)
@@ -80,12 +80,12 @@ def test_holders_show_the_lease_of_the_session(machine):
     )
 
 
-def test_a_grant_in_a_session_says_what_remains_of_the_session(machine):
+def test_grant_in_a_session_reports_the_remaining_session_ttl(machine):
     session = machine.session(1_000)
     assert machine.run(lock("jobs", session=session), at=400) == Granted(1, 600)
 
 
-def test_all_of_a_session_ends_with_it(machine):
+def test_session_expiry_ends_all_its_holds_and_waits(machine):
     session = machine.session(1_000)
     tokens = [machine.hold(name, session=session) for name in "abc"]
     other = machine.hold("d")
@@ -96,7 +96,7 @@ def test_all_of_a_session_ends_with_it(machine):
     assert machine.state.leases == {}
 
 
-def test_its_waiters_leave_before_its_holds_are_freed(machine: Machine):
+def test_expiring_session_removes_its_waiters_before_releasing_its_holds(machine: Machine):
     """Otherwise the ending session's own waiters would be granted the locks that it releases."""
     session = machine.session(1_000)
     machine.hold("jobs", session=session)
@@ -129,7 +129,7 @@ def test_closing_a_session_frees_all_that_it_holds(machine):
     assert machine.state.leases == {}
 
 
-def test_closing_what_is_not_open_is_closed_at_once(machine):
+def test_closing_an_expired_or_unknown_session_succeeds_and_changes_nothing(machine):
     session = machine.session(1_000)
     machine.entry(at=1_001)
     before = whole(machine.state)
@@ -193,7 +193,7 @@ def test_a_session_ends_over_several_entries_waiters_first(large):
     assert large.state.leases == {}
 
 
-def test_from_when_it_begins_to_end_it_accepts_nothing(large):
+def test_ending_session_refuses_keep_alives_and_acquires(large):
     first = lock("f", session=1, req=request(free_key(b"before")))
     large.run(first)
     large.entry(at=1_001)
@@ -206,7 +206,7 @@ def first_token(machine):
     return machine.state.records[free_key(b"before")].token
 
 
-def test_until_its_turn_nobody_else_gets_what_it_holds(large):
+def test_hold_of_an_ending_session_blocks_waiters_until_it_is_removed(large):
     waiting = large.wait("e")
     large.entry(at=1_001)
     large.entry()
@@ -249,7 +249,7 @@ def test_the_same_call_to_close_that_is_proposed_again_is_answered_once(large):
     assert large.answers[closing.call] == [Closed()]
 
 
-def test_the_calls_of_one_entry_share_its_bounds(machine, small_bounds):
+def test_sessions_closed_in_one_entry_share_its_work_limit(machine, small_bounds):
     for session in (1, 2):
         machine.session()
         machine.hold(*(f"{session}a", f"{session}b"), session=session)
@@ -283,7 +283,7 @@ def test_a_session_for_which_no_room_is_left_has_not_begun_to_end(machine, small
     assert machine.tokens("mail") == [token]
 
 
-def test_one_that_is_ending_is_not_opened_again_under_its_id(machine, small_bounds):
+def test_retried_open_does_not_reopen_an_ending_session(machine, small_bounds):
     ask = open_session(1_000)
     machine.run(ask)
     for name in "abc":
@@ -292,7 +292,7 @@ def test_one_that_is_ending_is_not_opened_again_under_its_id(machine, small_boun
     assert list(machine.state.leases) == [1]
 
 
-def test_a_waiter_of_a_closing_session_is_not_granted_what_that_session_frees(machine, small_bounds):
+def test_waiter_of_a_closing_session_is_not_granted_a_released_lock(machine, small_bounds):
     """The session has begun to end, but this entry has removed only two of its three waiters."""
     session = machine.session()
     token = machine.hold("jobs")
@@ -319,6 +319,6 @@ def test_an_idle_session_costs_an_entry_nothing(machine, small_bounds):
     assert machine.run(is_locked("jobs")).holders == ()
 
 
-def test_who_tries_is_told_the_holder_of_a_session_that_ends(large):
+def test_conflict_reports_a_holder_whose_session_is_ending(large):
     large.entry(at=1_001)
     assert large.run(lock("e")).conflict == Conflict(large.holders("e"))

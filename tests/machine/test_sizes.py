@@ -72,7 +72,7 @@ def run(state: State, *commands: c.Command, at: int = 0) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_it_is_about_what_python_takes_and_rather_more(kind: str) -> None:
+def test_estimated_state_size_approximates_measured_memory(kind: str) -> None:
     state = begun()
     for _ in range(MANY):
         run(state, *KINDS[kind]())
@@ -89,7 +89,7 @@ def test_it_is_about_what_python_takes_and_rather_more(kind: str) -> None:
     assert 0.9 * taken < state.bytes < 2.2 * taken
 
 
-def test_nothing_is_left_of_what_has_ended() -> None:
+def test_state_size_returns_to_its_initial_value_after_everything_ends() -> None:
     """A state that is empty again has the same size as at the start."""
     state = begun()
     before = state.bytes

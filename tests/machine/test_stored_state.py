@@ -115,7 +115,7 @@ def busy(replica):
     return replica
 
 
-def test_there_is_something_in_each_table(busy):
+def test_sample_state_has_records_in_every_table(busy):
     assert {change.table for change in busy.state.all_records()} == set(t.TABLES)
 
 
@@ -144,7 +144,7 @@ def test_waiters_are_restored_in_the_order_of_their_arrival(replica):
     assert list(restored(replica.store).lock("jobs").queue) == [free_key("c"), free_key("a"), free_key("b")]
 
 
-def test_a_change_is_told_once_and_as_it_is_now(busy):
+def test_take_changes_returns_each_record_once_with_its_latest_value(busy):
     state = busy.state
     state.set_scalars(clock_ms=301)
     state.set_scalars(clock_ms=302)
@@ -156,12 +156,12 @@ def test_a_change_is_told_once_and_as_it_is_now(busy):
     assert state.take_changes() == []
 
 
-def test_what_came_and_went_in_one_entry_is_not_told(replica):
+def test_hold_acquired_and_released_in_one_entry_is_not_stored(replica):
     replica.run(acquire("1", "jobs", ttl_ms=5_000), release("2", 1))
     assert {change.table for change in replica.changes} == {"scalars", "records"}
 
 
-def test_a_store_that_hears_now_and_then_need_not_hear_of_what_came_and_went(replica):
+def test_hold_acquired_and_released_between_writes_is_not_stored(replica):
     replica.run(acquire("held", "mail"))
     store = dict(replica.store)
 
@@ -184,7 +184,7 @@ def test_a_store_that_hears_now_and_then_need_not_hear_of_what_came_and_went(rep
 # -- a restored replica behaves like the others (Replica compares them)
 
 
-def test_what_is_due_ends_alike(busy):
+def test_restored_state_expires_everything_like_the_live_state(busy):
     """This covers waits, holds and their leases, sessions, lock delays, node leases, request records and marks."""
     for at in (5_201, 7_801, 8_101, 9_101, 9_301, NODE_LEASE_MS + 1, 2 * NODE_LEASE_MS, RECORD_KEEP_MS * 2):
         busy.run(at=at)
@@ -201,7 +201,7 @@ def test_records_end_in_the_order_of_their_times(replica):
     assert set(replica.state.records) == {free_key("b")}
 
 
-def test_what_a_node_parked_leaves_in_one_order(replica):
+def test_waiters_of_an_expired_node_leave_in_arrival_order(replica):
     """The first request is retried after the second one arrives, so it is the last that the node parked."""
     replica.run(acquire("held", "jobs"))
     replica.run(acquire("1", "jobs", wait_ms=-1), acquire("2", "jobs", wait_ms=-1))
@@ -210,7 +210,7 @@ def test_what_a_node_parked_leaves_in_one_order(replica):
     assert [answer.key for answer in applied.answers] == [free_key("1"), free_key("2")]
 
 
-def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
+def test_ending_sessions_finish_in_the_same_order_after_a_restore(replica, monkeypatch):
     """The session with the higher ID began to end first."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     for session, names in ((1, "ab"), (2, "cde")):
@@ -223,7 +223,7 @@ def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     assert replica.state.holds == {}
 
 
-def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
+def test_ending_node_leases_finish_in_the_same_order_after_a_restore(replica, monkeypatch):
     """The lease of the node with the higher ID ended first."""
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
@@ -239,7 +239,7 @@ def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     assert replica.state.waiters == {}
 
 
-def test_lives_of_a_node_that_are_ending_go_on_in_one_order(replica, monkeypatch):
+def test_ending_node_incarnations_finish_in_the_same_order_after_a_restore(replica, monkeypatch):
     """The incarnation with the higher number ran first."""
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
@@ -312,7 +312,7 @@ def changes(values: Iterable[t.Value]) -> list[t.Change]:
     return [t.Change(TABLE_OF[type(value)], None, value) for value in values]
 
 
-def test_the_sound_ones_of_the_examples_below():
+def test_consistent_sample_records_are_restored():
     state = State.restored(iter(changes((*GRANTED, *WAITING[1:], ENTRY))))
     assert (state.holds, state.waiters) == ({1: HOLD}, {WAITS: WAITER})
 

@@ -122,7 +122,7 @@ def test_a_tree_is_shown_under_the_name_that_was_asked_about(machine):
     assert machine.run(lock("db/1", wait_ms=-1)) == Queued(0)
 
 
-def test_a_refused_tree_is_told_some_holders_beneath_it(machine):
+def test_tree_conflict_lists_a_limited_number_of_holders_beneath_it(machine):
     machine.entry(*[lock(f"db/{number:02}") for number in range(40)])
     refused = lock(tree("db/"))
     outcome = machine.run(refused)
@@ -151,7 +151,7 @@ def test_an_agent_re_enters_whatever_its_tree_covers(machine):
     assert machine.run(unlock_in(session, "db/", "p")).count == 0
 
 
-def test_a_tree_that_only_waiters_block_is_told_of_them(machine):
+def test_tree_conflict_counts_the_waiters_that_block_it(machine):
     machine.hold("a")
     machine.wait("a", "db/1")
     assert machine.run(lock(tree("db/"))).conflict.waiters == 1

@@ -62,7 +62,7 @@ UNSOUND = [
 
 
 @pytest.mark.parametrize("command", UNSOUND)
-def test_what_apply_could_not_answer_is_refused_as_a_proposal(command: c.Command):
+def test_invalid_command_is_rejected_as_a_proposal(command: c.Command):
     with pytest.raises(CodecError, match=f"^{type(command).__name__}: [a-z_]+:"):
         codec.decode_proposal(codec.encode_command(command), NODE)
 
@@ -90,7 +90,7 @@ def test_a_proposal_fits_into_an_entry():
         c.Release(call=CALL, request=request(), token=U64),
     ],
 )
-def test_what_members_propose_by_themselves_is_sound(command: c.Command):
+def test_internal_commands_pass_validation(command: c.Command):
     assert validation_error(command) == ""
     assert codec.decode_proposal(codec.encode_command(command), NODE) == command
 
@@ -172,7 +172,7 @@ commands = st.one_of(
 
 @settings(deadline=None)
 @given(entries=st.lists(st.tuples(numbers, st.lists(commands, max_size=6)), max_size=6))
-def test_whatever_is_sound_is_applied_and_stored(entries: list[tuple[int, list[c.Command]]]):
+def test_any_valid_command_can_be_applied_and_stored(entries: list[tuple[int, list[c.Command]]]):
     """The timestamps come from a leader, which counts from the cluster clock, so they stay far from overflowing."""
     state = State()
     apply(state, c.BeginEpoch(epoch=1, version=1), 1)

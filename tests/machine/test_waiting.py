@@ -13,7 +13,7 @@ def test_without_a_wait_the_answer_comes_at_once(machine):
     assert machine.state.waiters == {}
 
 
-def test_a_bounded_wait_ends_when_the_clock_has_passed_its_bound_and_not_at_it(machine):
+def test_wait_times_out_after_its_deadline_and_not_at_it(machine):
     machine.hold("jobs")
     asked = machine.wait("jobs", wait_ms=500)
     machine.entry(at=500)
@@ -22,7 +22,7 @@ def test_a_bounded_wait_ends_when_the_clock_has_passed_its_bound_and_not_at_it(m
     assert machine.last_answer(asked) == TimedOut(Conflict(machine.holders("jobs")))
 
 
-def test_a_wait_without_a_bound_lasts(machine):
+def test_wait_without_a_timeout_never_expires(machine):
     token = machine.hold("jobs")
     asked = machine.wait("jobs", wait_ms=-1)
     machine.entry(at=FOREVER)
@@ -47,7 +47,7 @@ def test_the_answer_says_how_long_the_wait_was(machine):
     assert machine.last_answer(asked) == Granted(token + 1, 0, waited_ms=300)
 
 
-def test_a_lease_of_its_own_begins_at_the_grant(machine):
+def test_lease_of_a_waiter_starts_at_the_grant(machine):
     token = machine.hold("jobs")
     asked = machine.wait("jobs", ttl_ms=1_000)
     machine.run(unlock(token), at=5_000)
@@ -58,7 +58,7 @@ def test_a_lease_of_its_own_begins_at_the_grant(machine):
     assert machine.tokens("jobs") == []
 
 
-def test_who_times_out_leaves_room_for_those_behind(machine):
+def test_timed_out_waiter_unblocks_later_waiters(machine):
     machine.hold("jobs", mode=SHARED)
     writer, reader = machine.wait("jobs", wait_ms=100), machine.wait("jobs", mode=SHARED)
     machine.entry(at=101)
@@ -66,14 +66,14 @@ def test_who_times_out_leaves_room_for_those_behind(machine):
     assert granted(machine.last_answer(reader))
 
 
-def test_waits_end_in_the_order_of_their_bounds_then_of_their_arrival(machine):
+def test_waits_time_out_in_deadline_order_then_arrival_order(machine):
     machine.hold("jobs")
     asked = [machine.wait("jobs", wait_ms=wait_ms) for wait_ms in (30, 20, 20, 10)]
     applied = machine.entry(at=31)
     assert [answer.call for answer in applied.answers] == [asked[place].call for place in (3, 1, 2, 0)]
 
 
-def test_a_wait_whose_bound_has_passed_is_not_granted_in_the_same_entry(machine):
+def test_overdue_waiter_is_not_granted_a_lock_that_expires_in_the_same_entry(machine):
     """Overdue waits and leases expire first, and only then are waiters granted."""
     machine.hold("jobs", ttl_ms=100)
     late, asked = machine.wait("jobs", wait_ms=100), machine.wait("jobs", wait_ms=200)
@@ -95,13 +95,13 @@ def test_one_entry_ends_a_bounded_number_of_waits(machine, monkeypatch):
 
 
 @pytest.mark.parametrize("bound", ["wait", "lease"])
-def test_a_bound_of_the_waiter_or_the_holder_is_the_next_to_look_at(machine, bound):
+def test_next_deadline_is_the_earlier_of_wait_timeout_and_lease_expiry(machine, bound):
     machine.hold("jobs", ttl_ms=1_000 if bound == "lease" else 9_000)
     machine.wait("jobs", wait_ms=9_000 if bound == "lease" else 1_000)
     assert machine.state.next_deadline_ms() == 1_000
 
 
-def test_no_wait_is_left_behind_where_nothing_bounds_it_but_its_turn(machine):
+def test_waiters_without_timeouts_are_all_granted_in_turn(machine):
     token = machine.hold("jobs")
     asked = [machine.wait("jobs") for _ in range(3)]
     for _ in asked:
