@@ -45,7 +45,7 @@ def test_a_busy_leader_sends_entries_and_nothing_else(cluster: Cluster):
     assert sum(not entries for _, entries in seen) <= heartbeats
 
 
-def test_a_follower_whose_caller_waits_hears_at_once(cluster: Cluster):
+def test_follower_with_a_waiting_caller_gets_the_commit_index_immediately(cluster: Cluster):
     leader, (follower, other) = cluster.leader, cluster.followers
     seen = appends(cluster)
     proposal = cluster.acquire(10, through=follower)
@@ -57,7 +57,7 @@ def test_a_follower_whose_caller_waits_hears_at_once(cluster: Cluster):
     assert leader.replica.journal.applied == follower.replica.journal.applied == other.replica.journal.applied + 1
 
 
-def test_a_peer_that_knows_more_is_believed_where_both_have_the_entry(cluster: Cluster):
+def test_commit_index_of_a_peer_is_adopted_only_for_a_matching_entry(cluster: Cluster):
     """This is how the others learn that they no longer need the vote of a removed peer."""
     proposal = cluster.acquire(10, through=cluster.followers[0])
     cluster.until(lambda: proposal.outcome is not None)
@@ -71,7 +71,7 @@ def test_a_peer_that_knows_more_is_believed_where_both_have_the_entry(cluster: C
     assert late.journal.getRaftCommitIndex() == last
 
 
-def test_the_others_hear_when_nothing_more_comes(cluster: Cluster):
+def test_all_followers_get_the_commit_index_when_the_leader_is_idle(cluster: Cluster):
     leader = cluster.leader
     cluster.do(range(10, 11), through=leader)
     cluster.run(TICK_S + HANDFUL)

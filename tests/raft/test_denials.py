@@ -67,7 +67,7 @@ def wait_in_line(cluster: Cluster, member: Member) -> list[Any]:
     return told
 
 
-def test_what_a_follower_lets_through_the_leader_denies(cluster: Cluster, court: FakeAuthorizer):
+def test_leader_denies_a_revoked_caller_that_a_follower_accepted(cluster: Cluster, court: FakeAuthorizer):
     follower, leader = cluster.followers[0], cluster.leader
     assert isinstance(ended(cluster, start(follower, 1)), Granted)
     assert (leader.id, "token:1", c.Acquire) in court.asked, "the command itself is judged"
@@ -94,7 +94,7 @@ def test_a_wait_that_is_asked_for_again_and_denied_then_leaves_the_queue(cluster
     cluster.until(lambda: not cluster.leader.replica.state.waiters)
 
 
-def test_a_wait_goes_on_when_its_caller_is_shut_out_meanwhile(cluster: Cluster, court: FakeAuthorizer):
+def test_queued_wait_continues_after_its_credential_is_revoked(cluster: Cluster, court: FakeAuthorizer):
     """The front end closes the caller's connection, and that is what withdraws its earlier requests."""
     told = wait_in_line(cluster, cluster.followers[0])
     court.shut_out.add("token:1")

@@ -55,7 +55,7 @@ def test_02_the_plain_library_syncs_nothing(clock: ManualClock, tmp_path: Path, 
     assert len(plain.applied) == 20
 
 
-def test_02_ours_promises_what_its_disk_has():
+def test_02_ours_persists_votes_and_entries_before_acknowledging():
     """Every acknowledgement and vote is on disk before it is sent, across elections, crashes and rejoins.
 
     A leader may send entries while it writes them, but they never differ from its log.
@@ -175,7 +175,7 @@ def test_05_a_failed_load_is_acknowledged_with_the_own_end_by_the_plain_library(
     assert plain.acknowledged() == 7  # entries of term 1, that the leader of term 2 never had
 
 
-def test_05_an_offer_is_acknowledged_by_ours_with_what_is_committed():
+def test_05_ours_acknowledges_only_committed_entries_on_a_snapshot_offer():
     cluster = Cluster()
     cluster.do(range(5))
     cluster.settle()

@@ -169,7 +169,7 @@ def test_01_ours_never_pickles(monkeypatch: pytest.MonkeyPatch):
     cluster.settle()
 
 
-def test_01_a_call_of_pickle_with_an_engine_seated_is_fatal(clock: ManualClock):
+def test_01_using_pickle_in_an_engine_context_is_fatal(clock: ManualClock):
     with Ours(clock).engine._context, pytest.raises(Fatal, match="tried to use pickle"):
         library.pickle.loads(b"")
 
@@ -188,7 +188,7 @@ def test_03_a_heartbeat_or_a_resend_below_the_end_cuts_nothing(clock: ManualCloc
     assert ours.end == 7
 
 
-def test_03_what_a_later_leader_contradicts_is_cut_from_there(clock: ManualClock):
+def test_03_log_is_truncated_at_the_first_conflict_with_a_later_leader(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 7, 1), commit=3))
     ours.receives(3, append(2, 3, 1, entries(4, 4, 1) + entries(5, 6, 2), commit=3))
@@ -269,7 +269,7 @@ def test_10_one_voter_is_one_vote(clock: ManualClock):
     assert ours.engine.is_leader
 
 
-def test_10_a_vote_of_another_term_is_none(clock: ManualClock):
+def test_10_vote_from_an_earlier_term_is_not_counted(clock: ManualClock):
     ours = Ours(clock, 1, (2, 3, 4, 5))
     ours.wins(2)
     ours.receives(3, vote(ours.engine.term - 1))
@@ -366,7 +366,7 @@ def test_14_a_longer_compacted_follower_agrees_with_its_leader(clock: ManualCloc
     assert leader.engine.match_index(2) == leader.end
 
 
-def test_14_a_leader_goes_to_no_position_beyond_its_end(clock: ManualClock):
+def test_14_leader_caps_next_index_at_the_end_of_its_log(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.sends()

@@ -125,7 +125,7 @@ def test_11_a_call_whose_entry_came_in_a_snapshot_is_answered_by_ours():
 # -- 12: forwarding
 
 
-def test_12_what_a_deposed_plain_leader_queued_goes_to_the_next_one(clock: ManualClock):
+def test_12_deposed_plain_leader_forwards_queued_commands_to_its_successor(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     plain.command(b"stamped in term 1")
@@ -135,7 +135,7 @@ def test_12_what_a_deposed_plain_leader_queued_goes_to_the_next_one(clock: Manua
     assert [(peer, message["type"]) for peer, message in plain.sends()] == [(2, "apply_command")]
 
 
-def test_12_what_a_plain_leader_queued_enters_the_log_in_a_later_term(clock: ManualClock):
+def test_12_plain_leader_appends_a_queued_command_in_a_later_term(clock: ManualClock):
     plain = Plain(leaderFallbackTimeout=1.0)
     plain.wins(clock, 2)
     plain.command(b"stamped in term 1")
@@ -279,7 +279,7 @@ def test_13_commands_that_come_together_share_an_entry():
 # -- 15: a leader that is cut off
 
 
-def test_15_a_cut_off_leader_lays_down_in_time(clock: ManualClock):
+def test_15_partitioned_leader_steps_down_after_the_election_timeout(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 2)
     ours.wins(2)
@@ -318,7 +318,7 @@ def test_15_a_restarted_plain_node_applies_again(clock: ManualClock, tmp_path: P
     assert len(plain.applied) == len(again.applied) == 2
 
 
-def test_15_ours_applies_an_entry_once_in_all_its_lives(clock: ManualClock):
+def test_15_ours_does_not_reapply_entries_after_a_restart(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 4, 1), commit=3))
     ours.ticks()
@@ -330,7 +330,7 @@ def test_15_ours_applies_an_entry_once_in_all_its_lives(clock: ManualClock):
     assert [index for index, _, _ in again.applied] == [4, 5]
 
 
-def test_15_nothing_of_ours_is_numbered_by_its_name(clock: ManualClock):
+def test_15_ours_registers_no_replicated_methods(clock: ManualClock):
     """A method added in an upgrade would renumber the plain library's commands."""
     assert Plain()._methodToID
     assert Ours(clock).engine._raft._methodToID == {}
@@ -375,7 +375,7 @@ def _busy(member: Member, number: int) -> Proposal:
     return member.propose(_acquiring(number), timeout_s=30.0)
 
 
-def test_16_a_transfer_goes_to_the_node_that_holds_everything(clock: ManualClock):
+def test_16_leadership_is_transferred_to_an_up_to_date_follower(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     assert not ours.engine.transfer_leadership(frozenset({2, 3}))
@@ -402,7 +402,7 @@ def heartbeats_keep_it_still(node: Plain | Ours, clock: ManualClock, seconds: in
 
 
 @pytest.mark.parametrize("kind", [Plain, Ours])
-def test_17_a_node_that_voted_instead_of_taking_over_follows_whom_it_voted_for(clock: ManualClock, kind: type):
+def test_17_transfer_target_that_votes_for_another_node_starts_no_election(clock: ManualClock, kind: type):
     node: Plain | Ours = Plain() if kind is Plain else Ours(clock)
     node.receives(2, append(1, 1, 0, []))
     node.receives(2, {"type": "timeout_now", "term": 1})
@@ -423,7 +423,7 @@ def test_17_heartbeats_of_the_leader_that_hands_over_postpone_nothing(clock: Man
 # -- 19: a stalled follower
 
 
-def test_19_the_plain_library_stands_for_election_as_soon_as_it_goes_on(clock: ManualClock):
+def test_19_plain_library_starts_an_election_right_after_a_pause(clock: ManualClock):
     plain = Plain()
     assert heartbeats_keep_it_still(plain, clock, 1)
     clock.go(5.0)
@@ -432,7 +432,7 @@ def test_19_the_plain_library_stands_for_election_as_soon_as_it_goes_on(clock: M
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-def test_19_ours_listens_first(seed: int):
+def test_19_ours_does_not_depose_the_leader_after_a_pause(seed: int):
     cluster = Cluster(seed=seed)
     leader, follower = cluster.leader, cluster.followers[0]
     cluster.settle()
@@ -457,7 +457,7 @@ def test_19_nodes_that_stand_still_again_and_again_do_elect_a_leader():
     assert any(follower.replica.engine.is_leader for follower in followers)
 
 
-def test_19_a_node_that_stood_still_does_not_wait_for_a_leader_that_is_known_dead():
+def test_19_paused_node_campaigns_at_once_if_the_leader_is_known_dead():
     cluster = Cluster()
     leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
     cluster.settle()

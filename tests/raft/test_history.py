@@ -121,7 +121,7 @@ def test_a_row_can_be_read_before_the_next_tick(locks, monkeypatch):
     assert [row.token for row in history(leader, "b")] == tokens[::-1]
 
 
-def test_it_says_how_long_a_hold_had_to_wait_also_while_it_lasts(locks):
+def test_history_reports_the_wait_time_of_current_and_ended_holds(locks):
     first = locks.take("a")
     request = locks.request()
     wants = (Want("a", EXCLUSIVE),)
@@ -139,7 +139,7 @@ def test_it_says_how_long_a_hold_had_to_wait_also_while_it_lasts(locks):
     assert (ended.token, ended.waited_ms, before.waited_ms) == (held.token, held.waited_ms, 0)
 
 
-def test_a_wait_in_vain_has_a_row_too(locks):
+def test_timed_out_wait_has_a_history_row(locks):
     locks.take("a")
     request = locks.request()
     waiting = locks.cluster.leader.propose(
@@ -162,7 +162,7 @@ def test_a_set_has_a_row_under_each_of_its_names(locks):
     }
 
 
-def test_what_ends_with_its_session_says_so(locks):
+def test_history_reports_that_a_hold_ended_with_its_session(locks):
     request = locks.request()
     opened = locks.do(lambda call: c.OpenSession(call=call, request=request, ttl_ms=60_000))
     assert isinstance(opened, Opened)
@@ -198,7 +198,7 @@ def test_pages_together_have_every_row_once(locks, monkeypatch):
 
 
 @pytest.mark.slow
-def test_it_can_be_asked_who_held_a_lock_at_some_time(locks):
+def test_history_finds_the_holder_at_a_given_time(locks):
     def wall_ms() -> int:
         return int(1000 * locks.cluster.settings.wall())
 
@@ -217,7 +217,7 @@ def test_it_can_be_asked_who_held_a_lock_at_some_time(locks):
         assert [row.token for row in rows] == ([token] if token else [])
 
 
-def test_a_restart_loses_nothing(locks):
+def test_history_survives_a_cluster_restart(locks):
     tokens = locks.churn("a", 4)
     before = everywhere(locks.cluster, "a")
     for member in locks.cluster.alive:
@@ -244,7 +244,7 @@ def test_a_node_that_got_a_snapshot_gets_the_history_from_a_peer():
     assert page(behind, "a").complete_since_ms == 0
 
 
-def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
+def test_snapshot_installed_during_backfill_resets_the_start_of_history():
     """This also holds if the snapshot is installed during a backfill."""
 
     async def offload(work: Callable[[], object]) -> object:
@@ -272,7 +272,7 @@ def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
     assert mine.head.begin == 10
 
 
-def test_where_another_lockd_was_at_work_meanwhile_it_says_from_when_it_is_complete(monkeypatch: pytest.MonkeyPatch):
+def test_history_is_complete_only_after_a_gap_left_by_an_older_release(monkeypatch: pytest.MonkeyPatch):
     """A release without history leaves the history's records untouched."""
     monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
     cluster = Cluster(1)
@@ -321,7 +321,7 @@ def test_a_busy_lock_does_not_push_out_a_quiet_one():
 
 
 @pytest.mark.slow
-def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
+def test_total_history_rows_are_limited_and_pruned_rows_are_deleted():
     locks = small(window=40, recent=1, rows_per_name=2, rows=30)
     for number in range(200):
         locks.churn(f"lock{number}", 1)
@@ -371,7 +371,7 @@ def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
 
 
 @pytest.mark.slow
-def test_what_is_old_goes(locks, monkeypatch):
+def test_history_rows_past_the_retention_period_are_deleted(locks, monkeypatch):
     monkeypatch.setattr(pruning, "KEPT_MS", 60_000)
     monkeypatch.setattr(query, "KEPT_MS", 60_000)
     monkeypatch.setattr(pruning, "DAY_MS", 10_000)
@@ -385,7 +385,7 @@ def test_what_is_old_goes(locks, monkeypatch):
         assert sum(key.startswith(b"p/ra\0") for key in member.disk.records) == 1
 
 
-def test_sets_are_thinned_whole():
+def test_thinning_keeps_the_row_of_a_lock_set_under_all_its_names():
     locks = small(window=40, recent=0, rows_per_name=1, rows=30)
     for _ in range(30):
         locks.free(locks.take("x", "y"))
@@ -398,7 +398,7 @@ def test_sets_are_thinned_whole():
     assert seldom in [row.token for row in everywhere(locks.cluster, "x")]
 
 
-def test_a_damaged_head_is_not_taken_for_another():
+def test_damaged_history_head_raises_an_error():
     cluster = Cluster(1)
     Locks(cluster).churn("a", 1)
     (member,) = cluster.alive

@@ -65,7 +65,7 @@ def test_a_node_that_was_killed_while_founding_takes_part_again():
     assert watch.early == []
 
 
-def test_a_single_node_founds_alone():
+def test_single_node_bootstraps_its_own_cluster():
     cluster = Cluster(1)
     cluster.do(range(2))
     assert joined(cluster.leader)
@@ -95,7 +95,7 @@ def test_a_node_that_lost_its_store_joins_when_it_has_caught_up():
     cluster.do(range(40, 42))  # with its vote
 
 
-def test_a_blank_node_does_not_help_to_forget_what_it_acknowledged():
+def test_blank_node_does_not_help_elect_a_leader_that_lacks_committed_entries():
     """An entry is on two disks. One of them is lost and the other node is down. The third node lacks the entry."""
     cluster = Cluster()
     cluster.do(range(2))
@@ -164,7 +164,7 @@ def test_with_two_of_three_stores_lost_nobody_leads_and_nothing_is_made_up():
     assert keeps.disk.journal.last >= 5
 
 
-def test_the_member_that_is_missing_may_be_the_one_that_remembers():
+def test_blank_node_waits_for_all_members_before_joining():
     """Four of five nodes are up and have a leader, but the empty one still waits for the fifth."""
     cluster = Cluster(5)
     cluster.do(range(3))
@@ -213,7 +213,7 @@ def test_a_blank_engine_follows_once_it_knows_the_highest_term(clock: ManualCloc
     assert [index for index, _, _ in ours.applied] == [2, 3, 4]
 
 
-def test_a_blank_engine_hears_no_leader_before(clock: ManualClock):
+def test_blank_engine_ignores_leaders_until_it_knows_the_highest_term(clock: ManualClock):
     """A deposed leader could make the node acknowledge entries that contradict those it has forgotten."""
     ours = Ours(clock, joined=False)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
@@ -243,7 +243,7 @@ def test_an_engine_that_knows_a_later_term_keeps_it(clock: ManualClock):
 # -- PeerReports
 
 
-def test_what_the_members_said():
+def test_peer_reports_track_missing_members_and_the_highest_term():
     joining = PeerReports(frozenset({2, 3}))
     assert (joining.missing, joining.may_bootstrap) == ([2, 3], False)
     joining.note(2, 4, LogReport(blank=True, last_index=1))
@@ -283,7 +283,7 @@ def test_members_that_have_a_majority_are_waited_for(blank: set[int], others: se
     reports.end_search()
 
 
-def test_with_most_stores_lost_the_new_ones_say_so_and_end():
+def test_blank_nodes_fail_if_a_majority_of_stores_is_lost():
     cluster = Cluster()
     cluster.do(range(5))
     first, *others = cluster.members.values()

@@ -76,7 +76,7 @@ def operations(draw: st.DrawFn) -> list[tuple[str, Any, Any]]:
 
 
 @given(operations())
-def test_it_does_as_the_librarys_journal_does_and_a_reload_is_what_memory_was(steps: list[tuple[str, Any, Any]]):
+def test_journal_matches_the_library_journal_and_survives_a_reload(steps: list[tuple[str, Any, Any]]):
     twins, term = Twins(), 0
     twins.do("add", b"\x01", 1, 0)
     for name, number, content in steps:
@@ -113,7 +113,7 @@ def test_it_does_as_the_librarys_journal_does_and_a_reload_is_what_memory_was(st
     assert (again.joined, again.bytes) == (ours.joined, ours.bytes)
 
 
-def test_what_a_promise_depends_on_is_urgent():
+def test_appends_truncations_votes_and_joining_require_a_sync():
     """Appends, truncations and votes require a sync. The commit and applied indices can be recovered from the log."""
     kept = three()
     kept.journal.setRaftCommitIndex(3)
@@ -139,7 +139,7 @@ def test_a_blank_store_is_a_new_node():
     assert (journal.getRaftCommitIndex(), journal.applied, journal.joined) == (1, 1, False)
 
 
-def test_a_whole_store_is_taken():
+def test_valid_store_restores_indices_term_and_vote():
     journal = three().reloaded()
     assert (journal.first, journal.last, journal.getRaftCommitIndex(), journal.applied) == (1, 3, 2, 2)
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (1, 7)
@@ -190,7 +190,7 @@ def test_a_store_that_contradicts_itself_is_refused_by_name(kind: str):
 # -- cuts
 
 
-def test_compaction_keeps_what_is_named_and_what_follows():
+def test_compaction_keeps_entries_from_the_given_index():
     kept = three()
     kept.journal.compact(2)
     kept.write()
@@ -200,7 +200,7 @@ def test_compaction_keeps_what_is_named_and_what_follows():
 
 
 @pytest.mark.parametrize(("index", "term", "left"), [(2, 1, [2, 3]), (3, 2, [3]), (9, 1, [9])])
-def test_a_restart_at_a_snapshot_keeps_what_belongs_to_it(index: int, term: int, left: list[int]):
+def test_restart_at_a_snapshot_keeps_later_entries_only_if_the_log_matches(index: int, term: int, left: list[int]):
     kept = three()
     kept.journal.setCurrentTerm(2, None)
     kept.journal.restart_at(index, term)

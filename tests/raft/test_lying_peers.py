@@ -29,7 +29,7 @@ def envelope(term: int = 5, sequence: int = 1, **content: object) -> bytes:
         envelope(manifest=pb.Manifest(index=TOO_LARGE, term=5, size=1, sha256=SHA256)),
     ],
 )
-def test_a_number_that_could_not_be_counted_on_from_is_refused(data: bytes):
+def test_peer_message_with_a_number_near_overflow_is_rejected(data: bytes):
     """A term of 2^64 - 1 would crash every node that campaigns after it, even after a restart."""
     with pytest.raises(CodecError, match=r"the number \d+; the limit is 4611686018427387904"):
         peer_messages.decode(data)
@@ -51,5 +51,5 @@ def test_an_offer_that_cannot_be_a_snapshot_is_refused(manifest: pb.Manifest):
         peer_messages.decode(envelope(manifest=manifest))
 
 
-def test_an_offer_of_none_is_a_heartbeat():
+def test_empty_snapshot_manifest_is_accepted():
     assert peer_messages.decode(envelope(manifest=pb.Manifest())).content == peer_messages.SnapshotManifest()

@@ -84,7 +84,7 @@ def standing_by(cluster: Cluster) -> Member:
 
 
 @pytest.mark.parametrize("size", [3, 5])
-def test_one_node_becomes_several_with_all_that_it_held(size: int):
+def test_single_node_grows_into_a_cluster_and_keeps_its_locks(size: int):
     cluster = grown(size)
     cluster.members[1].kill()
     cluster.do(range(10, 13))
@@ -93,7 +93,7 @@ def test_one_node_becomes_several_with_all_that_it_held(size: int):
     )
 
 
-def test_the_old_node_alone_counts_until_the_new_ones_are_let_in():
+def test_first_node_is_the_only_voter_until_new_nodes_are_added():
     cluster = Cluster(1)
     cluster.do(range(3))
     start(cluster, 2, 3)
@@ -104,7 +104,7 @@ def test_the_old_node_alone_counts_until_the_new_ones_are_let_in():
     assert not cluster.members[2].replica.journal.joined
 
 
-def test_an_even_number_is_passed_and_not_kept():
+def test_fourth_node_stays_a_learner_until_a_voter_is_removed():
     cluster = grown()
     start(cluster, 4)
     cluster.until(lambda: waiting(cluster) == [4])
@@ -116,7 +116,7 @@ def test_an_even_number_is_passed_and_not_kept():
     cluster.until(lambda: voters(cluster) == [1, 3, 4])
 
 
-def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch):
+def test_caught_up_learner_is_promoted_without_waiting_for_a_tick(monkeypatch: pytest.MonkeyPatch):
     """Under load a learner is fully caught up only at some entries, which need not coincide with a tick."""
     cluster = grown()
     standing_by(cluster)
@@ -126,21 +126,21 @@ def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch
     cluster.until(lambda: 4 in leader.replica.members.config.voters, within=2.0)
 
 
-def test_only_who_waits_is_let_in():
+def test_only_a_node_waiting_to_join_can_be_added():
     cluster = grown()
     assert "is not waiting to join" in ask(cluster, LEARNER, 9)
     assert "still running with its data" in ask(cluster, LEARNER, cluster.followers[0].id)
     assert voters(cluster) == [1, 2, 3]
 
 
-def test_any_node_takes_the_change():
+def test_membership_change_can_be_sent_through_a_follower():
     cluster = grown()
     follower, other = cluster.followers
     assert ask(cluster, REMOVED, other.id, through=follower) == ""
     assert other.id not in voters(cluster)
 
 
-def test_who_was_let_in_and_crashes_before_it_has_noted_that_goes_on():
+def test_learner_that_crashes_before_recording_its_join_catches_up():
     cluster = grown()
     new = standing_by(cluster)
     new.kill()
@@ -150,7 +150,7 @@ def test_who_was_let_in_and_crashes_before_it_has_noted_that_goes_on():
     cluster.until(lambda: new.replica.journal.applied == cluster.leader.replica.journal.applied)
 
 
-def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_number():
+def test_catch_up_of_an_already_added_node_leaves_membership_unchanged():
     cluster = grown()
     member = cluster.followers[0]
     cluster.settle()
@@ -163,7 +163,7 @@ def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_nu
 # -- removing
 
 
-def test_who_is_removed_stops_and_so_does_each_later_start():
+def test_removed_node_stops_and_stops_again_after_a_restart():
     cluster = grown()
     gone = cluster.followers[0]
     assert ask(cluster, REMOVED, gone.id) == ""
@@ -174,7 +174,7 @@ def test_who_is_removed_stops_and_so_does_each_later_start():
     cluster.do(range(20, 23))
 
 
-def test_a_node_that_stands_by_hears_of_its_removal():
+def test_standby_removed_while_down_stops_after_a_restart():
     cluster = grown()
     standby = standing_by(cluster)
     standby.kill()
@@ -192,7 +192,7 @@ def test_a_leader_hands_over_before_it_is_removed():
     cluster.do(range(20, 23))
 
 
-def test_back_to_one():
+def test_cluster_shrinks_to_one_voter_which_cannot_be_removed():
     cluster = grown()
     for node in (2, 3):
         assert ask(cluster, REMOVED, node) == ""
@@ -202,7 +202,7 @@ def test_back_to_one():
     assert "is the last voter" in ask(cluster, REMOVED, 1)
 
 
-def test_no_majority_is_voted_away():
+def test_removal_that_would_lose_quorum_is_refused():
     cluster = grown()
     follower, other = cluster.followers
     follower.kill()
@@ -244,7 +244,7 @@ def test_a_lost_disk_is_replaced_while_another_member_is_down():
 # -- before the log lists the members
 
 
-def test_a_cluster_grows_by_its_file_as_long_as_most_of_it_has_stores():
+def test_cluster_grows_by_config_file_if_a_majority_has_data():
     cluster = Cluster(3)
     cluster.do(range(3))
     start(cluster, 4)
@@ -274,7 +274,7 @@ def test_a_lost_disk_rejoins_beside_a_node_that_waits():
     cluster.until(lambda: lost.replica.journal.joined)
 
 
-def test_a_store_of_an_earlier_release_does_not_know_that_it_was_alone():
+def test_growing_a_single_node_store_of_an_older_release_fails_with_advice():
     cluster = Cluster(1)
     cluster.do(range(3))
     cluster.members[1].kill()
@@ -290,7 +290,7 @@ def test_a_store_of_an_earlier_release_does_not_know_that_it_was_alone():
 
 
 @pytest.mark.parametrize("rule", ["a disk", "a number"])
-def test_a_new_disk_under_an_old_number_acknowledges_nothing_for_a_deposed_leader(rule: str):
+def test_new_disk_with_an_old_node_id_does_not_acknowledge_a_deposed_leader(rule: str):
     """If the node ID alone counted, the deposed leader would grant a lock that the others know nothing about."""
     with storage_ids_are_ignored() if rule == "a number" else nullcontext():
         assert is_granted_by_a_deposed_leader() == (rule == "a number")
@@ -323,7 +323,7 @@ class AdvancingClock(ManualClock):
         return self.now
 
 
-def test_who_is_no_voter_does_not_stand_however_long_there_is_no_leader():
+def test_learner_never_starts_an_election():
     learner = Ours(AdvancingClock())
     learner.engine.is_voter = False
     for _ in range(5):
@@ -339,7 +339,7 @@ def test_who_is_no_voter_does_not_stand_however_long_there_is_no_leader():
 
 
 @pytest.mark.parametrize("make", [Cluster, grown])
-def test_what_a_lost_disk_had_acknowledged_counts_no_more(make: Callable[[], Cluster]):
+def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Callable[[], Cluster]):
     cluster = make()
     leader, (lost, cut_off) = cluster.leader, cluster.followers
     cluster.isolate(cut_off)

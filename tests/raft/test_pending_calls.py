@@ -66,7 +66,7 @@ def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
     assert task[0].cancelled()
 
 
-def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(cluster: Cluster):
+def test_queued_call_is_resent_until_its_outcome_is_known(cluster: Cluster):
     """A snapshot may have skipped the call's answer, and the resent command may be lost too."""
     follower = cluster.followers[0]
     start(cluster.leader, 1)
@@ -100,7 +100,7 @@ def test_follower_resends_a_flood_of_calls_in_parts_but_renewals_at_once(cluster
     assert sent(2, 1002.2) == commands[REDIRECTED_MAX:]
 
 
-def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster):
+def test_only_one_open_node_command_is_pending_at_a_time(cluster: Cluster):
     follower = cluster.followers[0]
     cluster.isolate(follower)
     for number in range(5):
@@ -110,7 +110,7 @@ def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster
     assert len([command for command in asked if isinstance(command, c.OpenNode)]) == 1
 
 
-def test_what_is_asked_together_is_answered_together(cluster: Cluster):
+def test_calls_submitted_together_are_answered_together(cluster: Cluster):
     """This also holds through a follower, and calls that time out fail together."""
     for node in (cluster.leader, cluster.followers[0]):
         heard: list[Sequence[CallResult]] = []

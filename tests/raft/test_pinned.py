@@ -51,7 +51,7 @@ def test_the_library_or_our_subclass_has_the_name(name: str, clock: ManualClock)
 
 
 @pytest.mark.parametrize("name", names(r"mailbox\.(_on\w+)"))
-def test_the_transport_has_the_name(name: str):
+def test_library_transport_has_the_required_method(name: str):
     assert callable(getattr(Transport, name))
 
 
@@ -68,7 +68,7 @@ def test_four_methods_are_replaced():
 
 
 @pytest.mark.parametrize("name", REPLACED)
-def test_a_replaced_method_takes_what_the_librarys_takes(name: str):
+def test_overridden_method_has_the_same_parameters_as_the_library_method(name: str):
     ours, theirs = getattr(adapter._Raft, name), getattr(SyncObj, name)
     assert list(inspect.signature(ours).parameters) == list(inspect.signature(theirs).parameters)
 
@@ -80,7 +80,7 @@ def test_the_library_reads_the_module_global(name: str):
     assert re.search(rf"\b{name}[.(]", source)
 
 
-def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.MonkeyPatch):
+def test_library_is_unchanged_outside_an_engine_context(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setitem(patches._originals, "monotonicTime", lambda: 7.0)
     assert library.monotonicTime() == 7.0
     random.seed(5)
@@ -110,7 +110,7 @@ def test_engines_and_plain_nodes_do_not_mix(clock: ManualClock):
     assert patches._active == []
 
 
-def test_nobody_is_seated_after_a_failure(clock: ManualClock):
+def test_engine_context_is_exited_after_an_exception(clock: ManualClock):
     ours = Ours(clock, fails_at=2)
     ours.receives(2, append(1, 1, 0, entries(2, 2, 1), commit=2))
     with pytest.raises(ZeroDivisionError):

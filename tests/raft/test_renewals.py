@@ -77,7 +77,7 @@ def test_the_delay_is_a_small_part_of_the_ttl_and_of_the_timeout(ttl_ms, timeout
     assert delay_s <= took_s <= delay_s + 0.02 + AT_ONCE_S
 
 
-def test_a_session_is_renewed_in_the_same_way():
+def test_routine_session_keep_alive_is_delayed_like_a_renewal():
     cluster = Cluster()
     opened, _ = timed(
         cluster, cluster.leader, lambda call: c.OpenSession(call=call, request=acquire(call, 0).request, ttl_ms=TTL_MS)

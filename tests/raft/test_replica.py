@@ -29,7 +29,7 @@ def test_a_single_node_that_hands_over_answers_its_calls():
     cluster.do(range(1, 3))
 
 
-def test_a_leader_that_hands_over_goes_on_until_a_follower_can_follow():
+def test_leader_keeps_serving_during_a_transfer_until_a_follower_catches_up():
     cluster = Cluster()
     cluster.do(range(2))
     leader = cluster.leader
@@ -44,7 +44,7 @@ def test_a_leader_that_hands_over_goes_on_until_a_follower_can_follow():
     cluster.until(lambda: not leader.replica.engine.is_leader)
 
 
-def test_request_records_go_when_their_time_is_over_though_nobody_calls():
+def test_request_records_expire_in_an_idle_cluster():
     """Otherwise a node at its limit of records would refuse calls forever, because no entry would advance the clock."""
     cluster = Cluster(1)
     cluster.do(range(1))
@@ -99,7 +99,7 @@ def test_a_command_that_is_sent_again_while_it_waits_takes_no_second_place():
     assert (len(commands), commands.size("")) == (0, 0)
 
 
-def test_a_batch_takes_what_stays_within_its_bytes_and_at_least_one():
+def test_batch_respects_its_byte_limit_but_takes_at_least_one_proposal():
     commands = ProposalQueue()
     for number in range(4):
         commands.put(proposed(number, b"x" * 10))
@@ -132,7 +132,7 @@ def test_a_caller_with_many_commands_does_not_stand_before_one_with_few():
     assert (commands.size("modest"), commands.size("greedy"), len(commands)) == (0, 45 * 3, 45)
 
 
-def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands():
+def test_renewals_and_keep_alives_precede_other_commands_of_their_caller():
     """Otherwise thousands of new requests could delay renewals until held locks expire."""
     asked: list[c.Command] = [
         c.IsLocked(call=c.CallId(1, 1, 1), name="a"),
@@ -148,7 +148,7 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
     assert taken[2:] == [1, 3]
 
 
-def test_what_was_asked_for_at_a_time_stays_together():
+def test_commands_are_split_into_proposals_at_the_weight_or_size_limit():
     """A proposal is split only when it reaches the limit of weight or size."""
     locks = [c.IsLocked(call=c.CallId(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
     pieces = split_into_proposals(locks, "token:1", "ann")
@@ -164,7 +164,7 @@ def test_what_was_asked_for_at_a_time_stays_together():
     assert [len(each.commands) for each in split_into_proposals(long, "token:1", "ann")] == [2, 1]
 
 
-def test_what_a_follower_proposes_stays_together_for_each_caller():
+def test_commands_from_a_follower_are_grouped_by_caller():
     asked = [
         (c.IsLocked(call=c.CallId(2, 1, number), name="a"), who) for number, who in enumerate(["ann", "bob", "ann"])
     ]
@@ -175,7 +175,7 @@ def test_what_a_follower_proposes_stays_together_for_each_caller():
     ]
 
 
-def test_a_piece_of_which_some_waits_already_adds_the_rest():
+def test_overlapping_proposals_queue_each_command_once():
     commands = ProposalQueue()
     asked = [c.IsLocked(call=c.CallId(1, 1, number), name="a") for number in range(4)]
     for part in (asked[:2], asked[1:], asked):
@@ -195,7 +195,7 @@ def test_a_caller_fills_an_entry_only_while_it_is_the_only_one():
 
 
 @pytest.mark.parametrize(("refusal", "is_known"), [(Refusal.DENIED, True), (Refusal.UNKNOWN_CALLER, False)])
-def test_in_place_of_what_its_caller_may_not_give_the_log_takes_a_denial(refusal, is_known):
+def test_unauthorized_command_is_replaced_by_a_denial(refusal, is_known):
     asked = c.IsLocked(call=c.CallId(1, 1, 1), name="jobs")
     commands = ProposalQueue(lambda credential, command: refusal if (credential, command) == ("eve", asked) else None)
     commands.put(of_eve(asked), is_authorized=False)
@@ -205,7 +205,7 @@ def test_in_place_of_what_its_caller_may_not_give_the_log_takes_a_denial(refusal
     assert codec.unpack(denied) == c.Deny(call=asked.call, is_known=is_known)
 
 
-def test_who_is_shut_out_while_a_command_waits_for_its_entry_is_denied():
+def test_queued_command_is_denied_if_its_credential_is_revoked():
     """The revocation may be in an earlier entry that has already been answered."""
     shut_out: set[str] = set()
     commands = ProposalQueue(lambda credential, _command: Refusal.UNKNOWN_CALLER if credential in shut_out else None)
@@ -219,7 +219,7 @@ def test_who_is_shut_out_while_a_command_waits_for_its_entry_is_denied():
     assert (len(commands), commands.size("")) == (0, 0)
 
 
-def test_a_batch_takes_what_stays_within_its_weight():
+def test_batch_respects_its_weight_limit():
     commands = ProposalQueue()
     for number, heavy in enumerate((100, 100, 100, 1, 500, 1)):
         commands.put(proposed(number, b"x", weight=heavy))
@@ -241,7 +241,7 @@ def test_a_batch_takes_what_stays_within_its_weight():
         (c.ListRegistered(call=c.CallId(1, 1, 1), kind=c.RegistryKind.CLIENT, limit=1000, id=1), 1),
     ],
 )
-def test_what_reads_much_weighs_much(command, expected):
+def test_weight_of_a_read_grows_with_the_rows_it_may_scan(command, expected):
     assert weight(command) == expected
 
 
@@ -254,6 +254,6 @@ def test_what_reads_much_weighs_much(command, expected):
         (c.IsLocked(call=c.CallId(1, 1, 1), name="a"), "token:1"),
     ],
 )
-def test_what_a_node_does_for_those_who_left_takes_turns_with_callers(command, queue_key):
+def test_commands_are_assigned_to_the_priority_node_or_caller_queue(command, queue_key):
     (proposal,) = split_into_proposals([command], "token:1", "token:1")
     assert proposal.queue_key == queue_key

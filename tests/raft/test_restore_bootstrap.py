@@ -53,7 +53,7 @@ def failures(cluster: Cluster) -> dict[int, str]:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_every_node_begins_with_what_one_was_given(backup: bytes, size: int):
+def test_backup_restored_on_one_node_reaches_all_nodes(backup: bytes, size: int):
     cluster = fresh(size)
     restore(cluster.members[size], backup)
     boot(cluster)
@@ -80,7 +80,7 @@ def test_nobody_takes_part_before_all_have_the_state(backup: bytes):
     assert not failures(cluster)
 
 
-def test_a_node_that_dies_while_it_fetches_goes_on(backup: bytes):
+def test_restore_completes_after_a_crash_during_the_fetch(backup: bytes):
     for after in (0.2, 0.21, 0.22, 0.25, 0.3, 0.42, 0.45):
         cluster = fresh()
         restore(cluster.members[1], backup)
@@ -94,7 +94,7 @@ def test_a_node_that_dies_while_it_fetches_goes_on(backup: bytes):
         assert sorted(cluster.leader.replica.state.holds)[:5] == [1, 2, 3, 4, 5], after
 
 
-def test_it_waits_in_silence_until_old_leases_are_over(backup: bytes):
+def test_restored_cluster_waits_for_old_leases_to_expire(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup, quiet_ms=20_000)
     boot(cluster)
@@ -103,7 +103,7 @@ def test_it_waits_in_silence_until_old_leases_are_over(backup: bytes):
     cluster.do(range(5, 6))
 
 
-def test_it_joins_no_members_that_have_locks(backup: bytes):
+def test_restored_node_refuses_to_join_a_cluster_that_has_data(backup: bytes):
     cluster = Cluster(seed=3)
     cluster.do(range(20, 23))
     cluster.settle()
@@ -120,7 +120,7 @@ def test_it_joins_no_members_that_have_locks(backup: bytes):
     cluster.until(lambda: lost.replica.journal.joined)
 
 
-def test_two_that_were_restored_each_for_itself_refuse_each_other(backup: bytes):
+def test_separately_restored_nodes_refuse_each_other(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup)
     restore(cluster.members[2], backup)
@@ -199,7 +199,7 @@ def test_a_later_restore_starts_above_all_numbers_of_an_earlier_one(
         assert getattr(second, number) < TOKEN_MAX // 10
 
 
-def test_an_old_disk_has_no_voice_in_the_new_cluster(backup: bytes):
+def test_node_with_a_disk_from_before_the_restore_is_excluded(backup: bytes):
     old = Cluster()
     old.do(range(9))
     cluster = fresh()

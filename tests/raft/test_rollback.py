@@ -18,7 +18,7 @@ def is_told(member: Member) -> bool:
 
 @pytest.mark.parametrize("make", [started, grown])
 @pytest.mark.parametrize("locks", [1, 20])
-def test_the_node_is_told_and_rejoins_with_an_empty_store(make, locks: int):
+def test_rolled_back_node_is_detected_and_rejoins_with_an_empty_store(make, locks: int):
     cluster: Cluster = make()
     member = cluster.followers[0]
     cluster.run(0.5)
@@ -35,7 +35,7 @@ def test_the_node_is_told_and_rejoins_with_an_empty_store(make, locks: int):
     assert problems(cluster.leader) == []
 
 
-def test_it_does_not_help_a_lagging_node_to_win_while_a_peer_can_tell():
+def test_rolled_back_node_does_not_elect_a_lagging_node_if_a_peer_detects_it():
     """The grant is on two disks, and one of them goes back. That node and the third would be a majority without it."""
     cluster = started()
     leader, (witness, lagging) = cluster.leader, cluster.followers

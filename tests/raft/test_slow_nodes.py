@@ -28,7 +28,7 @@ def ahead(clock: ManualClock) -> Ours:
     return ours
 
 
-def test_20_the_plain_library_sends_again_what_is_on_its_way(clock: ManualClock):
+def test_20_plain_library_resends_entries_in_flight(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     for _ in range(4):
@@ -47,7 +47,7 @@ def test_20_ours_sends_each_entry_once(ahead: Ours):
     assert (indices(ahead.sends(), 2), ahead.commit) == ([], 4)
 
 
-def test_20_what_was_lost_is_sent_again_when_the_follower_asks(ahead: Ours):
+def test_20_lost_entries_are_resent_when_the_follower_asks(ahead: Ours):
     ahead.receives(2, acknowledgement(3))
     ahead.receives(2, {**acknowledgement(3), "success": False, "reset": True})
     assert indices(ahead.sends(), 2) == [4, 5, 6]

@@ -100,7 +100,7 @@ def test_a_garbled_body_is_refused_and_fetched_again_from_its_start(made, damage
     assert source.asked == [0, 0]
 
 
-def test_a_short_body_is_no_body_and_the_next_fetch_goes_on(made):
+def test_truncated_snapshot_fetch_resumes_at_its_offset(made):
     manifest, body = made
     source = Source(body[:130], None, body)
     (first, second, third), _ = fetch_each(source, manifest, 3)

@@ -56,7 +56,7 @@ def test_a_lock_that_came_and_went_is_never_written(node: Member):
     assert len(held) == len(set(held)) == len([key for key in node.disk.records if key.startswith(codec.STATE + b"h")])
 
 
-def test_it_is_stored_after_so_many_entries_or_changes(node: Member, monkeypatch: pytest.MonkeyPatch):
+def test_state_is_stored_at_the_limit_of_entries_or_changes(node: Member, monkeypatch: pytest.MonkeyPatch):
     journal = node.replica.journal
     behind = []
     for number in range(2 * ENTRIES_MAX):
@@ -70,7 +70,7 @@ def test_it_is_stored_after_so_many_entries_or_changes(node: Member, monkeypatch
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_node_that_was_killed_has_each_entry_once(size: int):
+def test_killed_node_recovers_with_each_entry_applied_once(size: int):
     """Tokens, counts, deadlines and the history would reveal an entry that was applied twice or skipped."""
     cluster = Cluster(size)
     for number in range(20):
@@ -91,7 +91,7 @@ def test_a_node_that_was_killed_has_each_entry_once(size: int):
     assert len(rows) == 20
 
 
-def test_a_node_that_stops_stores_all(node: Member):
+def test_clean_stop_stores_all_applied_state(node: Member):
     node.cluster.do(range(5))
     applied = node.replica.journal.applied
     assert node.disk.journal.applied < applied

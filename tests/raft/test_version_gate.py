@@ -48,7 +48,7 @@ def stopped(member: Member) -> str:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_it_takes_effect_at_once_where_all_know_it(size: int):
+def test_new_version_is_enabled_when_all_nodes_support_it(size: int):
     cluster = cluster_of(*[NEXT] * size)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     begun = [entry for entry in entries(cluster.leader) if isinstance(entry, c.BeginEpoch)]
@@ -67,7 +67,7 @@ def entries(member: Member) -> list[c.Entry]:
     return [codec.decode_entry(data[1:]) for data, _, _ in journal if data[:1] == b"\0"]
 
 
-def test_one_that_only_a_feature_needs_waits_until_somebody_wants_it():
+def test_on_demand_version_is_enabled_only_when_requested():
     cluster = cluster_of(*[ON_DEMAND] * 3)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     cluster.run(2.0)
@@ -76,7 +76,7 @@ def test_one_that_only_a_feature_needs_waits_until_somebody_wants_it():
         cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
 
 
-def test_who_wanted_it_in_vain_does_not_bring_it_later():
+def test_abandoned_request_does_not_enable_a_version_later():
     """The upgrade would prevent downgrades although no caller needs it any more."""
     cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
@@ -89,7 +89,7 @@ def test_who_wanted_it_in_vain_does_not_bring_it_later():
     assert in_force(cluster) == {AUTOMATIC}
 
 
-def test_one_that_does_not_know_it_holds_it_back_until_it_is_upgraded():
+def test_older_node_blocks_a_new_version_until_it_is_upgraded():
     cluster = cluster_of(NEXT, NEXT, FIRST)
     cluster.run(2.0)
     assert in_force(cluster) == {FIRST}
@@ -97,7 +97,7 @@ def test_one_that_does_not_know_it_holds_it_back_until_it_is_upgraded():
     cluster.until(lambda: in_force(cluster) == {NEXT})
 
 
-def test_until_then_a_node_may_go_back():
+def test_node_can_be_downgraded_before_the_new_version_is_enabled():
     cluster = cluster_of(NEXT, NEXT, FIRST)
     cluster.run(1.0)
     change(cluster.members[1], FIRST)
@@ -107,7 +107,7 @@ def test_until_then_a_node_may_go_back():
     assert in_force(cluster) == {FIRST}, "what a node knew in its former life does not count"
 
 
-def test_one_that_is_not_there_holds_it_back():
+def test_offline_node_blocks_a_new_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.run(0.01)
     cluster.members[3].kill()
@@ -117,7 +117,7 @@ def test_one_that_is_not_there_holds_it_back():
     cluster.until(lambda: in_force(cluster) == {NEXT})
 
 
-def test_it_stays_through_restarts_and_changes_of_the_leader():
+def test_enabled_version_survives_restarts_and_leader_changes():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     for member in list(cluster.alive):
@@ -129,7 +129,7 @@ def test_it_stays_through_restarts_and_changes_of_the_leader():
     assert in_force(cluster) == {NEXT}
 
 
-def test_an_older_release_stops_at_the_entry_that_raises_it():
+def test_older_release_stops_at_the_entry_that_enables_a_newer_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     behind = cluster.followers[0]
     cluster.until(lambda: in_force(cluster) == {NEXT})
@@ -161,7 +161,7 @@ def test_an_older_release_refuses_a_snapshot_with_newer_rules():
     assert "Upgrade this node" in stopped(behind)
 
 
-def test_a_node_of_the_next_release_is_fed_a_snapshot_with_the_rules_in_force():
+def test_blank_node_gets_the_enabled_version_from_a_snapshot():
     cluster = cluster_of(NEXT, NEXT, NEXT, compact_entries=8)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     behind = cluster.followers[0]

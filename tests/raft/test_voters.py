@@ -35,7 +35,7 @@ def test_a_file_without_a_majority_of_the_voters_is_refused(size: int, file: lis
     assert is_granted(member, 9)
 
 
-def test_it_is_refused_also_if_the_log_lists_the_members():
+def test_file_without_a_majority_is_refused_with_replicated_membership():
     cluster = grown()
     cluster.settle()
     restart_with(cluster.members[1], 1)

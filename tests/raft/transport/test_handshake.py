@@ -97,7 +97,7 @@ async def unharmed(link: TcpLink, events: Events) -> None:
 
 
 @pytest.mark.parametrize("attack", REFUSED)
-def test_a_hello_that_does_not_hold_is_refused_with_its_reason(attack):
+def test_invalid_hello_is_refused_with_the_reason(attack):
     make, reason = REFUSED[attack]
 
     async def scenario():
@@ -197,7 +197,7 @@ def test_a_slow_stranger_is_closed_in_time():
     asyncio.run(scenario())
 
 
-def test_strangers_are_bounded_and_keep_nobody_out():
+def test_unauthenticated_connections_are_limited_and_do_not_block_peers():
     async def scenario():
         async with links(1, members=3, unauthenticated_max=4, handshake_s=60.0) as nodes:
             flood = [await Raw.dial(nodes[1][0]) for _ in range(10)]
@@ -303,7 +303,7 @@ def test_proofs_cover_each_field_unambiguously():
     assert len(proofs) == len(claims) * 4
 
 
-def test_both_halves_meet():
+def test_dialler_and_acceptor_complete_a_handshake():
     dialler = DiallerHandshake(me=1, peer=2, secret=SECRET, purpose=SNAPSHOT)
     acceptor = AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET)
     claim = acceptor.verify(dialler.hello(acceptor.challenge()))

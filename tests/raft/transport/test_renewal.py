@@ -152,7 +152,7 @@ def test_frames_flow_through_renewals_without_a_loss(loop, authority):
 
 @pytest.mark.slow
 @on_each_loop
-def test_a_node_renewed_before_the_others_is_gone_over_to_from_both_sides(loop, authority):
+def test_renewal_on_one_node_reconnects_both_directions_without_loss(loop, authority):
     """The other nodes reconnect although they reloaded nothing, so the grace period closes no connection."""
 
     async def scenario():
@@ -177,7 +177,7 @@ def test_a_node_renewed_before_the_others_is_gone_over_to_from_both_sides(loop, 
 
 @pytest.mark.slow
 @on_each_loop
-def test_an_authority_is_replaced_by_way_of_a_bundle(loop, authority, successor):
+def test_ca_is_rotated_through_a_bundle_without_losing_frames(loop, authority, successor):
     async def scenario():
         def security(node, *ca, by):
             return security_of(*(each.ca for each in ca), pair=by.node(node))
@@ -210,7 +210,7 @@ def test_an_authority_is_replaced_by_way_of_a_bundle(loop, authority, successor)
 
 
 @on_each_loop
-def test_who_is_not_believed_any_more_is_out_after_the_grace(loop, authority, successor):
+def test_untrusted_peer_is_disconnected_after_the_grace_period(loop, authority, successor):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         with capture_logs() as lines:
@@ -239,9 +239,7 @@ def test_who_is_not_believed_any_more_is_out_after_the_grace(loop, authority, su
 
 
 @on_each_loop
-def test_a_peer_that_does_not_believe_the_renewed_certificate_keeps_its_connection_until_it_does(
-    loop, authority, successor
-):
+def test_peer_keeps_its_old_connection_until_it_trusts_the_renewed_certificate(loop, authority, successor):
     """Node 1 trusts both CAs and presents a certificate from the new one, which node 2 does not trust yet."""
 
     async def scenario():
@@ -267,7 +265,7 @@ def test_a_peer_that_does_not_believe_the_renewed_certificate_keeps_its_connecti
 
 
 @on_each_loop
-def test_what_waits_to_be_sent_at_a_renewal_arrives(loop, authority):
+def test_frames_queued_during_certificate_renewal_are_delivered(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         async with links(2, security=security.get, handshake_s=20.0) as nodes:
@@ -288,7 +286,7 @@ def test_what_waits_to_be_sent_at_a_renewal_arrives(loop, authority):
 
 
 @on_each_loop
-def test_who_does_not_dial_anew_is_closed_after_the_grace(loop, authority):
+def test_peer_that_does_not_redial_is_disconnected_after_the_grace_period(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
         async with links(1, members=3, security=security.get, renewal_grace_s=0.3) as nodes:
@@ -308,7 +306,7 @@ def test_who_does_not_dial_anew_is_closed_after_the_grace(loop, authority):
 
 
 @on_each_loop
-def test_a_connection_that_was_being_made_at_a_renewal_is_made_anew(loop, authority):
+def test_outgoing_handshake_during_certificate_renewal_is_redialled(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         async with raw_listener(security[2].server) as (address, accepted):
@@ -327,7 +325,7 @@ def test_a_connection_that_was_being_made_at_a_renewal_is_made_anew(loop, author
 
 
 @on_each_loop
-def test_one_that_takes_over_is_not_read_before_the_one_before_it_has_ended(loop):
+def test_replacement_connection_is_read_only_after_the_old_one_ends(loop):
     async def scenario():
         async with links(1, members=2) as nodes:
             link, events = nodes[1]
@@ -350,7 +348,7 @@ def test_one_that_takes_over_is_not_read_before_the_one_before_it_has_ended(loop
 
 
 @on_each_loop
-def test_one_that_does_not_end_is_ended_when_a_handshakes_time_is_over(loop):
+def test_replaced_connection_is_closed_after_the_handshake_timeout(loop):
     async def scenario():
         async with links(1, members=2, handshake_s=0.3) as nodes:
             link, events = nodes[1]
@@ -369,7 +367,7 @@ def test_one_that_does_not_end_is_ended_when_a_handshakes_time_is_over(loop):
 
 
 @on_each_loop
-def test_one_that_supersedes_ends_all_before_it(loop):
+def test_superseding_connection_closes_all_earlier_ones(loop):
     async def scenario():
         async with links(1, members=2, handshake_s=60.0) as nodes:
             link, events = nodes[1]
@@ -388,7 +386,7 @@ def test_one_that_supersedes_ends_all_before_it(loop):
 
 
 @on_each_loop
-def test_one_that_takes_over_sends_nothing_before_its_welcome(loop):
+def test_replacement_connection_that_sends_before_the_welcome_is_closed(loop):
     async def scenario():
         async with links(1, members=2) as nodes:
             link, events = nodes[1]
@@ -404,7 +402,7 @@ def test_one_that_takes_over_sends_nothing_before_its_welcome(loop):
 
 
 @on_each_loop
-def test_one_that_was_shaking_hands_at_a_renewal_is_asked_to_dial_anew(loop, authority):
+def test_peer_in_a_handshake_during_renewal_is_asked_to_redial(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         async with links(1, members=2, security=security.get) as nodes:

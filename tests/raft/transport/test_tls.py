@@ -148,7 +148,7 @@ def test_no_failure_of_tls_counts_as_a_dead_process(loop, stranger, security, au
 
 
 @on_each_loop
-def test_a_certificate_without_the_secret_and_the_secret_without_a_certificate(loop, security, authority):
+def test_peer_needs_both_a_certificate_and_the_secret(loop, security, authority):
     async def scenario():
         async with links(1, members=2, security=security) as nodes:
             link, events = nodes[1]
@@ -270,7 +270,7 @@ def test_a_pickle_does_nothing_wherever_it_is_sent(loop, security, tmp_path):
 # --- contexts and names
 
 
-def test_contexts_say_what_does_not_fit(authority, foreign):
+def test_invalid_ca_certificate_or_key_is_rejected_with_the_reason(authority, foreign):
     ca = authority.ca.read_bytes()
     cert, key = (path.read_bytes() for path in authority.node(1))
     _, other_key = (path.read_bytes() for path in authority.node(2))
@@ -325,7 +325,7 @@ def test_names_are_written_as_ipaddress_writes_them():
 
 
 @on_each_loop
-def test_a_certificate_that_names_nobody_is_nobodys(loop, security):
+def test_certificate_that_names_no_node_is_refused(loop, security):
     async def scenario():
         async with links(1, members=2, security=lambda node: replace(security(node), names=lambda *of: False)) as nodes:
             with pytest.raises(LinkError, match="the certificate does not name node 2"):

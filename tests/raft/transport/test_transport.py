@@ -86,7 +86,7 @@ def test_frames_survive_any_cut_of_the_stream(frames, chance):
     assert seen == frames
 
 
-def test_a_splitter_takes_its_bound_from_frame_to_frame():
+def test_frame_decoder_applies_a_changed_size_limit_to_the_next_frame():
     splitter = FrameDecoder(1)
     seen = []
     for frame in splitter.frames(framed(b"a") + framed(b"bcd")):
@@ -142,7 +142,7 @@ def test_a_frame_leaves_before_its_sender_does_anything_else(loop):
     run_on(loop, scenario())
 
 
-def test_a_queue_above_its_bound_drops_the_connection():
+def test_send_queue_over_its_limit_drops_the_connection():
     async def scenario():
         recorder = Recorder()
         connection = await dialled_on(recorder, LinkLimits(frame_bytes_max=10, queue_bytes_max=100))
@@ -226,7 +226,7 @@ def test_a_newer_connection_supersedes_the_older():
     asyncio.run(scenario())
 
 
-def test_what_came_in_one_read_with_a_frame_that_ended_the_connection_is_dropped():
+def test_buffered_frames_are_dropped_once_the_connection_ends():
     class Ender(Events):
         def on_frame(self, peer: int, connection: int, data: bytes) -> None:
             super().on_frame(peer, connection, data)
@@ -282,7 +282,7 @@ asyncio.run(main())
 """
 
 
-def test_the_death_of_a_peers_process_is_told_as_down_and_then_refused(pytestconfig):
+def test_killed_peer_is_reported_as_down_and_then_refused(pytestconfig):
     async def scenario():
         addresses = addresses_of(1, 2)
         process = await asyncio.create_subprocess_exec(
@@ -305,7 +305,7 @@ def test_the_death_of_a_peers_process_is_told_as_down_and_then_refused(pytestcon
     asyncio.run(scenario())
 
 
-def test_a_peer_that_never_was_there_is_told_as_down_once():
+def test_peer_that_never_started_is_reported_as_down_once():
     async def scenario():
         link, events = TcpLink(1, addresses_of(1, 2), SECRET), Events()
         await link.start(events)
@@ -346,7 +346,7 @@ def test_sockets_notice_a_peer_that_vanished():
     asyncio.run(scenario())
 
 
-def test_a_node_may_listen_elsewhere_than_where_others_are_told():
+def test_listen_address_can_differ_from_the_advertised_address():
     """This is needed for a forwarded port, or for a host name that resolves to loopback on the node itself."""
 
     async def scenario():
@@ -365,7 +365,7 @@ def test_a_node_may_listen_elsewhere_than_where_others_are_told():
     asyncio.run(scenario())
 
 
-def test_a_taken_port_is_named():
+def test_error_for_a_port_in_use_includes_the_address():
     async def scenario():
         with socket.create_server(("127.0.0.1", 0)) as taken:
             port = taken.getsockname()[1]
@@ -385,7 +385,7 @@ def test_a_taken_port_is_named():
         (1, {1: ("h", 1)}, b"", "secret; it is empty"),
     ],
 )
-def test_nonsense_is_refused_before_it_starts(me, addresses, secret, complaint):
+def test_link_rejects_invalid_arguments(me, addresses, secret, complaint):
     with pytest.raises(ValueError, match=complaint):
         TcpLink(me, addresses, secret)
 

@@ -34,7 +34,7 @@ def test_a_snapshot_that_is_not_there_is_refused():
     asyncio.run(scenario())
 
 
-def test_a_fetch_from_nobody_fails():
+def test_snapshot_fetch_from_an_unreachable_peer_fails():
     async def scenario():
         link = TcpLink(1, addresses_of(1, 2), SECRET)
         await link.start(Events())

@@ -62,7 +62,7 @@ HELLOS = {
 
 @on_each_loop
 @pytest.mark.parametrize("start", HELLOS)
-def test_a_handshake_that_goes_no_further_is_closed_in_time(loop, start, security):
+def test_stalled_tls_handshake_is_closed_after_the_timeout(loop, start, security):
     async def scenario():
         async with links(1, members=3, security=security, handshake_s=0.3) as nodes:
             raw = await Raw.dial(nodes[1][0])
@@ -137,7 +137,7 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
 
 
 @on_each_loop
-def test_bytes_before_authentication_are_counted(loop, security):
+def test_too_many_bytes_before_authentication_close_the_connection(loop, security):
     async def scenario():
         hello = Client(security(2).client).says()
         async with links(1, members=3, security=security, tls_bytes_max=len(hello) - 1) as nodes:
@@ -165,7 +165,7 @@ RECORDS = {
 
 @on_each_loop
 @pytest.mark.parametrize("record", RECORDS)
-def test_what_is_no_handshake_is_closed_with_one_line(loop, record, security):
+def test_invalid_tls_handshake_is_closed_and_logged_once(loop, record, security):
     data, why = RECORDS[record]
 
     async def scenario():
@@ -183,7 +183,7 @@ def test_what_is_no_handshake_is_closed_with_one_line(loop, record, security):
 
 
 @on_each_loop
-def test_who_has_a_certificate_and_proves_nothing_is_closed_in_time(loop, security):
+def test_peer_that_completes_tls_but_sends_no_hello_times_out(loop, security):
     """A client certificate is enough to complete the TLS handshake, but not lockd's own."""
 
     async def scenario():
@@ -253,7 +253,7 @@ def exchange(one, other, cut=1 << 20):
 
 @settings(max_examples=30, deadline=None)
 @given(cut=st.integers(1, 3000), sizes=st.lists(st.integers(0, 2000), max_size=4))
-def test_what_is_written_arrives_however_the_stream_is_cut(security, cut, sizes):
+def test_tls_data_arrives_intact_however_the_stream_is_split(security, cut, sizes):
     dialler, acceptor = layer(security, 1, server=False), layer(security, 2, server=True)
     sent = b""
     for number, size in enumerate(sizes):
@@ -302,7 +302,7 @@ HARMLESS = {1, 2}
 
 @settings(max_examples=150, deadline=None)
 @given(st.binary(max_size=400))
-def test_nothing_that_a_stranger_sends_reaches_what_is_above(security, data):
+def test_unauthenticated_bytes_never_reach_the_application_protocol(security, data):
     below, secured, above = layer(security, 1, server=True)
     secured.data_received(data)
     assert above.heard == b""
