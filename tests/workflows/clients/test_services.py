@@ -102,7 +102,7 @@ def test_an_event_whose_answer_was_lost_is_submitted_once(server: Server) -> Non
     assert server.asked[-1][1] == "/jobs?id=mine&if_running=refuse"
 
 
-def test_what_was_deleted_by_an_attempt_without_answer_is_deleted(server: Server) -> None:
+def test_delete_succeeds_if_its_retry_finds_the_job_gone(server: Server) -> None:
     server.answers = [None, (404, {"error": "no such job"})]
     assert EventClient(server.uri).delete_job("dump dna", 7) is True
     assert server.asked[-1][:2] == ("DELETE", "/jobs/dump%20dna/7")
@@ -121,7 +121,7 @@ def test_what_was_deleted_by_an_attempt_without_answer_is_deleted(server: Server
         (500, ServiceError),
     ],
 )
-def test_a_refusal_is_not_repeated_and_says_why(server: Server, status: int, error: type[Exception]) -> None:
+def test_refusal_raises_its_reason_without_a_retry(server: Server, status: int, error: type[Exception]) -> None:
     server.answers = [(status, {"error": "because"})]
     with pytest.raises(error, match="because"):
         HandoverClient(server.uri).list_handovers()
@@ -144,7 +144,7 @@ def test_a_submission_without_an_answer_says_how_to_find_it() -> None:
         EventClient(uri, timeout=0.3).submit_event({"type": "a", "genome": "x"}, id="mine")
 
 
-def test_a_token_travels_to_the_service_and_nowhere_else(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_is_not_sent_to_proxies_redirects_or_remote_http(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     server.answers = [(200, [])]
     monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_port()}")
     HandoverClient(server.uri, token=TOKEN).list_handovers(100)
@@ -176,7 +176,7 @@ def test_a_service_with_tls_is_checked_by_its_certificate(server: Server, tmp_pa
         EventClient(uri).events()
 
 
-def test_an_answer_of_something_else_is_named(server: Server) -> None:
+def test_non_json_response_raises_service_error(server: Server) -> None:
     server.answers = [(200, b"<html>")]
     with pytest.raises(ServiceError, match="did not respond with JSON"):
         HandoverClient(server.uri).list_handovers()
