@@ -25,7 +25,7 @@ def test_all_spellings_of_one_database_have_one_lock(uri: str) -> None:
     assert address.name == "homo_sapiens_core_100_38"
 
 
-def test_a_machine_s_names_for_itself_are_one() -> None:
+def test_loopback_host_names_share_one_lock() -> None:
     names = ("localhost", "127.0.0.1", "[::1]", "LOCALHOST")
     assert {Address.of(f"mysql://{name}/x").resource for name in names} == {"mysql://localhost:3306/x"}
 
@@ -57,7 +57,7 @@ def test_a_password_is_kept_and_never_shown(password: str) -> None:
     assert str(address) == "mysql://ada@db1:3306/x"
 
 
-def test_a_password_may_have_an_at_sign_as_it_is() -> None:
+def test_password_may_contain_an_unescaped_at_sign() -> None:
     address = Address.of(f"mysql://ada:{SECRET}@2@db1:3307/x")
     assert (address.password, address.host, address.port) == (f"{SECRET}@2", "db1", 3307)
 
@@ -99,7 +99,7 @@ def test_a_bad_uri_is_refused_by_field_and_reason_without_its_password(uri: str,
     assert refused.value.__cause__ is None
 
 
-def test_a_database_on_the_staging_server_is_made_of_the_server_and_a_name(tmp_path: Path) -> None:
+def test_with_name_builds_an_address_from_a_location_and_a_valid_name(tmp_path: Path) -> None:
     staging = Address.of_location(f"mysql://ada:{SECRET}@staging:3307/")
     assert staging.with_name("x_core_1").uri == f"mysql://ada:{SECRET}@staging:3307/x_core_1"
     folder = Address.of_location(f"sqlite:///{tmp_path}")

@@ -29,7 +29,7 @@ def database(request: pytest.FixtureRequest, tmp_path: Path, new_name: Callable[
     return address
 
 
-def test_a_database_is_looked_at_and_dropped(database: Address) -> None:
+def test_database_can_be_inspected_and_dropped(database: Address) -> None:
     assert exists(database)
     assert tables(database) == ["meta"]
     assert meta(database, "schema_version") == ["100"]
@@ -43,7 +43,7 @@ def test_a_database_is_looked_at_and_dropped(database: Address) -> None:
     assert len(asked) == 1
 
 
-def test_a_check_that_refuses_keeps_the_database(database: Address) -> None:
+def test_drop_keeps_the_database_if_its_check_raises(database: Address) -> None:
     def refuse() -> None:
         raise RuntimeError("lost")
 
@@ -52,7 +52,7 @@ def test_a_check_that_refuses_keeps_the_database(database: Address) -> None:
     assert meta(database, "schema_version") == ["100"]
 
 
-def test_what_is_missing_is_said(database: Address) -> None:
+def test_error_names_the_missing_database_or_table(database: Address) -> None:
     nowhere = database.with_name("nowhere")
     assert not exists(nowhere)
     with pytest.raises(Failed, match="there is no such") as refused:

@@ -154,7 +154,7 @@ def test_a_question_mark_in_a_mysql_label_is_accepted_only_if_it_is_real(mysql8,
     assert "GRANT CREATE TEMPORARY TABLES" in emoji
 
 
-def test_mysql_s_own_client_and_types(mysql8: Address, new_name: Callable[[], str], monkeypatch) -> None:
+def test_mysql_client_copies_mysql8_types(mysql8: Address, new_name: Callable[[], str], monkeypatch) -> None:
     monkeypatch.setenv("PATH", str(mysql_server.PROGRAM.parent))
     source, target = mysql8.with_name(new_name()), mysql8.with_name(new_name())
     script = r"""
@@ -176,7 +176,7 @@ def test_a_change_is_noticed_despite_cached_statistics(mysql8: Address, new_name
     assert fingerprint_of(source) != before
 
 
-def test_what_the_other_server_lacks_is_named(mariadb: Address, mysql8: Address, new_name: Callable[[], str]) -> None:
+def test_check_copy_names_unsupported_features(mariadb: Address, mysql8: Address, new_name: Callable[[], str]) -> None:
     script = "CREATE TABLE t (j JSON); CREATE TABLE u (name CHAR(1) COLLATE utf8mb4_ja_0900_as_cs);"
     source = create(mysql8.with_name(new_name()), script, PORTABLE)
     collation, json, *_ = check_copy(source, mariadb.with_name(new_name())).problems

@@ -106,7 +106,7 @@ def test_invalid_dates_and_history_are_copied(mariadb: Address, target: Address,
         assert len(rows(target, query)) == count
 
 
-def test_server_defaults_neither_cut_nor_end_a_copy(mariadb: Address, source: Address, target: Address) -> None:
+def test_global_server_settings_do_not_affect_a_copy(mariadb: Address, source: Address, target: Address) -> None:
     defaults = {"sql_select_limit": "1", "sql_mode": "'ANSI,NO_BACKSLASH_ESCAPES'", "time_zone": "'+05:00'"}
     defaults |= {"net_write_timeout": "1"}
     with open_session(source) as execute:
@@ -168,7 +168,7 @@ SQLITE_VALUES = st.sampled_from(["NULL", "1", "1.0", "'1'", "X'31'", "''", "X''"
 
 @settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(SQLITE_VALUES, min_size=2, unique=True))
-def test_any_other_value_in_a_sqlite_copy_is_caught(tmp_path_factory, values: list[str]) -> None:
+def test_changed_value_in_a_sqlite_copy_fails_verification(tmp_path_factory, values: list[str]) -> None:
     folder = tmp_path_factory.mktemp("sqlite")
     wrong, *right = values
     source = write(folder / "s.db", "CREATE TABLE t (a)", *(f"INSERT INTO t VALUES ({value})" for value in right))

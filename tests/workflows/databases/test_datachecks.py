@@ -66,7 +66,7 @@ def test_failed_datachecks_are_described(database: Address, tmp_path: Path) -> N
     ]
 
 
-def test_a_group_has_its_own_datachecks_and_those_of_all(database: Address, tmp_path: Path) -> None:
+def test_group_runs_its_own_datachecks_and_the_common_ones(database: Address, tmp_path: Path) -> None:
     asked: list[None] = []
     found = checks(tmp_path, CHECKS)
     assert len(problems(database, found, ["corelike"], lambda: asked.append(None))) == 1
@@ -99,7 +99,7 @@ def test_a_query_that_fails_or_takes_too_long_is_a_problem(database: Address, tm
         assert connection.scalar(text("SELECT COUNT(*) FROM gene")) == 4
 
 
-def test_a_command_is_told_of_the_database_and_says_what_is_wrong(database: Address, tmp_path: Path) -> None:
+def test_command_datacheck_gets_the_database_and_reports_problems(database: Address, tmp_path: Path) -> None:
     program = tmp_path / "check"
     program.write_text(
         f"#!{sys.executable}\n"
@@ -148,13 +148,13 @@ def test_a_command_is_told_of_the_database_and_says_what_is_wrong(database: Addr
         ("- {name: A\n", "line 2"),
     ],
 )
-def test_a_file_that_is_wrong_is_refused_by_datacheck_and_field(tmp_path: Path, content: str, reason: str) -> None:
+def test_invalid_file_error_names_the_datacheck_and_field(tmp_path: Path, content: str, reason: str) -> None:
     with pytest.raises(BadDatachecks) as refused:
         checks(tmp_path, content)
     assert str(tmp_path / "checks.yml") in str(refused.value)
     assert reason in str(refused.value)
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_missing_datacheck_file_is_named_in_the_error(tmp_path: Path) -> None:
     with pytest.raises(BadDatachecks, match=r"nowhere\.yml: No such file"):
         read(tmp_path / "nowhere.yml")

@@ -46,7 +46,7 @@ def kinds(loaded: metadata.Loaded) -> list[tuple[str, str]]:
     return [(event["type"], event["genome"]) for event in loaded.events]
 
 
-def test_events_say_what_is_new(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_load_emits_events_for_new_genome_data(store: Address, handed_over: Callable[..., Address]) -> None:
     def load(token: str, assembly: str, genebuild: str) -> list[tuple[str, str]]:
         database = handed_over("zea_mays_core_100_7", ("zea_mays", assembly, genebuild))
         return kinds(metadata.load(store, database, token=token, release=100))
@@ -86,7 +86,7 @@ def test_databases_of_other_types_have_an_event_too(
     assert kinds(metadata.load(store, handed_over(name), token="a", release=100)) == [("other", genome)]
 
 
-def test_a_copy_may_have_any_name(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_load_accepts_a_copy_with_a_nonstandard_name(store: Address, handed_over: Callable[..., Address]) -> None:
     source = handed_over("zea_mays_core_100_7")
     loaded = metadata.load(store, handed_over("zea_mays_core_100_7_staged"), token="a", release=100, source=source)
     assert kinds(loaded) == [("new_genome", "zea_mays"), ("new_assembly", "zea_mays")]
@@ -107,7 +107,7 @@ def test_a_new_assembly_supersedes_the_former_one_of_the_same_release(
     assert metadata.superseded(store, new) == []
 
 
-def test_what_was_loaded_can_be_read(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_load_is_recorded_in_the_lockd_loads_table(store: Address, handed_over: Callable[..., Address]) -> None:
     database = handed_over("zea_mays_core_100_7", ("zea_mays", "7", "1"))
     source = Address.of("mysql://u:S3cret@db1/zea_mays_core_100_7")
     metadata.load(store, database, token="a", release=100, contact="ada@example.org", comment="ü", source=source)

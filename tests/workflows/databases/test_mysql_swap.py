@@ -67,7 +67,7 @@ def create_target(address: Address) -> Address:
     return create(address, SMALLER, "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin")
 
 
-def test_all_that_is_in_a_database_is_copied_and_comes_back(source: Address, target: Address) -> None:
+def test_all_database_objects_are_copied_and_restored(source: Address, target: Address) -> None:
     former, new = described(target), described(source)
     copy(source, target, TOKEN)
     assert described(target) == former
@@ -116,7 +116,7 @@ def test_objects_of_an_unknown_definer_get_the_copying_user(mariadb: Address, so
     assert rows(target, "CALL haunt()") == [(1,)]
 
 
-def test_a_password_with_any_characters_reaches_the_client_and_no_list_of_processes(
+def test_password_with_special_characters_works_and_is_not_in_the_process_list(
     mariadb: Address, source: Address, target: Address, tmp_path: Path
 ) -> None:
     password = f'a"b\'c\\d#e f;ü=%S3cret"\r\n[client]\ntee={tmp_path}/written\n\t!include /x\\'
@@ -175,7 +175,7 @@ def test_a_target_in_use_is_waited_for_and_keeps_its_triggers(
     assert described(target) == described(source)
 
 
-def test_a_view_that_is_broken_is_not_copied_and_does_not_keep_its_database(source: Address, target: Address) -> None:
+def test_broken_view_is_refused_in_the_source_and_dropped_from_the_target(source: Address, target: Address) -> None:
     with open_session(target) as execute:
         execute("DROP TABLE gone")  # the view exon reads it
     copy(source, target, TOKEN)

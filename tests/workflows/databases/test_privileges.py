@@ -52,7 +52,7 @@ def payroll(mariadb: Address, new_name: Callable[[], str]) -> str:
     return create(mariadb.with_name(new_name()), "CREATE TABLE pay (amount INT); INSERT INTO pay VALUES (9);").name
 
 
-def test_who_may_read_can_hand_over_tables(source: Address, target: Address) -> None:
+def test_select_on_the_source_is_enough_to_hand_over_tables(source: Address, target: Address) -> None:
     create(source, TABLES)
     hand_over(
         user(source, "reader", f"SELECT ON {source.name}.*"), user(target, "writer", f"ALL ON `{target.name}%`.*")

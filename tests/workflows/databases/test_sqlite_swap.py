@@ -47,7 +47,7 @@ def leave_in_log(path: Path, value: str) -> None:
     assert Path(f"{path}-wal").stat().st_size
 
 
-def test_what_is_in_a_write_ahead_log_belongs_to_its_file(tmp_path: Path) -> None:
+def test_write_ahead_log_content_is_copied_and_restored(tmp_path: Path) -> None:
     source, target = make(tmp_path / "s.db", "first", "WAL"), make(tmp_path / "t.db", "second", "WAL")
     leave_in_log(tmp_path / "s.db", "new")
     leave_in_log(tmp_path / "t.db", "former")
@@ -72,7 +72,7 @@ def test_a_target_that_is_open_with_a_log_is_waited_for(tmp_path: Path) -> None:
     assert content(tmp_path / "t.db") == "new"
 
 
-def test_a_target_behind_a_link_keeps_the_link_and_its_rights(tmp_path: Path) -> None:
+def test_symlinked_target_keeps_its_link_and_permissions(tmp_path: Path) -> None:
     source, _ = make(tmp_path / "s.db", "new"), make(tmp_path / "real.db", "former")
     (tmp_path / "real.db").chmod(0o640)
     (tmp_path / "t.db").symlink_to("real.db")

@@ -87,7 +87,7 @@ def test_a_copy_replaces_its_target_and_is_finalized(source: Address, target: Ad
     assert not left_beside(target)
 
 
-def test_the_former_content_comes_back(source: Address, target: Address, former: str | None) -> None:
+def test_restore_undoes_replace_and_is_idempotent(source: Address, target: Address, former: str | None) -> None:
     restore(target, TOKEN)
     copy(source, target, TOKEN)
     replace(target, TOKEN)
@@ -98,9 +98,7 @@ def test_the_former_content_comes_back(source: Address, target: Address, former:
     assert not left_beside(target)
 
 
-def test_a_copy_that_is_not_wanted_any_more_leaves_nothing(
-    source: Address, target: Address, former: str | None
-) -> None:
+def test_restore_before_replace_discards_the_copy(source: Address, target: Address, former: str | None) -> None:
     copy(source, target, TOKEN)
     restore(target, TOKEN)
     assert version(target) == former
@@ -122,7 +120,7 @@ def test_a_new_copy_undoes_an_unfinished_swap(source: Address, target: Address, 
     assert not left_beside(target)
 
 
-def test_a_check_that_refuses_ends_each_act_before_it_changes_anything(
+def test_failed_check_stops_replace_restore_and_finalize_before_any_change(
     source: Address, target: Address, former: str | None
 ) -> None:
     def refuse() -> None:
@@ -149,7 +147,7 @@ def test_another_program_may_fill_the_scratch_database(source: Address, target: 
     assert not left_beside(target)
 
 
-def test_what_cannot_be_copied_is_refused(source: Address, target: Address, tmp_path: Path) -> None:
+def test_copy_refuses_an_invalid_source_or_target(source: Address, target: Address, tmp_path: Path) -> None:
     with pytest.raises(Failed, match="the same database"):
         copy(source, source, TOKEN)
     other = "mysql://db1/x" if source.engine == "sqlite" else f"sqlite:///{tmp_path}/x.db"
