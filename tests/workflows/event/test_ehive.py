@@ -24,7 +24,7 @@ def test_no_worker_takes_a_job_before_it_is_started(either_hive):
     assert ehive.read_state(either_hive.address, first).input == EVENT
 
 
-def test_ehive_finds_its_counts_right(either_hive):
+def test_analysis_stats_are_correct_after_add_start_and_withdraw(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_dna", EVENT | {"timestamp": 2})])
     ehive.start(either_hive.address, first)
     ehive.withdraw(either_hive.address, [second])
@@ -37,26 +37,26 @@ def test_ehive_finds_its_counts_right(either_hive):
     )
 
 
-def test_a_hive_that_counts_by_triggers_is_left_to_it(hive):
+def test_job_counts_are_not_updated_if_the_hive_uses_triggers(hive):
     hive.execute("INSERT INTO hive_meta VALUES ('hive_use_triggers', '1')")
     ehive.add(hive.address, [("dump_dna", EVENT)])
     assert hive.execute("SELECT total_job_count FROM analysis_stats WHERE analysis_id = 1")[0].total_job_count == 0
 
 
-def test_a_long_input_stands_in_a_table_of_its_own(either_hive):
+def test_long_input_is_stored_as_extended_data(either_hive):
     event = EVENT | {"comment": "ü$@" * 400}
     (id,) = ehive.add(either_hive.address, [("dump_dna", event)])
     assert either_hive.execute("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
     assert ehive.read_state(either_hive.address, id).input == event
 
 
-def test_all_jobs_or_none(either_hive):
+def test_add_creates_no_jobs_if_one_analysis_is_unknown(either_hive):
     with pytest.raises(Failed, match="has no analysis 'dump_all'"):
         ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_all", EVENT)])
     assert either_hive.jobs() == {}
 
 
-def test_what_a_worker_has_is_not_taken_back(either_hive):
+def test_withdraw_keeps_running_and_finished_jobs(either_hive):
     ids = ehive.add(either_hive.address, [("dump_dna", EVENT | {"timestamp": n}) for n in range(4)])
     for id, status in zip(ids, ("SEMAPHORED", "READY", "RUN", "DONE"), strict=True):
         either_hive.set(id, status)
@@ -64,7 +64,7 @@ def test_what_a_worker_has_is_not_taken_back(either_hive):
     assert either_hive.jobs() == {ids[2]: "RUN", ids[3]: "DONE"}
 
 
-def test_a_job_is_done_once_all_that_it_led_to_is(either_hive):
+def test_job_is_complete_once_all_its_descendants_are_done(either_hive):
     address, id = either_hive.address, either_hive.job("dump_dna", "RUN")
 
     def seen():
@@ -88,7 +88,7 @@ def test_a_job_is_done_once_all_that_it_led_to_is(either_hive):
     assert len(done.completed or "") == len("2017-07-17 12:51:49")
 
 
-def test_a_failure_deep_in_a_fan_out_is_one_of_the_job(either_hive):
+def test_failure_in_a_nested_fan_out_fails_its_ancestors_and_funnels(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     outer, (part, _) = either_hive.fan_out(root, ["DONE", "READY"])
     inner, (lost, *_) = either_hive.fan_out(part, ["FAILED", "READY", "DONE"])
@@ -108,7 +108,7 @@ def test_a_job_that_waits_for_others_has_not_begun(hive):
 
 
 @pytest.mark.parametrize("controls_itself", [False, True])
-def test_a_pipeline_that_was_converted_may_have_lost_who_waits_for_whom(hive, controls_itself):
+def test_funnel_without_a_semaphore_link_waits_for_its_siblings(hive, controls_itself):
     """A funnel without that link waits for its siblings."""
     root = hive.job("dump_dna", "DONE")
     funnel, (part, _) = hive.fan_out(root, ["DONE", "READY"])
@@ -128,7 +128,7 @@ def test_many_failures_are_summarized(hive):
     )
 
 
-def test_a_job_says_how_far_it_is(hive):
+def test_job_state_has_the_latest_progress_message(hive):
     root = hive.job("dump_dna", "RUN")
     for message in ("chromosome 1", "chromosome 2"):
         hive.execute("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
@@ -168,7 +168,7 @@ def test_a_job_that_runs_is_not_deleted(hive, status):
     assert len(hive.jobs()) == 3
 
 
-def test_another_database_is_refused(tmp_path):
+def test_database_without_ehive_tables_is_refused(tmp_path):
     (tmp_path / "other.db").touch()
     with pytest.raises(Failed, match="is not a database of eHive 2.5 or newer: it has no table analysis_base"):
         ehive.check(Address.of(f"sqlite:///{tmp_path}/other.db"), ["dump_dna"])

@@ -59,7 +59,7 @@ def test_a_process_may_be_a_command(load):
     ],
     ids=["byte-order mark", "UTF-16", "Windows"],
 )
-def test_files_are_read_as_editors_save_them(load, saved_as):
+def test_lookup_files_are_read_in_common_editor_formats(load, saved_as):
     found = load(saved_as('{\n\t"größer": ["a"]\n}\n'), {"a": HIVE})
     assert found.types == {"größer": ("a",)}
 
@@ -89,7 +89,7 @@ def test_files_are_read_as_editors_save_them(load, saved_as):
         ({}, {"a": {"command": []}}, "process_lookup.json: a.command: must be a command line"),
     ],
 )
-def test_what_is_wrong_is_named(load, types, processes, message):
+def test_invalid_lookup_is_explained_without_its_password(load, types, processes, message):
     with pytest.raises(ConfigError) as refusal:
         load(types, processes)
     assert message in str(refusal.value)
@@ -130,7 +130,7 @@ def test_settings_name_the_files(load, tmp_path, monkeypatch):
         Settings.of({})
 
 
-def test_a_service_for_the_events_that_follow_speaks_http():
+def test_event_uri_must_be_http_or_https():
     with pytest.raises(BadSetting, match="event_uri must begin with http:// or https://"):
         Settings.of({"event_uri": "ftp://ada:S3cret@x/"})
 

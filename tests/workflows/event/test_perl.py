@@ -18,7 +18,7 @@ DATA = st.recursive(
 )
 
 
-def test_it_is_written_as_ehive_writes_it():
+def test_write_matches_the_format_of_ehive():
     event = {"type": "new_assembly", "genome": "homo_sapiens", "sizes": [1, -2.5], "comment": None, "draft": True}
     assert perl.write({"timestamp": "Mon Jul 17 13:51:49 2017", "event": event}) == (
         '{"event" => {"comment" => undef,"draft" => 1,"genome" => "homo_sapiens","sizes" => [1,-2.5],'
@@ -26,7 +26,7 @@ def test_it_is_written_as_ehive_writes_it():
     )
 
 
-def test_what_perl_would_take_for_a_variable_is_escaped():
+def test_write_escapes_sigils_and_special_characters():
     assert perl.write('ada@host $HOME "q" \\ é\n') == r'"ada\@host \$HOME \"q\" \\ \x{e9}\n"'
 
 
@@ -36,7 +36,7 @@ def test_a_number_that_perl_would_round_goes_as_text():
 
 @pytest.mark.slow
 @given(DATA)
-def test_what_is_written_is_read_again(value):
+def test_values_round_trip_through_write_and_read(value):
     assert perl.read(perl.write(value)) == value
 
 
@@ -53,7 +53,7 @@ def test_any_text_is_parsed_or_refused(text):
 @pytest.mark.skipif(not shutil.which("perl"), reason="there is no perl")
 @settings(max_examples=10, deadline=None)
 @given(st.lists(TEXTS, max_size=30))
-def test_perl_reads_the_same_texts(texts):
+def test_perl_evaluates_written_strings_to_the_same_values(texts):
     program = (
         "binmode STDIN; local $/; my $d = eval <STDIN>; die $@ if $@; print join(' ', map { unpack('H*', $_) } @$d)"
     )
@@ -74,7 +74,7 @@ def test_perl_reads_the_same_texts(texts):
         ('"costs 5$, mail a@"', "costs 5$, mail a@"),
     ],
 )
-def test_people_write_it_in_other_ways(text, value):
+def test_read_accepts_alternative_perl_syntax(text, value):
     assert perl.read(text) == value
 
 
@@ -100,6 +100,6 @@ def test_people_write_it_in_other_ways(text, value):
         ("[" * 1000, "nested"),
     ],
 )
-def test_nothing_is_evaluated(text, why):
+def test_read_refuses_text_that_is_not_plain_data(text, why):
     with pytest.raises(perl.NotData, match=re.escape(why)):
         perl.read(text)

@@ -55,7 +55,7 @@ def test_a_type_that_starts_nothing_is_no_error(events):
         (EVENT | {"a": "x" * 100_000}, "event: has 100"),
     ],
 )
-def test_an_event_that_cannot_be_taken_starts_nothing(events, jobs, hive, given, reason):
+def test_rejected_event_starts_no_jobs(events, jobs, hive, given, reason):
     with pytest.raises(event.Rejected) as refusal:
         events.submit(given)
     assert str(refusal.value).startswith(reason)
@@ -63,7 +63,7 @@ def test_an_event_that_cannot_be_taken_starts_nothing(events, jobs, hive, given,
 
 
 @pytest.mark.parametrize("given", [{"id": "a/b"}, {"id": ""}, {"if_running": "no"}])
-def test_an_option_that_is_not_known(events, given):
+def test_invalid_option_value_is_rejected(events, given):
     with pytest.raises(event.Rejected, match=f"^{next(iter(given))}: is '"):
         events.submit(EVENT, **given)
 
@@ -86,7 +86,7 @@ def test_ehive_jobs_are_removed_if_the_event_cannot_be_stored(events, jobs, hive
     assert hive.jobs() == {}
 
 
-def test_an_event_is_taken_though_the_answer_of_the_database_was_lost(events, jobs, hive, monkeypatch):
+def test_submit_succeeds_if_the_database_reply_is_lost(events, jobs, hive, monkeypatch):
     record = jobs.submit_all
 
     def lost(*arguments):
@@ -98,7 +98,7 @@ def test_an_event_is_taken_though_the_answer_of_the_database_was_lost(events, jo
     assert len(hive.jobs()) == 2
 
 
-def test_the_same_id_acts_once(events, hive):
+def test_resubmitting_an_id_creates_no_new_jobs(events, hive):
     first = events.submit(EVENT, id="friday")
     assert events.submit(EVENT | {"size": 3}, id="friday") == first
     with pytest.raises(IdConflict, match="a different event already has the id friday"):
@@ -106,7 +106,7 @@ def test_the_same_id_acts_once(events, hive):
     assert len(hive.jobs()) == 2
 
 
-def test_the_same_id_at_the_same_time_acts_once(events, hive):
+def test_concurrent_submissions_of_one_id_create_the_jobs_once(events, hive):
     found = []
     threads = [threading.Thread(target=lambda: found.append(events.submit(EVENT, id="friday"))) for _ in range(4)]
     for thread in threads:
@@ -118,7 +118,7 @@ def test_the_same_id_at_the_same_time_acts_once(events, hive):
     assert len(hive.jobs()) == 2
 
 
-def test_the_same_event_id_acts_once_until_a_job_has_failed_or_was_deleted(events, hive):
+def test_event_id_deduplicates_submissions_until_a_job_is_deleted(events, hive):
     given = EVENT | {"event_id": 42}
     first = events.submit(given)
     assert events.submit(given) == first
@@ -131,7 +131,7 @@ def test_the_same_event_id_acts_once_until_a_job_has_failed_or_was_deleted(event
     assert events.submit(EVENT) != events.submit(EVENT)
 
 
-def test_an_event_that_may_not_wait_is_refused(events, hive, lockd_server):
+def test_if_running_refuse_rejects_an_event_for_a_busy_genome(events, hive, lockd_server):
     events.submit(EVENT | {"type": "mixed"})
     with pytest.raises(event.AlreadyRunning, match="dump_dna is already running for homo_sapiens: job 1"):
         events.submit(EVENT, if_running="refuse")
@@ -146,7 +146,7 @@ def test_an_event_that_may_not_wait_is_refused(events, hive, lockd_server):
     assert len(hive.jobs()) == 3
 
 
-def test_the_jobs_of_others_are_listed(events, hive):
+def test_foreign_ehive_jobs_are_listed_newest_first(events, hive):
     first, second = hive.job("dump_dna", "RUN"), hive.job("dump_dna", "FAILED")
     hive.job("part", "RUN")
     events.submit(EVENT)
@@ -161,7 +161,7 @@ def test_the_jobs_of_others_are_listed(events, hive):
         events.foreign_jobs("no")
 
 
-def test_a_job_of_others_can_be_seen_and_deleted(events, hive):
+def test_foreign_ehive_job_can_be_read_and_deleted(events, hive):
     other, mine = hive.job("part", "RUN"), hive.job("dump_dna", "FAILED")
     seen = events.get("dump_dna", str(mine))
     assert (seen.state, seen.message, seen.task) == (State.FAILED, f"job {mine} of dump_dna failed", "")
@@ -176,7 +176,7 @@ def test_a_job_of_others_can_be_seen_and_deleted(events, hive):
 @pytest.mark.parametrize(
     ("process", "id"), [("dump_dna", "7"), ("dump_dna", "x"), ("list", "1"), ("no", "1"), ("", "")]
 )
-def test_a_job_that_is_not_there(events, process, id):
+def test_get_and_delete_raise_for_an_unknown_job(events, process, id):
     for act in (events.get, events.delete):
         with pytest.raises(UnknownJob):
             act(process, id)

@@ -141,7 +141,7 @@ def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_clie
     eventually(lambda: events.get("dump_dna", "1").message == said, SOON_S)
 
 
-def test_a_repeat_waits_and_says_for_whom(events, hive, serve, lockd_client):
+def test_repeated_event_waits_and_names_the_blocking_job(events, hive, serve, lockd_client):
     serve(events)
     (first,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
@@ -157,7 +157,7 @@ def test_a_repeat_waits_and_says_for_whom(events, hive, serve, lockd_client):
         is_now(events, job, State.COMPLETE)
 
 
-def test_a_pipeline_on_either_database(either_hive, jobs, lockd_client, serve, tmp_path):
+def test_pipeline_outcomes_are_reported_on_either_database(either_hive, jobs, lockd_client, serve, tmp_path):
     events = Events(write_lookups(tmp_path, either_hive), jobs, lockd_client)
     serve(events)
     with working(either_hive):
@@ -237,7 +237,7 @@ def test_a_command_that_fails_is_a_failed_job(events, serve):
     assert done.output["exit_status"] == 3
 
 
-def test_as_many_commands_run_at_a_time_as_may(events, serve, tmp_path):
+def test_commands_at_once_limits_concurrent_commands(events, serve, tmp_path):
     events.settings = replace(events.settings, commands_at_once=2)
     serve(events)
     fields = {"type": "counted", "folder": str(tmp_path)}
@@ -246,7 +246,7 @@ def test_as_many_commands_run_at_a_time_as_may(events, serve, tmp_path):
     assert max(int(output["stdout"]) for output in most if output) == 2
 
 
-def test_events_follow_a_success(events, serve, jobs):
+def test_successful_job_submits_its_follow_up_event(events, serve, jobs):
     serve(events)
     (job,) = events.submit(EVENT | {"type": "first"})
     is_now(events, job, State.COMPLETE)
@@ -256,7 +256,7 @@ def test_events_follow_a_success(events, serve, jobs):
 
 
 @pytest.mark.parametrize("status", [200, 400])
-def test_events_follow_elsewhere(events, serve, jobs, status):
+def test_follow_up_event_is_posted_to_event_uri(events, serve, jobs, status):
     """The other service may also refuse the event as unknown."""
     got = []
 
