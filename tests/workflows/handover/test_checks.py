@@ -39,7 +39,7 @@ def refusal(staging: Path, source: Address, settings: dict[str, str] | None = No
     return str(rejected.value)
 
 
-def test_a_file_goes_to_the_folder_under_its_name(tmp_path, staging):
+def test_sqlite_target_defaults_to_the_same_name_in_the_staging_folder(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.sqlite3")
     assert ask(staging, source) == {
         "src_uri": source.uri,
@@ -51,7 +51,7 @@ def test_a_file_goes_to_the_folder_under_its_name(tmp_path, staging):
     }
 
 
-def test_nothing_has_to_be_set_for_a_file_and_a_folder(tmp_path, staging):
+def test_sqlite_handover_to_a_given_folder_needs_no_settings(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="", species__division="")
     settings = Settings.of({}, tmp_path)
     for folder in (f"sqlite:///{staging}", f"sqlite:///{staging}/"):
@@ -92,12 +92,12 @@ def test_a_target_may_have_another_name(tmp_path, staging):
         ({"tgt_uri": "mysql://db1/"}, "tgt_uri: cannot copy to mysql://db1:3306/homo_sapiens_core_100_38 from sqlite:"),
     ],
 )
-def test_bad_fields(tmp_path, staging, given, reason):
+def test_invalid_fields_are_rejected_with_the_reason(tmp_path, staging, given, reason):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     assert refusal(staging, source, **given).startswith(reason)
 
 
-def test_bad_names_types_releases_and_divisions(tmp_path, staging):
+def test_wrong_name_type_release_or_division_is_rejected(tmp_path, staging):
     orders = samples.sqlite(tmp_path / "orders.db")
     assert refusal(staging, orders).startswith("src_uri: orders is not the name of an Ensembl database: SPECIES_")
     core = samples.sqlite(tmp_path / f"{CORE}.db")
@@ -112,12 +112,12 @@ def test_bad_names_types_releases_and_divisions(tmp_path, staging):
     )
 
 
-def test_the_release_is_that_of_the_name_where_the_site_has_none(tmp_path, staging):
+def test_release_defaults_to_the_one_in_the_database_name(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="99")
     assert "has schema_version 99 in its table meta; the release being handed over is 100" in refusal(staging, source)
 
 
-def test_a_database_that_does_not_say_what_the_site_asks_for(tmp_path, staging):
+def test_database_without_a_required_meta_key_is_rejected(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="", species__division="")
     assert "has no schema_version in its table meta" in refusal(staging, source, {"ens_release": "100"})
     assert refusal(staging, source, {"allowed_divisions": "plants"}) == (
@@ -137,7 +137,7 @@ def test_the_first_failed_check_is_reported(tmp_path, staging):
     assert "belongs to the division plants" in refusal(staging, source, wrong)
 
 
-def test_the_source_itself_is_no_target_however_it_is_written(tmp_path, staging):
+def test_source_is_rejected_as_target_under_any_path(tmp_path, staging):
     source = samples.sqlite(staging / f"{CORE}.db")
     os.symlink(staging, tmp_path / "link")
     os.link(source.path, tmp_path / "hard.db")
@@ -146,7 +146,7 @@ def test_the_source_itself_is_no_target_however_it_is_written(tmp_path, staging)
         assert refusal(staging, source, tgt_uri=f"sqlite:///{spelling}").endswith("is the source itself")
 
 
-def test_bacteria_and_the_former_human_assembly_have_a_server_of_their_own(tmp_path, staging):
+def test_bacteria_and_grch37_go_to_the_secondary_staging_server(tmp_path, staging):
     second = tmp_path / "second"
     second.mkdir()
     own = {"secondary_staging_uri": f"sqlite:///{second}/"}
@@ -157,7 +157,7 @@ def test_bacteria_and_the_former_human_assembly_have_a_server_of_their_own(tmp_p
         assert ask(staging, Address.of(str(spec["src_uri"])))["tgt_uri"] == f"sqlite:///{staging}/{name}.db"
 
 
-def test_a_comparison_says_inside_whether_it_is_of_the_former_human_assembly(tmp_path, staging):
+def test_grch37_compara_database_is_detected_from_genome_db(tmp_path, staging):
     path = tmp_path / "ensembl_compara_100.db"
     source = samples.sqlite(path)
     assert ask(staging, source)["GRCh37"] is False
@@ -178,7 +178,7 @@ def test_the_division_of_variation_is_in_the_core_database(tmp_path, staging):
     assert "belongs to the division fungi" in refusal(staging, source, allowed)
 
 
-def test_services_of_ensembl_take_no_files(tmp_path, staging):
+def test_sqlite_source_is_rejected_if_ensembl_services_are_configured(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     for name in ("dc_uri", "copy_uri", "meta_uri"):
         said = refusal(staging, source, {name: "http://127.0.0.1:1/"})
@@ -196,7 +196,7 @@ def test_a_submission_is_found_by_contact_release_and_name(tmp_path, staging):
     assert submission.progress_total == 2
 
 
-def test_the_number_of_stages_and_the_lock_names(tmp_path, staging):
+def test_dispatch_adds_one_stage_and_one_lock(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     given = {"src_uri": source.uri, **CONTACT}
     settings = settings_of(staging)

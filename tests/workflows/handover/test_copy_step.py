@@ -96,7 +96,7 @@ def test_progress_has_bytes_and_an_estimate_and_is_reported_ever_less_often(lock
     assert len(run.messages) == 8
 
 
-def test_the_settings_of_a_copy(tmp_path):
+def test_copy_settings_are_parsed_and_validated(tmp_path):
     options = Settings.of({"copy_threads": "2", "copy_definer": "code@%"}, tmp_path).copy_options
     assert options == CopyOptions(threads=2, definer="code@%")
     for name, value in (("copy_threads", "0"), ("copy_definer", "code"), ("copy_definer", "'code'@'%'")):

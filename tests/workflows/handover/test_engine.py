@@ -98,7 +98,7 @@ def test_two_handovers_to_one_target_never_overlap(service, monkeypatch):
     assert service.messages("second")[-1].startswith("Handover successful: ")
 
 
-def test_databases_that_would_be_each_others_targets(service, monkeypatch):
+def test_one_of_two_opposite_handovers_fails_with_a_deadlock(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     one, other = service.source(3), service.source(5)
     reaches = threading.Barrier(2)
@@ -187,7 +187,7 @@ def test_a_failure_is_reported_last_and_leaves_the_target(service, monkeypatch):
     assert genes(service.target) == 1
 
 
-def test_one_that_is_deleted_under_way_leaves_the_target(service, monkeypatch):
+def test_deleting_a_running_handover_leaves_the_target_unchanged(service, monkeypatch):
     samples.sqlite(Path(service.target.path), genes=1)
     gate = Gate(monkeypatch, "replace")
     service.submit(service.source(3), "a")
@@ -199,7 +199,7 @@ def test_one_that_is_deleted_under_way_leaves_the_target(service, monkeypatch):
     assert [path.name for path in (service.folder / "staging").iterdir()] == [f"{CORE}.db"]
 
 
-def test_no_message_before_the_last_says_how_it_ends(service):
+def test_only_the_last_message_contains_outcome_keywords(service):
     """Ensembl's clients look for these words in the newest message."""
     service.submit(service.source(3), "a")
     service.ended("a")

@@ -107,7 +107,7 @@ def of_metadata(*events: Job) -> list[Job]:
     return [{"status": "incomplete"}, {"status": "complete", "output": {"events": list(events)}}]
 
 
-def test_each_service_is_asked_as_its_own_client_asks_it(services):
+def test_requests_to_each_service_match_those_of_its_own_client(services):
     former = make(services.server.with_name(FORMER), genes=1)
     details = json.dumps({"current_database_list": [FORMER, "mysql", "mus_musculus_core_100_38"]})
     services.metadata.states = of_metadata(
@@ -172,7 +172,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
     assert not any(services.server.password in message for message in run.messages)
 
 
-def test_datachecks_that_find_something_end_it(services):
+def test_failed_datachecks_fail_the_handover(services):
     services.datachecks.states = [{"status": "failed", "output": {"failed_total": 2}}]
     assert services.fails(services.run()) == (
         f"datachecks found problems in {services.source}; "
@@ -181,7 +181,7 @@ def test_datachecks_that_find_something_end_it(services):
     assert genes(services.target) == 1
 
 
-def test_datachecks_that_do_not_run(services):
+def test_datacheck_run_error_fails_the_handover(services):
     services.datachecks.states = [{"status": "dc-run-error"}]
     assert services.fails(services.run()) == (
         f"datachecks did not finish (dc-run-error): {services.datachecks.url}/jobs/1"
@@ -257,7 +257,7 @@ def test_a_rollback_waits_for_the_copy_service(services):
     assert genes(services.target) == 1
 
 
-def test_an_event_that_is_refused_does_not_take_the_new_content_away(services):
+def test_refused_event_does_not_roll_back_the_target(services):
     services.metadata.states = of_metadata({"type": "new_genebuild", "genome": "homo_sapiens"})
     run = services.run()
     services.events.errors = [(404, ""), (400, '{"error": "unknown genome"}')]

@@ -80,14 +80,14 @@ def test_a_job_whose_id_was_lost_on_the_way_is_found_in_the_list(run, ensembl):
     assert len(ensembl.posted) == 2
 
 
-def test_what_did_not_arrive_is_submitted_again(run, ensembl):
+def test_job_is_resubmitted_after_status_503(run, ensembl):
     ensembl.errors = [(503, "<h1>Service Unavailable</h1>")]
     with pytest.raises(TryAgain, match="/jobs answered 503: <h1>Service Unavailable</h1>"):
         ask(run, ensembl)
     assert ask(run, ensembl)["id"] == 1
 
 
-def test_a_service_without_a_list_is_asked_again(run, ensembl):
+def test_job_is_resubmitted_after_a_lost_reply_if_jobs_cannot_be_listed(run, ensembl):
     ensembl.errors = [(0, ""), (405, "")]
     with pytest.raises(TryAgain):
         ask(run, ensembl)
@@ -103,25 +103,25 @@ def test_a_service_without_a_list_is_asked_again(run, ensembl):
         ("", "nothing"),
     ],
 )
-def test_the_answer_of_a_service_that_refuses_is_the_reason(run, ensembl, answer, reason):
+def test_refused_submission_fails_with_the_message_of_the_service(run, ensembl, answer, reason):
     ensembl.errors = [(400, answer)]
     with pytest.raises(Failed) as failure:
         ask(run, ensembl)
     assert str(failure.value) == f"the datacheck service at {ensembl.url}/jobs answered 400: {reason}"
 
 
-def test_a_service_that_is_not_there_may_come_back(run, ensembl):
+def test_unreachable_service_is_a_transient_error(run, ensembl):
     with pytest.raises(TryAgain, match="does not answer: .*Connection refused"):
         run_remote_job(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, SETTINGS)
 
 
-def test_a_job_without_an_end_ends_the_handover(run, ensembl):
+def test_remote_job_fails_after_the_time_limit(run, ensembl):
     ensembl.states = [{"status": "running"}]
     with pytest.raises(Failed, match="has not finished its job 1 within 0 hours"):
         ask(run, ensembl, replace(SETTINGS, service_max_s=0))
 
 
-def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):
+def test_response_without_a_status_is_a_transient_error(run, ensembl):
     ensembl.states = [{"status": "complete"}]
     ensembl.others["/jobs/1"] = [1]
     with pytest.raises(TryAgain, match="the datacheck service returned no status for its job 1"):

@@ -53,26 +53,26 @@ BAD = [
 
 
 @pytest.mark.parametrize(("text", "species", "of_type", "release", "assembly"), SPECIES)
-def test_a_species_database(text, species, of_type, release, assembly):
+def test_species_database_name_is_parsed(text, species, of_type, release, assembly):
     name = DatabaseName.parse(text)
     assert (name.species, name.type, name.assembly, name.division) == (species, of_type, assembly, "")
     assert name.release == release
 
 
 @pytest.mark.parametrize(("text", "of_type", "division", "release"), OF_MANY)
-def test_a_database_of_many_species(text, of_type, division, release):
+def test_multi_species_database_name_is_parsed(text, of_type, division, release):
     name = DatabaseName.parse(text)
     assert (name.species, name.type, name.assembly, name.division) == ("", of_type, "", division)
     assert name.release == release
 
 
 @pytest.mark.parametrize("text", BAD)
-def test_other_names_are_refused(text):
+def test_non_ensembl_names_are_refused(text):
     with pytest.raises(BadName, match="is not the name of an Ensembl database: SPECIES_TYPE_RELEASE_ASSEMBLY"):
         DatabaseName.parse(text)
 
 
-def test_which_belong_to_the_second_staging_server():
+def test_grch37_and_bacteria_are_recognised_by_name():
     assert DatabaseName.parse("homo_sapiens_core_100_37").is_grch37
     assert not DatabaseName.parse("homo_sapiens_core_100_38").is_grch37
     assert not DatabaseName.parse("mus_musculus_core_100_37").is_grch37
@@ -89,5 +89,5 @@ def test_which_belong_to_the_second_staging_server():
         ("homo_sapiens_core_100_38", "homo_sapiens_core_100_38"),
     ],
 )
-def test_the_core_database_beside_it(text, core):
+def test_core_database_name_is_derived_from_a_related_name(text, core):
     assert DatabaseName.parse(text).core == core

@@ -31,7 +31,7 @@ def under_another_name(address: Address) -> str:
     return address.uri.replace("127.0.0.1", "127.1")
 
 
-def test_the_source_itself_is_no_target_under_another_name_of_its_server(source, mariadb, tmp_path):
+def test_source_is_rejected_as_target_under_another_host_name(source, mariadb, tmp_path):
     for uri in (source.uri, under_another_name(source), source.uri.replace("127.0.0.1", "localhost")):
         with pytest.raises(Rejected, match=r"^tgt_uri: mysql://ada@\S+ is the source itself$"):
             ask(uri, tmp_path, mariadb)
@@ -57,7 +57,7 @@ def test_unavailable_databases_are_refused(source, mariadb, tmp_path):
     assert "gu3ss" not in str(rejected.value)
 
 
-def test_a_source_that_was_written_to_or_replaced_is_not_what_was_checked(source):
+def test_source_state_changes_after_an_update_or_a_dropped_table(source):
     before = state_of(source)
     assert before == state_of(source)
 

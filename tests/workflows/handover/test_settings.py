@@ -19,13 +19,13 @@ def of(**values: object) -> Settings:
     return Settings.of(values, FOLDER)
 
 
-def test_nothing_has_to_be_set():
+def test_all_settings_have_defaults():
     settings = of()
     assert settings == Settings(metadata_store=STORE, job_store=STORE.with_name("jobs"))
     assert (settings.release, settings.staging, settings.types, settings.divisions) == (None, None, TYPES, ())
 
 
-def test_as_in_the_environment_of_the_old_service():
+def test_settings_of_the_legacy_service_are_parsed():
     settings = of(
         ens_release="100",
         staging_uri="mysql://ensrw:pw@staging:4519/",
@@ -52,7 +52,7 @@ def test_a_uri_selects_a_service_or_lockd_itself(tmp_path):
     assert (settings.metadata, settings.metadata_store) == ("", Address.of("mysql://db1/metadata"))
 
 
-def test_where_copies_are_dispatched():
+def test_dispatch_settings_accept_text_or_collections():
     text = of(dispatch_targets="core=mysql://a/,variation=mysql://b/", dispatch_species="homo_sapiens,mus_musculus")
     assert text.dispatch == {"core": Address.of_location("mysql://a/"), "variation": Address.of_location("mysql://b/")}
     assert text.dispatch_species == ("homo_sapiens", "mus_musculus")

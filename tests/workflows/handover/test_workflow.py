@@ -29,7 +29,7 @@ def test_a_file_is_handed_over(site):
     ]
 
 
-def test_what_is_locked_when(site):
+def test_steps_hold_the_source_shared_and_their_target_exclusively(site):
     source, target, web = site.source(3), site.target(), site.target(place="web")
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
     run = site.run(source)
@@ -61,7 +61,7 @@ def kill_at(run: SmallRun, moment: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("with_another", [False, True], ids=["alone", "and another one comes between"])
-def test_a_worker_may_be_killed_at_any_moment(site, with_another):
+def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
     source, other = site.source(3), site.source(5)
     for moment in range(100):
@@ -124,7 +124,7 @@ def test_metadata_match_the_target_whenever_the_handover_is_deleted(site):
     assert seen == {(1, "new_genome"), (3, "other")}
 
 
-def test_a_lost_lock_stops_it_before_the_target_changes(site, lockd_server):
+def test_lost_lock_stops_the_handover_before_the_target_changes(site, lockd_server):
     samples.sqlite(Path(site.target().path), genes=1)
     run = site.run(site.source(3))
 
@@ -139,7 +139,7 @@ def test_a_lost_lock_stops_it_before_the_target_changes(site, lockd_server):
     lockd_server.heal(run.client)
 
 
-def test_another_handover_has_had_the_target_meanwhile(site):
+def test_resumed_handover_copies_again_if_another_replaced_its_target(site):
     first, second = site.run(site.source(3), "first"), site.run(site.source(5), "second")
 
     def kill(name: str) -> None:
@@ -159,7 +159,7 @@ def test_another_handover_has_had_the_target_meanwhile(site):
     assert site.left() == {f"{CORE}.db"}
 
 
-def test_datachecks_of_a_file(site):
+def test_datachecks_from_a_file_pass_or_fail_the_handover(site):
     file = site.folder / "datachecks.yml"
     file.write_text(
         "- {name: Genes, groups: [core], expects: there are genes, value: SELECT COUNT(*) FROM gene, at_least: 4}"
@@ -179,7 +179,7 @@ def test_datachecks_of_a_file(site):
     assert genes(site.target()) == 5
 
 
-def test_the_source_is_looked_at_again_under_its_lock(site):
+def test_source_is_validated_again_under_its_lock(site):
     source = site.source(3)
     run = site.run(source)
     samples.execute(Path(source.path), "UPDATE meta SET meta_value = '99' WHERE meta_key = 'schema_version'")
@@ -189,7 +189,7 @@ def test_the_source_is_looked_at_again_under_its_lock(site):
     assert not databases.exists(site.target())
 
 
-def test_a_source_that_others_had_after_a_crash_is_checked_again(site):
+def test_source_that_changed_after_a_crash_is_checked_again(site):
     source = site.source(3)
     run = site.run(source)
 
