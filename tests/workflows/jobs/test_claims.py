@@ -34,7 +34,7 @@ def taken(jobs: Jobs, ref: JobRef, token: int) -> Claim:
     return claim
 
 
-def test_the_last_worker_writes_and_the_one_before_does_not(jobs: Jobs, ref: JobRef) -> None:
+def test_newer_claim_fences_off_the_previous_worker(jobs: Jobs, ref: JobRef) -> None:
     late = taken(jobs, ref, 5)
     late.write({"state": State.RUNNING, "done": ["first"]}, [NewReport(Level.INFO, "one")])
     assert jobs_to_stop(jobs.database, {ref.number: 5}) == {}
@@ -89,7 +89,7 @@ def test_a_job_that_was_begun_is_cancelled_and_then_removed(jobs: Jobs, ref: Job
         jobs.get("handover", "a")
 
 
-def test_nobody_gets_mail_of_a_job_that_was_deleted(jobs: Jobs, ref: JobRef) -> None:
+def test_deleted_job_queues_no_mail(jobs: Jobs, ref: JobRef) -> None:
     claim = taken(jobs, ref, 1)
     jobs.delete("handover", "a")
     said = NewReport(Level.ERROR, "failed", [Delivery("amqp", {"n": 1}), Delivery("mail", {"to": "ada@example.org"})])
@@ -98,7 +98,7 @@ def test_nobody_gets_mail_of_a_job_that_was_deleted(jobs: Jobs, ref: JobRef) -> 
         assert connection.scalars(select(tables.deliveries.c.way)).all() == ["amqp"]
 
 
-def test_mail_that_was_not_sent_goes_with_its_job(jobs: Jobs, ref: JobRef) -> None:
+def test_deleting_a_job_deletes_its_unsent_mail(jobs: Jobs, ref: JobRef) -> None:
     other = jobs.submit("handover", Submission({}, id="b"))
     said = NewReport(Level.ERROR, "failed", [Delivery("amqp", {"n": 1}), Delivery("mail", {"to": "ada@example.org"})])
     for each in (ref, JobRef(other.number, "handover", "b")):

@@ -132,7 +132,7 @@ def test_a_celery_worker_that_stops_gives_its_job_back_at_once(
 
 
 @pytest.mark.external
-def test_jobs_are_found_without_their_messages(
+def test_worker_finds_a_job_without_a_broker_message(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ
 ) -> None:
     """The job is submitted without a message to the broker."""

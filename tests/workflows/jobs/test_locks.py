@@ -85,7 +85,7 @@ def test_a_lock_in_a_group_is_not_released_for_an_upgrade(job_locks: JobLocks) -
         take(job_locks, a=False)
 
 
-def test_a_lock_that_waits_for_others_to_be_freed_is_kept(job_locks: JobLocks, client: LockdClient) -> None:
+def test_lock_with_a_deferred_release_can_be_kept(job_locks: JobLocks, client: LockdClient) -> None:
     assert take(job_locks, a=True, b=False)
     job_locks.release(["b"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]

@@ -16,7 +16,7 @@ from tests.workflows.jobs.test_pool import SOON_S, Serve, ended, is_at, messages
 KIND = "handover"
 
 
-def test_cancel_and_retry_in_each_database(jobs: Jobs) -> None:
+def test_cancel_and_retry_update_the_job_state_in_each_database(jobs: Jobs) -> None:
     number = jobs.submit(KIND, Submission({"name": "Zoë 🧬"}, id="a")).number
     with pytest.raises(WrongState, match="handover a is queued; only a failed or cancelled"):
         jobs.retry(KIND, "a")

@@ -41,7 +41,7 @@ def test_a_job_is_there_after_its_database_was_opened_again(address: str) -> Non
     assert "s3cret" not in repr(job)
 
 
-def test_submitted_again_it_is_the_same_job_and_another_is_refused(jobs: Jobs) -> None:
+def test_submit_is_idempotent_and_refuses_a_conflicting_id(jobs: Jobs) -> None:
     job = jobs.submit("handover", Submission(SPEC, id="a"))
     assert jobs.submit("handover", Submission(SPEC, id="a")) == job
     with pytest.raises(IdConflict, match="a different job already has the id a"):
@@ -51,7 +51,7 @@ def test_submitted_again_it_is_the_same_job_and_another_is_refused(jobs: Jobs) -
     assert len(jobs.list().jobs) == 3
 
 
-def test_submitted_by_many_at_once_it_is_one_job(jobs: Jobs) -> None:
+def test_concurrent_submissions_of_one_id_create_one_job(jobs: Jobs) -> None:
     numbers: list[int] = []
     threads = [
         threading.Thread(target=lambda: numbers.append(jobs.submit("handover", Submission(SPEC, id="a")).number))
@@ -105,7 +105,7 @@ def test_lists_have_the_newest_first_and_come_in_pages(jobs: Jobs) -> None:
     assert jobs.list(labels={"release": "2"}).jobs == ()
 
 
-def test_lists_by_several_states(jobs: Jobs) -> None:
+def test_list_filters_by_several_states(jobs: Jobs) -> None:
     states = [State.QUEUED, State.FAILED, State.SUCCEEDED, State.FAILED, State.QUEUED]
     for number, state in enumerate(states):
         jobs.submit("handover", Submission({}, id=f"{number}"))
