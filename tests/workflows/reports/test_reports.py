@@ -64,7 +64,7 @@ def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
 
 
 @pytest.mark.external
-def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker: RabbitMQ) -> None:
+def test_rabbitmq_report_has_the_fields_that_consumers_read(database: Database, broker: RabbitMQ) -> None:
     reports = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
     with listening(broker.url) as get:
         reports.start()
@@ -87,7 +87,7 @@ def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker
 
 
 @pytest.mark.external
-def test_what_was_reported_without_a_broker_arrives_later_and_in_order(database: Database, broker: RabbitMQ) -> None:
+def test_reports_from_a_broker_outage_arrive_later_and_in_order(database: Database, broker: RabbitMQ) -> None:
     away = Reports(database, CommonSettings(jobs_uri="", report_server=f"amqp://127.0.0.1:{free_port()}//"))
     away.start()
     add_reports(database, away, "one", "two", "three")
@@ -202,7 +202,7 @@ def test_a_refused_recipient_delays_no_other_mail(database: Database) -> None:
     assert [mail["To"] for mail in mailbox.mails] == ["c@d.e"]
 
 
-def test_an_event_is_reported_with_its_own_fields_and_how_to_look_at_its_job() -> None:
+def test_event_report_has_the_event_fields_and_its_mail_has_the_get_command() -> None:
     event = {"type": "new_assembly", "genome": "homo_sapiens", "uri": "mysql://ada:s3cret@db/x"}
     spec = {"event": event, "process": "dump_dna", "job": "21", "hive": "mysql://db/hive"}
     told = for_amqp(
