@@ -56,7 +56,7 @@ async def call(service: Service, verb: str, path: str, name: str = "", **more: A
     return await service.http.request(verb, path, headers=headers, **more)
 
 
-def test_each_role_may_do_what_it_may_in_lockd(tmp_path: Path) -> None:
+def test_lockd_roles_decide_who_can_read_submit_and_delete(tmp_path: Path) -> None:
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     spec = {"srcUri": uri, "contact": "a@b.c", "comment": "x"}
 
@@ -279,6 +279,6 @@ def test_an_authenticated_watch_expires(tmp_path: Path, monkeypatch: pytest.Monk
     run(go())
 
 
-def test_tokens_travel_to_other_hosts_by_tls_alone() -> None:
+def test_token_auth_refuses_a_remote_lockd_without_tls() -> None:
     with pytest.raises(InvalidArgument, match="in clear"):
         TokenAuth(LockdSettings(endpoints=("db1.example:2080",)))

@@ -121,7 +121,7 @@ def test_a_file_with_a_byte_order_mark_is_accepted(http, encoding):
 
 
 @pytest.mark.parametrize(("form", "depth_max"), [('{"a":%s}', 32), ("[%s]", 48)])
-def test_what_is_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, depth_max):
+def test_value_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, depth_max):
     store(service, "fits", x=json.loads(nested(depth_max, form)))
     store(service, "deep", output={"x": json.loads(nested(700, form))}, x=json.loads(nested(depth_max + 1, form)))
     deep, fits = stub.List(pb.ListRequest()).jobs
@@ -131,7 +131,7 @@ def test_what_is_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form
     assert deep.HasField("output")
 
 
-def test_whatever_other_programs_left_in_ehive_can_be_listed(http, stub, hive: Hive):  # noqa: F811
+def test_foreign_ehive_jobs_with_unusual_data_are_listed(http, stub, hive: Hive):  # noqa: F811
     outputs = ['{"p": NaN}', f'{{"p": {10**400}}}', '{"p": "\\ud800"}', nested(100_000, "[%s]"), nested(200)]
     for output in outputs:
         hive.execute("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=output)

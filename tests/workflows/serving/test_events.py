@@ -65,7 +65,7 @@ def test_an_event_starts_its_processes(run: Callable[..., None]) -> None:
         ({"type": "half_lost", "genome": "x"}, "no_such"),
     ],
 )
-def test_what_cannot_be_started_is_answered_with_the_reason_and_reported(
+def test_rejected_event_gets_status_400_with_the_reason_and_is_reported(
     run: Callable[..., None], event: dict[str, str], said: str
 ) -> None:
     async def test(service: Service) -> None:
@@ -76,7 +76,7 @@ def test_what_cannot_be_started_is_answered_with_the_reason_and_reported(
     run(test)
 
 
-def test_wrong_requests_are_told_what_is_wrong(run: Callable[..., None]) -> None:
+def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         for path, status in (
             ("/jobs/nobody", 404),
@@ -93,7 +93,7 @@ def test_wrong_requests_are_told_what_is_wrong(run: Callable[..., None]) -> None
     run(test)
 
 
-def test_the_same_genome_is_refused_where_that_is_asked_for(run: Callable[..., None]) -> None:
+def test_if_running_refuse_returns_409_for_a_busy_genome(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         event = {"type": "new_assembly", "genome": "homo_sapiens"}
         assert (await service.http.post("/v1/jobs", json={"event": event})).status_code == 200
@@ -103,7 +103,7 @@ def test_the_same_genome_is_refused_where_that_is_asked_for(run: Callable[..., N
     run(test)
 
 
-def test_a_job_has_two_fields_in_its_path(run: Callable[..., None]) -> None:
+def test_job_is_addressed_by_process_and_id(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         event = {"type": "new_assembly", "genome": "homo_sapiens"}
         first, _ = (await service.http.post("/v1/jobs", json={"event": event, "id": "e1"})).json()["jobs"]
@@ -149,7 +149,7 @@ def test_jobs_that_others_made_in_ehive_are_listed_after_those_of_events(run: Ca
     run(test)
 
 
-def test_a_list_comes_though_ehive_does_not_answer(run: Callable[..., None]) -> None:
+def test_list_succeeds_while_ehive_is_unreachable(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert (await service.http.get("/jobs/away")).json() == []
         answer = (await service.http.get("/v1/jobs", params={"process": "away"})).json()

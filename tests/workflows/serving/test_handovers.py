@@ -68,7 +68,7 @@ def test_the_same_token_and_content_again_changes_nothing(tmp_path: Path) -> Non
     run(go())
 
 
-def test_a_watch_tells_each_report_once_and_ends_with_the_handover(tmp_path: Path) -> None:
+def test_watch_sends_each_report_once_and_ends_with_the_handover(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             calls = stub(service)

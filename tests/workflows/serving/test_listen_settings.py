@@ -36,7 +36,7 @@ def test_other_addresses_require_tls_and_tokens(tmp_path: Path) -> None:
     assert ListenSettings.of({"ask_tokens": "true"}, 2180).requires_tokens
 
 
-def test_files_that_do_not_fit_are_named(tmp_path: Path) -> None:
+def test_mismatched_exposed_or_missing_tls_key_is_refused(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     (cert, _), (_, other) = authority.node(1), authority.node(2)
     with pytest.raises(BadSetting, match=f"{other} is not the key of the certificate in {cert}"):

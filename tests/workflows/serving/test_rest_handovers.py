@@ -59,7 +59,7 @@ def test_a_handover_is_submitted_looked_at_and_deleted(tmp_path: Path, base: str
     run(go())
 
 
-def test_two_slashes_are_one(tmp_path: Path) -> None:
+def test_path_with_a_double_slash_is_accepted(tmp_path: Path) -> None:
     """Ensembl's newer clients put a slash before the path even if their base URI ends with one."""
 
     async def go() -> None:
@@ -70,7 +70,7 @@ def test_two_slashes_are_one(tmp_path: Path) -> None:
     run(go())
 
 
-def test_the_newest_error_stands_for_a_handover_else_the_newest_information(tmp_path: Path) -> None:
+def test_handover_message_is_the_latest_error_or_else_the_latest_info(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             token = await submitted(service, tmp_path)
@@ -87,7 +87,7 @@ def test_the_newest_error_stands_for_a_handover_else_the_newest_information(tmp_
     run(go())
 
 
-def test_the_list_is_of_one_release_the_newest_first(tmp_path: Path) -> None:
+def test_list_filters_by_release_and_has_the_newest_first(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             first = await submitted(service, tmp_path)
@@ -139,7 +139,7 @@ def test_a_body_that_is_not_json_is_refused(tmp_path: Path) -> None:
     run(go())
 
 
-def test_the_root_says_what_this_is(tmp_path: Path) -> None:
+def test_root_ping_and_apidocs_routes_respond(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             assert "title" in (await service.http.get("/")).json()
