@@ -11,7 +11,7 @@ from tests.workflows.trial.world import made
 
 @pytest.mark.external
 @pytest.mark.skipif(not is_installed(), reason=MISSING)
-def test_handovers_end_once_whatever_is_killed(tmp_path: Path) -> None:
+def test_handovers_finish_exactly_once_despite_killed_processes(tmp_path: Path) -> None:
     with made(tmp_path) as world:
         trial = Trial(world, seed=1)
         trial.run(5)
