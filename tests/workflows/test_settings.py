@@ -10,7 +10,7 @@ from lockd.workflows.settings import BadSetting, CommonSettings, LockdSettings, 
 NAMES = {**settings.NAMES, "staging_uri": "where databases go", "allowed_divisions": "a list"}
 
 
-def test_options_win_over_the_environment_and_that_over_the_file(tmp_path: Path) -> None:
+def test_options_override_the_environment_which_overrides_the_file(tmp_path: Path) -> None:
     file = tmp_path / "handover.yml"
     file.write_text("staging_uri: of the file\nat_once: 3\nallowed_divisions: [plants, fungi]\nsmtp_server:\n")
     environ = {"STAGING_URI": "of the environment", "AT_ONCE": "4", "REPORT_SERVER": "", "HOME": "/root"}
@@ -36,7 +36,7 @@ def test_an_invalid_file_is_explained(tmp_path: Path, content: str, message: str
         gather(NAMES, options={}, environ={}, file=tmp_path / "none.yml")
 
 
-def test_a_file_with_a_password_is_private(tmp_path: Path) -> None:
+def test_world_readable_file_with_a_password_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "handover.yml"
     file.write_text("staging_uri: mysql://ada:s3cret@db/")
     file.chmod(0o644)
@@ -47,7 +47,7 @@ def test_a_file_with_a_password_is_private(tmp_path: Path) -> None:
     assert gather(NAMES, options={}, environ={}, file=file) == {"staging_uri": "mysql://ada:s3cret@db/"}
 
 
-def test_what_both_services_have(tmp_path: Path) -> None:
+def test_common_settings_are_parsed_and_their_repr_hides_passwords(tmp_path: Path) -> None:
     common = CommonSettings.of({"lockd_endpoints": "a:1, b:2", "lockd_cacert": "/ca", "outage_max": "90"}, tmp_path)
     assert common.jobs_uri == f"sqlite:///{tmp_path}/jobs.db"
     assert common.outage_max == 90.0

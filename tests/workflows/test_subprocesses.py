@@ -36,21 +36,21 @@ def test_the_end_of_a_long_output_is_kept():
     assert (len(ended.stdout), ended.stdout[-7:], ended.status) == (64 * 1024, "100000\n", 0)
 
 
-def test_a_large_event_that_nobody_reads_does_no_harm():
+def test_command_succeeds_without_reading_its_large_input():
     ended = subprocesses.run(["true"], "x" * 1_000_000, {}, wait)
     assert ended.status == 0
 
 
-def test_a_command_that_was_killed_says_so():
+def test_killed_command_has_the_negative_signal_number_as_status():
     assert run("kill -9 $$").status == -9
 
 
-def test_a_command_that_is_not_there():
+def test_missing_command_fails_with_the_reason():
     with pytest.raises(Failed, match="/no/such cannot be started: No such file or directory"):
         subprocesses.run(["/no/such"], "", {}, wait)
 
 
-def test_what_it_has_started_ends_with_it(tmp_path):
+def test_child_processes_end_with_their_command(tmp_path):
     assert run(SLEEPERS.format(tmp_path / "pid") + "echo done").stdout == "done\n"
     assert gone(tmp_path / "pid")
 
