@@ -103,5 +103,5 @@ def explain_ssl_error(error: ssl.SSLError) -> LinkError:
         unknown = error.verify_code in _UNKNOWN_CA
         why = "its CA is unknown here" if unknown else error.verify_message
         return UntrustedCertificateError(f"its certificate is not trusted: {why}")
-    reason = error.reason or "unknown"
+    reason = error.reason or str(error)  # Python has no name for a code that a newer OpenSSL has added.
     return LinkError(_REASONS.get(reason) or f"TLS failed: {reason.replace('_', ' ').lower()}")
