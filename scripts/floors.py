@@ -59,11 +59,11 @@ FLOORS = {
         extras=(*CLIENT_EXTRAS, "otel", "testing"),
         tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools<2.7"),
         tests=(
-            *("cli", "config", "daemon", "dropins", "fence", "gateway", "pki", "server", "testing"),
+            *("cli", "config", "daemon", "adapters", "fence", "gateway", "pki", "server", "testing"),
             *("frameworks/test_celery.py", "frameworks/test_django.py"),
         ),
         sample=(
-            *("cli/test_certs.py", "daemon/test_systemd.py", "dropins/test_redis_lock.py", "fence/test_sql.py"),
+            *("cli/test_certs.py", "daemon/test_systemd.py", "adapters/test_redis_lock.py", "fence/test_sql.py"),
             *("frameworks/test_django.py", "gateway/test_api.py", "gateway/test_metrics_spans.py"),
         ),
     ),

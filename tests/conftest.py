@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.promises.released import NoHistory, unpack_code
+from tests.compatibility.released import NoHistory, unpack_code
 from tests.support import tiers
 
 # Hypothesis's time limits would only measure the computer and its load.
@@ -24,7 +24,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
-WAITING = ("client/", "dropins/")
+WAITING = ("client/", "adapters/")
 """The tests that mostly wait for leases and timeouts. They run first, beside the background jobs of .ci/run."""
 
 LONGEST = (

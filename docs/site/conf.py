@@ -32,7 +32,7 @@ include_patterns = [
     "docs/**.md",
     "pyclient/README.md",
     "packaging/**.md",
-    "tests/promises/README.md",
+    "tests/compatibility/README.md",
 ]
 exclude_patterns = [".*", "build", "dist", "**/node_modules"]
 

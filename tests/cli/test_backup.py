@@ -13,7 +13,7 @@ from lockd.persistence.open_store import open_store
 from tests.cli.command import ROOT, run
 from tests.client.fake_node import FakeNode
 
-SAMPLE = ROOT / "tests" / "promises" / "backups" / "0.3.backup"
+SAMPLE = ROOT / "tests" / "compatibility" / "backups" / "0.3.backup"
 
 
 @pytest.fixture

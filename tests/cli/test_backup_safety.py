@@ -24,7 +24,7 @@ from tests.cli.command import NOWHERE, ROOT, WITHIN_S, Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import stretched
 
-SAMPLE = (ROOT / "tests" / "promises" / "backups" / "ba8620c.backup").read_bytes()
+SAMPLE = (ROOT / "tests" / "compatibility" / "backups" / "ba8620c.backup").read_bytes()
 
 
 def with_head(**changes: object) -> list[bytes]:

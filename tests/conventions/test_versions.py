@@ -6,8 +6,8 @@ import pytest
 from packaging.requirements import Requirement
 
 import lockd
+from tests.compatibility.released import NoHistory, releases, unpack
 from tests.conventions.sources import ROOT
-from tests.promises.released import NoHistory, releases, unpack
 
 
 def project(path: str) -> Any:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from lockd_client import LockdClient
-from tests.dropins.peers import redis_server
+from tests.adapters.peers import redis_server
 from tests.frameworks.guides import IS_FULL_SIZE, WITHIN_S, Project
 from tests.support.eventually import eventually, stretched
 from tests.workflows.rabbitmq import RabbitMQ

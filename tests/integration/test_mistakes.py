@@ -12,8 +12,8 @@ from lockd.machine import commands as c
 from lockd.machine.tables import Change, RegistryEntry
 from lockd.persistence.open_store import open_store
 from lockd.raft import codec
+from tests.compatibility.data import wire_to
 from tests.integration.checks import held_through
-from tests.promises.data import wire_to
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 
 from lockd_client import LockdError, Status
-from tests.promises.data import wire_to
+from tests.compatibility.data import wire_to
 from tests.soak.operations import MEMBERS_MAX, WITHIN_S, Operator, nodes
 from tests.support.cluster import Cluster, Node
 from tests.support.eventually import eventually

@@ -13,9 +13,9 @@ from pathlib import Path
 from random import Random
 
 from tests.cli.command import run
+from tests.compatibility.data import wire_to
+from tests.compatibility.released import as_released
 from tests.integration.checks import held_through, milliseconds
-from tests.promises.data import wire_to
-from tests.promises.released import as_released
 from tests.soak.hosts import Clock, ProxiedPorts
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually

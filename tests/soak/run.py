@@ -19,8 +19,8 @@ from random import Random
 
 import click
 
+from tests.compatibility.released import unpack_code
 from tests.integration.checks import check_holds, milliseconds
-from tests.promises.released import unpack_code
 from tests.soak.hosts import Clock
 from tests.soak.mistakes import CarelessOperator
 from tests.soak.operations import RELEASE, UPGRADE, Operator

@@ -1,0 +1,96 @@
+"""Records the interfaces that a release offers to programs, scripts and configuration files, and finds what breaks
+them.
+
+Each kind of interface has a file in the release's folder, and a function that yields a sentence for each break.
+"""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from tests.compatibility import command_line, distributions, protocols, python_api, settings
+from tests.compatibility.released import RELEASES, ROOT, as_released
+from tests.compatibility.running import PROGRAMS
+
+CORRECTIONS = Path(__file__).with_name("corrections.txt")
+
+
+def _printed(script: str, under: Sequence[str], *arguments: str) -> str:
+    """Runs one of the scripts in this folder under a wrapper that selects the code to describe, and returns its
+    output.
+    """
+    command = [*under, sys.executable, str(Path(__file__).with_name(script)), *arguments]
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def keep(commit: str, code: Path) -> None:
+    """Writes the interface files of a release, whose code is in the folder `code`."""
+    folder, under = RELEASES / commit, as_released(code)
+    protocols.image(code, folder / "protocols.binpb.gz")
+    (folder / "python.txt").write_text(_printed("surface.py", under))
+    (folder / "commands.json").write_text(_printed("command_line.py", under))
+    (folder / "distributions.json").write_text(json.dumps(distributions.described(code), indent=1) + "\n")
+    (folder / "settings.json").write_text(_printed("settings.py", under, str(files_of(commit))))
+
+
+def files_of(commit: str) -> Path:
+    """Returns the folder of cluster files that were written for a release. Together they set every field."""
+    return PROGRAMS / f"{commit}_settings"
+
+
+def _json(commit: str, name: str) -> Any:
+    return json.loads((RELEASES / commit / name).read_text())
+
+
+@cache
+def _todays_surface() -> str:
+    return _printed("surface.py", [], "--imports")
+
+
+def _python(commit: str) -> Iterator[str]:
+    return python_api.broken((RELEASES / commit / "python.txt").read_text(), _todays_surface())
+
+
+def _protocols(commit: str) -> Iterator[str]:
+    return protocols.broken(RELEASES / commit / "protocols.binpb.gz", ROOT / "lockd" / "proto")
+
+
+def _commands(commit: str) -> Iterator[str]:
+    released = _json(commit, "commands.json")
+    return command_line.broken(released, command_line.described(released))
+
+
+def _settings(commit: str) -> Iterator[str]:
+    return settings.broken(_json(commit, "settings.json"), settings.described(files_of(commit)))
+
+
+def _distributions(commit: str) -> Iterator[str]:
+    return distributions.broken(_json(commit, "distributions.json"), distributions.described(ROOT))
+
+
+INTERFACES: dict[str, Callable[[str], Iterator[str]]] = {
+    "python": _python,
+    "protocols": _protocols,
+    "commands": _commands,
+    "settings": _settings,
+    "distributions": _distributions,
+}
+
+
+# ---- corrections
+
+
+def corrections(commit: str, interface: str) -> set[str]:
+    """Returns the breaks of this release's interface that corrections.txt lists as intended."""
+    lines = [line.split(" | ") for line in CORRECTIONS.read_text().splitlines() if line and not line.startswith("#")]
+    return {sentence for release, kind, sentence, _ in lines if (release, kind) == (commit, interface)}
+
+
+def compare(commit: str, interface: str) -> tuple[list[str], list[str]]:
+    """Returns the breaks that are not listed as corrections, and the corrections that match no break."""
+    found, meant = set(INTERFACES[interface](commit)), corrections(commit, interface)
+    return sorted(found - meant), sorted(meant - found)

@@ -1,0 +1,26 @@
+"""Runs a release's tests against today's code: `python -m tests.compatibility.old_tests COMMIT [PYTEST ARGUMENTS]`.
+
+A person has to judge the results. A failure may be a break, an intended correction, or a test of changed internals.
+"""
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compatibility.released import ROOT, unpack
+
+TODAYS = ("lockd", "pyclient/lockd_client")
+
+
+def main(commit: str, *arguments: str) -> int:
+    with tempfile.TemporaryDirectory() as name:
+        folder = unpack(commit, Path(name), ".", *(f":(exclude){each}" for each in TODAYS))
+        for each in TODAYS:
+            (folder / each).symlink_to(ROOT / each)
+        tests = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *arguments]
+        return subprocess.run(tests, cwd=folder).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

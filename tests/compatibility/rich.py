@@ -1,0 +1,167 @@
+"""Fills a node with every kind of state that it can store, and records the replies that a later version must repeat.
+
+The leases last for hours of cluster time, which does not advance while no node runs.
+"""
+
+import hashlib
+from typing import Any
+
+from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.message import Message
+
+from lockd_client.proto import lockd_pb2 as pb
+from tests.compatibility.wire import CALL_S, Wire, knows, plain
+from tests.support.eventually import eventually
+
+HOURS_MS = 12 * 3_600_000
+NOT_AFTER_MS = 240_000
+DELAY_MS = 60_000
+WITHIN_S = 60.0
+
+URI = "https://example.org/Bücher/東京?from=a%20b&to=ж#§1"
+DELAYED = "after/a break"
+BY_NAME = "as the Go lockd does"
+FREE = "never locked"
+SECRET, REVOKED = ("lockd_" + 3 * word for word in ("a-stored-token", "a-revoked-token"))
+"""The secrets of two access tokens that are created if the cluster uses tokens. The second is then revoked."""
+
+
+class Filling:
+    """Sends requests to a node. `repeatable` collects the answered requests that had IDs, and `parked` the calls that
+    still wait.
+    """
+
+    def __init__(self, wire: Wire) -> None:
+        self.wire = wire
+        self.repeatable: list[tuple[str, Message]] = []
+        self.parked: list[Any] = []
+        self._sequence = 0
+
+    def ask(self, method: str, /, **fields: Any) -> Any:
+        request = getattr(pb, f"{method}Request")(**fields, request=self._id())
+        self.repeatable.append((method, request))
+        return self.wire.ask(method, request)
+
+    def _id(self) -> pb.RequestId:
+        """Returns a new request ID, alternating between the two forms that the protocol allows."""
+        self._sequence += 1
+        until = self.wire.ask("Status").clock_ms + NOT_AFTER_MS
+        if self._sequence % 2:
+            return pb.RequestId(id=b"request %d" % self._sequence, not_after_ms=until)
+        return pb.RequestId(client=b"a client's bytes", sequence=self._sequence, answered_below=1, not_after_ms=until)
+
+    def lock(self, *names: str, shared: tuple[str, ...] = (), **fields: Any) -> int:
+        """Takes a set of locks, and returns the fencing token."""
+        wants = [pb.Want(name=name) for name in names] + [pb.Want(name=name, mode=pb.SHARED) for name in shared]
+        answer = self.ask("Lock", wants=wants, **fields)
+        assert answer.acquired, answer
+        return int(answer.token)
+
+    def wait(self, name: str, /, **fields: Any) -> None:
+        """Queues a request for a held lock, and returns once it is in the queue. The call stays open until the node
+        stops.
+        """
+        before = self.wire.ask("Get", name=name).waiters_count
+        request = pb.LockRequest(name=name, wait_ms=-1, request=self._id(), **fields)
+        self.parked.append(self.wire.method("Lock").future(request, metadata=self.wire.metadata, timeout=10 * CALL_S))
+        eventually(lambda: self.wire.ask("Get", name=name).waiters_count > before, WITHIN_S)
+
+
+def fill(wire: Wire) -> dict[str, Any]:
+    """Creates state of every kind. Returns, in JSON form, the open sessions and the replies to repeated requests."""
+    filling = Filling(wire)
+    ask, lock, wait = filling.ask, filling.lock, filling.wait
+
+    lock("held/for ever", owner="ann@host:1", reason="no ttl: held until it is unlocked")
+    lock(URI, ttl_ms=HOURS_MS, owner="Żółw 🐢", reason="名前", metadata={"job": "42", "schlüssel": "wert"})
+    for reader in ("r1", "r2", "r3"):
+        lock(shared=("shared/by three",), ttl_ms=HOURS_MS, owner=reader)
+    lock("set/a", "set/b", shared=("set/c",), ttl_ms=HOURS_MS, owner="a set", lock_delay_ms=DELAY_MS)
+
+    first, second = (ask("OpenSession", ttl_ms=HOURS_MS, owner=owner).session_id for owner in ("first", "second"))
+    for _ in range(3):
+        lock("session/re-entrant", session_id=first, agent="thread 1", reentrant=True, owner="first")
+    lock("session/once", session_id=first, agent="thread 2", owner="first")
+    lock(shared=("session/shared",), session_id=second, agent="thread 1", owner="second")
+    wait("session/re-entrant", session_id=second, agent="thread 2", owner="second", reason="its turn comes first")
+    wait("session/re-entrant", session_id=first, agent="thread 3", owner="first", reason="and then this")
+    wait("held/for ever", session_id=second, agent="thread 3", mode=pb.SHARED, metadata={"waits": "for ever"})
+
+    released = lock("released/before")
+    ask("Unlock", token=released)
+    broken = lock(DELAYED, ttl_ms=HOURS_MS, lock_delay_ms=DELAY_MS)
+    ask("Unlock", token=broken, force=True, reason="its host is gone", owner="an admin")
+    assert wire.ask_by_name("Lock", BY_NAME).success
+
+    for kind, name in ((pb.CLIENT, "ann"), (pb.CLIENT, "removed"), (pb.RESOURCE, URI), (pb.CLIENT, "Żółw 🐢")):
+        wire.ask("Register", kind=kind, name=name)
+    (removed,) = wire.ask("ListRegistered", kind=pb.CLIENT, name="removed").entries
+    assert wire.ask("Unregister", kind=pb.CLIENT, id=removed.id).removed
+    if wire.metadata:
+        ask("CreateToken", name="stored", role=pb.LOCK, prefixes=["stored/", "https://"], secret_sha256=_hash(SECRET))
+        gone = ask("CreateToken", name="revoked", role=pb.READ, secret_sha256=_hash(REVOKED))
+        assert wire.ask("RevokeToken", token_id=gone.token_id).revoked
+
+    if knows(wire, "ListQuotas"):
+        ask("SetQuota", prefix="shared/", holds=3, waiters=7)
+        if wire.metadata:
+            ask("SetQuota", identity="stored", sessions=0)
+
+    modes = {"modes": _fill_modes(filling)} if knows(wire, "ListSizes") else {}
+    return modes | {
+        "open_sessions": [first, second],
+        "repeated": [
+            {"method": method, "request": as_json(request), "answer": plain(wire.ask(method, request))}
+            for method, request in filling.repeatable
+        ],
+    }
+
+
+def _fill_modes(filling: Filling) -> dict[str, int]:
+    """Creates the state of machine version 6, and returns the fencing tokens of its holds."""
+    wire, wait = filling.wire, filling.wait
+    session = filling.ask("OpenSession", ttl_ms=HOURS_MS, owner="waiters").session_id
+
+    def grant(method: str, **fields: Any) -> int:
+        answer = filling.ask(method, **fields)
+        assert answer.acquired, answer
+        return int(answer.token)
+
+    def lock(name: str, **fields: Any) -> int:
+        return grant("Lock", name=name, ttl_ms=HOURS_MS, owner="ann", **fields)
+
+    filling.ask("SetSize", name="modes/gpu", size=4)
+    filling.ask("SetSize", name="modes/unused", size=2)
+    first_slot = lock("modes/gpu", mode=pb.SLOTS)
+    reader, sender = lock("modes/index", mode=pb.SHARED), lock("stored/ticket")
+    tokens = {
+        "slots": lock("modes/gpu", mode=pb.SLOTS, take=2),
+        "pool": lock("modes/pool", mode=pb.SLOTS, slots=2),
+        "freeze": grant("Lock", name="modes/db/", mode=pb.EXCLUSIVE_TREE, owner="ops", reason="disk swap"),
+        "shared_tree": lock("modes/files/", mode=pb.SHARED_TREE),
+        "converted": grant("Convert", token=reader, wants=[pb.Want(name="modes/index")]),
+        "ticket": grant("TakeOver", token=sender, ttl_ms=HOURS_MS, owner="ann", heir="stored" if wire.metadata else ""),
+    }
+    for token in (first_slot, tokens["converted"]):
+        assert wire.ask("Ask", token=token, reason="deploy", owner="bob").outcome == pb.ASKED
+    filling.ask("Unlock", token=first_slot)  # This leaves a gap before the held slots.
+    filling.ask("Unlock", token=lock("modes/thawed/", mode=pb.EXCLUSIVE_TREE))
+    wait("modes/gpu", mode=pb.SLOTS, take=3, session_id=session, agent="trainer")
+    wait("modes/db/a", session_id=session, agent="writer")
+    wait("modes/files/", mode=pb.EXCLUSIVE_TREE, session_id=session, agent="mover")
+    wait("modes/index", mode=pb.SHARED, session_id=session, agent="reader")
+    return tokens
+
+
+def _hash(secret: str) -> bytes:
+    return hashlib.sha256(secret.encode()).digest()
+
+
+def as_json(message: Message) -> dict[str, Any]:
+    found: dict[str, Any] = MessageToDict(message, preserving_proto_field_name=True)
+    return found
+
+
+def repeat(wire: Wire, method: str, request: dict[str, Any]) -> dict[str, Any]:
+    """Sends a recorded request again, and returns the reply in JSON form."""
+    return plain(wire.ask(method, ParseDict(request, getattr(pb, f"{method}Request")())))

@@ -1,0 +1,45 @@
+"""Today's nodes restore everything in a backup that an earlier release made."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.cli.command import run
+from tests.compatibility import rich
+from tests.compatibility.data import BACKUPS, cluster_for, wire_to
+from tests.compatibility.test_data import (
+    leases_go_on,
+    modes_still_work,
+    queues_move_on,
+    requests_still_act_once,
+    tokens_rise,
+)
+from tests.compatibility.wire import everything
+
+KIND = "three-nodes"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", sorted(each.stem for each in BACKUPS.glob("*.backup")))
+def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path):
+    backup, found = BACKUPS / f"{name}.backup", json.loads((BACKUPS / f"{name}.json").read_text())
+    with cluster_for(KIND, tmp_path) as cluster:
+        where = ("--cluster", str(cluster.file), "--id", "1", "--data-dir", str(cluster.nodes[1].data))
+        made = run(None, "restore", str(backup), *where, "--grace", "0")
+        assert made.exit_code == 0, made.stderr
+        cluster.start()
+        leader = cluster.wait_until_healthy()
+        for id in cluster.nodes:
+            with wire_to(cluster, id) as wire:
+                assert everything(wire, found["state"]["delays"]) == found["state"], f"node {id} has something else"
+        with wire_to(cluster, leader) as wire:
+            requests_still_act_once(wire, found)
+            leases_go_on(wire, found)
+            tokens_rise(wire, found)
+            queues_move_on(wire)
+            modes_still_work(wire, found)
+        with wire_to(cluster, leader, rich.SECRET) as wire:
+            assert wire.ask("Lock", name="stored/x").acquired
+            if "modes" in found:  # This access token is the ticket's heir.
+                assert wire.ask("TakeOver", token=found["modes"]["ticket"], ttl_ms=rich.HOURS_MS).acquired

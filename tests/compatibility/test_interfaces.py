@@ -1,0 +1,165 @@
+"""Everything that programs, scripts and configuration files could use in a release still exists and means the same."""
+
+import copy
+import gzip
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from lockd.cli import main
+from tests.compatibility import command_line, distributions, protocols, python_api, settings
+from tests.compatibility.interfaces import INTERFACES, compare
+from tests.compatibility.released import RELEASES, ROOT, SUPERSEDED, releases
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("interface", INTERFACES)
+@pytest.mark.parametrize("commit", releases())
+def test_released_interface_is_still_compatible(commit: str, interface: str):
+    broken, idle = compare(commit, interface)
+    told = "\n".join(f"  {each}" for each in broken)
+    assert not broken, (
+        f"What was written for release {commit} no longer works:\n{told}\n"
+        "Keep the old way beside the new one. If the release had a bug, see tests/compatibility/README.md."
+    )
+    assert not idle, f"corrections.txt has lines that nothing needs: {idle}"
+
+
+@pytest.mark.parametrize(("commit", "successor"), SUPERSEDED.items())
+def test_a_superseded_release_has_the_protocols_of_its_successor(commit: str, successor: str):
+    """These protocols include the log's and the peers', so the slow tests lose nothing by leaving the release out."""
+    old, new = (gzip.decompress((RELEASES / each / "protocols.binpb.gz").read_bytes()) for each in (commit, successor))
+    assert old == new
+
+
+# ---- each comparison sees a break when there is one
+
+
+@pytest.mark.parametrize(
+    ("released", "today", "sentence"),
+    [
+        ("def f(self, a: int) -> None: ...", "g = 1", "m.C.f is gone"),
+        ("def f(self, a: int) -> None: ...", "def f(self, b: int = 0) -> None: ...", "m.C.f() no longer takes a"),
+        ("def f(self) -> None: ...", "def f(self, a: int) -> None: ...", "m.C.f() now needs a"),
+        ("def f(self, a: int = 1): ...", "def f(self, a: int = 2): ...", "m.C.f() has another default for a"),
+        ("def f(self, a: int, b: int): ...", "def f(self, b: int, a: int): ...", "m.C.f() takes a at another place"),
+        ("def f(self, a: str | int): ...", "def f(self, a: str): ...", "m.C.f() no longer takes int as a"),
+        ("def f(self, a: Iterable[str | int]): ...", "def f(self, a: Iterable[str]): ...", "m.C.f() no longer takes"),
+        ("def f(self) -> Iterable[str]: ...", "def f(self) -> Iterable[str | int]: ...", "m.C.f() may now return"),
+        ("def f(self) -> str: ...", "def f(self) -> str | None: ...", "m.C.f() may now return None"),
+        ("def f(self) -> str: ...", "async def f(self) -> str: ...", "m.C.f() is a coroutine function now"),
+        ("f = 'x'", "f = 'y'", "m.C.f was 'x' and is 'y'"),
+        ("f: str", "f: bytes", "m.C.f may now be bytes"),
+    ],
+)
+def test_a_changed_python_name_is_seen(released: str, today: str, sentence: str):
+    old, new = (f"# module m\nclass C(ValueError):\n    {line}\n" for line in (released, today))
+    assert list(python_api.broken(old, old)) == []
+    assert any(found.startswith(sentence) for found in python_api.broken(old, new))
+    assert "m.C is no longer a ValueError" in "".join(python_api.broken(old, old.replace("ValueError", "Exception")))
+    assert list(python_api.broken(old, "")) == ["m is gone: programs that import it fail"]
+
+
+def test_accepting_more_kinds_of_items_breaks_nobody():
+    old, new = (f"# module m\ndef f(a: Iterable[{items}]): ...\n" for items in ("str", "str | tuple[str, bool]"))
+    assert list(python_api.broken(old, new)) == []
+
+
+def test_wider_parameters_and_narrower_return_types_are_compatible():
+    old = "# module m\ndef f(a: Sequence[str], b: int = 0) -> str | None: ...\n"
+    new = "# module m\ndef f(a: Iterable[str] | str, b: float | None = 0, *, c: int = 1) -> str: ...\ndef g(): ...\n"
+    assert list(python_api.broken(old, new)) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("file", "was", "now", "sentence"),
+    [
+        ("lockd.proto", "bytes client = 3;", "bytes client = 30;", 'field "3" with name "client"'),
+        ("lockd.proto", "bytes client = 3;", "bytes caller = 3;", 'changed name from "client" to "caller"'),
+        ("lockd.proto", "bytes client = 3;", "uint64 client = 3;", 'changed type from "bytes" to "uint64"'),
+        ("lockd.proto", "rpc Renew(", "rpc Prolong(", 'RPC "Renew"'),
+        ("log.proto", "uint64 stamp_ms = 2;", "uint64 stamp_ms = 20;", 'field "2" with name "stamp_ms"'),
+    ],
+)
+def test_a_changed_protocol_is_seen(file: str, was: str, now: str, sentence: str, tmp_path: Path):
+    protocols.image(ROOT, tmp_path / "today.binpb")
+    changed = tmp_path / "proto"
+    shutil.copytree(ROOT / "lockd" / "proto", changed, ignore=shutil.ignore_patterns("*.py*"))
+    assert list(protocols.broken(tmp_path / "today.binpb", changed)) == []
+    text = (changed / file).read_text()
+    assert was in text
+    (changed / file).write_text(text.replace(was, now, 1))
+    found = list(protocols.broken(tmp_path / "today.binpb", changed))
+    assert any(each.startswith(file) and sentence in each for each in found), found
+
+
+def test_a_changed_command_is_seen(monkeypatch: pytest.MonkeyPatch):
+    today = command_line.described()
+    assert list(command_line.broken(today, today)) == []
+    lock = main.commands["lock"]
+    ttl, shared = (next(each for each in lock.params if each.name == name) for name in ("ttl", "shared"))
+    monkeypatch.setattr(lock, "params", [each for each in lock.params if each is not shared])
+    monkeypatch.setattr(ttl, "default", 30.0)
+    monkeypatch.setattr(ttl, "required", True)
+    others = {name: command for name, command in main.commands.items() if name != "wait"}
+    monkeypatch.setattr(main, "commands", others)
+    found = list(command_line.broken(today, command_line.described()))
+    assert found == [
+        "`lockd lock -s` is gone: scripts that give it fail",
+        "`lockd lock --shared` is gone: scripts that give it fail",
+        "`lockd lock --ttl` is now needed: scripts that leave it out fail",
+        "`lockd lock --ttl` has the default 30.0, not 0.0",
+        "`lockd wait` is gone: scripts that call it fail",
+    ]
+
+
+def test_a_changed_value_or_exit_code_is_seen():
+    today = command_line.described()
+    released: Any = copy.deepcopy(today)
+    released["exit_codes"].append(99)
+    released["commands"]["lockd lock"]["flags"]["--ttl"]["takes"]["1h"] = "3600.0"
+    assert [each.split(":")[0] for each in command_line.broken(released, today)] == [
+        "no command ends with 99 any more",
+        "`lockd lock --ttl` no longer takes 1h",
+    ]
+
+
+def test_a_changed_setting_is_seen():
+    released = {"least.yml": {"timing.heartbeat_ms": "100", "limits.gone": "1"}}
+    today = {"least.yml": {"timing.heartbeat_ms": "200", "limits.new": "1"}}
+    assert [each.split(":")[1] for each in settings.broken(released, today)] == [
+        " timing.heartbeat_ms is 200, not 100",
+        " limits.gone is None, not 1",
+    ]
+
+
+def test_a_changed_distribution_is_seen():
+    today = distributions.described(ROOT)
+    assert list(distributions.broken(today, today)) == []
+    changed = copy.deepcopy({**today})
+    changed["lockd"]["commands"].remove("lockd")
+    changed["lockd-client"] |= {"extras": [], "plugins": [], "python": ">=3.12"}  # type: ignore[operator]
+    assert [each.split(":")[0] for each in distributions.broken(today, changed)] == [
+        "lockd no longer brings the command lockd",
+        "lockd-client[celery] is gone",
+        "lockd-client[distributed-lock] is gone",
+        "lockd-client[django] is gone",
+        "lockd-client[fence] is gone",
+        "lockd-client[redis] is gone",
+        "lockd-client[tooz] is gone",
+        "lockd-client no longer registers tooz.backends",
+        "lockd-client no longer installs on Python 3.11",
+    ]
+
+
+@pytest.mark.parametrize("commit", releases())
+def test_recorded_settings_override_every_default(commit: str):
+    """Every setting must differ from its default in all.yml, or a change of its meaning would go unnoticed."""
+    kept = json.loads((RELEASES / commit / "settings.json").read_text())
+    same = {place for place, value in kept["least.yml"].items() if kept["all.yml"].get(place) == value}
+    missing = same - {"me.id", "nodes[0].id", "persistence", "http_is_default"}  # the first node, and what no file says
+    assert missing == set(), f"set these in programs/{commit}_settings/all.yml, and record the release again"

@@ -1,0 +1,90 @@
+"""Runs released and current nodes in one cluster: a rolling upgrade, and a downgrade before the last node is
+upgraded.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from lockd.machine.constants import VERSION
+from tests.compatibility import rich
+from tests.compatibility.data import cluster_for, wire_to
+from tests.compatibility.released import as_released, distinct_releases
+from tests.compatibility.wire import everything
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
+
+TTL_S = 20.0
+SOON_S = 10.0
+
+
+class Fleet:
+    """Three nodes that each run either a release's code or today's. All of them must report `state`."""
+
+    def __init__(self, cluster: Cluster, released: set[int]) -> None:
+        self.cluster, self.released = cluster, released
+        self.state: dict[str, Any] = {}
+        self.tokens = [0]
+
+    def change(self, id: int, *, to_released: bool, loses_disk: bool = False) -> None:
+        """Restarts a node with the other code. With `loses_disk` it restarts empty, and has to fetch all state from its
+        peers.
+        """
+        assert self.cluster.stop(id) == [0]
+        if loses_disk:
+            self.cluster.empty_data_directory(id)
+        (self.released.add if to_released else self.released.discard)(id)
+        self.cluster.start(id)
+        self.cluster.wait_until_healthy()
+        self.work()
+
+    def work(self) -> None:
+        """Takes a lock through each node and releases it through another, then checks that all nodes report the same
+        state.
+        """
+        held: list[int] = []
+        for id in self.cluster.nodes:
+            with wire_to(self.cluster, id) as wire:
+                held.append(wire.ask("Lock", name=f"through/{id}").token)
+        assert held[0] > self.tokens[-1], "a token is not greater than those before it"
+        assert held == sorted(set(held))
+        self.tokens += held
+        for id, token in zip(self.cluster.nodes, reversed(held), strict=True):
+            with wire_to(self.cluster, id) as wire:
+                assert wire.ask("Unlock", token=token).released
+        for id in self.cluster.nodes:
+            with wire_to(self.cluster, id) as wire:
+                assert everything(wire, ()) | {"delays": {}} == self.state, f"node {id} tells something else"
+
+
+@pytest.mark.external
+@pytest.mark.parametrize("commit", distinct_releases())
+def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
+    code = code_of(commit)
+    released = {1, 2, 3}
+    with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
+        cluster.start()
+        leader = cluster.wait_until_healthy()
+        fleet = Fleet(cluster, released)
+        with wire_to(cluster, leader) as wire:
+            found = rich.fill(wire)
+        with cluster.client() as client, client.lock("all the while", ttl=TTL_S) as lock:
+            with wire_to(cluster, leader) as wire:
+                fleet.state = everything(wire, ())
+            fleet.change(1, to_released=False)
+            for leader in (1, 2):
+                cluster.make_leader(leader)
+                fleet.work()
+            fleet.change(2, to_released=False, loses_disk=True)
+            for id in (2, 1):
+                fleet.change(id, to_released=True, loses_disk=id == 2)
+            for id in cluster.nodes:
+                fleet.change(id, to_released=False)
+            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == VERSION, SOON_S)
+            fleet.work()
+            lock.check()
+        with wire_to(cluster, cluster.wait_until_healthy()) as wire:
+            for each in found["repeated"]:
+                assert rich.repeat(wire, each["method"], each["request"]) == each["answer"], each["request"]

@@ -1,0 +1,61 @@
+"""Today's client takes over the tickets that a release issued, including that of a queued Celery task."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from celery.worker.request import Request
+
+from lockd_client import LockLost
+from lockd_client.celery import get_client
+from tests.compatibility.data import Kept, cluster_for
+from tests.compatibility.queued_task import ARGUMENTS, QUEUE, export_task
+from tests.compatibility.released import stored_releases
+from tests.support.cluster import Cluster
+
+pytestmark = pytest.mark.slow
+
+KIND = "one-node"
+
+
+@pytest.fixture(params=[commit for commit in stored_releases() if "queued_task" in Kept(commit, KIND).found()])
+def upgraded(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Cluster, dict[str, Any]]]:
+    """Runs today's node on a release's data, and provides it together with the recording."""
+    kept = Kept(request.param, KIND)
+    with cluster_for(KIND, tmp_path) as cluster:
+        kept.unpack(cluster)
+        cluster.start()
+        cluster.wait_until_healthy()
+        yield cluster, kept.found()
+
+
+def test_stored_ticket_can_be_taken_over_once(upgraded):
+    cluster, found = upgraded
+    ticket = found["modes"]["ticket"]
+    with cluster.client() as client, client.take_over(ticket) as lock:
+        assert lock.names == (("stored/ticket", False),)
+        assert lock.token > found["highest_token"]
+        with pytest.raises(LockLost), client.take_over(ticket):
+            pass
+
+
+def test_queued_unique_task_keeps_duplicates_out_until_it_has_run(upgraded):
+    cluster, found = upgraded
+    headers = found["queued_task"]["headers"]
+    runs = []
+    task = export_task(cluster.nodes[1].endpoint, lambda *arguments: runs.append(arguments))
+    with get_client(task.app) as client, task.app.connection_for_read() as connection:
+        channel = connection.default_channel
+        (marker,) = client.list("celery/")
+        assert marker.token == int(headers["lockd_ticket"])
+        assert task.delay(*ARGUMENTS).id == headers["id"]
+        assert channel.basic_get(QUEUE, no_ack=True) is None
+
+        Request(channel.message_to_python(found["queued_task"]), app=task.app).execute()
+        assert runs == [ARGUMENTS]
+        assert task.AsyncResult(headers["id"]).successful()
+        assert list(client.list("celery/")) == []
+
+        again = task.delay(*ARGUMENTS)
+        assert channel.basic_get(QUEUE, no_ack=True).headers["id"] == again.id != headers["id"]

@@ -1,0 +1,40 @@
+"""Checks that today's client gets a clear error from a released node for everything that the node does not know."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from lockd_client import Slots, Tree, Unsupported
+from tests.compatibility.released import as_released
+from tests.support.cluster import running
+
+pytestmark = pytest.mark.slow
+
+BEFORE_SEMAPHORES = "ba8620c"
+
+
+def test_a_released_node_rejects_the_new_modes_and_grants_nothing(tmp_path: Path, code_of: Callable[[str], Path]):
+    wrapper = as_released(code_of(BEFORE_SEMAPHORES))
+    with running(tmp_path, 1, under=lambda _: wrapper) as cluster, cluster.client(timeout=60) as client:
+        with client.lock("held", ttl=600, shared=True) as lock:
+            calls: list[Callable[[], object]] = [
+                client.semaphore("a", slots=2).acquire,
+                client.lock("a/", tree=True).acquire,
+                client.lock_all(["a", Slots("b", slots=2)]).acquire,
+                client.lock_all(["a", Tree("b/", shared=True)]).acquire,
+                lambda: client.try_lock("a/", ttl=30, tree=True),
+                lambda: client.freeze("a/", reason="test"),
+                lock.upgrade,
+                lambda: lock.detach(60),
+                client.take_over(lock.token).acquire,
+                lambda: client.convert(lock.token, ["a"]),
+                lambda: client.ask("held"),
+                lambda: client.set_size("a", 2),
+                client.list_sizes,
+            ]
+            for call in calls:
+                with pytest.raises(Unsupported, match="Upgrade all nodes first"):
+                    call()
+            assert [(holder.name, holder.token) for holder in client.list()] == [("held", lock.token)]
+        assert not client.is_locked("held")

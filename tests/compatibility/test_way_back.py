@@ -1,0 +1,65 @@
+"""Quotas require every node to support them, and a node can be downgraded until the last one is upgraded."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from lockd_client import CallFailed, LockdClient
+from tests.compatibility.released import as_released
+from tests.support.cluster import Cluster
+
+BEFORE = "ba60fd5"
+"""The commit of the last release without quotas."""
+
+EXIT_WITHIN_S = 60.0
+
+
+class Fleet:
+    """Three nodes that start with a release's code, and can be switched to today's and back."""
+
+    def __init__(self, folder: Path, code: Path) -> None:
+        self._released = {1, 2, 3}
+        self.cluster = Cluster(folder, under=lambda id: as_released(code) if id in self._released else [])
+
+    def change(self, id: int, *, to_released: bool) -> None:
+        self.cluster.stop(id)
+        (self._released.add if to_released else self._released.discard)(id)
+        self.cluster.start(id)
+
+
+def why_not(client: LockdClient) -> str:
+    with pytest.raises(CallFailed) as refusal:
+        client.set_quota(prefix="ci/", holds=1)
+    return f"{refusal.value.reason}: {refusal.value.last_error}"
+
+
+@pytest.mark.slow
+def test_quotas_require_all_nodes_upgraded_and_then_downgrade_is_refused(
+    tmp_path: Path, code_of: Callable[[str], Path]
+) -> None:
+    fleet = Fleet(tmp_path, code_of(BEFORE))
+    with fleet.cluster as cluster:
+        cluster.start()
+        cluster.wait_until_healthy()
+        for id in (1, 2):
+            fleet.change(id, to_released=False)
+            cluster.wait_until_healthy()
+        cluster.make_leader(1)
+        with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
+            assert "node 3 runs an older lockd, which does not know quotas" in why_not(client)
+            assert client.list_quotas() == ()
+        for id, to_released in ((1, True), (1, False), (3, False)):
+            fleet.change(id, to_released=to_released)
+            cluster.wait_until_healthy()
+        with cluster.client(timeout=EXIT_WITHIN_S) as client:
+            assert client.set_quota(prefix="ci/", holds=1).prefix == "ci/"
+        fleet.change(1, to_released=True)
+        node = cluster.nodes[1]
+        assert node.process is not None
+        assert node.process.wait(EXIT_WITHIN_S) > 0
+        assert "upgrade this node: it does not know quotas" in node.log.read_text()
+        fleet.change(1, to_released=False)
+        cluster.wait_until_healthy()
+        with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
+            assert [quota.prefix for quota in client.list_quotas()] == ["ci/"]

@@ -1,0 +1,118 @@
+"""Today's handover and event services open what a release stored, and finish the jobs that it left unfinished."""
+
+import json
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlalchemy import text
+
+from lockd.workflows.databases import Address, connected
+from lockd.workflows.jobs import Database, Jobs, State
+from lockd_client.event import EventClient
+from lockd_client.handover import HandoverClient
+from tests.compatibility import workflows
+from tests.compatibility.released import stored_releases
+from tests.compatibility.workflows import JOB_DATABASES, METADATA, WITHIN_S, Recorded, Site, rows
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
+from tests.support.ports import free_port
+from tests.workflows.reports.mailbox import Mailbox
+
+COMMITS = [commit for commit in stored_releases() if Recorded(commit).archive.exists()]
+
+STAGED_GENES = {"homo_sapiens": 5, "mus_musculus": 4, "bos_taurus": 6}
+"""How many genes each staged SQLite database has once all handovers are done. The number identifies the source."""
+
+
+@pytest.mark.parametrize("kind", JOB_DATABASES)
+@pytest.mark.parametrize("commit", COMMITS)
+def test_every_stored_job_and_report_is_there(commit: str, kind: str, tmp_path: Path):
+    Recorded(commit).unpack(Site(tmp_path, free_port()))
+    file = tmp_path / JOB_DATABASES[kind]
+    stored = rows(file, "SELECT * FROM lockd_jobs ORDER BY number DESC")
+    reports = rows(file, "SELECT * FROM lockd_job_reports ORDER BY id")
+    assert {row["state"] for row in stored} >= {"SUCCEEDED", "FAILED", "RUNNING", "WAITING"}
+
+    with closing(Database(f"sqlite:///{file}")) as database:
+        jobs = Jobs(database)
+        for job, row in zip(jobs.list(kind=kind).jobs, stored, strict=True):
+            for name in ("number", "id", "state", "step", "message", "progress_complete", "progress_total"):
+                assert getattr(job, name) == row[name]
+            assert list(job.done) == json.loads(row["done"])
+            assert job.created == row["created_ms"] / 1000
+            assert job.ended == (row["ended_ms"] and row["ended_ms"] / 1000)
+            memory = json.loads(row["memory"])
+            trace = memory.pop("engine.trace", {"steps": {}, "locks": []})  # Releases from 0.6.0 store this.
+            assert job.memory.items() >= memory.items()
+            assert {step: [time.began_ms, time.ended_ms] for step, time in job.trace.steps.items()} == trace["steps"]
+            assert list(job.trace.locks) == trace["locks"]
+            assert job.spec.keys() >= json.loads(row["spec"]).keys()
+            assert job in jobs.list(kind=kind, labels=json.loads(row["labels"])).jobs
+            assert [(each.id, each.level, each.message, each.time) for each in jobs.reports(kind, job.id)] == [
+                (each["id"], each["level"], each["message"], each["time_ms"] / 1000)
+                for each in reports
+                if each["job"] == job.number
+            ]
+
+
+@pytest.mark.external
+@pytest.mark.parametrize("commit", COMMITS)
+def test_unfinished_jobs_are_finished_and_finished_ones_stay(commit: str, tmp_path: Path):
+    smtp_port = free_port()
+    with workflows.new_site(tmp_path) as site, Cluster(site.folder, 1) as cluster, Mailbox(smtp_port) as mailbox:
+        answered = Recorded(commit).unpack(site)
+        metadata = _metadata(site)
+        assert all(metadata.values())
+        (site.folder / workflows.GATE).touch()
+        cluster.start()
+        cluster.wait_until_healthy()
+        with workflows.services(site, cluster, smtp_port) as (handovers, events):
+            _finish_ehive_job(site)
+            _check_handovers(site, handovers)
+            _check_events(site, events)
+            for name, answer in workflows.answers(handovers, events).items():
+                assert answer.items() >= answered[name].items()
+            (mail,) = eventually(lambda: mailbox.mails, WITHIN_S)
+            assert mail["To"] == workflows.CONTACT
+        for table, now in _metadata(site).items():
+            assert all(any(row.items() >= old.items() for row in now) for old in metadata[table]), table
+        loaded = {row["token"] for row in _metadata(site)["lockd_loads"]}
+        assert loaded == {"succeeded", "waiting", "with-passwords", "copied", "queued"}
+
+
+def _metadata(site: Site) -> dict[str, list[dict[str, Any]]]:
+    return {table: rows(site.folder / METADATA, f"SELECT * FROM {table}") for table in ("lockd_loads", "lockd_genomes")}
+
+
+def _finish_ehive_job(site: Site) -> None:
+    """Do what an eHive worker would have done with the one job that the release started."""
+    hive = site.folder / "hive.sqlite"
+    assert rows(hive, "SELECT status FROM job") == [{"status": "READY"}]
+    rows(hive, "UPDATE job SET status = 'DONE', when_completed = CURRENT_TIMESTAMP")
+
+
+def _final_states(site: Site, kind: str) -> list[State]:
+    """Wait until every job has ended, and return their states from the oldest job to the newest."""
+    with closing(Database(f"sqlite:///{site.folder / JOB_DATABASES[kind]}")) as database:
+        jobs = Jobs(database)
+        eventually(lambda: all(job.state.is_final for job in jobs.list(kind=kind).jobs), WITHIN_S, every_s=0.1)
+        return [job.state for job in reversed(jobs.list(kind=kind).jobs)]
+
+
+def _check_handovers(site: Site, handovers: HandoverClient) -> None:
+    states = _final_states(site, "handover")
+    assert states == [State.SUCCEEDED, State.FAILED, *[State.SUCCEEDED] * 4], handovers.list_handovers()
+    staged = {file.name: len(rows(file, "SELECT * FROM gene")) for file in (site.folder / "staging").iterdir()}
+    assert staged == {f"{species}_core_100_1.db": genes for species, genes in STAGED_GENES.items()}
+    with connected(Address.of(f"{site.mysql}/staged_core_100_11")) as connection:
+        assert connection.scalar(text("SELECT COUNT(*) FROM gene")) == 7
+    assert workflows.PASSWORD not in json.dumps(handovers.list_handovers())
+
+
+def _check_events(site: Site, events: EventClient) -> None:
+    assert _final_states(site, "event") == [State.SUCCEEDED, State.FAILED, *[State.SUCCEEDED] * 3]
+    for process, count in (("gated", 2), ("dump_dna", 1)):
+        assert [job["status"] for job in events.list_jobs(process)] == ["complete"] * count
+    assert len(rows(site.folder / "hive.sqlite", "SELECT * FROM job")) == 1, "the eHive job was started again"
