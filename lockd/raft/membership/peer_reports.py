@@ -7,7 +7,7 @@ it has forgotten. So it neither votes nor campaigns until one of two conditions 
   that they reported, because it may have voted in those.
 - It has applied a Barrier that it proposed after all members answered, and that a leader of at least the highest
   reported term appended. Everything that it once acknowledged precedes that entry
-  (docs/adr/0012-rejoining-through-a-barrier.md has the argument).
+  (docs/adr/0012-a-node-that-lost-its-disk-rejoins-through-a-barrier.md has the argument).
 
 Every member must answer, because the missing one may be the only one that remembers.
 """
