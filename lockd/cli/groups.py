@@ -34,7 +34,7 @@ class OrderedGroup(click.Group):
 class LazyCommands(MutableMapping[str, click.Command]):
     """The commands of a group by name. A command's module is imported only when the command is looked up.
 
-    `modules` maps each name to the module in `lockd.cli.commands` that defines `NAME_command`.
+    `modules` maps each name to the module in `lockd.cli` that defines `NAME_command`.
     """
 
     def __init__(self, modules: Mapping[str, str]) -> None:
@@ -44,7 +44,7 @@ class LazyCommands(MutableMapping[str, click.Command]):
         entry = self._entries[name]
         if isinstance(entry, click.Command):
             return entry
-        command: click.Command = getattr(import_quickly(f"lockd.cli.commands.{entry}"), f"{name}_command")
+        command: click.Command = getattr(import_quickly(f"lockd.cli.{entry}"), f"{name}_command")
         return command
 
     def __setitem__(self, name: str, command: click.Command) -> None:

@@ -11,7 +11,7 @@ import click
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster
 from lockd.cli.params import DURATION, DurationRange
-from lockd.cli.workflow_services import EVENT, HANDOVER, Access, Service
+from lockd.cli.workflows.services import EVENT, HANDOVER, Access, Service
 
 Command = Callable[..., Any]
 Decorator = Callable[[Command], Command]

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from lockd.cli.bulk_file import BadLine, entries
+from lockd.cli.workflows.bulk_file import BadLine, entries
 
 HUMAN = "mysql://ann:p,w;d@db1:3306/homo_sapiens_core_100_38"
 MOUSE = "sqlite:////my data/mus_musculus_core_100_39.db"

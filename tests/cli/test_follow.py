@@ -6,7 +6,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.cli import workflow_client
+from lockd.cli.workflows import client as workflow_client
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 

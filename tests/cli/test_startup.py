@@ -21,7 +21,7 @@ UNUSED_BY_RUN = (
     "difflib",
     "hashlib",
     "lockd.cli.backup",
-    "lockd.cli.workflow_client",
+    "lockd.cli.workflows.client",
     "lockd.config",
     "lockd.daemon",
     "lockd.machine",
@@ -65,7 +65,7 @@ def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
 
 def test_help_imports_every_command_but_not_the_client(node: FakeNode) -> None:
     modules = imported_by(node, "--help")
-    assert commands_among(modules) >= set(COMMANDS.values())
+    assert modules >= {f"lockd.cli.{module}" for module in COMMANDS.values()}
     assert modules.isdisjoint({"grpc", "google", "plyvel", "pysyncobj", "structlog", "yaml"})
 
 

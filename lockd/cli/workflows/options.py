@@ -9,7 +9,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.options import Decorator, combined, log_options
-from lockd.cli.workflow_services import Service
+from lockd.cli.workflows.services import Service
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password, mask_passwords
 

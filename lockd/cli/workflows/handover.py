@@ -10,7 +10,6 @@ from typing import Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.commands.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     follow_option,
@@ -26,9 +25,10 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflow_client import Connection, as_dict, connected, new_request_id, refuse_password
-from lockd.cli.workflow_options import listen_options, run, server_options
-from lockd.cli.workflow_services import HANDOVER, Access
+from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
+from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command
+from lockd.cli.workflows.options import listen_options, run, server_options
+from lockd.cli.workflows.services import HANDOVER, Access
 from lockd.escape import escaped
 
 DRY_RUN_TIMEOUT_S = 3600.0  # A dry run includes the datachecks, which can take long.

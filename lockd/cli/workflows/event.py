@@ -26,9 +26,9 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflow_client import Connection, as_dict, connected, new_request_id, refuse_password
-from lockd.cli.workflow_options import listen_options, run, server_options
-from lockd.cli.workflow_services import EVENT, Access
+from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
+from lockd.cli.workflows.options import listen_options, run, server_options
+from lockd.cli.workflows.services import EVENT, Access
 from lockd.escape import escaped
 
 SUBMIT_TIMEOUT_S = 60.0

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT
 from lockd.cli.output.hints import see
-from lockd.cli.workflow_services import Access
+from lockd.cli.workflows.services import Access
 from lockd.diagnosis.health import shorten_grpc_error
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password

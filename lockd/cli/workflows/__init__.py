@@ -1,0 +1,1 @@
+"""Contains the commands for Ensembl's handover and event services."""
