@@ -176,6 +176,7 @@ lint: $(STAMP)  ## check style, types, import rules and generated code
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/generate_proto --check
 	$(BIN)/python scripts/generate_client --check
+	$(BIN)/python -m scripts.manual --check
 
 .PHONY: format
 format: $(STAMP)  ## format the sources with ruff
@@ -185,7 +186,11 @@ format: $(STAMP)  ## format the sources with ruff
 .PHONY: proto
 proto: $(STAMP)  ## regenerate the protobuf code and the API reference from lockd/proto/*.proto
 	@$(PYTHON) scripts/generate_proto
-	@$(BIN)/python -m tests.server.reference
+	@$(BIN)/python -m scripts.manual
+
+.PHONY: docs
+docs: $(STAMP)  ## regenerate the reference pages and tables of the manual
+	@$(BIN)/python -m scripts.manual
 
 .PHONY: client
 client: $(STAMP)  ## regenerate the blocking client from the asyncio client

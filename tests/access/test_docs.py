@@ -10,7 +10,7 @@ import pytest
 from lockd.config import Auth, DeclaredToken, RoleName
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.access.roles import DOCS, table
+from scripts.manual import DOCS
 from tests.server.test_access import bearer, hashed
 from tests.support.node import Node, running
 
@@ -68,7 +68,7 @@ OF_OTHERS = {"Stream"}
 
 def documented(*, prefixes: bool) -> dict[tuple[str, str], bool]:
     """Returns, for each role and call, whether the page says that it is allowed."""
-    rows = dict(re.findall(r"^\| `(read|lock|admin)` \| (.*) \|$", DOCS.read_text(), re.MULTILINE))
+    rows = dict(re.findall(r"^\| `(read|lock|admin)` \| (.*) \|$", (DOCS / "security.md").read_text(), re.MULTILINE))
     found: dict[tuple[str, str], bool] = {}
     allowed: set[str] = set()
     for role in ROLES:
@@ -93,10 +93,6 @@ async def is_allowed(node: Node, secret: str, call: str) -> bool:
     finally:
         answer.cancel()
     return True
-
-
-def test_documented_role_table_matches_the_access_rules() -> None:
-    assert table() in DOCS.read_text(), "python -m tests.access.roles writes it"
 
 
 def test_role_table_covers_every_rpc() -> None:

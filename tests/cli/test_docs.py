@@ -11,8 +11,10 @@ import lockd_client
 from lockd.cli import exits, main
 from lockd.cli.output.locks import info_json
 from lockd_client.proto import event_pb2, handover_pb2
-from tests.cli.reference import DOCS, MARK, WIDTH, by_hand, help_texts, reference
+from scripts.manual.commands import WIDTH, help_texts
+from tests.cli.command import ROOT
 
+DOCS = ROOT / "docs" / "cli.md"
 TEXT = DOCS.read_text()
 
 
@@ -29,10 +31,6 @@ def documented(heading: str) -> set[str]:
 
 def names(kind: type) -> set[str]:
     return {each.name for each in fields(kind)}
-
-
-def test_the_reference_is_that_of_the_commands() -> None:
-    assert f"{by_hand(TEXT)}{MARK}\n{reference()}" == TEXT, "run: python -m tests.cli.reference"
 
 
 def test_every_option_is_described_by_its_command_or_once_by_lockd_help() -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from scripts.manual import DOCS
 from tests.cli.command import FOLDERS
-from tests.cli.reference import DOCS
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.support.cluster import running
@@ -35,7 +35,7 @@ def settled(text: str) -> str:
 
 def commands() -> list[tuple[str, str]]:
     """Returns each example command with its expected output, in page order, because each may depend on earlier ones."""
-    lines = "".join(BLOCK.findall(DOCS.read_text()))
+    lines = "".join(BLOCK.findall((DOCS / "cli.md").read_text()))
     return [(each.partition("\n")[0], each.partition("\n")[2]) for each in re.split(r"^\$ ", lines, flags=re.M)[1:]]
 
 

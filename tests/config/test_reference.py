@@ -10,8 +10,8 @@ from lockd.config import cluster_file, security
 from lockd.config.cluster_file import parse
 from lockd.config.validate import RANGES
 from lockd_client._config import settings
+from scripts.manual.settings import numbers
 from tests.cli.command import ROOT
-from tests.config.reference import numbers
 
 PAGE = (ROOT / "docs" / "configuration.md").read_text()
 

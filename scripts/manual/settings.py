@@ -1,10 +1,13 @@
-"""Derives the rows of docs/configuration.md for numeric settings from the dataclasses and the validation ranges."""
+"""Fills in the unit, default and range of each numeric setting that has a row in docs/configuration.md."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 from lockd.config.validate import RANGES
 from lockd.config.values import Compaction, Limits, Timing
+from scripts.manual import DOCS
 
 _UNITS = ("ms", "bytes", "entries")
 
@@ -17,7 +20,7 @@ class Number:
     highest: int
 
     def cells(self) -> list[str]:
-        """Returns the expected table cells: the field, its unit, its default and its range."""
+        """Returns the first table cells: the field, its unit, its default and its range."""
         unit = next((unit for unit in _UNITS if self.name.endswith(f"_{unit}") or f"_{unit}_" in self.name), "number")
         return [f"`{self.name}`", unit, str(self.default), f"{self.lowest} to {self.highest}"]
 
@@ -30,3 +33,12 @@ def numbers() -> Iterator[Number]:
     }
     for name, default in defaults.items():
         yield Number(name, default, *RANGES[name])
+
+
+def pages() -> Iterator[tuple[Path, str]]:
+    path = DOCS / "configuration.md"
+    text = path.read_text()
+    for number in numbers():
+        row = rf"(?m)^\| `{re.escape(number.name)}` \|([^|\n]*\|){{3}}"
+        text = re.sub(row, f"| {' | '.join(number.cells())} |", text)
+    yield path, text

@@ -1,14 +1,13 @@
-"""Generates the second half of docs/cli.md from the commands' help. Run it with `python -m tests.cli.reference`."""
+"""Generates docs/cli-reference.md from the commands' help."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import click
 
 from lockd.cli import main
-from tests.cli.command import ROOT
+from scripts.manual import after_introduction
 
-DOCS = ROOT / "docs" / "cli.md"
-MARK = "<!-- What follows is written by `python -m tests.cli.reference`. -->\n"
 WIDTH = 80
 
 
@@ -35,14 +34,6 @@ def help_texts() -> Iterator[tuple[str, str]]:
         yield _title(context), context.get_help()
 
 
-def reference() -> str:
-    return "\n".join(f"### {title}\n\n```\n{text}\n```\n" for title, text in help_texts())
-
-
-def by_hand(text: str) -> str:
-    """Returns the part of the page that precedes the generated reference."""
-    return text.partition(MARK)[0]
-
-
-if __name__ == "__main__":
-    DOCS.write_text(f"{by_hand(DOCS.read_text())}{MARK}\n{reference()}")
+def pages() -> Iterator[tuple[Path, str]]:
+    sections = (f"## {title}\n\n```\n{text}\n```\n" for title, text in help_texts())
+    yield after_introduction("cli-reference.md", "\n".join(sections))

@@ -1,6 +1,4 @@
-"""Generates the gRPC reference pages from the .proto files and their comments. Run `python -m
-tests.server.reference`.
-"""
+"""Generates the gRPC reference pages from the .proto files and their comments."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -16,14 +14,13 @@ from google.protobuf.descriptor import (
 )
 
 from lockd_client.proto import event_pb2, handover_pb2, lockd_pb2
+from scripts.manual import ROOT, after_introduction
 
-ROOT = Path(__file__).resolve().parents[2]
 PAGES: Mapping[str, FileDescriptor] = {
     "api.md": lockd_pb2.DESCRIPTOR,
     "handover-api.md": handover_pb2.DESCRIPTOR,
     "event-api.md": event_pb2.DESCRIPTOR,
 }
-MARK = "<!-- What follows is written by `python -m tests.server.reference`. -->\n"
 COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd" / "gateway" / "openapi" / "comments.json").read_text())
 
 KINDS = {
@@ -31,14 +28,14 @@ KINDS = {
 }
 
 
-def by_hand(text: str) -> str:
-    """Returns the part of a page that precedes the generated section."""
-    return text.partition(MARK)[0]
+def pages() -> Iterator[tuple[Path, str]]:
+    for name, file in PAGES.items():
+        yield after_introduction(name, reference(file))
 
 
 def reference(file: FileDescriptor) -> str:
     calls = [method for service in file.services_by_name.values() for method in service.methods]
-    own = _told_with_their_call(calls)
+    own = _messages_of_one_call(calls)
     shared = [message for message in file.message_types_by_name.values() if message not in own]
     lines = [line for service in file.services_by_name.values() for line in _service(service, own)]
     lines += ["## Shared messages and enums", ""]
@@ -49,7 +46,7 @@ def reference(file: FileDescriptor) -> str:
     return "\n".join(lines)
 
 
-def _told_with_their_call(calls: list[MethodDescriptor]) -> list[Descriptor]:
+def _messages_of_one_call(calls: list[MethodDescriptor]) -> list[Descriptor]:
     """Returns the messages that are the request or response of exactly one call, and are documented with that call."""
     used = [message for call in calls for message in (call.input_type, call.output_type)]
     return [message for message in used if used.count(message) == 1]
@@ -57,11 +54,11 @@ def _told_with_their_call(calls: list[MethodDescriptor]) -> list[Descriptor]:
 
 def _service(service: ServiceDescriptor, own: list[Descriptor]) -> Iterator[str]:
     yield from (f"## {service.full_name}", "")
-    yield from _said(service.full_name)
+    yield from _comment(service.full_name)
     for call in service.methods:
         asks, answers = _type(call.input_type), _type(call.output_type)
         yield from (f"### {service.name}.{call.name}", "")
-        yield from _said(call.full_name)
+        yield from _comment(call.full_name)
         asked = f"a stream of {asks}" if call.client_streaming else asks
         yield from (f"{asked} → {f'a stream of {answers}' if call.server_streaming else answers}", "")
         for message in (call.input_type, call.output_type):
@@ -71,7 +68,7 @@ def _service(service: ServiceDescriptor, own: list[Descriptor]) -> Iterator[str]
 
 def _message(message: Descriptor, level: str) -> Iterator[str]:
     yield from (f"{level} {message.name}", "")
-    yield from _said(message.full_name)
+    yield from _comment(message.full_name)
     if not message.fields:
         yield from ("This message has no fields.", "")
         return
@@ -83,16 +80,16 @@ def _message(message: Descriptor, level: str) -> Iterator[str]:
 
 def _enum(enum: EnumDescriptor) -> Iterator[str]:
     yield from (f"### {enum.name}", "")
-    yield from _said(enum.full_name)
+    yield from _comment(enum.full_name)
     yield from ("| value | number | meaning |", "| --- | --- | --- |")
     for value in enum.values:
         # Protobuf puts a value's name in the same scope as its enum's name.
-        said = _cell(f"{enum.full_name}.{value.name}")
-        yield f"| `{value.name}` | {value.number} | {said} |"
+        meaning = _cell(f"{enum.full_name}.{value.name}")
+        yield f"| `{value.name}` | {value.number} | {meaning} |"
     yield ""
 
 
-def _said(name: str) -> Iterator[str]:
+def _comment(name: str) -> Iterator[str]:
     if name in COMMENTS:
         yield from (COMMENTS[name].replace("<", "&lt;"), "")
 
@@ -114,13 +111,3 @@ def _field_type(field: FieldDescriptor) -> str:
 def _type(named: Descriptor | EnumDescriptor) -> str:
     is_ours = named.full_name.startswith("lockd.")
     return f"[{named.name}](#{named.name.lower()})" if is_ours else f"`{named.full_name}`"
-
-
-def main() -> None:
-    for name, file in PAGES.items():
-        page = ROOT / "docs" / name
-        page.write_text(f"{by_hand(page.read_text())}{MARK}\n{reference(file).rstrip()}\n")
-
-
-if __name__ == "__main__":
-    main()
