@@ -2,7 +2,7 @@
 
 After the backup was taken, the old cluster may have granted locks, opened sessions and executed requests that nobody
 remembers. The new cluster must not reuse any of their numbers, or a client that still believes in an old hold or
-session could find someone else's under the same number (docs/adr/0035-a-restored-cluster-starts-from-one-node-with-much-higher-tokens.md).
+session could find someone else's under the same number (docs/adr/0035).
 """
 
 import secrets

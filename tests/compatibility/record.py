@@ -1,6 +1,6 @@
-"""Records what a release promises: `python -m tests.compatibility.record COMMIT` writes tests/compatibility/releases/COMMIT/.
+"""Records what a release promises: `python -m tests.compatibility.record COMMIT` writes releases/COMMIT/.
 
-The release's programs in tests/compatibility/programs/ start as copies of the previous release's. They must use everything
+The release's programs in programs/ start as copies of the previous release's. They must use everything
 that its clients offer. If they do not, the command lists what is missing; add that, and run it again.
 """
 
