@@ -77,7 +77,7 @@ class Capture:
         def restore() -> None:
             _reset(client, credentials, arguments)
             with client._transport.locked_engine() as engine:
-                engine.clusters = clusters
+                engine.survey.clusters = clusters
             client._issued._times.update(dict.fromkeys(tokens, now()))  # The tokens from try_lock() count again.
 
         self._undo.callback(restore)

@@ -1,7 +1,8 @@
 """Implements the client's protocol logic without I/O. Calls go in, and results and network actions come out.
 
-This module has the path of a successful call. `recovery.py` handles failures, and `cluster_survey.py` keeps the client
-in one cluster. A call that its caller abandons is completed or cancelled in the background.
+The calls on a broken link are sent again on the next link, with the same request ids. A call that its caller abandons
+is completed or cancelled in the background. `Links` chooses the node, `LeaseRenewer` schedules renewals, and
+`ClusterSurvey` keeps the client in one cluster.
 
 A transport drives the engine. It performs the actions in order, reports events with `received()`, `returned()` and
 `broken()`, calls `due()` by the time in `alarm`, and writes the result of `take_outbox()` to each writable stream. Time
@@ -12,23 +13,27 @@ import math
 import os
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from typing import Any
 
 from lockd_client._config.credentials import Credentials
-from lockd_client._core.cluster_survey import ClusterSurvey
-from lockd_client._core.clusters import Clusters
+from lockd_client._core.cluster_survey import ClusterSurvey, is_tied_to_cluster, local_result
+from lockd_client._core.clusters import Clusters, Decision
 from lockd_client._core.endpoint_picker import EndpointPicker
-from lockd_client._core.links import Action, CancelCall, Links, UnaryCall
-from lockd_client._core.operation import PING_S, Answer, Link, LinkState, Operation, ignore_result
-from lockd_client._core.recovery import Done
+from lockd_client._core.links import Action, CancelCall, Links, UnaryCall, Warn
+from lockd_client._core.loop_lag import LoopLag
+from lockd_client._core.operation import PING_S, Answer, Link, LinkState, Operation, ignore_result, least_slack
 from lockd_client._core.renewals import LeaseRenewer
-from lockd_client._core.request_ids import RequestIds
-from lockd_client._core.retry import NO_LEADER, Failure, Repeat
+from lockd_client._core.request_ids import RequestIds, cancel
+from lockd_client._core.retry import MISMATCH, NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure, Repeat
 from lockd_client._core.silence import PING_AFTER_S
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, OnAbandon
-from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown
+from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld, SessionLost, Unavailable
 from lockd_client.proto import lockd_pb2
+from lockd_client.values import RequestId
+
+Done = Callable[[Operation], None]
 
 CLOCK_FRESH_S = 60.0
 """A cluster time older than this is fetched again, or new request ids would expire too soon."""
@@ -38,11 +43,13 @@ OPERATIONS_MAX = 128
 """The maximum number of operations in one stream message."""
 MESSAGE_BYTES = 256 * 1024
 """No more operations are added to a stream message once it has reached this size."""
+RECHECK_S = 1.0
+"""An attempt that has been given extra time because the event loop lags is checked this often."""
 
 _TAKING = (methods.LOCK, methods.LOCK_BY_NAME, methods.CONVERT, methods.TAKE_OVER)
 
 
-class Engine(ClusterSurvey):
+class Engine:
     """Sends one client's calls to the cluster, retries them, and renews its leases.
 
     `endpoints` must not be empty, and `timeout` is the default for each call, in seconds. `rng` returns a number from 0
@@ -62,11 +69,12 @@ class Engine(ClusterSurvey):
         self.timeout = timeout
         self.links = Links(EndpointPicker(endpoints, rng), credentials)
         self.leases = LeaseRenewer(self.submit)
-        self.clusters = Clusters(endpoints, timeout)
+        self.survey = ClusterSurvey(Clusters(endpoints, timeout), self.submit, self._wake_at, self._warn)
         self.hold_checks: set[Callable[[], None]] = set()  # Each reads whether a hold is wanted, for lockd.testing.
-        self._probes = []
+        self._lag = LoopLag()
+        self._outage_reported = -math.inf
         self._has_reached_node = False
-        self._replaced_at = -math.inf
+        self._replaced_at = -math.inf  # when the client last switched to an unrelated cluster
         self._alarm = math.inf
         self.is_closed = False
         self.is_paused = False
@@ -83,6 +91,11 @@ class Engine(ClusterSurvey):
     def alarm(self) -> float:
         """The time by which the transport must call `due()`. It is infinite if no timer is running."""
         return self._alarm if self._alarm < self.leases.alarm else self.leases.alarm
+
+    @property
+    def clusters(self) -> Clusters:
+        """The client's choice of a cluster."""
+        return self.survey.clusters
 
     # ---- calls
 
@@ -102,7 +115,7 @@ class Engine(ClusterSurvey):
         if self.is_closed:
             self._finish(operation, ClientClosed(), time)
         elif call.issued < self._replaced_at:
-            self._answer_locally(operation, time)
+            self._finish(operation, local_result(call, time), time)
         elif call.endpoint:
             self._ask(operation, None, time)
         elif self.is_paused or self._queue or not self._send(operation, time):
@@ -137,6 +150,11 @@ class Engine(ClusterSurvey):
             return
         operation.attempt_log.in_doubt |= operation.key != 0 and operation.call.repeat is not Repeat.READ
         self._finish(operation, operation.attempt_log.exhausted(), time)
+
+    def acknowledge(self, request: RequestId) -> None:
+        """Lets the cluster forget a request of this client, because its outcome is known."""
+        if request.client == self._requests.client:
+            self._requests.answered(request.sequence)
 
     @property
     def unfinished(self) -> Collection[Operation]:
@@ -236,6 +254,44 @@ class Engine(ClusterSurvey):
         if link in self.links.all:
             self._fail_link(link, failure, time)
 
+    def due(self, time: float) -> None:
+        """Runs the timers that are due: surveys, link and call timeouts, renewals and lease expiries."""
+        self._review_cluster(time)
+        self._requests.expire(time)
+        self.links.refresh(time, may_open=not self.is_paused)
+        grace = self._lag.grace(self._operations, time)
+        for link in [link for link in self.links.all if link.due() <= time]:
+            if link.closes_at:
+                self.links.drop(link)
+            elif not link.is_pinged:
+                self.links.ping_for_waiters(link, time)
+            elif link.due() + grace <= time:
+                self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
+        for operation in [operation for operation in self._operations if operation.due() <= time]:
+            if min(operation.deadline, operation.due() + grace) <= time:
+                self._on_timeout(operation, time)
+        if not (self.is_paused or grace):
+            self.links.check_silence(time)
+        self._dispatch(time)
+        self.leases.process_due(time)
+        self._review_patient_calls(time)
+        self._alarm = self._next_due(time)
+        if grace and self._alarm <= time:
+            self._alarm = min([time + min(grace, RECHECK_S), *(operation.deadline for operation in self._operations)])
+        self._wake_at(self.clusters.survey_ends())
+
+    def note_lag(self, seconds: float, time: float) -> None:
+        """Records that the transport's event loop ran a timer this late."""
+        self._lag.note(seconds, time)
+
+    def forget_lag(self) -> None:
+        self._lag = LoopLag()
+
+    @property
+    def is_lagging(self) -> bool:
+        """Whether the transport's event loop has recently run its timers late."""
+        return self._lag.is_lagging
+
     # ---- lifecycle
 
     def pause(self) -> None:
@@ -276,7 +332,7 @@ class Engine(ClusterSurvey):
         self.links = Links(EndpointPicker(self.links.picker.endpoints, self.links.picker.rng), self.links.credentials)
         self._requests = RequestIds(self._random_bytes)
         self.clusters.abandon_survey()
-        self._probes.clear()
+        self.survey.take_probes()
         self._operations.clear()
         self._queue.clear()
         self._unary_calls.clear()
@@ -303,15 +359,10 @@ class Engine(ClusterSurvey):
 
     def _send(self, operation: Operation, time: float) -> bool:
         """Sends a call. Returns False if it must wait for a link, for the cluster time or for its backoff."""
-        link, call = self.links.current, operation.call
-        if (
-            link is None
-            or link.state is not LinkState.OPEN
-            or operation.not_before > time
-            or self.clusters.is_provisional
-        ):
+        link, call, clusters = self.links.current, operation.call, self.survey.clusters
+        if link is None or link.state is not LinkState.OPEN or operation.not_before > time or clusters.is_provisional:
             return False
-        if self.clusters.is_outvoted and call.method in _TAKING:
+        if clusters.is_outvoted and call.method in _TAKING:
             return self._refuse_outvoted(operation, time)
         if call.needs_id and operation.request is None:
             if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
@@ -446,7 +497,7 @@ class Engine(ClusterSurvey):
         is_unknown = False
         if not isinstance(result, Answer):
             self.links.quorum_hint.explain(result, operation.began)
-            result = self._explained(result, operation)
+            result = self.survey.explain(result, operation)
             is_unknown = isinstance(result, OutcomeUnknown)
         operation.result, operation.ended = result, time
         if operation.call.method is methods.UNLOCK or operation.call.method is methods.CANCEL:
@@ -462,3 +513,263 @@ class Engine(ClusterSurvey):
                 else:
                     self._requests.answered(request.sequence)
         operation.done(operation)
+
+    def _warn(self, message: str) -> None:
+        self.links.actions.append(Warn(message))
+
+    # ---- timers
+
+    def _wake_at(self, time: float) -> None:
+        self._alarm = min(self._alarm, time)
+
+    def _review_patient_calls(self, time: float) -> None:
+        """Ends the unanswered waits whose session is lost, and warns once if others have outlasted their timeout."""
+        for operation in [each for each in self._operations if each.is_patient and not each.is_parked]:
+            patience, since = operation.call.patience, operation.unanswered_since
+            if patience is not None and patience.has_lost_session:
+                self._cancel_wait(operation, SessionLost("It ended while the cluster was not responding."), time)
+            elif self._outage_reported < since <= time - operation.timeout:
+                self._outage_reported, error = time, operation.attempt_log.exhausted()
+                self.links.quorum_hint.explain(error, since)
+                self._warn(f"still waiting for a lock, but the cluster is not responding: {error.last_error}")
+
+    def _cancel_wait(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
+        """Ends a Lock call without a node's response, and cancels its request in the background."""
+        request, operation.request = operation.request, None  # It must not be acknowledged before it is cancelled.
+        self._finish(operation, result, time)
+        if request is not None:
+            self._undo(request, time)
+
+    def _next_due(self, time: float) -> float:
+        found = min(*self.links.due(), math.inf if self.is_paused else self.links.silence_due(), math.inf)
+        for operation in self._operations:
+            found = min(found, operation.due())
+        if self._queue and not self.is_paused:
+            pauses = [operation.not_before for operation in self._queue]
+            if self.links.current is None:
+                pauses.append(self.links.picker.not_before)
+            found = min(found, min((pause for pause in pauses if pause > time), default=math.inf))
+        return found
+
+    def _on_timeout(self, operation: Operation, time: float) -> None:
+        if operation.result is not None:
+            return
+        link = operation.link or self.links.current
+        endpoint = operation.call.endpoint or (link.endpoint if link else "")
+        if time < operation.deadline:  # only the attempt has timed out, not the call
+            if operation.link is not None:
+                self._attempt_timed_out(operation, operation.link, time)
+            return
+        if operation.is_patient and operation.is_parked and link is not None and link.is_working(time):
+            # The cluster would end the wait late, because its clock stood still during an outage.
+            self._cancel_wait(operation, Answer(lockd_pb2.LockResponse(outcome=lockd_pb2.TIMED_OUT), time), time)
+            return
+        failure = operation.timeout_failure(endpoint, time, link.opened if link else 0.0)
+        was_sent, link = operation.key != 0, operation.link
+        error = operation.attempt_log.failed(failure) if endpoint else None
+        self._finish(operation, error or operation.attempt_log.exhausted(), time)
+        if was_sent:
+            self._unanswered(operation, link, time)
+
+    def _attempt_timed_out(self, operation: Operation, link: Link, time: float) -> None:
+        """Leaves the link. An automatic renewal is repeated on it instead if it is alive and there is no other node."""
+        failure = operation.timeout_failure(link.endpoint, time)
+        if not operation.call.is_scheduled or failure.is_unresponsive or not self.links.picker.is_only(link.endpoint):
+            self._fail_link(link, failure, time)
+            return
+        link.late[operation.key] = link.in_flight.pop(operation.key), operation.sent
+        self._requeue([operation], failure, time)
+
+    def _unanswered(self, operation: Operation, link: Link | None, time: float) -> None:
+        """Checks the connection of a call that timed out after it was sent, and drops its link if it seems dead."""
+        silence = self.links.unanswered(link, operation.call.endpoint, operation.sent, time)
+        if link is not None and silence is not None:
+            self._fail_link(link, silence, time)
+
+    # ---- failures
+
+    def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
+        """Retries or fails a call after a node rejected an attempt, or a unary attempt lost its connection."""
+        link = operation.link
+        operation.detach(time)
+        if failure.is_timeout:
+            self._unanswered(operation, link, time)
+        failure = self.links.credentials.classify(failure, operation.credentials_version)
+        error = operation.attempt_log.failed(failure)
+        if isinstance(error, RequestTooOld) and operation.discard_stale_id(self._requests, time):
+            self._clock = None
+            self._queue.append(operation)
+        elif failure.reason == RECONNECT and operation.may_reconnect():
+            self._reconnect(operation, link, failure, time)
+        elif error is not None and operation.is_background and failure.may_clear_up:
+            self._retry(operation, time, time + REFUSED_PAUSE_S)
+        elif error is not None or operation.call.endpoint:
+            self._finish(operation, error or operation.attempt_log.exhausted(), time)
+        else:
+            if link is not None and link is self.links.current:
+                self._requeue(self.links.fail_over(link, failure, time), failure, time)
+                if failure.reason == NO_LEADER:
+                    self.links.ask_status(link, time)  # find out how many nodes it reaches
+            self._retry(operation, time, self.links.picker.not_before)
+            self._pause_reconnect(time)
+        self._dispatch(time)
+
+    def _reconnect(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
+        """Resends a call to the same node over a new connection, as the node requested."""
+        if operation.call.endpoint:
+            self._ask(operation, None, time)
+            return
+        if link is not None and link.is_stream and operation.call.method.field:
+            self.links.reconnect(link, time)
+            self._requeue(self.links.drop(link), failure, time)
+        self._retry(operation, time, self.links.picker.not_before)
+
+    def _fail_link(self, link: Link, failure: Failure, time: float) -> None:
+        """Drops a failed link, and retries or fails the calls that were on it."""
+        if link.state is LinkState.OPENING and not failure.from_node:
+            self.clusters.note_failure(link.endpoint)
+        was_current = link is self.links.current
+        failure = self.links.credentials.classify(failure, link.credentials_version)
+        is_renewing = any(operation.call.is_scheduled for operation in self._operations)
+        self._requeue(self.links.on_failure(link, failure, time, is_renewing=is_renewing), failure, time)
+        if was_current and failure.code != "UNIMPLEMENTED":
+            self._report_to_queue(failure, time)
+            self._pause_reconnect(time)
+        self._dispatch(time)
+
+    def _pause_reconnect(self, time: float) -> None:
+        """Delays the next link by a random time if all calls can spare it, as renewals and long waits can."""
+        if self.links.current is None:
+            self.links.picker.pause(time, least_slack(self._operations, time))
+
+    def _requeue(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
+        """Retries or fails the calls from a dropped link. Those that were never written cannot have taken effect."""
+        for operation in operations:
+            was_sent = operation.key != 0
+            operation.detach(time)
+            error = operation.attempt_log.failed(failure.for_calls_in_flight()) if was_sent else None
+            if error is not None:
+                self._finish(operation, error, time)
+            else:
+                self._retry(operation, time, 0.0)
+
+    def _report_to_queue(self, failure: Failure, time: float) -> None:
+        """Records a link's failure in the calls that are waiting for a link.
+
+        Those calls fail now if the node rejected this client, or if no endpoint is usable.
+        """
+        unsent = replace(failure, sent=failure.is_refusal)
+        is_hopeless = self.links.picker.is_hopeless(time)
+        for operation in list(self._queue):
+            if operation.result is None and not operation.key:
+                error = operation.attempt_log.failed(unsent)
+                # A proxy whose nodes are down closes connections, just like a node that expects TLS.
+                keeps_trying = operation.is_background or (operation.is_patient and failure.give_up_after > 0)
+                if is_hopeless and not keeps_trying and not operation.attempt_log.in_doubt:
+                    error = error or operation.attempt_log.exhausted()
+                if error is not None and not (operation.is_background and failure.may_clear_up):
+                    self._finish(operation, error, time)
+
+    def _retry(self, operation: Operation, time: float, not_before: float) -> None:
+        operation.not_before = not_before
+        self._alarm = min(self._alarm, operation.deadline, max(not_before, self.links.picker.not_before))
+        if operation.has_time(max(time, not_before)):
+            self._queue.append(operation)
+        else:
+            self._finish(operation, operation.attempt_log.exhausted(), time)
+
+    def _undo(self, request: RequestId, time: float) -> None:
+        """Cancels a request in the background, and retries until a node has confirmed that.
+
+        A TakeOver that was granted cannot be cancelled, so its hold is released instead.
+        """
+
+        def done(cancel: Operation) -> None:
+            result = cancel.result
+            if not isinstance(result, ClientClosed):
+                self.acknowledge(request)
+            if isinstance(result, Answer) and result.message.token:
+                self.background(calls.unlock(result.message.token).issued_at(result.sent), cancel.ended)
+
+        self.submit(cancel(request, math.inf), done, time).is_background = True
+
+    # ---- staying in one cluster
+
+    def _review_cluster(self, time: float) -> None:
+        """Concludes a survey that is due, and starts another if the choice of the cluster is still unconfirmed."""
+        self._conclude_if_due(time)
+        if not self.is_paused and self.links.ready is not None and self.clusters.wants_recheck(time):
+            if self.clusters.expects_id:
+                self.links.ask_status(self.links.ready, time)
+            if self.clusters.needs_survey:
+                self.survey.start({}, time)
+
+    def _admit(self, link: Link, status: lockd_pb2.StatusResponse, time: float) -> bool:
+        """Returns whether a node belongs to the client's cluster, and drops its link if it does not."""
+        is_named_leader = link is self.links.standby and not self.clusters.id
+        was_ours = link.state is not LinkState.OPENING or is_named_leader
+        failure = self.survey.check_node(link.endpoint, status, time, was_ours=was_ours)
+        if failure is not None:
+            self._fail_link(link, failure, time)
+            self._conclude_if_due(time)
+        return failure is None
+
+    def _end_probes(self, time: float) -> None:
+        for probe in self.survey.take_probes():
+            if probe.result is None:
+                self._finish(probe, Unavailable(), time)
+
+    def _conclude_if_due(self, time: float) -> None:
+        """Ends the running survey if it has waited long enough, and acts on its decision."""
+        if time < (ends := self.clusters.survey_ends()):
+            self._wake_at(ends)
+            return
+        decision = self.survey.conclude(time, is_connected=self.links.ready is not None)
+        self._end_probes(time)
+        if decision is Decision.START_AFRESH:
+            self._switch_cluster(time)
+        elif decision is Decision.UNDECIDED:
+            self._disconnect_undecided(time)
+        if decision in (Decision.MOVE, Decision.START_AFRESH):
+            self._clock = None
+            self.links.picker.reset_backoff()
+            self.disconnect(time)
+        self._dispatch(time)
+
+    def _disconnect_undecided(self, time: float) -> None:
+        """Disconnects from the first node and fails the waiting calls, because no cluster could be chosen."""
+        self._clock = None
+        if self.clusters.is_split:
+            for operation in list(self._queue):
+                if operation.result is None and not operation.is_background:
+                    self._finish(operation, operation.attempt_log.exhausted(), time)
+        for link in list(self.links.all):
+            details = "the client has not yet determined which cluster the node belongs to"
+            failure = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=MISMATCH, details=details)
+            self._fail_link(link, failure, time)
+
+    def _switch_cluster(self, time: float) -> None:
+        """Drops all leases and calls of the old cluster, because the new one may reuse their tokens and session IDs."""
+        self._replaced_at = time
+        for lease in self.leases.take_all():
+            lease.lose()
+        for operation in list(self._operations):
+            call = operation.call
+            if operation.result is not None or call.endpoint:
+                continue
+            if is_tied_to_cluster(call):
+                self._finish(operation, local_result(call, time), time)
+            elif call.request is None and not operation.key:
+                operation.forget_request(self._requests)  # Its ID has a time limit by the old cluster's clock.
+
+    def _refuse_outvoted(self, operation: Operation, time: float) -> bool:
+        """Rejects a lock request, because other clients with the same endpoints take their locks in another cluster.
+
+        The mistake may have been corrected since the last survey. So the call first waits for a new one, in which case
+        this returns False.
+        """
+        if not self.clusters.conflict_since(operation.began):
+            self.survey.start({}, time)
+            return False
+        self._finish(operation, operation.attempt_log.exhausted(), time)
+        return True
