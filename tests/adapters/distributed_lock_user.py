@@ -18,9 +18,9 @@ from lockd_client.distributed_lock import (
     get_read_lock,
     get_write_lock,
 )
+from tests.support.eventually import TIMEOUT_S
 from tests.support.json_process import JsonProcess, serve
 
-WITHIN_S = 60.0
 GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}
 
 
@@ -32,7 +32,7 @@ class User(JsonProcess):
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         command = [sys.executable, "-m", "tests.adapters.distributed_lock_user"]
-        super().__init__(command, environment={**os.environ, **environment}, within=WITHIN_S)
+        super().__init__(command, environment={**os.environ, **environment}, within=TIMEOUT_S)
 
     def acquire(self, name: str, kind: str = "lock", timeout: float | None = None) -> Any:
         return self.call("acquire", name=name, kind=kind, timeout=timeout)
@@ -93,7 +93,7 @@ class Doing:
         it.
         """
         return in_a_child(
-            lambda: [self.acquire(name, "write", WITHIN_S)],
+            lambda: [self.acquire(name, "write", TIMEOUT_S)],
             meanwhile=lambda: self.release(name, "lock"),
             after=lambda: self.acquire(name, "lock", 0.3),
         )

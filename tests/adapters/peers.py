@@ -9,8 +9,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
-from tests.support.servers import EXIT_WITHIN_S, serving
+from tests.support.servers import serving
 
 HOST = "127.0.0.1"
 ANSWER_WITHIN_S = 2.0
@@ -27,7 +28,7 @@ class Peer:
     def kill(self) -> None:
         """Kills the server immediately, as in a crash."""
         self.process.kill()
-        self.process.wait(EXIT_WITHIN_S)
+        self.process.wait(TIMEOUT_S)
 
 
 @contextlib.contextmanager

@@ -5,13 +5,13 @@ from typing import Any
 
 from lockd_client.ensembl import LockException, ResourceLocker
 
-WITHIN_S = 90.0
+RACE_TIMEOUT_S = 90.0
 
 
 def race(url: str, resource_uri: str, lock_type: str, *, racers: int, rounds: int) -> list[list[int]]:
     """Returns the lock ids that were granted in each round. The winners unlock after all racers have tried."""
     context = multiprocessing.get_context("spawn")
-    barrier, results = context.Barrier(racers, timeout=WITHIN_S), context.SimpleQueue()
+    barrier, results = context.Barrier(racers, timeout=RACE_TIMEOUT_S), context.SimpleQueue()
     processes = [
         context.Process(target=_run, args=(url, f"racer {number}", resource_uri, lock_type, rounds, barrier, results))
         for number in range(racers)
@@ -19,7 +19,7 @@ def race(url: str, resource_uri: str, lock_type: str, *, racers: int, rounds: in
     for process in processes:
         process.start()
     for process in processes:
-        process.join(WITHIN_S)
+        process.join(RACE_TIMEOUT_S)
     assert [process.exitcode for process in processes] == [0] * racers
     won = [results.get() for _ in processes]
     return [[ids[number] for ids in won if ids[number]] for number in range(rounds)]

@@ -13,9 +13,9 @@ from redis.exceptions import LockError
 from lockd_client.redis_lock import Lock
 from tests.adapters.peers import Peer
 from tests.support.cluster import Cluster
+from tests.support.eventually import TIMEOUT_S
 
-TIMEOUT_S = 2.0  # the shortest TTL that a node accepts
-WITHIN_S = 20.0
+SHORT_TTL_S = 2.0  # the shortest TTL that a node accepts
 
 
 class OverRedis:
@@ -77,4 +77,4 @@ def check_not_held(lock: Any, kind: type[Exception]) -> None:
 
 def in_another_thread(call: Callable[[], Any]) -> Any:
     with ThreadPoolExecutor(1) as pool:
-        return pool.submit(call).result(WITHIN_S)
+        return pool.submit(call).result(TIMEOUT_S)

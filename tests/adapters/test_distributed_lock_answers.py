@@ -9,10 +9,9 @@ import redis
 from lockd_client.distributed_lock import get_lock, get_locking_client, update_config
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 from tests.support.proxy import Proxy
 
-WITHIN_S = 30.0
 TTL_S = 60  # longer than any test waits, so a free lock was released and did not expire
 
 
@@ -85,7 +84,7 @@ def test_timed_out_redis_release_completes_once_redis_responds(one_redis: Peer, 
         with pytest.raises(redis.TimeoutError):
             lock.release()
         client.execute_command("CLIENT", "UNPAUSE")
-        eventually(lambda: client.get(lock.name) is None, WITHIN_S)
+        eventually(lambda: client.get(lock.name) is None)
 
 
 @pytest.mark.external
@@ -93,10 +92,10 @@ def test_zookeeper_acquire_and_release_survive_lost_replies(to_zookeeper: Proxy,
     lock, another = get_lock(tmp_path / "x"), get_lock(tmp_path / "x")
     creates, deletes = b"\x00\x00\x00\x01", b"\x00\x00\x00\x02"  # kinds of requests; a request begins with two numbers
     to_zookeeper.lose_reply(lambda request: request[8:12] == creates and b"__lock__" in request)
-    assert lock.acquire(timeout=WITHIN_S) is True
+    assert lock.acquire(timeout=TIMEOUT_S) is True
     assert another.acquire(blocking=False) is False
     to_zookeeper.lose_reply(lambda request: request[8:12] == deletes)
     lock.release()
     assert to_zookeeper.lost_replies == 2
-    assert another.acquire(timeout=WITHIN_S) is True
+    assert another.acquire(timeout=TIMEOUT_S) is True
     another.release()

@@ -246,7 +246,7 @@ def test_rejected_redis_connection_is_closed(tmp_path: Path, one_redis: Peer) ->
     update_config([redis_at(one_redis.port, password="wrong", username="nobody"), FILE])
     with pytest.raises(BadLockingConfig, match="rejects this client"):
         get_locking_server()
-    eventually(lambda: len(admin.client_list()) == before, 10.0)
+    eventually(lambda: len(admin.client_list()) == before)
     admin.close()
 
 
@@ -263,8 +263,8 @@ def test_no_thread_is_left_of_a_client_that_was_closed(tmp_path: Path) -> None:
             with get_lock(tmp_path / "x"):
                 assert set(threading.enumerate()) - started
         CHOICE.forget()
-        eventually(lambda: not set(threading.enumerate()) - started, 10.0)
-    eventually(lambda: not set(threading.enumerate()) - before, 10.0)
+        eventually(lambda: not set(threading.enumerate()) - started)
+    eventually(lambda: not set(threading.enumerate()) - before)
 
 
 # ---- ISF_DISTRIBUTED_LOCK_BLOCK

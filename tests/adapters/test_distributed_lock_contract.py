@@ -18,12 +18,11 @@ from lockd_client.distributed_lock.choice import CHOICE
 from tests.adapters.distributed_lock_user import User
 from tests.adapters.peers import redis_server, zookeeper_server
 from tests.support.cluster import running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
 REFUSED_S = 0.4  # the wait of a process that should not get the lock
-LET_IN_S = 30.0  # the longest wait of a process that should get it
 OUTLASTED_S = 5.0  # longer than the leases and sessions of these tests last without renewal
 ENDED_S = 8.0  # kazoo waits 10 s for threads that do not exist in a child
 PROCESSES = 4
@@ -133,7 +132,7 @@ def test_threads_that_share_an_object_take_turns_in_the_order_of_their_coming(ba
     with ThreadPoolExecutor(3) as threads, lock:
         for number in range(3):
             threads.submit(work, number)
-            eventually(lambda: len(lock._mutex._queue) == number + 2, LET_IN_S)  # noqa: B023  # it is called here
+            eventually(lambda: len(lock._mutex._queue) == number + 2)  # noqa: B023  # it is called here
     assert order == [0, 1, 2]
 
 
@@ -164,7 +163,7 @@ def test_a_reader_keeps_writers_out_until_it_goes(backend: Backend, first: User,
     assert first.acquire(name, "read") is True
     assert second.acquire(name, kind, timeout=REFUSED_S) is False
     assert first.release(name, "read") == "released"
-    assert second.acquire(name, kind, timeout=LET_IN_S) is True
+    assert second.acquire(name, kind, timeout=TIMEOUT_S) is True
 
 
 @pytest.mark.parametrize("kind", ["write", "lock"])
@@ -173,7 +172,7 @@ def test_a_writer_keeps_readers_out_until_it_goes(backend: Backend, first: User,
     assert first.acquire(name, kind) is True
     assert second.acquire(name, "read", timeout=REFUSED_S) is False
     assert first.release(name, kind) == "released"
-    assert second.acquire(name, "read", timeout=LET_IN_S) is True
+    assert second.acquire(name, "read", timeout=TIMEOUT_S) is True
 
 
 def test_readers_in_one_process_release_independently(backend: Backend, first: User) -> None:
@@ -184,7 +183,7 @@ def test_readers_in_one_process_release_independently(backend: Backend, first: U
     assert first.acquire(name, "write", timeout=REFUSED_S) is not backend.shares_reads
     if backend.shares_reads:
         stays.release()
-        assert first.acquire(name, "write", timeout=LET_IN_S) is True
+        assert first.acquire(name, "write", timeout=TIMEOUT_S) is True
 
 
 @pytest.mark.parametrize("kind", ["read", "write"])
@@ -193,7 +192,7 @@ def test_a_holder_that_is_killed_lets_others_in(backend: Backend, first: User, k
     with backend.user() as holder:
         assert holder.acquire(name, kind) is True
         holder.kill()
-        assert first.acquire(name, timeout=LET_IN_S) is True
+        assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
 def test_killed_waiter_does_not_block_others(backend: Backend, first: User, second: User) -> None:
@@ -202,7 +201,7 @@ def test_killed_waiter_does_not_block_others(backend: Backend, first: User, seco
         assert first.acquire(name) is True
         waiting.ask("acquire", name=name, kind="lock", timeout=None)
         waiting.kill()
-        second.ask("acquire", name=name, kind="lock", timeout=LET_IN_S)
+        second.ask("acquire", name=name, kind="lock", timeout=TIMEOUT_S)
         assert first.release(name) == "released"
         assert second.answer() is True
 
@@ -213,7 +212,7 @@ def test_interrupted_waiter_does_not_block_others(backend: Backend, first: User,
         assert first.acquire(name) is True
         assert waiting.call("acquire_until_interrupted", name=name, after_s=REFUSED_S) == "KeyboardInterrupt"
         assert first.release(name) == "released"
-        assert second.acquire(name, timeout=LET_IN_S) is True
+        assert second.acquire(name, timeout=TIMEOUT_S) is True
 
 
 def test_holder_paused_past_its_ttl_gets_lock_lost(backend: Backend, first: User) -> None:
@@ -222,12 +221,12 @@ def test_holder_paused_past_its_ttl_gets_lock_lost(backend: Backend, first: User
     with backend.user() as holder:
         assert holder.acquire(name) is True
         holder.send(signal.SIGSTOP)
-        is_let_in = first.acquire(name, timeout=REFUSED_S if backend.kind == "file" else LET_IN_S)
+        is_let_in = first.acquire(name, timeout=REFUSED_S if backend.kind == "file" else TIMEOUT_S)
         holder.send(signal.SIGCONT)
         assert (is_let_in, holder.release(name)) == (
             (False, "released") if backend.kind == "file" else (True, "LockLost")
         )
-        assert first.acquire(name, timeout=REFUSED_S if is_let_in else LET_IN_S) is not is_let_in
+        assert first.acquire(name, timeout=REFUSED_S if is_let_in else TIMEOUT_S) is not is_let_in
 
 
 def test_timed_out_waiter_does_not_block_others(backend: Backend, first: User, second: User) -> None:
@@ -235,7 +234,7 @@ def test_timed_out_waiter_does_not_block_others(backend: Backend, first: User, s
     assert first.acquire(name, "read") is True
     assert second.acquire(name, "write", timeout=REFUSED_S) is False
     assert first.release(name, "read") == "released"
-    assert first.acquire(name, "write", timeout=LET_IN_S) is True
+    assert first.acquire(name, "write", timeout=TIMEOUT_S) is True
 
 
 def test_with_block_holds_the_lock_and_releases_it_on_an_exception(backend: Backend, first: User) -> None:
@@ -244,7 +243,7 @@ def test_with_block_holds_the_lock_and_releases_it_on_an_exception(backend: Back
         assert lock.name == name
         assert first.acquire(name, timeout=REFUSED_S) is False
         _ = 1 / 0
-    assert first.acquire(name, timeout=LET_IN_S) is True
+    assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
 def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(backend: Backend, first: User) -> None:
@@ -254,7 +253,7 @@ def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(bac
         assert parent.call("in_a_fork", name=name, kind="lock") == ["LockLost", False]
         assert first.acquire(name, timeout=REFUSED_S) is False
         assert parent.release(name) == "released"
-        assert first.acquire(name, timeout=LET_IN_S) is True
+        assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
 def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend: Backend) -> None:
@@ -263,7 +262,7 @@ def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend
     with backend.user() as parent:
         assert parent.acquire(name) is True
         assert parent.call("in_a_fork_after_release", name=name) == [True, False]
-        assert parent.acquire(name, timeout=LET_IN_S) is True
+        assert parent.acquire(name, timeout=TIMEOUT_S) is True
 
 
 def test_forked_child_exits_promptly_without_releasing_its_parents_lock(backend: Backend, first: User) -> None:
@@ -298,7 +297,7 @@ def test_two_objects_of_one_name_exclude_each_other(backend: Backend) -> None:
         assert get_read_lock(name).acquire(timeout=0) is False
         assert thread.submit(lambda: get_lock(name).acquire(timeout=REFUSED_S)).result() is False
         other = get_lock(name)
-        waiting = thread.submit(lambda: other.acquire(timeout=LET_IN_S))
+        waiting = thread.submit(lambda: other.acquire(timeout=TIMEOUT_S))
     assert waiting.result() is True
     other.release()
 
@@ -310,7 +309,7 @@ def test_a_lock_stays_held_as_long_as_its_process_lives_even_if_its_object_is_fo
     with backend.user() as holder:
         assert holder.call("acquire_and_forget", name=name) is True
         assert first.acquire(name, timeout=OUTLASTED_S) is False
-    assert first.acquire(name, timeout=LET_IN_S) is True
+    assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
 def test_only_lockd_detects_self_deadlock_through_a_second_object(backend: Backend) -> None:
@@ -331,8 +330,8 @@ def test_unusual_paths_are_valid_names_on_every_backend(backend: Backend, first:
     name = backend.name(word)
     with get_lock(name):
         assert first.acquire(name, timeout=0) is False
-        assert first.acquire(f"{name}/below", timeout=LET_IN_S) is True
-        assert first.acquire(f"{name}2", timeout=LET_IN_S) is True
+        assert first.acquire(f"{name}/below", timeout=TIMEOUT_S) is True
+        assert first.acquire(f"{name}2", timeout=TIMEOUT_S) is True
 
 
 def test_a_path_object_is_a_name(backend: Backend) -> None:

@@ -15,10 +15,9 @@ import pytest
 from lockd_client import NotOwned
 from lockd_client.distributed_lock import InterProcessLockNoWritePermission
 from tests.adapters.distributed_lock_user import User
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 REFUSED_S = 0.3
-LET_IN_S = 30.0
 NOBODY = 65534
 
 
@@ -73,7 +72,7 @@ def test_lock_file_is_created_beside_the_path(
     with InterProcessLockNoWritePermission(path):
         assert files_in(folder) == [".data.lock", *beside]
         assert other.acquire(str(path), timeout=REFUSED_S) is False
-    assert other.acquire(str(path), timeout=LET_IN_S) is True
+    assert other.acquire(str(path), timeout=TIMEOUT_S) is True
     assert files_in(folder) == [".data.lock", *beside]
     assert not path.is_dir() or files_in(path) == []
 
@@ -235,8 +234,8 @@ def test_threads_wait_for_each_other_on_one_object(folder: Path) -> None:
     lock = InterProcessLockNoWritePermission(folder / "data")
     lock.acquire()
     with ThreadPoolExecutor(1) as thread:
-        waiting = thread.submit(lock.acquire, timeout=LET_IN_S)
-        eventually(waiting.running, LET_IN_S)
+        waiting = thread.submit(lock.acquire, timeout=TIMEOUT_S)
+        eventually(waiting.running)
         lock.release()
         assert waiting.result() is True
     lock.release()

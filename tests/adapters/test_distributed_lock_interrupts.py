@@ -13,11 +13,11 @@ from lockd_client.distributed_lock import InterProcessLockNoWritePermission, get
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.adapters.distributed_lock_user import User
 from tests.adapters.peers import redis_server
+from tests.support.eventually import TIMEOUT_S
 from tests.support.interrupting import handling, interrupted_at
 
 PACKAGE = str(Path(distributed_lock.__file__).parent)
 LINES_MIN = 50  # lines of the module that run to acquire and release
-WITHIN_S = 30.0
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def entry(request: pytest.FixtureRequest) -> Iterator[dict[str, Any]]:
         yield {"type": "file"}
         return
     with redis_server() as peer:
-        yield {"type": "redis", "config": {"host": peer.host, "port": peer.port, "ttl": WITHIN_S * 2}}
+        yield {"type": "redis", "config": {"host": peer.host, "port": peer.port, "ttl": TIMEOUT_S * 2}}
 
 
 def test_an_interrupt_at_any_line_leaves_nothing_behind_that_keeps_others_out(
@@ -51,7 +51,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind_that_keeps_others_out(
             if "held" in repr(lock):
                 assert tracing.was_before_the_release, tracing.where
                 lock.release()
-            assert other.acquire(lock.name, timeout=WITHIN_S) is True, tracing.where
+            assert other.acquire(lock.name, timeout=TIMEOUT_S) is True, tracing.where
             assert other.release(lock.name) == "released"
     assert line > LINES_MIN
     CHOICE.forget()

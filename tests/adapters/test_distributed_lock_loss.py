@@ -17,9 +17,7 @@ from lockd_client.distributed_lock import get_lock, get_locking_client, update_c
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import TTL_S
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
-from tests.support.eventually import eventually, stretched
-
-WITHIN_S = 30.0
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 
 
 @pytest.fixture(autouse=True)
@@ -49,7 +47,7 @@ def zookeeper() -> Iterator[Peer]:
 def expire(client: KazooClient, peer: Peer) -> None:
     """Expires a ZooKeeper session, by taking it over from another connection and closing it."""
     heir = KazooClient(f"{peer.host}:{peer.port}", client_id=client.client_id)
-    heir.start(timeout=WITHIN_S)
+    heir.start(timeout=TIMEOUT_S)
     heir.stop()
     heir.close()
 
@@ -84,9 +82,9 @@ def test_lock_survives_a_redis_pause_shorter_than_the_ttl(one_redis: Peer, tmp_p
     client = redis.Redis(port=one_redis.port)
     lock = get_lock(tmp_path / "x")
     with lock:
-        eventually(lambda: int(client.pttl(lock.name)) < 2500, WITHIN_S)
+        eventually(lambda: int(client.pttl(lock.name)) < 2500)
         client.execute_command("CLIENT", "PAUSE", 900, "ALL")  # past the first renewal
-        eventually(lambda: int(client.pttl(lock.name)) > 2700, WITHIN_S)
+        eventually(lambda: int(client.pttl(lock.name)) > 2700)
     client.close()
 
 
@@ -104,8 +102,8 @@ def test_a_renewal_that_fails_is_made_again(one_redis: Peer, tmp_path: Path, mon
     use_redis(one_redis, ttl=3)
     with get_lock(tmp_path / "x") as lock:
         client = get_locking_client()
-        eventually(lambda: int(client.pttl(lock.name)) < 2000, WITHIN_S)
-        eventually(lambda: int(client.pttl(lock.name)) > 2500, WITHIN_S)
+        eventually(lambda: int(client.pttl(lock.name)) < 2000)
+        eventually(lambda: int(client.pttl(lock.name)) > 2500)
     assert failures == []
 
 
@@ -154,10 +152,10 @@ def test_release_waits_for_a_paused_zookeeper(zookeeper: Peer, tmp_path: Path) -
     with ThreadPoolExecutor(1) as thread:
         os.kill(zookeeper.process.pid, signal.SIGSTOP)
         releasing = thread.submit(lock.release)
-        eventually(releasing.running, WITHIN_S)
+        eventually(releasing.running)
         os.kill(zookeeper.process.pid, signal.SIGCONT)
-        releasing.result(WITHIN_S)
-    assert lock.acquire(timeout=WITHIN_S) is True
+        releasing.result(TIMEOUT_S)
+    assert lock.acquire(timeout=TIMEOUT_S) is True
 
 
 @pytest.mark.external
@@ -169,5 +167,5 @@ def test_an_acquire_that_fails_leaves_the_object_free_to_be_used_again(tmp_path:
         with pytest.raises(redis.ConnectionError):
             lock.acquire()
         with redis_server(peer.port):
-            assert lock.acquire(timeout=WITHIN_S) is True
+            assert lock.acquire(timeout=TIMEOUT_S) is True
             lock.release()

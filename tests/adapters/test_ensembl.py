@@ -16,9 +16,8 @@ from lockd_client._rpc import registry
 from lockd_client.ensembl import Client, LockException, Resource, ResourceLock, ResourceLocker
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.cluster import running
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 
-WITHIN_S = 20.0
 ANN, BOB = "ann@ebi.example", "ProteinFeaturePipeline"
 DB = "mysql://user@server:3306/homo_sapiens_core_100_38"
 
@@ -251,11 +250,11 @@ def test_read_lock_is_refused_while_a_writer_waits(locker: ResourceLocker, clien
     writer = client.lock(DB, ttl=60)
     thread = threading.Thread(target=writer.acquire)
     thread.start()
-    eventually(lambda: client.get(DB).waiters_count == 1, WITHIN_S)
+    eventually(lambda: client.get(DB).waiters_count == 1)
     with pytest.raises(LockException, match=f"read lock {lock.resource_lock_id} of {ANN}, 1 waiting$"):
         locker.lock(ANN, DB, "read")
     locker.unlock(lock)
-    thread.join(WITHIN_S)
+    thread.join(TIMEOUT_S)
     writer.release()
 
 
@@ -329,10 +328,10 @@ def test_client_id_of_a_held_lock_stays_valid_during_concurrent_deletes(locker: 
             assert locker.get_client_by_id(lock.client_id) == lock.client
             assert locker.get_lock(lock.resource_lock_id) == lock
             locker.unlock(lock)
-            eventually(lambda: locker.get_clients() == [], WITHIN_S)
+            eventually(lambda: locker.get_clients() == [])
     finally:
         is_over.set()
-        thread.join(WITHIN_S)
+        thread.join(TIMEOUT_S)
 
 
 def test_invalid_names_create_no_client_or_resource(locker: ResourceLocker) -> None:
@@ -367,7 +366,7 @@ def test_lock_is_released_after_an_unknown_outcome() -> None:
             locker.lock(ANN, DB, "write")
         assert node.state.last_token == 1
         node.after.clear()
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
 
 
 @pytest.mark.slow
@@ -378,7 +377,7 @@ def test_lock_is_released_if_the_registry_is_full(tmp_path: Path) -> None:
     ):
         with pytest.raises(LimitReached, match="registered_max: 1 of 1"):
             locker.lock(ANN, DB, "write")
-        eventually(lambda: locker.get_locks() == [], WITHIN_S)
+        eventually(lambda: locker.get_locks() == [])
 
 
 def test_a_conflict_with_a_freeze_names_its_prefix_and_reason(locker: ResourceLocker, url: str) -> None:

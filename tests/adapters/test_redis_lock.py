@@ -16,16 +16,8 @@ import redis.lock
 
 from lockd_client import LockdClient
 from lockd_client.redis_lock import AsyncLock, Lock
-from tests.adapters.redis_sides import (
-    TIMEOUT_S,
-    WITHIN_S,
-    OverLockd,
-    OverRedis,
-    Side,
-    check_not_held,
-    in_another_thread,
-)
-from tests.support.eventually import eventually
+from tests.adapters.redis_sides import SHORT_TTL_S, OverLockd, OverRedis, Side, check_not_held, in_another_thread
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
@@ -68,7 +60,7 @@ def test_waiter_acquires_the_lock_after_release(side: Side) -> None:
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(other.acquire)
         held.release()
-        assert waiting.result(WITHIN_S)
+        assert waiting.result(TIMEOUT_S)
     assert other.locked()
 
 
@@ -87,9 +79,9 @@ def test_operations_on_an_unheld_lock_raise_lock_error(side: Side) -> None:
 
 
 def test_lock_expires_after_its_timeout(side: Side) -> None:
-    lock, other = side.lock(timeout=TIMEOUT_S), side.lock(timeout=30)
+    lock, other = side.lock(timeout=SHORT_TTL_S), side.lock(timeout=30)
     assert lock.acquire()
-    assert other.acquire(blocking_timeout=WITHIN_S)
+    assert other.acquire(blocking_timeout=TIMEOUT_S)
     check_not_held(lock, LockNotOwnedError)
     assert other.owned()
 
@@ -122,8 +114,8 @@ def test_extend_adds_to_the_remaining_ttl(side: Side) -> None:
         assert 18 < side.remaining() < 25
         assert lock.extend(60, replace_ttl=True) is True
         assert 58 < side.remaining() <= 60
-    with side.lock(timeout=TIMEOUT_S) as lock:
-        eventually(lambda: side.remaining() < TIMEOUT_S - 0.3, WITHIN_S)
+    with side.lock(timeout=SHORT_TTL_S) as lock:
+        eventually(lambda: side.remaining() < SHORT_TTL_S - 0.3)
         assert lock.extend(0.1) is True  # although the remaining time is below a node's minimum TTL
 
 
@@ -135,10 +127,10 @@ def test_reacquiring_begins_the_timeout_again(side: Side) -> None:
 
 
 def test_an_extended_lock_outlives_its_timeout(side: Side) -> None:
-    lock = side.lock(timeout=TIMEOUT_S)
+    lock = side.lock(timeout=SHORT_TTL_S)
     with lock:
         lock.extend(60)
-        assert not side.lock(timeout=30).acquire(blocking_timeout=TIMEOUT_S + 1)
+        assert not side.lock(timeout=30).acquire(blocking_timeout=SHORT_TTL_S + 1)
         assert lock.owned()
 
 
@@ -231,7 +223,7 @@ def test_threads_that_share_an_object_take_turns(side: Side) -> None:
 
     with ThreadPoolExecutor(4) as pool:
         for done in [pool.submit(work) for _ in range(12)]:
-            done.result(WITHIN_S)
+            done.result(TIMEOUT_S)
 
 
 def test_lock_name_may_be_bytes(side: Side) -> None:

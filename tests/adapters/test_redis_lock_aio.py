@@ -18,12 +18,11 @@ from lockd_client import AsyncLockdClient
 from lockd_client.redis_lock import AsyncLock
 from tests.adapters.peers import Peer
 from tests.support.cluster import Cluster
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
-TIMEOUT_S = 2.0  # the shortest TTL that a node accepts
-WITHIN_S = 20.0
+SHORT_TTL_S = 2.0  # the shortest TTL that a node accepts
 
 Make = Callable[..., Any]
 """Makes a lock on `a`."""
@@ -121,9 +120,9 @@ def test_second_object_cannot_acquire_a_held_lock(run: Run) -> None:
 
 def test_lock_expires_after_its_timeout(run: Run) -> None:
     async def body(make: Make) -> None:
-        lock, other = make(timeout=TIMEOUT_S), make(timeout=30)
+        lock, other = make(timeout=SHORT_TTL_S), make(timeout=30)
         assert await lock.acquire()
-        assert await other.acquire(blocking_timeout=WITHIN_S)
+        assert await other.acquire(blocking_timeout=TIMEOUT_S)
         await check_not_held(lock, LockNotOwnedError)
         assert await other.owned()
 
@@ -198,11 +197,11 @@ def test_a_task_that_is_cancelled_while_it_waits_leaves_the_queue_and_does_not_g
             async def nobody() -> Any:
                 return not await waiters()
 
-            await async_eventually(waiters, WITHIN_S)
+            await async_eventually(waiters)
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting
-            await async_eventually(nobody, WITHIN_S)
+            await async_eventually(nobody)
         assert await make(timeout=30).acquire(blocking=False)
 
     run_ours(body)
@@ -222,7 +221,7 @@ def test_a_release_that_is_cancelled_goes_on_and_may_be_called_again(run_ours: R
         async def is_free() -> Any:
             return not await lock.locked()
 
-        await async_eventually(is_free, WITHIN_S)
+        await async_eventually(is_free)
         token = lock.local.token
         assert token is not None
         await lock.release()

@@ -15,9 +15,9 @@ import redis.lock
 
 from lockd_client import LockdClient, errors, redis_lock
 from lockd_client.redis_lock import Lock
-from tests.adapters.redis_sides import TIMEOUT_S, WITHIN_S, OverLockd, OverRedis, check_not_held, in_another_thread
+from tests.adapters.redis_sides import SHORT_TTL_S, OverLockd, OverRedis, check_not_held, in_another_thread
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
@@ -57,9 +57,9 @@ def test_waiter_ignores_the_sleep_interval(ours: OverLockd) -> None:
     assert held.acquire()
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(ours.lock(timeout=30, sleep=3600).acquire)
-        assert eventually(lambda: ours.client.get("a").waiters_count, WITHIN_S)
+        assert eventually(lambda: ours.client.get("a").waiters_count)
         held.release()
-        assert waiting.result(WITHIN_S)
+        assert waiting.result(TIMEOUT_S)
 
 
 def test_waiters_are_served_in_arrival_order(ours: OverLockd) -> None:
@@ -72,7 +72,7 @@ def test_waiters_are_served_in_arrival_order(ours: OverLockd) -> None:
     with ThreadPoolExecutor(4) as pool, ours.lock(timeout=30):
         for number in range(4):
             pool.submit(wait, number)
-            eventually(lambda: ours.client.get("a").waiters_count == number + 1, WITHIN_S)  # noqa: B023  # asked at once
+            eventually(lambda: ours.client.get("a").waiters_count == number + 1)  # noqa: B023  # asked at once
     assert order == [0, 1, 2, 3]
 
 
@@ -110,21 +110,21 @@ def test_lost_lock_is_not_owned_when_another_holder_uses_the_same_token(original
 def test_lock_without_a_timeout_is_renewed_until_its_client_closes(
     ours: OverLockd, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Lock, "renewed_ttl", TIMEOUT_S)
+    monkeypatch.setattr(Lock, "renewed_ttl", SHORT_TTL_S)
     client = cluster.client()
     lock = Lock(client, "a")
     assert lock.acquire()
-    assert eventually(lambda: ours.client.holders("a")[0].age > TIMEOUT_S + 1, WITHIN_S)
+    assert eventually(lambda: ours.client.holders("a")[0].age > SHORT_TTL_S + 1)
     assert lock.owned()
     client.close()
-    assert ours.lock(timeout=30).acquire(blocking_timeout=WITHIN_S)
+    assert ours.lock(timeout=30).acquire(blocking_timeout=TIMEOUT_S)
 
 
 @pytest.mark.slow
 def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Lock, "renewed_ttl", TIMEOUT_S)
+    monkeypatch.setattr(Lock, "renewed_ttl", SHORT_TTL_S)
     with running(tmp_path, 1) as cluster, cluster.client(timeout=stretched(0.5)) as client:
         lock = Lock(client, "a")
         assert lock.acquire()
@@ -135,7 +135,7 @@ def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
                 return not lock.owned()
             return False
 
-        eventually(is_lost, WITHIN_S)
+        eventually(is_lost)
         with pytest.raises(LockNotOwnedError):
             lock.release()
 
@@ -168,7 +168,7 @@ def _until_it_answers(call: Callable[[], Any]) -> None:
             return False
         return True
 
-    eventually(answers, WITHIN_S)
+    eventually(answers)
 
 
 def test_client_tracks_no_lease_for_a_lock_with_a_timeout(ours: OverLockd) -> None:

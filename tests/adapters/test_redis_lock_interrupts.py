@@ -11,14 +11,13 @@ import lockd_client
 from lockd_client import LockdClient
 from lockd_client.redis_lock import Lock
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.interrupting import Interrupted, Tracing, handling, interrupted_at
 
 pytestmark = pytest.mark.slow
 
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
-WITHIN_S = 30.0
 
 each_timeout = pytest.mark.parametrize("timeout", [None, 60])
 
@@ -41,7 +40,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], time
             if lock.local.token is not None:
                 assert "__exit__" in tracing.where, tracing.where
                 lock.release()
-            eventually(lambda: not node.holds and not node.state.waiters, WITHIN_S)
+            eventually(lambda: not node.holds and not node.state.waiters)
     assert line > LINES_MIN
 
 
@@ -53,11 +52,11 @@ def test_lock_object_is_reusable_after_an_interrupted_acquire(handled: list[int]
         for line in itertools.count(1):
             handled.clear()
             with contextlib.suppress(Interrupted), Tracing(PACKAGE, line):
-                lock.acquire(blocking_timeout=WITHIN_S)
+                lock.acquire(blocking_timeout=TIMEOUT_S)
             if not handled:
                 break
             assert (lock.local.token, lock.fencing_token) == (None, 0)
-            eventually(lambda: not node.holds, WITHIN_S)
+            eventually(lambda: not node.holds)
         assert lock.owned()
         lock.release()
         assert not node.holds
@@ -70,13 +69,13 @@ def test_an_interrupted_release_either_has_not_begun_or_goes_on(handled: list[in
         lock = Lock(client, "a", timeout=timeout)
         for line in itertools.count(1):
             handled.clear()
-            assert lock.acquire(blocking_timeout=WITHIN_S)
+            assert lock.acquire(blocking_timeout=TIMEOUT_S)
             with contextlib.suppress(Interrupted), Tracing(PACKAGE, line):
                 lock.release()
             if lock.local.token is not None:
                 lock.release()
             assert lock.local.token is None
-            eventually(lambda: not node.holds, WITHIN_S)
+            eventually(lambda: not node.holds)
             if not handled:
                 break
     assert line > LINES_MIN
@@ -85,7 +84,7 @@ def test_an_interrupted_release_either_has_not_begun_or_goes_on(handled: list[in
 def test_interrupted_acquire_keeps_another_threads_hold_on_the_same_object(handled: list[int]) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client, ThreadPoolExecutor(1) as pool:
         lock = Lock(client, "a", thread_local=False)
-        assert pool.submit(lock.acquire).result(WITHIN_S)
+        assert pool.submit(lock.acquire).result(TIMEOUT_S)
         for line in itertools.count(1):
             handled.clear()
             with contextlib.suppress(Interrupted), Tracing(PACKAGE, line):

@@ -19,9 +19,7 @@ from tooz import coordination
 from lockd_client import LockdClient, tooz_driver
 from lockd_client.tooz_driver import LockdDriver, LockdLock
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
-
-WITHIN_S = 20.0
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 def stand_in(driver: str, name: str) -> None:
@@ -168,9 +166,9 @@ def test_waiters_are_served_in_arrival_order(coordinator: LockdDriver, client: L
         threads = [threading.Thread(target=wait, args=(number,)) for number in range(4)]
         for number, thread in enumerate(threads, 1):
             thread.start()
-            eventually(lambda: client.get("tooz/locks/queue").waiters_count == number, WITHIN_S)  # noqa: B023  # asked at once
+            eventually(lambda: client.get("tooz/locks/queue").waiters_count == number)  # noqa: B023  # asked at once
     for thread in threads:
-        thread.join(WITHIN_S)
+        thread.join(TIMEOUT_S)
     assert order == [0, 1, 2, 3]
 
 
@@ -189,15 +187,15 @@ def test_threads_that_share_an_object_release_their_own_hold(coordinator: LockdD
     def hold() -> None:
         with lock:
             acquired.set()
-            may_end.wait(WITHIN_S)
+            may_end.wait(TIMEOUT_S)
 
     other = threading.Thread(target=hold)
     other.start()
-    assert acquired.wait(WITHIN_S)
+    assert acquired.wait(TIMEOUT_S)
     assert not lock.release()
     assert client.is_locked("tooz/locks/own")
     may_end.set()
-    other.join(WITHIN_S)
+    other.join(TIMEOUT_S)
     assert not client.is_locked("tooz/locks/own")
 
 
@@ -205,7 +203,7 @@ def test_another_thread_may_release_the_lock(coordinator: LockdDriver) -> None:
     lock = coordinator.get_lock(b"handed over")
     lock.acquire()
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
-        assert pool.submit(lock.release).result(WITHIN_S)
+        assert pool.submit(lock.release).result(TIMEOUT_S)
     assert not lock.acquired
 
 
@@ -228,7 +226,7 @@ def test_a_heartbeat_renews_what_is_held(url: str, client: LockdClient) -> None:
         lock = coordinator.get_lock(b"beat")
         assert not lock.heartbeat()
         with lock:
-            eventually(lambda: client.holders("tooz/locks/beat")[0].lease_remaining < 599.9, WITHIN_S)
+            eventually(lambda: client.holders("tooz/locks/beat")[0].lease_remaining < 599.9)
             before = client.holders("tooz/locks/beat")[0]
             assert lock.heartbeat()
             after = client.holders("tooz/locks/beat")[0]
@@ -252,7 +250,7 @@ def test_heartbeat_reports_a_lost_lock_once(coordinator: LockdDriver, client: Lo
 @pytest.mark.slow
 def test_locks_live_longer_than_their_timeout_without_a_heartbeat(url: str, client: LockdClient) -> None:
     with started(url, lock_timeout=2) as coordinator, coordinator.get_lock(b"quiet") as lock:
-        assert eventually(lambda: client.holders("tooz/locks/quiet")[0].age > 3, WITHIN_S)
+        assert eventually(lambda: client.holders("tooz/locks/quiet")[0].age > 3)
         assert lock.is_still_owner()
 
 
@@ -326,7 +324,7 @@ def test_member_id_may_be_any_bytes(url: str) -> None:
     with started(url, member_id) as coordinator:
         coordinator.watch_elected_as_leader(b"g", lambda event: None)
         coordinator.run_watchers()
-        assert coordinator.get_leader(b"g").get(WITHIN_S) == member_id
+        assert coordinator.get_leader(b"g").get(TIMEOUT_S) == member_id
 
 
 def test_join_and_leave_watchers_are_not_implemented(coordinator: LockdDriver) -> None:

@@ -19,11 +19,10 @@ from lockd.cli import main
 from lockd.cli.run import watchdog
 from tests.cli.stacks import MAIN, Stacks, who_has
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 NOWHERE = "127.0.0.1:1"
-WITHIN_S = 30.0
 
 
 def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | None = None) -> Result:
@@ -90,11 +89,11 @@ class Started:
             self.interrupt()
             return self.popen.poll() is not None
 
-        eventually(ended, WITHIN_S)
+        eventually(ended)
 
     def end(self) -> tuple[int, str, str]:
         """Waits for the process, and returns its exit code and its remaining stdout and stderr."""
-        out, err = self.popen.communicate(timeout=WITHIN_S)
+        out, err = self.popen.communicate(timeout=TIMEOUT_S)
         return self.popen.returncode, out or "", err or ""
 
 

@@ -8,8 +8,7 @@ from pathlib import Path
 
 from tests.cli.command import FOLDERS
 from tests.cli.stacks import MAIN
-
-TIMEOUT_S = 60.0
+from tests.support.eventually import TIMEOUT_S
 
 _WAIT_FOR = '#!/bin/sh\nuntil [ -e "$1" ]; do sleep 0.05; done\n'
 

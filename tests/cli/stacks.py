@@ -12,7 +12,7 @@ import psutil
 
 from tests.support.eventually import eventually
 
-WITHIN_S = 5.0
+DUMP_TIMEOUT_S = 5.0
 ASKED = signal.SIGTRAP  # No program under test handles this signal.
 FILE = "LOCKD_TEST_STACKS"
 MAIN = "from tests.cli.stacks import main; main()"
@@ -43,7 +43,7 @@ class Stacks:
         os.kill(process, ASKED)
         with contextlib.suppress(AssertionError):  # The process wrote no stacks.
             eventually(
-                lambda: "in <module>" in self._text(), WITHIN_S
+                lambda: "in <module>" in self._text(), DUMP_TIMEOUT_S
             )  # This is the last line of the main thread's stack, which is written last.
         return f"{self._text()}\n{system}"
 

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 
-WITHIN_S = 30.0
+from tests.support.eventually import TIMEOUT_S
 
 LOGIN = "import os, sys; os.login_tty(0); os.close(int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
 """Runs a command in a new session on the terminal. `pty.fork()` could deadlock, because the tests have threads."""
@@ -44,7 +44,7 @@ class Terminal:
 
     def sees(self, text: str) -> None:
         """Waits until the text appears in the output, after the previous match."""
-        deadline = time.monotonic() + WITHIN_S
+        deadline = time.monotonic() + TIMEOUT_S
         while text not in self.text[self._read_to :]:
             left = deadline - time.monotonic()
             assert left > 0, f"{text!r} is not in {self.text[self._read_to :]!r}"
@@ -59,7 +59,7 @@ class Terminal:
 
     def ends_with(self) -> int:
         """Waits for the program to exit, and returns its exit code."""
-        deadline = time.monotonic() + WITHIN_S
+        deadline = time.monotonic() + TIMEOUT_S
         while self._fd is not None and time.monotonic() < deadline:
             if select.select([self._fd], [], [], 0.05)[0]:  # Keep reading, so that its writes do not block.
                 try:
@@ -69,7 +69,7 @@ class Terminal:
                 if not output:
                     break
                 self.text += output.decode()
-        return self._process.wait(WITHIN_S)
+        return self._process.wait(TIMEOUT_S)
 
     def group(self) -> int:
         """Returns the terminal's foreground process group, which is `pid` at first."""

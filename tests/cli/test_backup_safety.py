@@ -20,9 +20,9 @@ from click.testing import CliRunner, Result
 from lockd.backup.format import BadBackup, read, read_file
 from lockd.cli import main
 from lockd_client.proto import lockd_pb2 as pb
-from tests.cli.command import NOWHERE, ROOT, WITHIN_S, Process, run
+from tests.cli.command import NOWHERE, ROOT, Process, run
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import stretched
+from tests.support.eventually import TIMEOUT_S, stretched
 
 SAMPLE = (ROOT / "tests" / "compatibility" / "backups" / "ba8620c.backup").read_bytes()
 
@@ -189,7 +189,7 @@ def test_a_named_pipe_gets_the_backup_and_stays_a_pipe(node: Node, tmp_path: Pat
     with ThreadPoolExecutor() as pool:
         received = pool.submit(pipe.read_bytes)
         result = backup([node], pipe, "-o", "json")
-        assert received.result(WITHIN_S) == node.backup
+        assert received.result(TIMEOUT_S) == node.backup
     assert (json.loads(result.stdout)["bytes"], pipe.is_fifo()) == (len(node.backup), True)
 
 

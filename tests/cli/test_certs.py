@@ -26,8 +26,7 @@ from lockd.pki.issuing import PairPaths, create_ca
 from lockd.pki.x509 import CannotIssue
 from tests.cli.command import ROOT
 from tests.pki import forge
-
-WITHIN_S = 30.0
+from tests.support.eventually import TIMEOUT_S
 
 
 @pytest.fixture
@@ -379,7 +378,7 @@ def test_invalid_arguments_change_no_files(folder: Path, code: int, arguments: t
 
 
 def openssl(*arguments: str) -> str:
-    run = subprocess.run(["openssl", *arguments], capture_output=True, text=True, timeout=WITHIN_S)
+    run = subprocess.run(["openssl", *arguments], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert run.returncode == 0, run.stdout + run.stderr
     return run.stdout
 
@@ -408,14 +407,14 @@ def served(cert: Path, key: Path, ca: Path) -> Iterator[int]:
     try:
         yield port
     finally:
-        server.stop(None).wait(WITHIN_S)
+        server.stop(None).wait(TIMEOUT_S)
 
 
 def ask(port: int, host: str, ca: Path, cert: Path, key: Path) -> int:
     credentials = grpc.ssl_channel_credentials(ca.read_bytes(), key.read_bytes(), cert.read_bytes())
     with grpc.secure_channel(f"{host}:{port}", credentials) as channel:
         stub: Any = health_pb2_grpc.HealthStub(channel)
-        return int(stub.Check(health_pb2.HealthCheckRequest(), timeout=WITHIN_S).status)
+        return int(stub.Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S).status)
 
 
 def test_grpc_accepts_the_generated_certificates(folder: Path) -> None:
@@ -461,7 +460,7 @@ def test_documented_ca_rotation_works(folder: Path) -> None:
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
 def test_documented_openssl_certificates_are_accepted(folder: Path) -> None:
     (script,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / "security.md").read_text(), re.DOTALL)
-    run = subprocess.run(["sh", "-eu"], input=script, capture_output=True, text=True, timeout=WITHIN_S)
+    run = subprocess.run(["sh", "-eu"], input=script, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert run.returncode == 0, run.stderr
     files = Path("ca.crt"), Path("node-1.crt"), Path("node-1.key")
     for host in ("db1.example.com", "10.0.0.1"):
@@ -473,4 +472,4 @@ def test_documented_openssl_certificates_are_accepted(folder: Path) -> None:
         options = [("grpc.ssl_target_name_override", "db1.example.com")]
         with grpc.secure_channel(f"127.0.0.1:{port}", credentials, options) as channel:
             stub: Any = health_pb2_grpc.HealthStub(channel)
-            stub.Check(health_pb2.HealthCheckRequest(), timeout=WITHIN_S)
+            stub.Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)

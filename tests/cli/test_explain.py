@@ -15,7 +15,6 @@ from tests.cli.command import run
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 
-WITHIN_S = 20.0
 AUTH = {"tokens": ({"name": "admin", "role": "admin"}, {"name": "db", "role": "lock", "prefixes": ["db/"]})}
 
 
@@ -52,7 +51,7 @@ class Person:
         self._thread = threading.Thread(target=self._take)
         self._thread.start()
         if waits:
-            eventually(lambda: [each for each in self.client.waiters(waits) if each.owner == owner], WITHIN_S)
+            eventually(lambda: [each for each in self.client.waiters(waits) if each.owner == owner])
         else:
             self._thread.join()
 
@@ -104,7 +103,7 @@ def test_explain_shows_when_a_lease_was_renewed(cluster: Cluster, client: LockdC
         client.renew(held.token, 100)
         return "TTL 1m40s, renewed " in explained(cluster, "renewed")[1]
 
-    eventually(renewed, WITHIN_S)
+    eventually(renewed)
     client.unlock(held.token)
 
 

@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from tests.cli.command import WITHIN_S, Process, run
+from tests.cli.command import Process, run
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 
@@ -61,7 +61,7 @@ def test_run_points_to_wait_once_the_timeout_has_passed(node: FakeNode) -> None:
         assert process.popen.stderr is not None
         note = process.popen.stderr.readline()
         assert (note.startswith("lockd: still waiting for a."), note.endswith("use --wait 2.\n")) == (True, True), note
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         node.lose(1)
         assert process.end() == (0, "ran\n", "")
 

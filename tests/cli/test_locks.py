@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from lockd_client.proto import lockd_pb2
-from tests.cli.command import WITHIN_S, Process, run
+from tests.cli.command import Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import eventually
 
@@ -81,7 +81,7 @@ def test_hold_without_a_ttl_is_shown_as_no_ttl(node: FakeNode) -> None:
 def test_lock_with_wait_acquires_once_the_lock_is_free(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob") as waiting:
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         assert "a has 1 waiter" in run(node, "lock", "a").stderr
         node.lose(1)
         assert waiting.end() == (0, "2\n", "")
@@ -91,7 +91,7 @@ def test_lock_with_wait_acquires_once_the_lock_is_free(node: FakeNode) -> None:
 def test_timed_out_wait_exits_1_and_names_the_holder(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "-o", "json") as waiting:
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         node.time_out()
         code, out, err = waiting.end()
     assert (code, json.loads(out)["outcome"]) == (1, "TIMED_OUT")
@@ -101,7 +101,7 @@ def test_timed_out_wait_exits_1_and_names_the_holder(node: FakeNode) -> None:
 def test_ctrl_c_leaves_the_queue(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "lock", "a", "--wait", "forever") as waiting:
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         waiting.interrupt()
         assert waiting.end() == (130, "", "\nlockd: interrupted\n")
     assert not node.state.waiters

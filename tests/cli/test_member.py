@@ -18,7 +18,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         def has_no_older_member() -> bool:
             return "upgrade" not in run(endpoint, "member", "add", "9", "--wait", "0").output
 
-        eventually(has_no_older_member, 10.0)
+        eventually(has_no_older_member)
         yield endpoint
 
 

@@ -18,9 +18,7 @@ from lockd.testing import InProcessLockd
 from lockd_client import Lock, LockdClient, LockdError
 from tests.cli.command import run
 from tests.cli.test_completion import answered
-from tests.support.eventually import eventually
-
-TIMEOUT_S = 60.0
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 class Cli:
@@ -66,7 +64,7 @@ def queue(lockd_server: InProcessLockd, lockd_client: LockdClient) -> Iterator[Q
     def start(name: str, call: Callable[[LockdClient], object]) -> None:
         before = lockd_client.get(name).waiters_count
         threads.submit(wait, call)
-        eventually(lambda: lockd_client.get(name).waiters_count > before, TIMEOUT_S)
+        eventually(lambda: lockd_client.get(name).waiters_count > before)
 
     with ThreadPoolExecutor(8) as threads, client:
         yield start
@@ -233,7 +231,7 @@ def test_explain_names_the_holders_beneath_a_waiting_tree_and_who_passes_it(cli:
     assert "db/first: eve releases it: lockd unlock db/first --token 2" in explained
 
     cli.ok("unlock db/first --token 2")
-    (passing,) = eventually(lambda: cli.json("explain db/busy")["passing"], TIMEOUT_S)
+    (passing,) = eventually(lambda: cli.json("explain db/busy")["passing"])
     assert (passing["waiter"]["owner"], passing["passed"][0]["owner"]) == ("ann", "ops")
     assert "ann goes ahead of ops, to avoid a deadlock" in cli.ok("explain db/busy")
 

@@ -7,7 +7,7 @@ import pytest
 
 import lockd_client
 from lockd_client.proto import lockapi_pb2, lockd_pb2
-from tests.cli.command import NOWHERE, WITHIN_S, Process, run
+from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import eventually
 
@@ -75,7 +75,7 @@ def test_list_omits_empty_columns(node: FakeNode) -> None:
 def test_list_with_waiters_shows_the_queue(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob"):
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         listed = run(node, "list", "--waiters").stdout.splitlines()
         content = json.loads(run(node, "list", "--waiters", "-o", "json").stdout)
     assert [line.split() for line in listed] == [
@@ -186,7 +186,7 @@ def test_a_lock_that_is_free_is_not_waited_for(node: FakeNode) -> None:
 def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
-        eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
+        eventually(lambda: node.calls(lockd_pb2.WatchRequest))
         node.lose(1)
         released = lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_RELEASED, wants=[lockd_pb2.Want(name="a")])
         node.state.events.append(released)
@@ -196,13 +196,13 @@ def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
 def test_wait_ignores_unrelated_events(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
-        eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
+        eventually(lambda: node.calls(lockd_pb2.WatchRequest))
         asked = len(node.calls(lockd_pb2.GetRequest))
         for revision, (name, kind) in enumerate(
             [("a/b", lockd_pb2.EVENT_RELEASED), ("a", lockd_pb2.EVENT_WAITING), ("a", lockd_pb2.EVENT_LEFT)], 1
         ):
             node.state.events.append(lockd_pb2.Event(revision=revision, kind=kind, wants=[lockd_pb2.Want(name=name)]))
-        eventually(lambda: len(node.calls(lockd_pb2.GetRequest)) == asked + 1, WITHIN_S)
+        eventually(lambda: len(node.calls(lockd_pb2.GetRequest)) == asked + 1)
         process.interrupt()
         assert process.end()[0] == 130
     assert len(node.calls(lockd_pb2.GetRequest)) == asked + 1
@@ -211,7 +211,7 @@ def test_wait_ignores_unrelated_events(node: FakeNode) -> None:
 def test_wait_checks_the_lock_again_after_compaction(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
-        eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
+        eventually(lambda: node.calls(lockd_pb2.WatchRequest))
         node.lose(1)
         node.after.append(Fail(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED"))
         assert process.end() == (0, "", "")

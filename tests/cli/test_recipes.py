@@ -15,10 +15,10 @@ import yaml
 
 from lockd.testing import InProcessLockd
 from lockd_client import LockdClient, LockLost
-from tests.cli.command import FOLDERS, WITHIN_S, Started
+from tests.cli.command import FOLDERS, Started
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS
 
 PAGE = (DOCS / "recipes.md").read_text()
@@ -73,7 +73,7 @@ def hosts(tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Hosts]:
 
 
 def waits(client: LockdClient, name: str, count: int) -> None:
-    eventually(lambda: client.get(name).waiters_count == count, WITHIN_S)
+    eventually(lambda: client.get(name).waiters_count == count)
 
 
 def cron_lines() -> list[str]:
@@ -136,7 +136,7 @@ def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lock
     hosts.program("deploy.sh")
     github, gitlab, jenkins = ci_commands().values()
     with hosts.starts(github, GITHUB_REPOSITORY="ann/shop", GITHUB_RUN_ID="17") as first:
-        eventually(hosts.log, WITHIN_S)
+        eventually(hosts.log)
         assert lockd_client.holders("deploy/production")[0].reason == "ann/shop 17"
         with hosts.starts(gitlab, CI_JOB_URL="https://x/2") as second, hosts.starts(jenkins, BUILD_URL="u/3") as third:
             waits(lockd_client, "deploy/production", 2)
@@ -199,13 +199,13 @@ def test_another_host_leads_when_the_first_one_has_died(
     start = unit("A leader among workers")["Service"]["ExecStart"]
     hosts.program("scheduler")
     with hosts.starts(f"exec {start}") as first:
-        eventually(hosts.log, WITHIN_S)
+        eventually(hosts.log)
         with hosts.starts(f"exec {start}") as second:
             waits(lockd_client, "leader/scheduler", 1)
             first.popen.kill()
-            first.popen.wait(WITHIN_S)
+            first.popen.wait(TIMEOUT_S)
             lockd_server.advance(11)
-            eventually(lambda: len(hosts.log()) == 2, WITHIN_S)
+            eventually(lambda: len(hosts.log()) == 2)
             hosts.finish()
             assert second.end()[0] == 0
 
@@ -241,7 +241,7 @@ def test_each_job_gets_its_own_gpu(hosts: Hosts) -> None:
     hosts.program("train", WORK.replace("$*", "$CUDA_VISIBLE_DEVICES"))
     (command,) = blocks("One GPU for each job", "sh")
     with hosts.starts(command) as first, hosts.starts(command) as second:
-        eventually(lambda: len(hosts.log()) == 2, WITHIN_S)
+        eventually(lambda: len(hosts.log()) == 2)
         assert sorted(hosts.log()) == ["begins train 0", "begins train 1"]
         hosts.finish()
         assert (first.end()[0], second.end()[0]) == (0, 0)

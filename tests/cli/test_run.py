@@ -17,9 +17,8 @@ from tests.cli.command import FOLDERS, NOWHERE, Process, Started, run
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
-WITHIN_S = 30.0
 STAMP = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
 ENDLESS = "while :; do sleep 0.05; done"
 
@@ -27,7 +26,7 @@ ENDLESS = "while :; do sleep 0.05; done"
 def ended(node: FakeNode, *arguments: str, stdin: str = "", env: dict[str, str] | None = None) -> tuple[int, str, str]:
     """Runs `lockd run` to its end, and returns its exit code, stdout and stderr."""
     with Process(node, "run", *arguments, stdin=subprocess.PIPE, env=env) as process:
-        stdout, stderr = process.popen.communicate(stdin, timeout=WITHIN_S)
+        stdout, stderr = process.popen.communicate(stdin, timeout=TIMEOUT_S)
         return process.popen.returncode, stdout, stderr
 
 
@@ -111,9 +110,9 @@ def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         held = client.try_lock("a", ttl=0)
         with Process(node, "run", "a", "--", "echo", "ran") as process:
-            eventually(lambda: node.state.waiters, WITHIN_S)
+            eventually(lambda: node.state.waiters)
             client.unlock(held.token)
-            assert process.popen.communicate(timeout=WITHIN_S)[0] == "ran\n"
+            assert process.popen.communicate(timeout=TIMEOUT_S)[0] == "ran\n"
             assert process.popen.returncode == 0
 
 
@@ -152,14 +151,14 @@ def test_signals_are_forwarded_to_the_command_and_its_children(node: FakeNode, n
     with starts(node, f"sh -c 'echo; {ENDLESS}'; exit 3") as process:
         assert process.line() == "\n"  # before it runs, the inner shell is a copy of the outer one, and loses signals
         process.popen.send_signal(number)
-        assert process.popen.wait(WITHIN_S) == 128 + number
-        eventually(lambda: not node.holds, WITHIN_S)
+        assert process.popen.wait(TIMEOUT_S) == 128 + number
+        eventually(lambda: not node.holds)
 
 
 def test_command_that_handles_a_signal_keeps_its_exit_code(node: FakeNode) -> None:
     with starts(node, ENDLESS, trap="'exit 5' TERM") as process:
         process.popen.send_signal(signal.SIGTERM)
-        assert process.popen.wait(WITHIN_S) == 5
+        assert process.popen.wait(TIMEOUT_S) == 5
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -167,11 +166,11 @@ def test_interrupted_wait_leaves_the_queue_and_skips_the_command(node: FakeNode,
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
         with Process(node, "run", "a", "--", "echo", "ran") as process:
-            eventually(lambda: node.state.waiters, WITHIN_S)
+            eventually(lambda: node.state.waiters)
             process.popen.send_signal(number)
-            stdout, stderr = process.popen.communicate(timeout=WITHIN_S)
+            stdout, stderr = process.popen.communicate(timeout=TIMEOUT_S)
             assert (process.popen.returncode, stdout, stderr.strip()) == (130, "", "lockd: interrupted")
-        eventually(lambda: not node.state.waiters, WITHIN_S)
+        eventually(lambda: not node.state.waiters)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not end the children of what is killed")
@@ -179,7 +178,7 @@ def test_the_command_does_not_outlive_lockd_run(node: FakeNode) -> None:
     with Process(node, "run", "a", "--", "sh", "-c", f"trap '' TERM HUP; echo $$; {ENDLESS}") as process:
         command = int(process.line())
         process.popen.kill()
-        eventually(lambda: not is_alive(command), WITHIN_S)
+        eventually(lambda: not is_alive(command))
 
 
 # ---- the loss of the lock
@@ -192,19 +191,19 @@ def test_command_gets_sigterm_then_sigkill_if_renewal_fails(node: FakeNode, tmp_
     with Process(node, "run", "--ttl", "2", "--timeout", "3", "a", "--", "sh", "-c", script) as process:
         below = int(process.line())
         node.stop()
-        assert process.popen.wait(WITHIN_S) == 75
+        assert process.popen.wait(TIMEOUT_S) == 75
         said = process.popen.communicate()[1]
         assert re.search(rf"lockd: {STAMP}: a could not be renewed and expires in [\d.]+s: sending SIGTERM to sh", said)
         assert re.search(rf"lockd: {STAMP}: a was lost because it could not be renewed; sh was killed\n$", said)
         assert told.read_text() == "told\n"
-        eventually(lambda: not is_alive(below), WITHIN_S)
+        eventually(lambda: not is_alive(below))
 
 
 @pytest.mark.slow
 def test_failed_renewal_exits_75_even_if_the_command_exits_cleanly(node: FakeNode) -> None:
     with starts(node, ENDLESS, "--ttl", "2", "--grace", "1", "--timeout", "3", trap="'exit 0' TERM") as process:
         node.stop()
-        assert process.popen.wait(WITHIN_S) == 75
+        assert process.popen.wait(TIMEOUT_S) == 75
         assert "sh was terminated because a could not be renewed" in process.popen.communicate()[1]
 
 
@@ -216,8 +215,8 @@ def test_children_of_the_command_do_not_outlive_the_lock(node: FakeNode) -> None
     with Process(node, "run", *options, "a", "--", "sh", "-c", script) as process:
         below = int(process.line())
         node.stop()
-        assert process.popen.wait(WITHIN_S) == 75
-        eventually(lambda: not is_alive(below), WITHIN_S)
+        assert process.popen.wait(TIMEOUT_S) == 75
+        eventually(lambda: not is_alive(below))
 
 
 def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
@@ -244,7 +243,7 @@ def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
             )
         )
         node.lose(token)
-        assert process.popen.wait(WITHIN_S) == 75
+        assert process.popen.wait(TIMEOUT_S) == 75
         how = r"the lock a was broken by ann@web1:7 at \d\d:\d\d:\d\d, 1m05s ago: its host\\nis gone"
         assert re.fullmatch(rf"lockd: {STAMP}: {how}; sh was killed\n", process.popen.communicate()[1])
 
@@ -254,7 +253,7 @@ def test_loss_detected_after_the_command_ends_exits_75(node: FakeNode) -> None:
     with Process(node, "run", "a", "--", "sh", "-c", "echo $$; read line", stdin=subprocess.PIPE) as process:
         process.line()
         node.lose(node.holds["a"].token)
-        _, stderr = process.popen.communicate("\n", timeout=WITHIN_S)
+        _, stderr = process.popen.communicate("\n", timeout=TIMEOUT_S)
         assert process.popen.returncode == 75
         assert re.fullmatch(rf"lockd: {STAMP}: the lock a was lost, before sh exited\n", stderr)
 
@@ -284,7 +283,7 @@ def test_ctrl_c_ends_the_command(node: FakeNode) -> None:
         terminal.sees("ready")
         terminal.type("\x03")
         assert terminal.ends_with() == 130
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
 
 
 def shell(node: FakeNode) -> Terminal:
@@ -306,13 +305,13 @@ def test_ctrl_z_suspends_the_command_and_fg_resumes_it(node: FakeNode) -> None:
         terminal.sees("fg")
         terminal.type("hello\n")
         terminal.sees("got hello")
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
 
 
 def test_a_command_in_a_pipeline_can_be_typed_to(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('read x; echo "g"ot $x')) + ' | cat; echo do"ne"\n')
-        eventually(lambda: node.holds, WITHIN_S)
+        eventually(lambda: node.holds)
         terminal.type("hello\n")
         terminal.sees("got hello")
         terminal.sees("done")

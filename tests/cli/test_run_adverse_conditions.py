@@ -18,11 +18,11 @@ import pytest
 
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2
-from tests.cli.command import WITHIN_S, Started
+from tests.cli.command import Started
 from tests.cli.stacks import MAIN
 from tests.cli.test_run import ENDLESS, is_alive, on_a_terminal, quoted, shell
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 NOBODY = 65534
 
@@ -48,7 +48,7 @@ def is_watchdog(process: psutil.Process) -> bool:
 
 def renews_from_now_on(node: FakeNode) -> bool:
     before = len(node.calls(lockd_pb2.RenewRequest))
-    return eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before, WITHIN_S)
+    return eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before)
 
 
 # ---- a terminal that hangs up
@@ -83,7 +83,7 @@ def test_a_shell_whose_terminal_hangs_up_takes_the_command_with_it(node: FakeNod
         terminal.type(quoted(lockd_run(f'echo re"ad"y; {ENDLESS}')) + f" 2>{said}\n")
         terminal.sees("ready")
         terminal.hang_up()
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
     assert said.read_text() == ""
 
 
@@ -92,7 +92,7 @@ def test_hangup_while_waiting_leaves_the_queue(node: FakeNode, tmp_path: Path) -
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
         with on_a_terminal(node, *redirected(lockd_run(f"touch {ran}"), f"2>{said}")) as terminal:
-            eventually(lambda: node.state.waiters, WITHIN_S)
+            eventually(lambda: node.state.waiters)
             terminal.hang_up()
             assert (terminal.ends_with(), said.read_text().strip()) == (130, "lockd: interrupted")
     assert not node.state.waiters
@@ -105,7 +105,7 @@ def test_run_under_nohup_keeps_waiting_after_a_hangup(node: FakeNode, tmp_path: 
         held = client.try_lock("a", ttl=0)
         run = lockd_run(f"touch {ran}")
         with on_a_terminal(node, *redirected(run, f"2>{said}", "trap '' HUP; ")) as terminal:
-            eventually(lambda: node.state.waiters, WITHIN_S)
+            eventually(lambda: node.state.waiters)
             terminal.hang_up()
             client.unlock(held.token)
             assert (terminal.ends_with(), said.read_text()) == (0, "")
@@ -125,7 +125,7 @@ def test_hangup_while_waiting_exits_130_without_a_usable_stderr(node: FakeNode) 
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
         with on_a_terminal(node, *lockd_run("true")) as terminal:
-            eventually(lambda: node.state.waiters, WITHIN_S)
+            eventually(lambda: node.state.waiters)
             terminal.hang_up()
             assert terminal.ends_with() == 130
 
@@ -231,9 +231,9 @@ def test_stopped_command_is_terminated_if_renewal_fails(node: FakeNode) -> None:
     script = f"trap 'exit 0' TERM; echo $$; kill -STOP $$; {ENDLESS}"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "3")) as process:
         command = psutil.Process(int(process.line()))
-        eventually(lambda: command.status() == psutil.STATUS_STOPPED, WITHIN_S)
+        eventually(lambda: command.status() == psutil.STATUS_STOPPED)
         node.stop()
-        assert process.popen.wait(WITHIN_S) == 75
+        assert process.popen.wait(TIMEOUT_S) == 75
         assert "sh was terminated because a could not be renewed" in process.popen.communicate()[1]
 
 
@@ -269,7 +269,7 @@ def ran_nothing(node: FakeNode, process: Started) -> None:
     code, stdout, stderr = process.end()
     assert (code, stdout, stderr.strip()) == (130, "", "lockd: interrupted")
     assert node.state.last_token
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
 
 
 @pytest.mark.slow

@@ -8,9 +8,10 @@ import pytest
 
 from lockd.testing import InProcessLockd
 from lockd_client import Holder, LockdClient
-from tests.cli.command import WITHIN_S, Process
+from tests.cli.command import Process
 from tests.cli.test_run import ENDLESS
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import TIMEOUT_S
 
 
 def runs(lockd: InProcessLockd, *arguments: str, **files: Any) -> Process:
@@ -47,7 +48,7 @@ def test_at_least_keeps_the_lock_if_lockd_run_is_killed(
     with runs(lockd_server, "--at-least", "50", "job", "--", "sh", "-c", f"echo; {ENDLESS}") as process:
         process.line()
         process.popen.kill()
-        process.popen.wait(WITHIN_S)
+        process.popen.wait(TIMEOUT_S)
     lockd_server.advance(49)
     assert hold(lockd_client)
 
@@ -127,7 +128,7 @@ def test_lock_broken_during_the_job_exits_75(lockd_server: InProcessLockd, lockd
         held = hold(lockd_client)
         assert held is not None
         lockd_client.break_hold(held.token, reason="for a test", owner="ann")
-        _, stderr = process.popen.communicate("\n", timeout=WITHIN_S)
+        _, stderr = process.popen.communicate("\n", timeout=TIMEOUT_S)
         code = process.popen.returncode
     assert (code, "the lock job was broken by ann: for a test" in stderr) == (75, True)
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.cli.command import WITHIN_S, Started
+from tests.cli.command import Started
 from tests.cli.test_run import on_a_terminal
 from tests.cli.test_run_adverse_conditions import lockd_run, renews_from_now_on, run_of
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.processes import has_ended
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere only the process group is known")
@@ -64,7 +64,7 @@ def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, en
 
 def test_close_releases_the_lock_when_the_command_exits(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"({UNTIL_TOLD}; echo over) & exit 3", "--close")) as process:
-        assert process.popen.wait(WITHIN_S) == 3
+        assert process.popen.wait(TIMEOUT_S) == 3
         assert not node.holds
         end.touch()
         assert process.end() == (3, "over\n", "")
@@ -77,7 +77,7 @@ def test_a_daemon_does_not_hold_the_lock(node: FakeNode, end: Path) -> None:
         assert process.popen.stdin is not None
         process.popen.stdin.write("\n")
         process.popen.stdin.flush()
-        assert process.popen.wait(WITHIN_S) == 3
+        assert process.popen.wait(TIMEOUT_S) == 3
         assert not node.holds
         end.touch()
         said = process.end()[2]
@@ -130,7 +130,7 @@ def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None
         node.lose(node.holds["a"].token)
         code, _, stderr = process.end()
         assert (code, "the lock a was lost; the background work of sh was killed" in stderr) == (75, True)
-        eventually(lambda: all(has_ended(each) for each in left), WITHIN_S)
+        eventually(lambda: all(has_ended(each) for each in left))
 
 
 @pytest.mark.slow
@@ -141,7 +141,7 @@ def test_process_in_another_group_does_not_outlive_the_lock(node: FakeNode, end:
         everything = rest(process)
         node.lose(node.holds["a"].token)
         assert process.end()[0] == 75
-        eventually(lambda: all(has_ended(each) for each in everything), WITHIN_S)
+        eventually(lambda: all(has_ended(each) for each in everything))
 
 
 @pytest.mark.slow
@@ -156,7 +156,7 @@ def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
         everything = rest(process)
         node.lose(node.holds["a"].token)
         assert process.end()[0] == 75
-        eventually(lambda: all(has_ended(each) for each in everything), WITHIN_S)
+        eventually(lambda: all(has_ended(each) for each in everything))
 
 
 @pytest.mark.slow
@@ -168,7 +168,7 @@ def test_session_that_ignores_sigterm_is_killed(node: FakeNode, end: Path) -> No
         everything = rest(process)
         node.stop()
         assert process.end()[0] == 75
-        eventually(lambda: all(has_ended(each) for each in everything), WITHIN_S)
+        eventually(lambda: all(has_ended(each) for each in everything))
 
 
 @pytest.mark.slow

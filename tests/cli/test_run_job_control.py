@@ -3,7 +3,6 @@
 import os
 import signal
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,7 +11,6 @@ from tempfile import TemporaryDirectory
 import psutil
 import pytest
 
-from tests.cli.command import WITHIN_S
 from tests.cli.terminal import Terminal
 from tests.cli.test_run import quoted, shell
 from tests.cli.test_run_adverse_conditions import (
@@ -24,7 +22,7 @@ from tests.cli.test_run_adverse_conditions import (
     run_of,
 )
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import eventually, sleep_in_real_time
 from tests.support.processes import has_ended
 
 CTRL_Z = "\x1a"
@@ -44,7 +42,7 @@ def until(end: Path, script: str = "") -> str:
 def processes(end: Path) -> tuple[psutil.Process, psutil.Process]:
     """Returns the processes of the command and of `lockd run`."""
     said = Path(f"{end}.of")
-    eventually(said.exists, WITHIN_S)
+    eventually(said.exists)
     command, parent = (psutil.Process(int(pid)) for pid in said.read_text().split())
     # On Linux, the command's parent is the watchdog.
     return command, psutil.Process(parent.ppid()) if sys.platform == "linux" else parent
@@ -55,19 +53,13 @@ def is_stopped(process: psutil.Process) -> bool:
     return psutil.STATUS_STOPPED in [each.status() for each in (process, *process.children())]
 
 
-def passed(seconds: float) -> None:
-    """Waits until this many seconds have passed."""
-    end = time.monotonic() + seconds
-    eventually(lambda: time.monotonic() > end, WITHIN_S)
-
-
 @contextmanager
 def in_background_then_foreground(node: FakeNode, run: str, end: Path) -> Iterator[Terminal]:
     with shell(node) as terminal:
         terminal.type(f"{run} &\n")
         processes(end)
         terminal.type('fg; echo "co"de $?\n')
-        eventually(lambda: terminal.group() != terminal.pid, WITHIN_S)
+        eventually(lambda: terminal.group() != terminal.pid)
         yield terminal
 
 
@@ -80,11 +72,11 @@ def test_ctrl_z_stops_the_command_in_a_pipeline(node: FakeNode, end: Path) -> No
         command, _ = processes(end)
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         end.touch()
         terminal.type("fg\n")
         terminal.sees("done")
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
 
 
 def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNode, end: Path) -> None:
@@ -92,7 +84,7 @@ def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNod
         command, _ = processes(end)
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         end.touch()
         terminal.type('fg; echo "co"de $?\n')
         terminal.sees("code 3")
@@ -104,7 +96,7 @@ def test_a_command_that_ignores_the_signal_is_stopped_too(node: FakeNode, end: P
         command, _ = processes(end)
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
 
 
 def test_a_session_that_the_command_waits_for_is_stopped_too(node: FakeNode, end: Path) -> None:
@@ -114,7 +106,7 @@ def test_a_session_that_the_command_waits_for_is_stopped_too(node: FakeNode, end
         command, _ = processes(end)
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         end.touch()
         terminal.type("fg\n")
         terminal.sees("done")
@@ -126,7 +118,7 @@ def test_a_command_that_is_stopped_alone_keeps_its_lock(node: FakeNode, end: Pat
         terminal.type(quoted(lockd_run(until(end) + '; echo "do"ne', "--ttl", "6")) + "\n")
         command, run = processes(end)
         command.send_signal(signal.SIGSTOP)
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         renews_from_now_on(node)
         assert run.status() != psutil.STATUS_STOPPED
         command.send_signal(signal.SIGCONT)
@@ -144,16 +136,16 @@ def test_ctrl_z_stops_the_command_of_a_nested_run(node: FakeNode, end: Path, ins
         assert set(node.holds) == {"a", "b"}
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         end.touch()
         terminal.type("fg\n")
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
 
 
 def test_ctrl_z_stops_the_whole_pipeline_when_the_command_has_the_terminal(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('read x; echo "g"ot $x; read y; echo "th"en $y')) + " | cat\n")
-        eventually(lambda: node.holds, WITHIN_S)
+        eventually(lambda: node.holds)
         terminal.type("hello\n")
         terminal.sees("got hello")
         terminal.type(CTRL_Z)
@@ -169,13 +161,13 @@ def test_command_is_not_resumed_if_the_lock_was_lost_while_suspended(node: FakeN
     run = lockd_run(until(end, f"echo >> {went_on};"), "--ttl", "2", "--timeout", "3")
     with in_background_then_foreground(node, quoted(run), end) as terminal:
         command, _ = processes(end)
-        eventually(went_on.exists, WITHIN_S)
+        eventually(went_on.exists)
         terminal.type(CTRL_Z)
         terminal.sees("lockd: sh is stopped, so a is not being renewed and expires at ")
         terminal.sees("Stopped")
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         before = went_on.read_text()
-        passed(2.0)  # the ttl
+        sleep_in_real_time(2.0)  # the ttl
         terminal.type('fg; echo "co"de $?\n')
         terminal.sees("the lock a was lost; sh was killed")
         terminal.sees("code 75")
@@ -196,7 +188,7 @@ def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: Fa
         assert renews_from_now_on(node)
         end.touch()
         terminal.sees("over")
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
 
 
 def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Path) -> None:
@@ -208,7 +200,7 @@ def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Pa
         terminal.sees("^Z")
         assert renews_from_now_on(node)
         end.touch()
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
 
 
 @pytest.mark.slow
@@ -218,9 +210,9 @@ def test_orphaned_run_does_not_spin_while_its_command_is_stopped(node: FakeNode,
     with shell(node) as terminal:
         terminal.type(f"({quoted(run)} &)\n")
         command, lockd = processes(end)
-        eventually(lambda: is_stopped(command), WITHIN_S)
+        eventually(lambda: is_stopped(command))
         before = lockd.cpu_times()
-        passed(3.0)
+        sleep_in_real_time(3.0)
         after = lockd.cpu_times()
         assert after.user + after.system - before.user - before.system < 1.0
         assert node.holds
@@ -238,7 +230,7 @@ def test_earlier_pipeline_stage_can_read_from_the_terminal(node: FakeNode) -> No
         terminal.type("second\n")
         terminal.sees("got-second")
         terminal.type("\x04")
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
 
 
 def test_the_command_lends_the_terminal_to_others_of_its_job(node: FakeNode, tmp_path: Path) -> None:
@@ -264,7 +256,7 @@ def test_a_pager_has_the_terminal_after_ctrl_z_too(node: FakeNode, end: Path) ->
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
         terminal.type("fg\n")
-        eventually(lambda: not is_stopped(command), WITHIN_S)
+        eventually(lambda: not is_stopped(command))
         terminal.type("hello\n")
         terminal.sees("got hello")
 
@@ -276,7 +268,7 @@ def test_a_command_that_opens_the_terminal_by_itself_can_read_from_it(node: Fake
         terminal.type(quoted(run) + ' </dev/null >/dev/null 2>&1; echo "co"de $?\n')
         command, lockd = processes(end)
         end.touch()
-        eventually(lambda: os.getpgid(command.pid) == terminal.group(), WITHIN_S)
+        eventually(lambda: os.getpgid(command.pid) == terminal.group())
         terminal.type("7\n")
         terminal.sees("code 7")
         assert has_ended(lockd)

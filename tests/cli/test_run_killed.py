@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from lockd_client import LockdClient
-from tests.cli.shell import TIMEOUT_S, Shell, finish
+from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually
 from tests.support.processes import has_ended
 
@@ -26,7 +26,7 @@ DESCENDANTS = {
 
 
 def worker(sh: Shell, name: str) -> psutil.Process:
-    eventually((sh.folder / name).exists, TIMEOUT_S)
+    eventually((sh.folder / name).exists)
     return psutil.Process(int((sh.folder / name).read_text()))
 
 
@@ -38,10 +38,10 @@ def test_everything_but_daemons_is_killed_while_the_lock_is_held(sh: Shell, lock
     daemon, workers = worker(sh, "daemon"), [worker(sh, name) for name in DESCENDANTS]
     try:
         (watchdog,) = psutil.Process(process.pid).children()
-        eventually(lambda: daemon.parent() == watchdog, TIMEOUT_S)
+        eventually(lambda: daemon.parent() == watchdog)
         assert "lockd" not in " ".join([watchdog.name(), *watchdog.cmdline()]), "pkill -f lockd would kill it too"
         kill(process.pid, signal.SIGKILL)
-        eventually(lambda: all(has_ended(each) for each in [*workers, watchdog]), TIMEOUT_S)
+        eventually(lambda: all(has_ended(each) for each in [*workers, watchdog]))
         assert lockd_client.is_locked("a")
         assert not has_ended(daemon)
     finally:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from lockd_client import LockdClient
-from tests.cli.shell import TIMEOUT_S, Shell, finish
+from tests.cli.shell import Shell, finish
 from tests.support.cluster import running
 from tests.support.eventually import eventually
 
@@ -52,12 +52,12 @@ def test_a_ticket_runs_one_command(sh: Shell, lockd_client: LockdClient) -> None
 def test_each_signal_is_sent_once(sh: Shell, lockd_client: LockdClient) -> None:
     (sh.folder / "listener").write_text(LISTENER)
     holder = sh.start("exec lockd run db/ --tree --when-wanted usr1 --when-asked SIGUSR2 -- sh listener")
-    eventually((sh.folder / "listening").exists, TIMEOUT_S)
+    eventually((sh.folder / "listening").exists)
     waiter = sh.start("exec lockd run db/index -- echo next")
-    eventually((sh.folder / "wanted").exists, TIMEOUT_S)
+    eventually((sh.folder / "wanted").exists)
     assert not (sh.folder / "asked").exists()
     lockd_client.ask("db/index", reason="deploy", owner="ops")
-    eventually((sh.folder / "asked").exists, TIMEOUT_S)
+    eventually((sh.folder / "asked").exists)
     (sh.folder / "go").touch()
     code, stdout, stderr = finish(holder)
     assert (code, stdout) == (0, "wanted\nasked\n")
@@ -71,9 +71,9 @@ def test_each_signal_is_sent_once(sh: Shell, lockd_client: LockdClient) -> None:
 @pytest.mark.slow
 def test_a_nested_run_finishes_while_a_freeze_waits(sh: Shell, lockd_client: LockdClient) -> None:
     job = sh.start("lockd run db/a --slots 2 -- sh -c 'await go; lockd run db/b -- printenv LOCKD_SLOTS'")
-    eventually(lambda: lockd_client.is_locked("db/a"), TIMEOUT_S)
+    eventually(lambda: lockd_client.is_locked("db/a"))
     freeze = sh.start("lockd freeze db/ --reason swap")
-    eventually(lambda: lockd_client.get("db/b").waiters, TIMEOUT_S)
+    eventually(lambda: lockd_client.get("db/b").waiters)
     (sh.folder / "go").touch()
     assert finish(job) == (0, "0\n", "")
     assert finish(freeze)[0] == 0
@@ -92,7 +92,7 @@ def test_no_slot_is_held_twice_while_the_leader_is_killed(tmp_path: Path) -> Non
     with running(tmp_path / "cluster") as cluster, closing(Shell(tmp_path, ",".join(cluster.endpoints()))) as sh:
         started = [sh.start(f"for _ in $(seq {JOBS_PER_WORKER}); do {worker} || exit; done") for worker in workers]
         with cluster.client() as client:
-            eventually(lambda: (tmp_path / "log").exists() and client.get("gpu").waiters, TIMEOUT_S)
+            eventually(lambda: (tmp_path / "log").exists() and client.get("gpu").waiters)
             cluster.kill(cluster.wait_for_leader())
             (tmp_path / "killed").touch()
             assert [finish(each) for each in started] == [(0, "", "")] * len(workers)

@@ -6,12 +6,12 @@ import pytest
 
 from lockd_client import LockdClient
 from tests.cli.command import run
-from tests.cli.shell import TIMEOUT_S, Shell, finish
+from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually
 
 
 def wait_for_waiter(client: LockdClient, name: str) -> None:
-    eventually(lambda: client.get(name).waiters, TIMEOUT_S)
+    eventually(lambda: client.get(name).waiters)
 
 
 def test_a_nested_run_of_the_same_lock_is_refused(sh: Shell, lockd_client: LockdClient) -> None:
@@ -28,7 +28,7 @@ def test_a_nested_run_of_the_same_lock_is_refused(sh: Shell, lockd_client: Lockd
 @pytest.mark.slow
 def test_crossed_runs_are_explained_and_the_second_wait_is_refused(sh: Shell, lockd_client: LockdClient) -> None:
     second = sh.start("lockd run b --owner bob -- sh -c 'await go; lockd run a -- echo second'")
-    eventually(lambda: lockd_client.is_locked("b"), TIMEOUT_S)
+    eventually(lambda: lockd_client.is_locked("b"))
     # The first nested run has to return the agent, or the deadlock would go unnoticed.
     first = sh.start("lockd run a --owner ann -- sh -c 'lockd run c -- true; lockd run b --owner inner -- echo first'")
     wait_for_waiter(lockd_client, "b")

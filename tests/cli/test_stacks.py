@@ -4,14 +4,14 @@ import subprocess
 
 import pytest
 
-from tests.cli.command import WITHIN_S, Process, Started
+from tests.cli.command import Process, Started
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 
 
 def test_timeout_shows_the_stacks_of_a_hung_process(node: FakeNode) -> None:
     with pytest.raises(subprocess.TimeoutExpired) as failure, Process(node, "watch") as process:
-        eventually(lambda: node.seen, WITHIN_S)
+        eventually(lambda: node.seen)
         process.popen.wait(0.1)
     (shown,) = failure.value.__notes__
     assert "has not ended" in shown
@@ -20,6 +20,6 @@ def test_timeout_shows_the_stacks_of_a_hung_process(node: FakeNode) -> None:
 
 def test_exited_process_report_names_the_holder_of_its_stdout(node: FakeNode) -> None:
     with Started(node, "sh", "-c", "exec 3<&0; cat <&3 & exit 3") as process:
-        eventually(lambda: process.popen.poll() is not None, WITHIN_S)
-        eventually(lambda: "['cat']" in process.where(), WITHIN_S)
+        eventually(lambda: process.popen.poll() is not None)
+        eventually(lambda: "['cat']" in process.where())
         assert "ended with 3; its stdout is held by" in process.where()

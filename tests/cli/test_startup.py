@@ -6,8 +6,9 @@ import sys
 
 from lockd.cli import main
 from lockd.cli.root import COMMANDS
-from tests.cli.command import FOLDERS, WITHIN_S
+from tests.cli.command import FOLDERS
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import TIMEOUT_S
 
 PROGRAM = """
 import atexit, gc, sys
@@ -46,7 +47,7 @@ def imported_by(node: FakeNode, *arguments: str) -> set[str]:
     environment = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": "/usr/bin:/bin"}
     environment["HOME"] = os.devnull  # There is no client.toml.
     command = [sys.executable, "-c", PROGRAM, *arguments]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=WITHIN_S)
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=TIMEOUT_S)
     collects_garbage, *modules = done.stdout.splitlines()[-1].split()
     assert collects_garbage == "True"
     return set(modules)

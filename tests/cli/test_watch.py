@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from lockd_client.proto import lockd_pb2
-from tests.cli.command import WITHIN_S, Process, run
+from tests.cli.command import Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import eventually
 
@@ -54,7 +54,7 @@ def test_watch_json_prints_one_object_per_line(node: FakeNode) -> None:
 def test_watch_starts_at_the_current_revision_by_default(node: FakeNode) -> None:
     node.state.events.append(GRANTED)
     with Process(node, "watch", "a") as process:
-        (request,) = eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
+        (request,) = eventually(lambda: node.calls(lockd_pb2.WatchRequest))
         process.interrupt()
         assert process.end() == (130, "", "")
     assert (request.prefix, request.from_revision) == ("a", 0)

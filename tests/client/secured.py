@@ -9,7 +9,6 @@ from tests.client.fake_node import FakeNode
 
 TOKEN = "lockd_" + "t" * 40
 OTHER = "lockd_" + "o" * 40
-WITHIN_S = 20.0
 LONG_S = 60.0  # the timeout of a call that is expected to time out
 UNAUTHENTICATED = grpc.StatusCode.UNAUTHENTICATED
 

@@ -87,12 +87,12 @@ def test_a_cancelled_acquire_leaves_nothing_behind(run: Callable[[Body], None]) 
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a"):
             task = asyncio.create_task(client.lock("a").acquire())
-            await async_eventually(lambda: bool(node.state.waiters), 10)
+            await async_eventually(lambda: bool(node.state.waiters))
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            await async_eventually(lambda: not node.state.waiters, 10)
-            await async_eventually(lambda: bool(node.calls(lockd_pb2.CancelRequest)), 10)
+            await async_eventually(lambda: not node.state.waiters)
+            await async_eventually(lambda: bool(node.calls(lockd_pb2.CancelRequest)))
 
     run(body)
 
@@ -102,12 +102,12 @@ def test_grant_to_a_cancelled_acquire_is_released(run: Callable[[Body], None]) -
         await client.status()
         node.after.append(node.hang)
         task = asyncio.create_task(client.lock("a").acquire())
-        await async_eventually(lambda: bool(node.holds), 10)
+        await async_eventually(lambda: bool(node.holds))
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
         node.resume()
-        await async_eventually(lambda: not node.holds, 10)
+        await async_eventually(lambda: not node.holds)
 
     run(body)
 
@@ -119,11 +119,11 @@ def test_cancelling_a_task_releases_its_lock(run: Callable[[Body], None]) -> Non
                 await asyncio.Event().wait()
 
         task = asyncio.create_task(work())
-        await async_eventually(lambda: bool(node.holds), 10)
+        await async_eventually(lambda: bool(node.holds))
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        await async_eventually(lambda: not node.holds, 10)
+        await async_eventually(lambda: not node.holds)
 
     run(body)
 
@@ -131,7 +131,7 @@ def test_cancelling_a_task_releases_its_lock(run: Callable[[Body], None]) -> Non
 def test_wait_timeout_raises_without_running_the_block(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async def end() -> None:
-            await async_eventually(lambda: bool(node.state.waiters), 10)
+            await async_eventually(lambda: bool(node.state.waiters))
             node.time_out()
 
         async with client.lock("a"):
@@ -160,7 +160,7 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(run: Callable[[Body], None
 def test_lock_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:
-            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3, 10)
+            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3)
             lock.check()
 
     run(body)
@@ -189,7 +189,7 @@ def test_watch_resumes_at_the_next_revision_after_a_disconnect(run: Callable[[Bo
         events = client.watch(from_revision=2)
         assert [(await anext(events)).revision for _ in range(2)] == [2, 3]
         node.after.append(BROKE_OFF)
-        await async_eventually(lambda: not node.after, 10)
+        await async_eventually(lambda: not node.after)
         node.state.events.append(lockd_pb2.Event(revision=4))
         assert (await anext(events)).revision == 4
 
@@ -205,7 +205,7 @@ def test_an_unknown_outcome_is_cancelled_in_the_background() -> None:
                 with pytest.raises(OutcomeUnknown):
                     await client.lock("a").acquire(blocking=False)
                 node.after.clear()
-                await async_eventually(lambda: not node.holds, 10)
+                await async_eventually(lambda: not node.holds)
 
     asyncio.run(main())
 
@@ -217,9 +217,9 @@ def test_waiting_acquire_fails_over_to_the_next_node() -> None:
             async with AsyncLockdClient(endpoints=[one.endpoint, two.endpoint]) as client:
                 token = (await client.try_lock("a", ttl=0)).token
                 task = asyncio.create_task(client.lock("a").acquire())
-                await async_eventually(lambda: bool(state.waiters), 10)
+                await async_eventually(lambda: bool(state.waiters))
                 await asyncio.to_thread(one.stop)
-                await async_eventually(lambda: bool(two.calls(lockd_pb2.LockRequest)), 10)
+                await async_eventually(lambda: bool(two.calls(lockd_pb2.LockRequest)))
                 await client.unlock(token)
                 assert await task
 

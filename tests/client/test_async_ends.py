@@ -14,9 +14,8 @@ from lockd_client._core import links, operation
 from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
-WITHIN_S = 30.0
 TURNS = 25  # loop iterations after the first call, while the stream opens
 TASKS_OF_A_STREAM = 3  # two of the client's, and one of grpc.aio's
 
@@ -38,7 +37,7 @@ def run(request: pytest.FixtureRequest, node: FakeNode) -> Callable[[Body], None
         async def main() -> tuple[object, asyncio.AbstractEventLoop]:
             loop = asyncio.get_running_loop()
             loop.set_exception_handler(lambda _, context: said.append(context))
-            loop.call_later(WITHIN_S, loop.stop)  # a task that waits indefinitely is told
+            loop.call_later(TIMEOUT_S, loop.stop)  # a task that waits indefinitely is told
             return await body(node, AsyncLockdClient(port=node.port)), loop
 
         kept, loop = request.param(main())
@@ -75,7 +74,7 @@ def test_locks_held_by_tasks_are_released_at_shutdown(node: FakeNode, run: Calla
 
     async def body(node: FakeNode, client: AsyncLockdClient) -> object:
         tasks = [asyncio.create_task(work(client, name)) for name in "abc"]
-        await async_eventually(lambda: len(node.holds) == 3, WITHIN_S)
+        await async_eventually(lambda: len(node.holds) == 3)
         return tasks
 
     run(body)
@@ -123,7 +122,7 @@ def test_shutdown_does_not_wait_for_an_unresponsive_node(node: FakeNode, run: Ca
         await lock.acquire()
         node.before.extend([node.hang] * 100)
         releasing = asyncio.create_task(lock.release())
-        await async_eventually(lambda: len(node.before) < 100, WITHIN_S)
+        await async_eventually(lambda: len(node.before) < 100)
         return releasing
 
     run(body)
@@ -151,7 +150,7 @@ def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Call
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:
             cancel_others()
-            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 4, WITHIN_S)
+            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 4)
             lock.check()
 
     run(body)
@@ -176,9 +175,9 @@ def test_waiter_gets_its_lock_after_other_tasks_are_cancelled(node: FakeNode, ru
         token = (await client.try_lock("a", ttl=0)).token
 
         async def disturb() -> None:
-            await async_eventually(lambda: bool(node.state.waiters), WITHIN_S)
+            await async_eventually(lambda: bool(node.state.waiters))
             cancel_others(waiting)
-            await async_eventually(lambda: len(node.calls(lockd_pb2.LockRequest)) == 3, WITHIN_S)
+            await async_eventually(lambda: len(node.calls(lockd_pb2.LockRequest)) == 3)
             await client.unlock(token)
 
         waiting = asyncio.current_task()
@@ -237,7 +236,7 @@ def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callab
         await client.lock("b", ttl=30, reentrant=True).acquire()
         node.before.extend([node.hang] * 100)
         closing = asyncio.create_task(client.close())
-        await async_eventually(lambda: len(node.before) < 100, WITHIN_S)
+        await async_eventually(lambda: len(node.before) < 100)
         closing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await closing
@@ -253,10 +252,13 @@ def test_abandoned_connection_attempt_leaks_no_tasks(node: FakeNode, monkeypatch
         monkeypatch.setattr(module, "CONNECT_S", 0.3)
 
     async def main(silent: str) -> None:
-        async with timeouts.timeout(WITHIN_S), AsyncLockdClient(endpoints=[silent, f"127.0.0.1:{node.port}"]) as client:
+        async with (
+            timeouts.timeout(TIMEOUT_S),
+            AsyncLockdClient(endpoints=[silent, f"127.0.0.1:{node.port}"]) as client,
+        ):
             assert not await client.is_locked("a")
             own = {asyncio.current_task()}
-            await async_eventually(lambda: len(asyncio.all_tasks() - own) <= TASKS_OF_A_STREAM, WITHIN_S)
+            await async_eventually(lambda: len(asyncio.all_tasks() - own) <= TASKS_OF_A_STREAM)
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         asyncio.run(main(f"127.0.0.1:{listener.getsockname()[1]}"))

@@ -15,9 +15,7 @@ from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.test_fork import run
-from tests.support.eventually import async_eventually, eventually, stretched
-
-WITHIN_S = 60.0
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually, stretched
 
 
 @pytest.fixture
@@ -28,7 +26,7 @@ def node() -> Iterator[FakeNode]:
 
 @pytest.fixture
 def client(node: FakeNode) -> Iterator[AsyncLockdClient]:
-    client = AsyncLockdClient(node.endpoint, timeout=WITHIN_S)
+    client = AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S)
     yield client
     asyncio.run(client.close())
 
@@ -49,7 +47,7 @@ def test_a_client_on_one_responsive_loop_never_moves_to_threads(
 
     async def main() -> None:
         async with client.lock("a", ttl=stretched(0.6)):
-            await async_eventually(lambda: renewals(node) >= 2, WITHIN_S)
+            await async_eventually(lambda: renewals(node) >= 2)
         assert client._transport.threads is None
 
     asyncio.run(main())
@@ -64,10 +62,10 @@ def test_the_clients_of_one_loop_share_a_watchdog_thread(node: FakeNode) -> None
     async def main() -> None:
         async with AsyncExitStack() as stack:
             for number in range(5):
-                client = await stack.enter_async_context(AsyncLockdClient(node.endpoint, timeout=WITHIN_S))
+                client = await stack.enter_async_context(AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S))
                 await stack.enter_async_context(client.lock(f"a{number}"))
             assert watchdogs() == 1
-        await async_eventually(lambda: not watchdogs(), WITHIN_S)
+        await async_eventually(lambda: not watchdogs())
 
     asyncio.run(main())
 
@@ -78,7 +76,7 @@ def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode) 
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            clients = [AsyncLockdClient(node.endpoint, timeout=WITHIN_S) for _ in range(3)]
+            clients = [AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S) for _ in range(3)]
             for number, (client, ttl) in enumerate(zip(clients, (3600, 3600, stretched(2)), strict=True)):
                 await stack.enter_async_context(client)
                 lock = await stack.enter_async_context(client.lock(f"a{number}", ttl=ttl))
@@ -87,9 +85,9 @@ def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode) 
                         assert lock._holding.lease is not None
                         lock._holding.lease.next_renewal = now() + stretched(0.5)
                         engine.leases.keep(lock._holding.lease)
-            eventually(lambda: clients[2]._transport.threads, WITHIN_S)
+            eventually(lambda: clients[2]._transport.threads)
             assert [client._transport.threads for client in clients[:2]] == [None, None]
-            eventually(lambda: clients[1]._transport.threads, WITHIN_S)  # after PATIENCE_MAX_S
+            eventually(lambda: clients[1]._transport.threads)  # after PATIENCE_MAX_S
             assert clients[0]._transport.threads is None
             lock.check()
 
@@ -101,10 +99,10 @@ def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
     node: FakeNode, client: AsyncLockdClient
 ) -> None:
     async def main() -> None:
-        other = AsyncLockdClient(node.endpoint, timeout=WITHIN_S)
+        other = AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S)
         async with other, other.lock("other", ttl=3600), client.lock("a", ttl=stretched(2)) as lock:
             with other._transport.locked_engine():
-                eventually(lambda: renewals(node) >= 2 or lock.lost.is_set(), WITHIN_S)
+                eventually(lambda: renewals(node) >= 2 or lock.lost.is_set())
             lock.check()
 
     asyncio.run(main())
@@ -126,7 +124,7 @@ def test_a_loop_that_is_busy_with_other_clients_does_not_count_as_blocked(
             watch.watchdog.note_activity()
             return not lock.owned
 
-        eventually(serve_another_client, WITHIN_S)  # This is one iteration of the loop, which outlasts the lease.
+        eventually(serve_another_client)  # This is one iteration of the loop, which outlasts the lease.
         assert client._transport.threads is None
 
     asyncio.run(main())
@@ -141,13 +139,13 @@ def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClie
         asyncio.run(use())
     assert not node.holds
     assert len(node.peers_of_streams) == 2
-    eventually(lambda: open_streams(node) == 1, WITHIN_S)
+    eventually(lambda: open_streams(node) == 1)
 
 
 def test_a_lock_is_renewed_between_loops(node: FakeNode, client: AsyncLockdClient) -> None:
     lock = client.lock("a", ttl=stretched(0.9))
     assert asyncio.run(lock.acquire())
-    eventually(lambda: renewals(node) >= 2, WITHIN_S)
+    eventually(lambda: renewals(node) >= 2)
     asyncio.run(lock.release())
     assert not node.holds
 
@@ -202,7 +200,7 @@ def test_a_waiter_on_the_first_loop_survives_the_arrival_of_a_second(node: FakeN
     async def main() -> None:
         token = (await client.try_lock("a", ttl=0)).token
         waiting = asyncio.create_task(client.lock("a").acquire())
-        await async_eventually(lambda: node.state.waiters, WITHIN_S)
+        await async_eventually(lambda: node.state.waiters)
         await asyncio.to_thread(asyncio.run, client.unlock(token))
         assert await waiting
 
@@ -218,7 +216,7 @@ def test_renewals_continue_while_the_loop_is_blocked(
 
     async def main() -> None:
         async with client.lock("a", ttl=stretched(2), reentrant=in_session) as lock:
-            eventually(lambda: len(node.calls(kind)) >= 4 or lock.lost.is_set(), WITHIN_S)  # longer than the TTL
+            eventually(lambda: len(node.calls(kind)) >= 4 or lock.lost.is_set())  # longer than the TTL
             lock.check()
 
     asyncio.run(main())
@@ -235,8 +233,8 @@ def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(
     async def main() -> None:
         async with client.lock("a", ttl=stretched(2)) as lock:
             node.before.append(node.hang)
-            await async_eventually(lambda: not node.before, WITHIN_S)
-            eventually(lambda: renewals(node) >= 4 or lock.lost.is_set(), WITHIN_S)
+            await async_eventually(lambda: not node.before)
+            eventually(lambda: renewals(node) >= 4 or lock.lost.is_set())
             lock.check()
 
     asyncio.run(main())
@@ -250,9 +248,9 @@ def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient) ->
         await lock.acquire()
         waiting = asyncio.create_task(lock.lost.wait())
         await asyncio.sleep(0)
-        eventually(lock.lost.is_set, WITHIN_S)
+        eventually(lock.lost.is_set)
         await waiting
-        assert await async_eventually(lambda: called_on, WITHIN_S) == [asyncio.get_running_loop()]
+        assert await async_eventually(lambda: called_on) == [asyncio.get_running_loop()]
         with pytest.raises(LockLost):
             await lock.release()
 
@@ -263,7 +261,7 @@ def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdCli
     lock, called = client.lock("a", ttl=stretched(0.3), auto_renew=False), threading.Event()
     lock.on_lost(called.set)
     asyncio.run(lock.acquire())
-    assert called.wait(WITHIN_S)
+    assert called.wait(TIMEOUT_S)
     assert asyncio.run(lock.lost.wait())
 
 
@@ -275,7 +273,7 @@ def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient) -
 
     async def main() -> None:
         await lock.acquire()
-        await async_eventually(called.is_set, WITHIN_S)
+        await async_eventually(called.is_set)
 
     with closing(asyncio.new_event_loop()) as stopped:
         stopped.run_until_complete(set_up())
@@ -323,8 +321,8 @@ def test_a_worker_thread_can_report_progress(node: FakeNode, client: AsyncLockdC
                 lock.progress()
                 return renewals(node) >= 1
 
-            await async_eventually(lambda: lock._holding.lease and lock._holding.lease.is_stalled, WITHIN_S)
-            await asyncio.to_thread(eventually, is_renewed, WITHIN_S)
+            await async_eventually(lambda: lock._holding.lease and lock._holding.lease.is_stalled)
+            await asyncio.to_thread(eventually, is_renewed, TIMEOUT_S)
 
     asyncio.run(main(), debug=True)  # Debug mode rejects loop calls that are not thread-safe.
 
@@ -361,8 +359,8 @@ def test_a_discarded_client_leaves_no_thread_or_connection(node: FakeNode) -> No
         asyncio.run(client.try_lock("a", ttl=0))
     del client
     gc.collect()
-    eventually(lambda: not open_streams(node), WITHIN_S)
-    eventually(lambda: not [t for t in set(threading.enumerate()) - before if t.name.startswith("lockd")], WITHIN_S)
+    eventually(lambda: not open_streams(node))
+    eventually(lambda: not [t for t in set(threading.enumerate()) - before if t.name.startswith("lockd")])
 
 
 @pytest.mark.slow

@@ -193,7 +193,7 @@ def test_closing_ends_calls_in_flight(node: FakeNode, client: LockdClient) -> No
 
     thread = threading.Thread(target=call)
     thread.start()
-    eventually(lambda: node.calls(lockd_pb2.IsLockedRequest), 10)
+    eventually(lambda: node.calls(lockd_pb2.IsLockedRequest))
     client.close()
     thread.join(60)
     assert [type(error) for error in failed] == [lockd_client.ClientClosed]

@@ -17,12 +17,11 @@ from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from tests.client.fake_node import FakeNode
 from tests.client.test_engine import GRANTED, Bench
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 A, B, C = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb", "cccccccccccccccc"
 DOWN, SILENT = "down", "silent"
-WITHIN_S = 30.0
 
 
 def node(cluster_id: str, *, up: str = "", down: str = "", **fields: Any) -> pb.StatusResponse:
@@ -391,7 +390,7 @@ def test_both_clients_log_a_stray_node_and_refuse_an_even_split(stack: ExitStack
         assert client.cluster_id == ""
         client.try_lock("blocking", ttl=0)
         assert (client.cluster_id, asyncio.run(take(endpoints))) == (A, A)
-    eventually(lambda: sum(f"{B} at {stray.endpoint}" in each for each in caplog.messages) == 2, WITHIN_S)
+    eventually(lambda: sum(f"{B} at {stray.endpoint}" in each for each in caplog.messages) == 2)
     with pytest.raises(ClusterMismatch, match=f"{B} at .*{A} at"), LockdClient(endpoints=endpoints[:2]) as client:
         client.Lock("by name")
     with pytest.raises(ClusterMismatch):
@@ -402,12 +401,12 @@ def test_both_clients_log_a_stray_node_and_refuse_an_even_split(stack: ExitStack
 def test_releasing_a_lock_of_a_replaced_cluster_does_not_release_another_holders(stack: ExitStack):
     """The new cluster counts tokens from 1 again."""
     old = stack.enter_context(FakeNode(port=free_port(), cluster_id=A))
-    client = stack.enter_context(LockdClient(endpoints=[old.endpoint], timeout=WITHIN_S))
+    client = stack.enter_context(LockdClient(endpoints=[old.endpoint], timeout=TIMEOUT_S))
     first, second = client.lock("first", ttl=0), client.lock("second", ttl=0)
     assert (first.acquire(), second.acquire()) == (True, True)
     old.stop()
     new = stack.enter_context(FakeNode(port=old.port, cluster_id=B))
-    with LockdClient(endpoints=[new.endpoint], timeout=WITHIN_S) as other:
+    with LockdClient(endpoints=[new.endpoint], timeout=TIMEOUT_S) as other:
         assert [other.try_lock(name, ttl=0).token for name in "xy"] == [first.token, second.token]
     with pytest.raises(LockLost):
         first.release()

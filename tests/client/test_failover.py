@@ -29,7 +29,6 @@ from tests.client.fake_state import State
 from tests.support.eventually import eventually, stretched
 from tests.support.ports import free_port
 
-WITHIN_S = 20.0
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 NO_LEADER = Fail(UNAVAILABLE, "NO_LEADER")
 BROKE_OFF = Fail(UNAVAILABLE)  # like a broken connection, this has no reason
@@ -325,9 +324,9 @@ def test_client_recovers_after_hitting_the_thread_limit(monkeypatch: pytest.Monk
         monkeypatch.setattr(threading.Thread, "start", limited)
         for stream in list(client._transport._streams.values()):
             stream.call.cancel()
-        eventually(lambda: len(failed) == 3, WITHIN_S)
+        eventually(lambda: len(failed) == 3)
         before = len(node.calls(lockd_pb2.RenewRequest))
-        eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before + 1, WITHIN_S)
+        eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before + 1)
         assert client.is_locked("a")
         lock.release()  # it was not lost
     del client, lock

@@ -17,8 +17,6 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import async_eventually, eventually
 
-WITHIN_S = 10.0
-
 
 @pytest.fixture
 def uncollected() -> Iterator[None]:
@@ -47,7 +45,7 @@ def test_grpc_calls_are_freed_after_the_client_closes(uncollected: None, use: Ca
         before = calls()
         with LockdClient(port=node.port) as client:
             use(client)
-        eventually(lambda: calls() <= before, WITHIN_S)
+        eventually(lambda: calls() <= before)
 
 
 def test_failed_grpc_calls_are_freed_after_the_client_closes(uncollected: None) -> None:
@@ -62,7 +60,7 @@ def test_failed_grpc_calls_are_freed_after_the_client_closes(uncollected: None) 
                 client.status()
         with LockdClient(port=1, timeout=0.3) as nowhere, suppress(LockdError):
             nowhere.is_locked("a")
-        eventually(lambda: calls() <= before, WITHIN_S)
+        eventually(lambda: calls() <= before)
 
 
 def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
@@ -78,7 +76,7 @@ def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
             assert streams() - before
             with client._transport.locked_engine() as engine:
                 engine.disconnect(0.0)
-            await async_eventually(lambda: streams() <= before, WITHIN_S)
+            await async_eventually(lambda: streams() <= before)
 
     with FakeNode() as node:
         asyncio.run(main())

@@ -9,8 +9,8 @@ import pytest
 
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import TIMEOUT_S
 
-PATIENCE_S = 60
 PATCH = {
     "gevent": "from gevent import monkey; monkey.patch_all()\nfrom gevent import spawn, sleep",
     "eventlet": "import eventlet; eventlet.monkey_patch()\nfrom eventlet import spawn, sleep",
@@ -67,7 +67,7 @@ def run(program: str, node: FakeNode) -> str:
         env={**os.environ, "LOCKD_CONFIG": os.devnull},
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
     return (done.stdout + done.stderr).strip()

@@ -14,12 +14,11 @@ import lockd_client
 from lockd_client import LockdClient, LockTimeout
 from lockd_client._runtime.signals import defer_signals
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.interrupting import Interrupted, handling, interrupt, interrupted_at
 
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
-WITHIN_S = 10.0
 
 
 @pytest.fixture
@@ -163,7 +162,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], reen
             if lock.owned:
                 assert tracing.was_before_the_release, tracing.where
                 lock.release()
-            eventually(lambda: not node.holds and not node.state.waiters, WITHIN_S)
+            eventually(lambda: not node.holds and not node.state.waiters)
         with lock:
             assert lock.owned
     assert line > LINES_MIN
@@ -183,7 +182,7 @@ def test_an_interrupt_at_any_line_of_a_second_acquisition_keeps_the_first(handle
                 assert lock._holding.count == 1
             if not handled:
                 break
-            eventually(lambda: not node.holds, WITHIN_S)
+            eventually(lambda: not node.holds)
     assert line > LINES_MIN
 
 
@@ -210,7 +209,7 @@ def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(hand
                 break
         over.set()
         thread.join()
-        assert lock.acquire(timeout=WITHIN_S)
+        assert lock.acquire(timeout=TIMEOUT_S)
         lock.release()
         assert not node.holds
     assert line > 20

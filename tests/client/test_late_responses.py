@@ -9,12 +9,11 @@ from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.fake_state import State
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 
 pytestmark = pytest.mark.slow
 
 TTL_S = 7.5
-WITHIN_S = 60.0
 
 
 @pytest.fixture
@@ -28,7 +27,7 @@ def answer_late(slow: FakeNode, silent: FakeNode) -> None:
     """Holds back the first renewal until the client has repeated it on the other node, which never responds."""
     slow.before.append(slow.hang)
     silent.before.extend([silent.hang] * 10)
-    eventually(lambda: silent.calls(lockd_pb2.RenewRequest), WITHIN_S)
+    eventually(lambda: silent.calls(lockd_pb2.RenewRequest))
     slow.before.extend([slow.hang] * 10)
     slow.resume()
 
@@ -48,7 +47,7 @@ def test_late_responses_extend_the_blocking_clients_lease(nodes: list[FakeNode])
         assert lease is not None
         first_deadline = lease.deadline
         answer_late(*nodes)
-        eventually(lambda: lease.deadline > first_deadline, WITHIN_S)
+        eventually(lambda: lease.deadline > first_deadline)
         recover(nodes)
     assert not nodes[0].holds
 
@@ -61,7 +60,7 @@ def test_late_responses_extend_the_asyncio_clients_lease(nodes: list[FakeNode]) 
             assert lease is not None
             first_deadline = lease.deadline
             await asyncio.to_thread(answer_late, *nodes)
-            await asyncio.to_thread(eventually, lambda: lease.deadline > first_deadline, WITHIN_S)
+            await asyncio.to_thread(eventually, lambda: lease.deadline > first_deadline, TIMEOUT_S)
             recover(nodes)
 
     asyncio.run(main())

@@ -71,7 +71,7 @@ def test_waiting_threads_acquire_the_lock_one_after_another(node: FakeNode, clie
         threads = [threading.Thread(target=work) for _ in range(8)]
         for thread in threads:
             thread.start()
-        eventually(lambda: len(node.state.waiters) == 8, 10)
+        eventually(lambda: len(node.state.waiters) == 8)
     for thread in threads:
         thread.join(60)
     assert tokens == list(range(2, 10))
@@ -99,7 +99,7 @@ def test_wait_timeout_raises_without_running_the_block(node: FakeNode, client: L
     client.try_lock("a", ttl=0)
 
     def end() -> None:
-        eventually(lambda: node.state.waiters, 10)
+        eventually(lambda: node.state.waiters)
         node.time_out()
 
     threading.Thread(target=end).start()
@@ -150,7 +150,7 @@ def test_lock_all_holds_every_name_under_one_token(node: FakeNode, client: Lockd
 
 def test_lock_is_renewed_in_the_background(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=2) as lock:
-        eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3, 10)
+        eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3)
         lock.check()
 
 
@@ -164,7 +164,7 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(node: FakeNode, client: Lo
         with pytest.raises(LockLost):
             lock.check()
     assert not node.calls(lockd_pb2.RenewRequest)
-    eventually(lambda: not node.holds, 10)
+    eventually(lambda: not node.holds)
 
 
 def test_failing_callback_does_not_stop_renewals(
@@ -179,11 +179,11 @@ def test_failing_callback_does_not_stop_renewals(
     with pytest.raises(LockLost), client.lock("a", ttl=3) as lock:
         lock.on_lost(fail)
         node.lose(lock.token)
-        eventually(lambda: failed, 10)
+        eventually(lambda: failed)
     assert isinstance(failed[0], KeyError)
     with client.lock("a", ttl=2) as lock:
         renewals = len(node.calls(lockd_pb2.RenewRequest))
-        eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 1, 10)
+        eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 1)
 
 
 def test_lock_is_lost_when_its_renewal_is_rejected(node: FakeNode, client: LockdClient) -> None:
@@ -264,7 +264,7 @@ def test_an_outcome_that_stays_unknown_is_cancelled_in_the_background(node: Fake
             client.lock("a").acquire(blocking=False)
         assert node.state.last_token == 1
         node.after.clear()
-        eventually(lambda: not node.holds, 10)
+        eventually(lambda: not node.holds)
 
 
 def test_release_with_an_unknown_outcome_is_retried_with_the_same_id(node: FakeNode) -> None:
@@ -277,7 +277,7 @@ def test_release_with_an_unknown_outcome_is_retried_with_the_same_id(node: FakeN
             lock.release()
         before = len(node.calls(lockd_pb2.UnlockRequest))
         node.after.clear()
-        eventually(lambda: len(node.calls(lockd_pb2.UnlockRequest)) > before, 10)
+        eventually(lambda: len(node.calls(lockd_pb2.UnlockRequest)) > before)
         assert len({call.request.sequence for call in node.calls(lockd_pb2.UnlockRequest)}) == 1
 
 
@@ -286,14 +286,14 @@ def test_an_interrupted_acquire_leaves_nothing_behind(node: FakeNode, client: Lo
     main = threading.get_ident()
 
     def interrupt() -> None:
-        eventually(lambda: node.state.waiters, 10)
+        eventually(lambda: node.state.waiters)
         signal.pthread_kill(main, signal.SIGINT)
 
     threading.Thread(target=interrupt).start()
     with pytest.raises(KeyboardInterrupt):
         client.lock("a").acquire()
-    eventually(lambda: not node.state.waiters, 10)
-    eventually(lambda: node.calls(lockd_pb2.CancelRequest), 10)
+    eventually(lambda: not node.state.waiters)
+    eventually(lambda: node.calls(lockd_pb2.CancelRequest))
 
 
 def test_waiting_acquire_fails_over_to_the_next_node() -> None:
@@ -307,9 +307,9 @@ def test_waiting_acquire_fails_over_to_the_next_node() -> None:
         lock, acquired = client.lock("a"), []
         thread = threading.Thread(target=lambda: acquired.append(lock.acquire()))
         thread.start()
-        eventually(lambda: state.waiters, 10)
+        eventually(lambda: state.waiters)
         one.stop()
-        (again,) = eventually(lambda: two.calls(lockd_pb2.LockRequest), 10)
+        (again,) = eventually(lambda: two.calls(lockd_pb2.LockRequest))
         assert again.attempt == 2
         client.unlock(token)
         thread.join(60)
@@ -373,7 +373,7 @@ def test_watch_resumes_at_the_next_revision_after_a_disconnect(node: FakeNode, c
     events = client.watch(from_revision=2)
     assert [next(events).revision for _ in range(3)] == [2, 3, 4]
     node.after.append(BROKE_OFF)
-    eventually(lambda: not node.after, 10)
+    eventually(lambda: not node.after)
     node.state.events.append(lockd_pb2.Event(revision=5))
     assert next(events).revision == 5
     assert [request.from_revision for request in node.calls(lockd_pb2.WatchRequest)] == [2, 5]
@@ -385,7 +385,7 @@ def test_held_lock_can_be_checked_inspected_and_broken(node: FakeNode, client: L
     assert not client.check_token("a", token + 1)
     thread = threading.Thread(target=lambda: client.lock("a", owner="second").acquire())
     thread.start()
-    eventually(lambda: node.state.waiters, 10)
+    eventually(lambda: node.state.waiters)
     info = client.get("a")
     assert ([each.owner for each in info.holders], [each.owner for each in info.waiters]) == (["first"], ["second"])
     assert [each.owner for each in client.waiters()] == ["second"]

@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from lockd_client import OutcomeUnknown, SessionLost, Unavailable
+from tests.support.eventually import TIMEOUT_S
 
-HOUR, WITHIN_S = 3600, 60
+HOUR = 3600
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def test_wait_survives_an_outage(lockd_server, lockd_client, holder, in_thread, 
     lockd_server.advance(10)
     lockd_server.until_waiting("a")
     holder.release()
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
     assert (len(lockd_server.holders("a")), lockd_server.waiters("a")) == (1, ())
 
 
@@ -73,7 +74,7 @@ def test_wait_can_begin_during_an_outage(lockd_server, lockd_client, in_thread, 
     lockd_server.advance(30)
     lockd_server.heal(lockd_client)
     lockd_server.advance(10)
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
 
 
 def test_client_that_never_reached_a_node_fails_after_its_timeout(lockd_server, lockd_client, in_thread):
@@ -81,7 +82,7 @@ def test_client_that_never_reached_a_node_fails_after_its_timeout(lockd_server, 
     waits = in_thread(lockd_client.lock("a").acquire, timeout=HOUR)
     lockd_server.until_asking(lockd_client)
     lockd_server.advance(11)
-    assert isinstance(waits.exception(WITHIN_S), Unavailable)
+    assert isinstance(waits.exception(TIMEOUT_S), Unavailable)
 
 
 def test_default_wait_that_was_never_queued_fails_after_the_timeout(lockd_server, lockd_client, in_thread):
@@ -90,7 +91,7 @@ def test_default_wait_that_was_never_queued_fails_after_the_timeout(lockd_server
     waits = in_thread(lockd_client.lock("a").acquire)
     lockd_server.until_asking(lockd_client)
     lockd_server.advance(11)
-    assert isinstance(waits.exception(WITHIN_S), OutcomeUnknown)
+    assert isinstance(waits.exception(TIMEOUT_S), OutcomeUnknown)
 
 
 def test_outage_that_outlasts_the_wait_is_an_error(lockd_server, lockd_client, holder, in_thread):
@@ -99,7 +100,7 @@ def test_outage_that_outlasts_the_wait_is_an_error(lockd_server, lockd_client, h
     lockd_server.advance(29)
     assert not waits.done()
     lockd_server.advance(5)
-    assert isinstance(waits.exception(WITHIN_S), OutcomeUnknown)
+    assert isinstance(waits.exception(TIMEOUT_S), OutcomeUnknown)
 
 
 def test_wait_ends_on_time_although_it_was_queued_late(lockd_server, lockd_client, holder, in_thread):
@@ -111,7 +112,7 @@ def test_wait_ends_on_time_although_it_was_queued_late(lockd_server, lockd_clien
     lockd_server.advance(20)
     lockd_server.heal(lockd_client)
     lockd_server.advance(43)
-    assert waits.result(WITHIN_S) is False
+    assert waits.result(TIMEOUT_S) is False
     assert lockd_server.waiters("a") == ()
 
 
@@ -120,4 +121,4 @@ def test_wait_in_the_callers_session_ends_when_that_is_lost(lockd_server, lockd_
         waits = in_thread(lockd_client.lock("a", session=session).acquire, timeout=HOUR)
         partition_once_queued(lockd_server, lockd_client)
         lockd_server.advance(21)
-        assert isinstance(waits.exception(WITHIN_S), SessionLost)
+        assert isinstance(waits.exception(TIMEOUT_S), SessionLost)

@@ -13,7 +13,6 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually, eventually, stretched
 
-WITHIN_S = 10.0
 TTL_S = 1.5  # long enough that a busy machine does not lose the lock by accident
 
 
@@ -36,7 +35,7 @@ def goes_on_alone(node: FakeNode) -> None:
     """Checks that nothing else is renewed while another client's lock is renewed several times."""
     before, alive = len(renewed(node)), kept_alive(node)
     with LockdClient(port=node.port) as client, client.lock("another", ttl=stretched(TTL_S)) as another:
-        eventually(lambda: renewed(node).count(another.token) >= 3, WITHIN_S)
+        eventually(lambda: renewed(node).count(another.token) >= 3)
         assert set(renewed(node)[before:]) == {another.token}
     assert kept_alive(node) == alive
 
@@ -44,7 +43,7 @@ def goes_on_alone(node: FakeNode) -> None:
 def test_a_lock_that_was_released_is_not_renewed(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         with client.lock("a", ttl=stretched(TTL_S)):
-            eventually(lambda: renewed(node), WITHIN_S)
+            eventually(lambda: renewed(node))
         goes_on_alone(node)
 
 
@@ -52,7 +51,7 @@ def test_a_client_that_was_closed_renews_nothing(node: FakeNode) -> None:
     client = LockdClient(port=node.port)
     lock, session = client.lock("a", ttl=stretched(TTL_S)), client.open_session(ttl=stretched(TTL_S))
     lock.acquire()
-    eventually(lambda: renewed(node) and kept_alive(node), WITHIN_S)
+    eventually(lambda: renewed(node) and kept_alive(node))
     client.close()
     goes_on_alone(node)
     assert (node.holds["a"].token, session.id) == (lock.token, 1)  # they end with their leases
@@ -85,9 +84,9 @@ def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: F
         del lock
         gc.collect()
         assert gone() is None
-        eventually(lambda: State.LOST in told, WITHIN_S)
+        eventually(lambda: State.LOST in told)
         assert now() - began >= ttl
-        eventually(lambda: node.holds["a"].count == 1, WITHIN_S)
+        eventually(lambda: node.holds["a"].count == 1)
         assert (again.owned, other.owned) == (True, True)
         again.release()
         assert list(node.holds) == ["b"]
@@ -103,10 +102,10 @@ def test_a_clients_own_sessions_end_once_it_is_dropped_with_its_locks(node: Fake
         del client
         gc.collect()
         before = kept_alive(node)
-        eventually(lambda: kept_alive(node) > before + 1, WITHIN_S)  # for the lock, which is still there
+        eventually(lambda: kept_alive(node) > before + 1)  # for the lock, which is still there
         lock.release()
         del lock
-        eventually(lambda: gc.collect() >= 0 and node.calls(lockd_pb2.CloseSessionRequest), WITHIN_S)
+        eventually(lambda: gc.collect() >= 0 and node.calls(lockd_pb2.CloseSessionRequest))
         assert not another.is_locked("a")
         transport.close()
 
@@ -118,7 +117,7 @@ def test_a_session_is_not_kept_alive_once_its_object_is_gone(node: FakeNode) -> 
             gc.collect()
             before = kept_alive(node)
             async with client.lock("another", ttl=stretched(TTL_S)):
-                await async_eventually(lambda: len(renewed(node)) >= 3, WITHIN_S)
+                await async_eventually(lambda: len(renewed(node)) >= 3)
                 assert kept_alive(node) == before
 
     asyncio.run(use())

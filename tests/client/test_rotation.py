@@ -21,15 +21,7 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.client.guard import Guard
-from tests.client.secured import (
-    LONG_S,
-    OTHER,
-    TOKEN,
-    UNAUTHENTICATED,
-    WITHIN_S,
-    replace,
-    used,
-)
+from tests.client.secured import LONG_S, OTHER, TOKEN, UNAUTHENTICATED, replace, used
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually, eventually
 from tests.support.load import Load
@@ -65,7 +57,7 @@ def test_a_new_token_is_used_without_a_failed_call(
     with client, under_load(client) as load:
         node.guard.tokens = {TOKEN, OTHER}
         replace(token_file, OTHER)
-        eventually(lambda: used(node, OTHER), WITHIN_S)
+        eventually(lambda: used(node, OTHER))
         load.wait_for_progress()
         node.guard.tokens = {OTHER}
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
@@ -94,11 +86,11 @@ def test_calls_succeed_while_the_new_token_is_not_yet_accepted(
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
         assert client.try_lock("a", ttl=30)
         replace(token_file, OTHER)
-        eventually(lambda: used(node, OTHER), WITHIN_S)
+        eventually(lambda: used(node, OTHER))
         assert client.is_locked("a")
         node.guard.tokens = {TOKEN, OTHER}
         before = len(node.peers_of_streams)
-        eventually(lambda: len(node.peers_of_streams) > before, WITHIN_S)
+        eventually(lambda: len(node.peers_of_streams) > before)
         assert client.is_locked("a")
 
 
@@ -111,15 +103,15 @@ def test_new_certificates_are_used_without_a_failed_call(authority: CertificateA
         with client, under_load(client) as load:
             later = CertificateAuthority(tmp_path / "later")
             replace(authority.ca, authority.ca.read_bytes() + later.ca.read_bytes())
-            eventually(lambda: len(set(node.peers_of_streams)) == 2, WITHIN_S)
+            eventually(lambda: len(set(node.peers_of_streams)) == 2)
             guard.tls = later.node(1)
             new_cert, new_key = later.client("ann")
             replace(cert, new_cert.read_bytes())
             load.wait_for_progress()
             replace(key, new_key.read_bytes())
-            eventually(lambda: len(set(node.peers_of_streams)) == 3, WITHIN_S)
+            eventually(lambda: len(set(node.peers_of_streams)) == 3)
             replace(authority.ca, later.ca.read_bytes())
-            eventually(lambda: len(set(node.peers_of_streams)) == 4, WITHIN_S)
+            eventually(lambda: len(set(node.peers_of_streams)) == 4)
             load.wait_for_progress()
         assert load.failures == []
 
@@ -145,7 +137,7 @@ def test_asyncio_client_rotates_credentials_without_a_failed_call(
 
             async def seen(condition: Callable[[], object]) -> None:
                 """While no call has failed."""
-                await async_eventually(lambda: condition() or any(task.done() for task in tasks), WITHIN_S)
+                await async_eventually(lambda: condition() or any(task.done() for task in tasks))
                 await asyncio.gather(*(task for task in tasks if task.done()))
 
             tasks = [asyncio.create_task(load(str(n))) for n in range(4)]
@@ -181,10 +173,10 @@ def test_a_wait_keeps_its_place_while_the_token_is_replaced(
         first = client.try_lock("a", ttl=0)
         waiting = threading.Thread(target=client.lock("a", ttl=0).acquire)
         waiting.start()
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         node.guard.tokens = {TOKEN, OTHER}
         replace(token_file, OTHER)
-        eventually(lambda: used(node, OTHER), WITHIN_S)
+        eventually(lambda: used(node, OTHER))
         client.unlock(first.token)
         waiting.join()
     assert len(node.calls(lockd_pb2.LockRequest)) == 2
@@ -203,9 +195,9 @@ def test_reconnect_request_keeps_the_node_and_fails_no_calls(authority: Certific
     ):
         for turn in range(2, 5):
             node.break_streams(reason="RECONNECT")
-            eventually(lambda turn=turn: len(set(node.peers_of_streams)) == turn, WITHIN_S)  # type: ignore[misc]
+            eventually(lambda turn=turn: len(set(node.peers_of_streams)) == turn)  # type: ignore[misc]
             load.wait_for_progress()
-            eventually(lambda: not retired(client), WITHIN_S)
+            eventually(lambda: not retired(client))
         assert load.failures == []
         assert other.peers_of_streams == []
 
@@ -237,7 +229,7 @@ def test_watch_resumes_on_the_same_node_after_a_reconnect_request() -> None:
             watch = client.watch(from_revision=1)
             assert next(watch).token == 7
             node.after.append(Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT"))
-            eventually(lambda: not node.after, WITHIN_S)
+            eventually(lambda: not node.after)
             node.state.events.append(lockd_pb2.Event(revision=2, token=8))
             assert next(watch).token == 8
         assert other.seen == []

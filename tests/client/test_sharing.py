@@ -29,9 +29,7 @@ from lockd_client._sync import transport
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import eventually, stretched
-
-WITHIN_S = 10.0
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 
 
 @pytest.fixture(params=[True, False], ids=["stream", "unary"])
@@ -60,7 +58,7 @@ def test_timeout_in_one_thread_does_not_release_another_threads_hold(node: FakeN
 
     thread = threading.Thread(target=first)
     thread.start()
-    eventually(lambda: node.state.waiters, 10)
+    eventually(lambda: node.state.waiters)
     failed: list[BaseException] = []
 
     def second() -> None:
@@ -86,7 +84,7 @@ def test_release_during_a_pending_acquire_raises_and_keeps_the_waiter(node: Fake
     other, lock = client.try_lock("a", ttl=0), client.lock("a")
     thread = threading.Thread(target=lock.acquire)
     thread.start()
-    eventually(lambda: node.state.waiters, 10)
+    eventually(lambda: node.state.waiters)
     with pytest.raises(NotOwned):
         lock.release()
     client.unlock(other.token)
@@ -113,7 +111,7 @@ def test_held_lock_keeps_its_unreferenced_session_alive(node: FakeNode, client: 
     with lock:
         gc.collect()
         before = len(node.calls(lockd_pb2.KeepAliveRequest))
-        eventually(lambda: len(node.calls(lockd_pb2.KeepAliveRequest)) > before + 1, 60)
+        eventually(lambda: len(node.calls(lockd_pb2.KeepAliveRequest)) > before + 1)
         lock.check()
 
 
@@ -124,7 +122,7 @@ def test_lost_reentrant_lock_blocks_other_threads_until_its_last_release(node: F
     def take() -> None:
         with lock:
             owned.append(lock.owned)
-            over.wait(WITHIN_S)
+            over.wait(TIMEOUT_S)
             owned.append(lock.owned)
 
     over, thread = threading.Event(), threading.Thread(target=take)
@@ -132,14 +130,14 @@ def test_lost_reentrant_lock_blocks_other_threads_until_its_last_release(node: F
     lock.acquire()
     thread.start()
     node.lapse(node.holds["a"].session_id)
-    assert lock.lost.wait(WITHIN_S)
+    assert lock.lost.wait(TIMEOUT_S)
     with pytest.raises(LockLost):
         lock.acquire()  # the outer hold would seem to be there again
     for _ in range(2):
         assert not owned
         with pytest.raises(LockLost):
             lock.release()
-    eventually(lambda: owned, WITHIN_S)
+    eventually(lambda: owned)
     over.set()
     thread.join()
     assert owned == [True, True]
@@ -167,7 +165,7 @@ def test_every_release_of_a_broken_reentrant_lock_raises_lock_lost(node: FakeNod
     assert (lock.owned, lock.state, lock.remaining(), lock.lost.is_set()) == (False, State.LOST, 0, True)
     with pytest.raises(LockLost):
         lock.release()
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
     with lock:
         assert lock.owned
 
@@ -181,7 +179,7 @@ def test_a_release_that_was_refused_is_repeated(node: FakeNode, client: LockdCli
     node.before.extend([Fail(code, code.name)] * 2)  # in the background, too
     with pytest.raises(LockdError):
         lock.release()
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
 
 
 def test_failed_session_close_is_retried_in_the_background(node: FakeNode) -> None:
@@ -192,7 +190,7 @@ def test_failed_session_close_is_retried_in_the_background(node: FakeNode) -> No
         with pytest.raises((Unavailable, OutcomeUnknown)):  # The timeout may expire while a retry is in flight.
             session.close()
         node.before.clear()
-        eventually(lambda: not node.holds, WITHIN_S)
+        eventually(lambda: not node.holds)
 
 
 def test_interrupted_close_still_closes_the_client(
@@ -222,7 +220,7 @@ class Waiting:
         self._thread.start()
 
     def _run(self) -> None:
-        assert self._mutex.acquire(self._name, WITHIN_S)
+        assert self._mutex.acquire(self._name, TIMEOUT_S)
         self._order.append(self._name)
         self._mutex.release()
 
@@ -236,7 +234,7 @@ def test_mutex_is_granted_in_fifo_order() -> None:
     waiting = []
     for name in ("first", "second", "third"):
         waiting.append(Waiting(mutex, order, name))
-        eventually(lambda: len(mutex._queue) == 1 + len(waiting), WITHIN_S)
+        eventually(lambda: len(mutex._queue) == 1 + len(waiting))
     assert not mutex.acquire("I", 0)
     assert not mutex.acquire("I", 0.01)
     mutex.release()
@@ -250,9 +248,9 @@ def test_reacquiring_the_mutex_does_not_starve_a_waiter() -> None:
     mutex, order = FifoMutex(), list[str]()
     assert mutex.acquire("I", 0)
     waiting = Waiting(mutex, order, "it")
-    eventually(lambda: len(mutex._queue) == 2, WITHIN_S)
+    eventually(lambda: len(mutex._queue) == 2)
     mutex.release()
-    assert mutex.acquire("I", WITHIN_S)
+    assert mutex.acquire("I", TIMEOUT_S)
     assert order == ["it"]
     waiting.join()
 
@@ -282,7 +280,7 @@ def signal_once(condition: Callable[[], object]) -> threading.Thread:
     """Sends a signal to the main thread from another thread."""
 
     def run() -> None:
-        eventually(condition, WITHIN_S)
+        eventually(condition)
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
 
     thread = threading.Thread(target=run)
@@ -296,7 +294,7 @@ def test_signal_handler_gets_the_mutex_before_the_wait_it_interrupted() -> None:
 
     def handler() -> None:
         mutex.release()  # what another thread would do
-        came.append(mutex.acquire("handler", WITHIN_S))
+        came.append(mutex.acquire("handler", TIMEOUT_S))
         mutex.release()
 
     holder = threading.Thread(target=mutex.acquire, args=("holder", 0))
@@ -305,7 +303,7 @@ def test_signal_handler_gets_the_mutex_before_the_wait_it_interrupted() -> None:
     with handling(handler):
         other = signal_once(lambda: len(mutex._queue) == 2)
         with defer_signals:
-            assert mutex.acquire("I", WITHIN_S)
+            assert mutex.acquire("I", TIMEOUT_S)
         other.join()
     assert came == [True]
 
@@ -321,7 +319,7 @@ def test_a_handler_of_a_signal_may_use_the_lock_that_the_main_thread_waits_for(
     def handler() -> None:
         if gets:
             client.unlock(other.token)
-        got.append(lock.acquire(timeout=WITHIN_S) if gets else lock.acquire(blocking=False))
+        got.append(lock.acquire(timeout=TIMEOUT_S) if gets else lock.acquire(blocking=False))
         if gets:
             lock.release()
         else:
@@ -333,7 +331,7 @@ def test_a_handler_of_a_signal_may_use_the_lock_that_the_main_thread_waits_for(
         signalling.join()
     assert got == [gets]
     lock.release()
-    eventually(lambda: not node.holds, WITHIN_S)
+    eventually(lambda: not node.holds)
     assert not lock._mutex._queue
 
 
@@ -380,7 +378,7 @@ def test_only_one_of_two_concurrent_releases_succeeds(
         with client._transport._mutex:  # both threads have already seen that the lock is held
             for thread in threads:
                 thread.start()
-            eventually(lambda: {thread.name for thread in threads} <= set(came), WITHIN_S)  # noqa: B023  # it is called here
+            eventually(lambda: {thread.name for thread in threads} <= set(came))  # noqa: B023  # it is called here
         for thread in threads:
             thread.join()
         monkeypatch.undo()
@@ -400,9 +398,9 @@ def test_callback_that_exits_does_not_stop_renewals(node: FakeNode, client: Lock
     kept.acquire()
     lost.on_lost(sys.exit)
     node.lose(lost.token)
-    assert lost.lost.wait(WITHIN_S)
+    assert lost.lost.wait(TIMEOUT_S)
     before = renewals(node, kept)
-    eventually(lambda: renewals(node, kept) > before + 1, WITHIN_S)
+    eventually(lambda: renewals(node, kept) > before + 1)
     assert kept.owned
 
 

@@ -12,10 +12,8 @@ from lockd_client._rpc import channels
 from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import async_eventually, eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 from tests.support.proxy import Proxy
-
-WITHIN_S = 30.0
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +41,7 @@ def proxy(node: FakeNode) -> Iterator[Proxy]:
 
 @pytest.fixture
 def client(proxy: Proxy) -> Iterator[LockdClient]:
-    with LockdClient(port=proxy.port, timeout=WITHIN_S) as client:
+    with LockdClient(port=proxy.port, timeout=TIMEOUT_S) as client:
         yield client
 
 
@@ -85,7 +83,7 @@ def test_renewals_continue_after_the_connection_goes_silent(node: FakeNode, prox
     lock.acquire()
     proxy.silence()
     renewals = len(node.calls(lockd_pb2.RenewRequest))
-    eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 2, WITHIN_S)
+    eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 2)
     assert lock.owned
 
 
@@ -101,11 +99,11 @@ def test_waiter_gets_its_lock_after_the_connection_goes_silent(
 
     thread = threading.Thread(target=wait, daemon=True)
     thread.start()
-    eventually(lambda: node.state.waiters, WITHIN_S)
+    eventually(lambda: node.state.waiters)
     proxy.silence()
     node.lose(token)
-    assert granted.wait(WITHIN_S)
-    thread.join(WITHIN_S)
+    assert granted.wait(TIMEOUT_S)
+    thread.join(TIMEOUT_S)
     assert node.state.last_token == 2
 
 
@@ -119,9 +117,9 @@ def is_answered(ask: Callable[[], object]) -> bool:
 
 def test_client_with_a_short_timeout_recovers_from_a_silent_connection(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=0.3) as client:
-        eventually(lambda: is_answered(lambda: client.is_locked("a")), WITHIN_S)
+        eventually(lambda: is_answered(lambda: client.is_locked("a")))
         proxy.silence()
-        eventually(lambda: is_answered(lambda: client.is_locked("a")), WITHIN_S)
+        eventually(lambda: is_answered(lambda: client.is_locked("a")))
 
 
 def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy: Proxy) -> None:
@@ -130,7 +128,7 @@ def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy
         proxy.silence()
         with pytest.raises(OutcomeUnknown):
             client.Lock("b")
-        eventually(lambda: is_answered(lambda: client.IsLocked("a")), WITHIN_S)
+        eventually(lambda: is_answered(lambda: client.IsLocked("a")))
         assert client.IsLocked("a")
 
 
@@ -141,7 +139,7 @@ def test_status_of_one_node_recovers_from_a_silent_connection(proxy: Proxy) -> N
         proxy.silence()
         with pytest.raises(LockdError):
             client.status(endpoint)
-        eventually(lambda: is_answered(lambda: client.status(endpoint)), WITHIN_S)
+        eventually(lambda: is_answered(lambda: client.status(endpoint)))
 
 
 @pytest.mark.slow
@@ -156,12 +154,12 @@ def test_watch_resumes_after_the_connection_goes_silent(node: FakeNode, proxy: P
 
 def test_asyncio_client_recovers_from_a_silent_connection(node: FakeNode, proxy: Proxy) -> None:
     async def main() -> None:
-        async with AsyncLockdClient(port=proxy.port, timeout=WITHIN_S) as client, timeouts.timeout(2 * WITHIN_S):
+        async with AsyncLockdClient(port=proxy.port, timeout=TIMEOUT_S) as client, timeouts.timeout(2 * TIMEOUT_S):
             lock = client.lock("a", ttl=6)
             await lock.acquire()
             events = client.watch(from_revision=1)
             heard = asyncio.ensure_future(anext(events))
-            await async_eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
+            await async_eventually(lambda: node.calls(lockd_pb2.WatchRequest))
             proxy.silence()
             assert (await client.try_lock("b", ttl=30)).acquired
             assert await client.is_locked("a")

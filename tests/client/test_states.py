@@ -20,9 +20,8 @@ from lockd_client import (
 )
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import async_eventually, eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
-WITHIN_S = 20.0
 REFUSED = Fail(grpc.StatusCode.INTERNAL, "FAILED")
 
 
@@ -64,7 +63,7 @@ def test_failed_renewals_suspend_a_lock_until_one_succeeds(node: FakeNode, clien
     lock.on_state(told.append)
     with lock:
         fail_renewals(node, 4)  # at 1.33 s, and then every 0.4 s; suspended 2.54 s after the grant
-        eventually(lambda: len(told) == 2, WITHIN_S)
+        eventually(lambda: len(told) == 2)
         lock.check()
         assert (told, lock.state) == ([State.SUSPENDED, State.CONNECTED], State.CONNECTED)
 
@@ -75,8 +74,8 @@ def test_lock_is_suspended_and_then_lost_when_its_node_stops(node: FakeNode, cli
     lock.on_lost(lambda: told.append(State.LOST))
     lock.acquire()
     node.stop()
-    assert lock.lost.wait(WITHIN_S)
-    eventually(lambda: len(told) == 3, WITHIN_S)
+    assert lock.lost.wait(TIMEOUT_S)
+    eventually(lambda: len(told) == 3)
     assert (told, lock.state) == ([State.SUSPENDED, State.LOST, State.LOST], State.LOST)
     with pytest.raises(LockLost):
         lock.release()
@@ -90,15 +89,15 @@ def test_lock_follows_the_state_of_its_session(node: FakeNode, client: LockdClie
     lock.acquire()
     assert (session.state, lock.state) == (State.CONNECTED, State.CONNECTED)
     node.stop()
-    eventually(lambda: State.SUSPENDED in told, WITHIN_S)
-    assert session.lost.wait(WITHIN_S)
+    eventually(lambda: State.SUSPENDED in told)
+    assert session.lost.wait(TIMEOUT_S)
     assert (session.state, lock.state) == (State.LOST, State.LOST)
 
 
 def test_lock_is_lost_without_progress_reports(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=2, progress_within=0.1)
     lock.acquire()
-    assert lock.lost.wait(WITHIN_S)
+    assert lock.lost.wait(TIMEOUT_S)
     assert renewals(node) == 0
     with pytest.raises(LockLost):
         lock.progress()
@@ -110,17 +109,17 @@ def test_lock_is_renewed_while_progress_is_reported(node: FakeNode, client: Lock
         return renewals(node) == 3
 
     with client.lock("a", ttl=2, progress_within=0.5) as lock:
-        eventually(condition, WITHIN_S)
+        eventually(condition)
     with pytest.raises(NotOwned):
         lock.progress()
 
 
 def test_a_report_that_comes_late_is_still_followed_by_a_renewal(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=4, progress_within=0.1) as lock:
-        eventually(lambda: lock.state is State.SUSPENDED, WITHIN_S)
+        eventually(lambda: lock.state is State.SUSPENDED)
         lock.progress()
-        eventually(lambda: renewals(node) == 1, WITHIN_S)
-        eventually(lambda: lock.state is State.CONNECTED, WITHIN_S)
+        eventually(lambda: renewals(node) == 1)
+        eventually(lambda: lock.state is State.CONNECTED)
 
 
 @pytest.mark.parametrize("within", [0, -1, math.nan])
@@ -145,9 +144,9 @@ def test_asyncio_locks_and_sessions_report_their_state(node: FakeNode) -> None:
             lock.on_state(told.append)
             async with lock:
                 assert state_of(lock) is State.CONNECTED
-                await async_eventually(lambda: told == [State.SUSPENDED], WITHIN_S)
+                await async_eventually(lambda: told == [State.SUSPENDED])
                 lock.progress()
-                await async_eventually(lambda: told == [State.SUSPENDED, State.CONNECTED], WITHIN_S)
+                await async_eventually(lambda: told == [State.SUSPENDED, State.CONNECTED])
             async with await client.open_session() as session:
                 assert state_of(session) is State.CONNECTED
             assert state_of(lock) is state_of(session) is None

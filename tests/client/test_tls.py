@@ -22,17 +22,9 @@ from lockd_client import (
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.guard import Guard
-from tests.client.secured import (
-    LONG_S,
-    OTHER,
-    TOKEN,
-    UNAUTHENTICATED,
-    WITHIN_S,
-    replace,
-    used,
-)
+from tests.client.secured import LONG_S, OTHER, TOKEN, UNAUTHENTICATED, replace, used
 from tests.support.certificates import CertificateAuthority
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 def arrived(node: FakeNode) -> set[str | None]:
@@ -220,7 +212,7 @@ def test_revocation_rejects_pending_reads_and_leaves_writes_unknown(
         threads = [threading.Thread(target=use, args=(call,)) for call in calls]
         for thread in threads:
             thread.start()
-        eventually(lambda: arrived(node) == {"status", "lock", "is_locked"}, WITHIN_S)
+        eventually(lambda: arrived(node) == {"status", "lock", "is_locked"})
         node.guard.tokens = set()
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED")
         for thread in threads:
@@ -256,6 +248,6 @@ def test_lock_is_lost_when_its_access_token_is_revoked(node: FakeNode, authority
         lock.acquire()
         node.guard.tokens = set()
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED")
-        assert lock.lost.wait(WITHIN_S)
+        assert lock.lost.wait(TIMEOUT_S)
         with pytest.raises(LockLost):
             lock.check()

@@ -25,7 +25,6 @@ KINDS = {"one-node": 1, "three-nodes": 3}
 """The kinds of recorded cluster and their sizes. The cluster of three also has TLS and access tokens."""
 
 COMPACT_ENTRIES = 100  # This is the lowest value that a cluster file allows.
-WITHIN_S = 120.0
 
 
 class Kept:
@@ -134,7 +133,7 @@ def _compact(cluster: Cluster, wire: Wire, *, behind: int) -> None:
         assert wire.ask("Unlock", token=token).released
     cluster.start(behind)
     cluster.wait_until_healthy()
-    eventually(lambda: all(status.first_log_index > 1 for status in cluster.statuses().values()), WITHIN_S)
+    eventually(lambda: all(status.first_log_index > 1 for status in cluster.statuses().values()))
 
 
 def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo:

@@ -16,7 +16,6 @@ from tests.support.eventually import eventually
 HOURS_MS = 12 * 3_600_000
 NOT_AFTER_MS = 240_000
 DELAY_MS = 60_000
-WITHIN_S = 60.0
 
 URI = "https://example.org/Bücher/東京?from=a%20b&to=ж#§1"
 DELAYED = "after/a break"
@@ -64,7 +63,7 @@ class Filling:
         before = self.wire.ask("Get", name=name).waiters_count
         request = pb.LockRequest(name=name, wait_ms=-1, request=self._id(), **fields)
         self.parked.append(self.wire.method("Lock").future(request, metadata=self.wire.metadata, timeout=10 * CALL_S))
-        eventually(lambda: self.wire.ask("Get", name=name).waiters_count > before, WITHIN_S)
+        eventually(lambda: self.wire.ask("Get", name=name).waiters_count > before)
 
 
 def fill(wire: Wire) -> dict[str, Any]:

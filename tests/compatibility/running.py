@@ -13,7 +13,7 @@ PROGRAMS = Path(__file__).with_name("programs")
 KINDS = ("client", "commands")
 """Each release has a program that uses its Python clients, and one that uses its commands."""
 
-WITHIN_S = 300.0  # Only a program that hangs takes this long.
+PROGRAM_TIMEOUT_S = 300.0  # Only a program that hangs takes this long.
 
 
 @contextmanager
@@ -38,7 +38,7 @@ def run(commit: str, kind: str, cluster: Cluster, under: list[str], *options: st
         capture_output=True,
         text=True,
         env=environment(cluster),
-        timeout=WITHIN_S,
+        timeout=PROGRAM_TIMEOUT_S,
     )
     assert ended.returncode == 0, f"a program written for {commit} fails:\n{ended.stdout}{ended.stderr}"
     return ended.stdout.split()[-1]

@@ -19,11 +19,11 @@ from lockd.machine.versions import MODES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.data import wire_to
 from tests.compatibility.released import as_released
-from tests.compatibility.running import WITHIN_S, environment, node, run
+from tests.compatibility.running import environment, node, run
 from tests.compatibility.wire import Wire
 from tests.server.test_modes import FIRST_USES
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -31,7 +31,6 @@ RELEASE = "ba8620c"
 """The last release before these features."""
 
 TTL_MS = 3_600_000
-SOON_S = 60.0
 
 
 def use_every_feature(wire: Wire) -> int:
@@ -65,7 +64,7 @@ def test_released_programs_work_beside_the_features_and_wait_for_a_freeze(
             return process
 
         def finish(process: subprocess.Popen[str], *, succeeds: bool = True) -> str:
-            output = process.communicate(timeout=WITHIN_S)[0]
+            output = process.communicate(timeout=TIMEOUT_S)[0]
             assert (process.returncode == 0) == succeeds, output
             return output
 
@@ -75,7 +74,7 @@ def test_released_programs_work_beside_the_features_and_wait_for_a_freeze(
         program = start(str(Path(__file__).with_name("frozen_program.py")), endpoint, *files)
         assert program.stdout is not None
         assert (line := program.stdout.readline()) == "waiting\n", line + program.stdout.read()
-        eventually(lambda: wire.ask("Get", name="modes/db/a").waiters_count, SOON_S)
+        eventually(lambda: wire.ask("Get", name="modes/db/a").waiters_count)
 
         # Only an event can wake this command. It shows the freeze on a terminal once it has read the lock's state.
         controller, terminal = os.openpty()
@@ -84,7 +83,7 @@ def test_released_programs_work_beside_the_features_and_wait_for_a_freeze(
         wait = start("-m", "lockd", "wait", "modes/db/b", errors=terminal)
         shown = b""
         while b"ops" not in shown:
-            assert select.select([controller], [], [], SOON_S)[0], shown
+            assert select.select([controller], [], [], TIMEOUT_S)[0], shown
             shown += os.read(controller, 4096)
 
         assert wire.ask("Unlock", token=freeze).released
@@ -138,4 +137,4 @@ def test_the_features_wait_until_the_last_released_node_is_upgraded(tmp_path: Pa
                 assert wire.ask("CheckToken", name="modes/db/a", token=freeze).is_current
                 assert wire.ask("Get", name="modes/gpu").holders[0].held_slots == [0, 1]
                 assert wire.ask("Status").version_in_force >= MODES
-        eventually(lambda: {each.version_in_force for each in cluster.statuses().values()} == {VERSION}, SOON_S)
+        eventually(lambda: {each.version_in_force for each in cluster.statuses().values()} == {VERSION})

@@ -17,7 +17,6 @@ from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
 TTL_S = 20.0
-SOON_S = 10.0
 
 
 class Fleet:
@@ -82,7 +81,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path:
                 fleet.change(id, to_released=True, loses_disk=id == 2)
             for id in cluster.nodes:
                 fleet.change(id, to_released=False)
-            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == VERSION, SOON_S)
+            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == VERSION)
             fleet.work()
             lock.check()
         with wire_to(cluster, cluster.wait_until_healthy()) as wire:

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.released import as_released, distinct_releases
-from tests.compatibility.running import KINDS, PROGRAMS, WITHIN_S, environment, node, run
+from tests.compatibility.running import KINDS, PROGRAMS, environment, node, run
 from tests.support.cluster import running
+from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
@@ -62,8 +63,8 @@ def test_released_and_current_drop_in_adapters_interoperate(
         ) as holder:
             assert holder.stdout is not None
             assert holder.stdout.readline() == b"holds\n"
-            subprocess.run(command(meeting, "meet"), env=environment(cluster), check=True, timeout=WITHIN_S)
-            holder.communicate(timeout=WITHIN_S)
+            subprocess.run(command(meeting, "meet"), env=environment(cluster), check=True, timeout=TIMEOUT_S)
+            holder.communicate(timeout=TIMEOUT_S)
         assert holder.returncode == 0
         with cluster.client() as client:
             assert list(client.list()) == []

@@ -22,7 +22,6 @@ COMMITS = ("aaf61ce", "ba60fd5")
 
 LOCKS_PER_SECOND = 60
 HELD = 100
-WITHIN_S = 30.0
 
 
 class Upgrade:
@@ -59,7 +58,7 @@ class Upgrade:
         self.cluster.wait_for_exit(gone)
         self.cluster.empty_data_directory(gone)
         self.cluster.start(gone)
-        eventually(lambda: "waiting" in self.lockd("member", "list"), WITHIN_S)
+        eventually(lambda: "waiting" in self.lockd("member", "list"))
         self.lockd("member", "add", str(gone))
         self.load.check()
 
@@ -84,7 +83,7 @@ def test_nodes_are_upgraded_and_go_back_while_callers_work(
             upgrade.change_members(gone=2)
             upgrade.change(2, 1, to_released=True)
             upgrade.change(1, 2, 3, to_released=False)
-            eventually(lambda: upgrade.version == VERSION, WITHIN_S)
+            eventually(lambda: upgrade.version == VERSION)
             upgrade.change_members(gone=3)
             load.stop()
             for id in cluster.nodes:

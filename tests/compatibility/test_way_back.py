@@ -8,11 +8,10 @@ import pytest
 from lockd_client import CallFailed, LockdClient
 from tests.compatibility.released import as_released
 from tests.support.cluster import Cluster
+from tests.support.eventually import TIMEOUT_S
 
 BEFORE = "ba60fd5"
 """The commit of the last release without quotas."""
-
-EXIT_WITHIN_S = 60.0
 
 
 class Fleet:
@@ -46,20 +45,20 @@ def test_quotas_require_all_nodes_upgraded_and_then_downgrade_is_refused(
             fleet.change(id, to_released=False)
             cluster.wait_until_healthy()
         cluster.make_leader(1)
-        with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
+        with cluster.client(1, timeout=TIMEOUT_S) as client:
             assert "node 3 runs an older lockd, which does not know quotas" in why_not(client)
             assert client.list_quotas() == ()
         for id, to_released in ((1, True), (1, False), (3, False)):
             fleet.change(id, to_released=to_released)
             cluster.wait_until_healthy()
-        with cluster.client(timeout=EXIT_WITHIN_S) as client:
+        with cluster.client(timeout=TIMEOUT_S) as client:
             assert client.set_quota(prefix="ci/", holds=1).prefix == "ci/"
         fleet.change(1, to_released=True)
         node = cluster.nodes[1]
         assert node.process is not None
-        assert node.process.wait(EXIT_WITHIN_S) > 0
+        assert node.process.wait(TIMEOUT_S) > 0
         assert "upgrade this node: it does not know quotas" in node.log.read_text()
         fleet.change(1, to_released=False)
         cluster.wait_until_healthy()
-        with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
+        with cluster.client(1, timeout=TIMEOUT_S) as client:
             assert [quota.prefix for quota in client.list_quotas()] == ["ci/"]

@@ -14,7 +14,7 @@ from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
 from tests.compatibility import workflows
 from tests.compatibility.released import stored_releases
-from tests.compatibility.workflows import JOB_DATABASES, METADATA, WITHIN_S, Recorded, Site, rows
+from tests.compatibility.workflows import JOB_DATABASES, METADATA, Recorded, Site, rows
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
@@ -74,7 +74,7 @@ def test_unfinished_jobs_are_finished_and_finished_ones_stay(commit: str, tmp_pa
             _check_events(site, events)
             for name, answer in workflows.answers(handovers, events).items():
                 assert answer.items() >= answered[name].items()
-            (mail,) = eventually(lambda: mailbox.mails, WITHIN_S)
+            (mail,) = eventually(lambda: mailbox.mails)
             assert mail["To"] == workflows.CONTACT
         for table, now in _metadata(site).items():
             assert all(any(row.items() >= old.items() for row in now) for old in metadata[table]), table
@@ -97,7 +97,7 @@ def _final_states(site: Site, kind: str) -> list[State]:
     """Wait until every job has ended, and return their states from the oldest job to the newest."""
     with closing(Database(f"sqlite:///{site.folder / JOB_DATABASES[kind]}")) as database:
         jobs = Jobs(database)
-        eventually(lambda: all(job.state.is_final for job in jobs.list(kind=kind).jobs), WITHIN_S, every_s=0.1)
+        eventually(lambda: all(job.state.is_final for job in jobs.list(kind=kind).jobs), every_s=0.1)
         return [job.state for job in reversed(jobs.list(kind=kind).jobs)]
 
 

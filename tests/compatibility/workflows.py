@@ -28,12 +28,11 @@ from tests.compatibility.data import anonymous
 from tests.compatibility.released import RELEASES, as_released, extract
 from tests.support import databases
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.workflows.event.hives import Hive
 from tests.workflows.handover import samples
 
-WITHIN_S = 60.0
 CONTACT = "ann@example.org"
 PASSWORD = "S3cret-pa55"
 MYSQL_SOURCE = "danio_rerio_core_100_11"
@@ -96,7 +95,7 @@ def _replace_in_database(path: Path, moves: Mapping[str, str]) -> None:
 
 def rows(path: Path, query: str, *values: object) -> list[dict[str, Any]]:
     """Run one statement on an SQLite file, without any of lockd's code."""
-    with closing(sqlite3.connect(path, timeout=WITHIN_S)) as connection, connection:
+    with closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as connection, connection:
         connection.row_factory = sqlite3.Row
         return [dict(row) for row in connection.execute(query, values)]
 
@@ -158,7 +157,7 @@ def _wait_until_ready(process: "subprocess.Popen[bytes]", port: int, log: Path) 
         except httpx.TransportError:
             return False
 
-    eventually(is_ready, WITHIN_S, every_s=0.1)
+    eventually(is_ready, every_s=0.1)
 
 
 def answers(handovers: HandoverClient, events: EventClient) -> dict[str, Any]:
@@ -188,7 +187,7 @@ def make(commit: str, code: Path, folder: Path) -> None:
                 _submit_events(site, events)
                 _submit_handovers(site, handovers, client, obstacles)
                 said = answers(handovers, events)
-            eventually(lambda: not list(client.list()), WITHIN_S)  # the sessions of the killed services have expired
+            eventually(lambda: not list(client.list()))  # the sessions of the killed services have expired
         cluster.stop(1)
     recorded = Recorded(commit)
     with tarfile.open(recorded.archive, "w:xz", preset=9) as tar:
@@ -200,7 +199,7 @@ def make(commit: str, code: Path, folder: Path) -> None:
 
 def _wait_for_job(site: Site, kind: str, id: str, condition: str) -> None:
     query = f"SELECT 1 FROM lockd_jobs WHERE id = ? AND {condition}"
-    eventually(lambda: rows(site.folder / JOB_DATABASES[kind], query, id), WITHIN_S)
+    eventually(lambda: rows(site.folder / JOB_DATABASES[kind], query, id))
 
 
 def _submit_events(site: Site, events: EventClient) -> None:

@@ -66,7 +66,7 @@ def test_names_are_looked_up_in_parallel_and_once(tmp_path: Path):
     with ThreadPoolExecutor(1) as pool, fake_dns(RECORDS) as dns:
         dns.answering.clear()
         loading = pool.submit(load_to_serve, Flags(cluster=write_file(tmp_path)))
-        eventually(lambda: len(dns.lookups) == 3, 10.0)
+        eventually(lambda: len(dns.lookups) == 3)
         dns.answering.set()
         assert loading.result(60).me.id == 1
     assert dns.lookups == dict.fromkeys(RECORDS, 1)

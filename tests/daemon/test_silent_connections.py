@@ -12,7 +12,7 @@ from lockd.server.listener import KEEPALIVE
 from tests.support.eventually import async_eventually
 
 FASTER = 20
-WITHIN_S = 30.0
+CLOSE_TIMEOUT_S = 30.0
 """The test's timeout is half of gRPC's default ping timeout, so a busy machine cannot confuse that default with ours.
 """
 
@@ -55,13 +55,13 @@ def test_a_connection_whose_other_end_is_silent_breaks() -> None:
         options = [(name, value // FASTER) for name, value in KEEPALIVE]
         node = Node(config, MemoryStore(), MemorySnapshots(), worker, lambda: config, options=options)
         running = asyncio.ensure_future(node.run())
-        await async_eventually(lambda: node.port, WITHIN_S)
+        await async_eventually(lambda: node.port, CLOSE_TIMEOUT_S)
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
         writer.write(watch_of_health())
         answer = await reader.readuntil(b"application/grpc")
         assert answer
         with suppress(ConnectionResetError):
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await reader.read()  # until the node closes the connection
         writer.close()
         node.stop()

@@ -10,11 +10,10 @@ from pathlib import Path
 import pytest
 
 from lockd.daemon.systemd import SystemdNotifier
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.linux
-
-WITHIN_S = 60.0
 
 
 class Manager:
@@ -23,7 +22,7 @@ class Manager:
     def __init__(self, folder: Path, watchdog_s: float = 0.3) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.socket.bind(str(folder / "notify"))
-        self.socket.settimeout(WITHIN_S)
+        self.socket.settimeout(TIMEOUT_S)
         self.environment = {"NOTIFY_SOCKET": str(folder / "notify"), "WATCHDOG_USEC": str(int(watchdog_s * 1e6))}
 
     def hear(self, *expected: str) -> list[str]:
@@ -51,7 +50,7 @@ def test_node_sends_ready_watchdog_and_stopping_notifications(manager: Manager, 
             manager.hear("READY=1", "STATUS=serving", "WATCHDOG=1", "WATCHDOG=1")
             node.terminate()
             manager.hear("STOPPING=1")
-            assert node.wait(WITHIN_S) == 0
+            assert node.wait(TIMEOUT_S) == 0
         finally:
             node.kill()
 

@@ -14,8 +14,7 @@ from lockd_client import InvalidArgument
 from lockd_client.fence import DamagedMark, FenceBusy, StaleToken
 from lockd_client.fence.file import FileFence, FileMarks
 from tests.support.cluster import ROOT
-
-WITHIN_S = 30.0
+from tests.support.eventually import TIMEOUT_S
 
 
 @pytest.fixture
@@ -213,7 +212,7 @@ def test_readers_share_the_fence_and_exclude_writers(path):
         FileFence(path).check(9, wait=0.05)
 
 
-@pytest.mark.parametrize("wait", [None, WITHIN_S])
+@pytest.mark.parametrize("wait", [None, TIMEOUT_S])
 def test_waiting_check_is_compared_with_the_new_mark(path, wait):
     with ThreadPoolExecutor(1) as pool:
         with FileFence(path).write(7):
@@ -224,9 +223,9 @@ def test_waiting_check_is_compared_with_the_new_mark(path, wait):
                 FileFence(path).check(5, wait=wait)
 
             stale = pool.submit(come_late)
-            assert begun.wait(WITHIN_S)
+            assert begun.wait(TIMEOUT_S)
         with pytest.raises(StaleToken):
-            stale.result(WITHIN_S)
+            stale.result(TIMEOUT_S)
 
 
 def run(program: str, path: Path) -> "subprocess.Popen[str]":
@@ -248,7 +247,7 @@ def test_a_writer_that_is_killed_leaves_its_mark_and_lets_the_next_one_in(path):
         with pytest.raises(FenceBusy):
             FileFence(path).check(9, wait=0)
         writer.kill()
-        writer.wait(WITHIN_S)
+        writer.wait(TIMEOUT_S)
     with pytest.raises(StaleToken):
         FileFence(path).check(5, wait=0)
     FileFence(path).check(9, wait=0)
@@ -274,4 +273,4 @@ def test_a_child_that_was_forked_inside_neither_frees_the_fence_nor_keeps_it(pat
             os.kill(child, signal.SIGKILL)
         """
     with run(program, path) as process:
-        assert process.communicate(timeout=WITHIN_S)[0].splitlines() == ["not freed", "not kept"]
+        assert process.communicate(timeout=TIMEOUT_S)[0].splitlines() == ["not freed", "not kept"]

@@ -23,9 +23,8 @@ from lockd_client.fence.web import headers
 from lockd_client.fence.wsgi import FenceMiddleware
 from tests.fence.resources import METADATA, put_over_http, read, write
 from tests.support.cluster import ROOT, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
-WITHIN_S = 60.0
 GUARDS = ["sqlite", "postgresql", "mariadb", "file", "asgi", "wsgi"]
 
 
@@ -68,7 +67,7 @@ class Paused:
 
     def wait_until_paused(self) -> None:
         self.token = int(self.out.readline())
-        eventually(lambda: psutil.Process(self.process.pid).status() == psutil.STATUS_STOPPED, WITHIN_S)
+        eventually(lambda: psutil.Process(self.process.pid).status() == psutil.STATUS_STOPPED)
 
     def go_on(self) -> Any:
         """Resumes the process, and returns the outcome of its write."""
@@ -118,7 +117,7 @@ def holders(
 
 def let_the_next_holder_write(endpoint: str, paused: Paused) -> int:
     """Acquires the lock, writes to the resource, and returns the new fencing token."""
-    with LockdClient(endpoints=[endpoint]) as client, client.lock(paused.name, wait=WITHIN_S) as lock:
+    with LockdClient(endpoints=[endpoint]) as client, client.lock(paused.name, wait=TIMEOUT_S) as lock:
         write(paused.resource, paused.name, lock.token, "fresh")
         return lock.token
 

@@ -21,9 +21,8 @@ from lockd_client.fence import StaleToken
 from lockd_client.fence.sql import SqlFence, SqlMarks
 from tests.fence.resources import FENCE, METADATA, WRITTEN
 from tests.support.cluster import ROOT
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
-WITHIN_S = 30.0
 WAITING = {
     "postgresql": "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
     "mysql": "SELECT count(*) FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'",
@@ -278,7 +277,7 @@ def wait_until_one_waits(engine: Engine) -> None:
             return bool(connection.scalar(text(WAITING[engine.dialect.name])))
 
     # InnoDB refreshes innodb_trx only if nobody has read it for 0.1 s, so faster polling would never see a change.
-    eventually(one_waits, WITHIN_S, every_s=0.2)
+    eventually(one_waits, every_s=0.2)
 
 
 @pytest.mark.parametrize("before", [None, 1], ids=["first insertion", "present row"])
@@ -291,7 +290,7 @@ def test_the_stale_one_of_two_transactions_waits_for_the_other_and_is_refused(sh
             wait_until_one_waits(shared_engine)
             fresh.commit()
             with pytest.raises(StaleToken):
-                stale.result(WITHIN_S)
+                stale.result(TIMEOUT_S)
 
 
 @pytest.mark.parametrize("before", [None, 1], ids=["first insertion", "present row"])
@@ -304,7 +303,7 @@ def test_the_later_one_of_two_transactions_waits_until_the_earlier_has_written(s
             wait_until_one_waits(shared_engine)
             assert not late.done()
             early.commit()
-            late.result(WITHIN_S)
+            late.result(TIMEOUT_S)
     assert highest(shared_engine, name) == 7
 
 
@@ -314,7 +313,7 @@ def test_waiting_lower_token_passes_if_the_higher_one_is_rolled_back(shared_engi
         with in_a_thread(lambda: check(shared_engine, name, 5)) as stale:
             wait_until_one_waits(shared_engine)
             fresh.rollback()
-            stale.result(WITHIN_S)
+            stale.result(TIMEOUT_S)
     assert highest(shared_engine, name) == 5
 
 
@@ -340,7 +339,7 @@ def test_a_waiting_stale_token_does_not_pass_at_any_isolation_level_either(serve
             wait_until_one_waits(engine)
             fresh.commit()
             with pytest.raises((StaleToken, DBAPIError)):
-                stale.result(WITHIN_S)
+                stale.result(TIMEOUT_S)
     assert highest(engine, name) == 7
 
 

@@ -18,8 +18,7 @@ from lockd_client.fence import BadFence, DamagedMark, Fence, StaleToken, asgi, w
 from lockd_client.fence.marks import MemoryMarks
 from lockd_client.fence.web import HEADER, KEY, header, parse
 from tests.fence.resources import put_to_asgi
-
-WITHIN_S = 30.0
+from tests.support.eventually import TIMEOUT_S
 
 # ---- the header
 
@@ -328,7 +327,7 @@ def test_asgi_goes_on_with_other_requests_while_marks_are_waited_for():
 
     class Slow:
         def check(self, name: str, token: int, *, shared: bool = False) -> None:
-            assert name == "quick" or may_answer.wait(WITHIN_S), "the loop was blocked"
+            assert name == "quick" or may_answer.wait(TIMEOUT_S), "the loop was blocked"
 
     app = asgi.FenceMiddleware(answered, Slow())
 

@@ -7,11 +7,11 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import examples
 
 IS_FULL_SIZE = os.environ.get("FRAMEWORKS_FULL_SIZE") == "1"
 """`make frameworks` sets this variable. Otherwise the checks run at a small size."""
-WITHIN_S = 60.0
 EXAMPLE_ENDPOINTS = "db1:2080,db2:2080,db3:2080"
 
 WITNESS = '''
@@ -198,7 +198,7 @@ class Project:
 def finish(process: "subprocess.Popen[str]", code: int = 0) -> str:
     """Waits for a process, checks its exit code, and returns its output."""
     try:
-        output, _ = process.communicate(timeout=WITHIN_S)
+        output, _ = process.communicate(timeout=TIMEOUT_S)
     finally:
         process.kill()
     assert process.returncode == code, output

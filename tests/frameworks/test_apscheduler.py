@@ -31,7 +31,7 @@ def test_one_of_three_schedulers_writes_each_report(lockd_server: InProcessLockd
             exec(example, host)
             host["scheduler"].add_listener(events.append, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR)
         for expected in (1, 2):
-            eventually(partial(have_all_called, max(map(len, calls)) + 2), 60)
+            eventually(partial(have_all_called, max(map(len, calls)) + 2))
             assert len(reports) == expected
             if expected == 1:
                 lockd_server.advance(51)

@@ -14,8 +14,8 @@ import pytest
 
 from lockd_client import LockdClient
 from tests.adapters.peers import redis_server
-from tests.frameworks.guides import IS_FULL_SIZE, WITHIN_S, Project
-from tests.support.eventually import eventually, stretched
+from tests.frameworks.guides import IS_FULL_SIZE, Project
+from tests.support.eventually import TIMEOUT_S, eventually, stretched
 from tests.workflows.rabbitmq import RabbitMQ
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]
@@ -149,7 +149,7 @@ def test_killed_workers_cause_no_overlap_and_lose_no_task_or_lock(celery: Proces
 
     expected = {f"{kind}-{number}" for kind in ("url", "document", "product") for number in range(TASKS)}
     eventually(lambda: {what for _, what in project.records("done")} == expected, DRAINED_WITHIN_S, every_s=0.2)
-    eventually(lambda: not list(observer.list()), WITHIN_S, every_s=0.2)
+    eventually(lambda: not list(observer.list()), every_s=0.2)
     begun, done = project.records("begun"), project.records("done")
     summary = f"{len(expected)} tasks, {len(kills)} kills, {len(begun) - len(done)} interrupted, {len(done)} completed"
     print(summary)  # noqa: T201  # `make frameworks` shows it.
@@ -164,15 +164,15 @@ def test_one_beat_sends_and_another_takes_over_when_it_is_killed(celery: Process
         return celery.log(beat).count("Sending due task reindex")
 
     beats = [celery.beat() for _ in range(2)]
-    eventually(lambda: all("beat: Starting" in celery.log(beat) for beat in beats), WITHIN_S)
+    eventually(lambda: all("beat: Starting" in celery.log(beat) for beat in beats))
     before = sum(map(sent, beats))
-    eventually(lambda: sum(map(sent, beats)) >= before + 3, WITHIN_S)
+    eventually(lambda: sum(map(sent, beats)) >= before + 3)
     standby, active = sorted(beats, key=sent)
     assert sent(standby) == 0
     celery.kill(active)
-    eventually(lambda: sent(standby), WITHIN_S)
+    eventually(lambda: sent(standby))
     standby.terminate()
-    assert standby.wait(WITHIN_S) == 0
+    assert standby.wait(TIMEOUT_S) == 0
     assert not observer.is_locked("shop/beat")
     for marker in observer.list():  # No worker has taken the queued task.
         observer.unlock(marker.token)
@@ -195,7 +195,7 @@ app.conf.beat_schedule = {"report": {"task": "tasks.report", "schedule": 1}}
 """,
     )
     worker, beats = celery.worker(), [celery.beat() for _ in range(2)]
-    eventually(lambda: all("Sending due task report" in celery.log(beat) for beat in beats), WITHIN_S)
-    eventually(lambda: celery.log(worker).count("succeeded") >= 4, WITHIN_S)
+    eventually(lambda: all("Sending due task report" in celery.log(beat) for beat in beats))
+    eventually(lambda: celery.log(worker).count("succeeded") >= 4)
     assert celery.project.records("reports") == [["written"]]
     observer.unlock(observer.holders("report")[0].token)

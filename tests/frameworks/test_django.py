@@ -252,7 +252,7 @@ def test_first_of_two_upgrades_waits_and_the_second_is_refused(other):
     with ThreadPoolExecutor(1) as pool:
         with pytest.raises(DeadlockError, match="Two transactions"), atomic_lock("a", shared=True):
             first = pool.submit(read_then_write)
-            eventually(lambda: list(other.list("django/upgrade/")), 60)
+            eventually(lambda: list(other.list("django/upgrade/")))
             read_then_write()
         first.result(60)
     assert rows() == 1

@@ -16,7 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.guides import IS_FULL_SIZE, WITHIN_S
+from tests.frameworks.guides import IS_FULL_SIZE
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.servers import serving
 
@@ -85,7 +86,7 @@ def answers_of(server, folder, *options):
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
     def get(number):
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
         try:
             connection.request("GET", f"/{number}")
             return connection.getresponse().read().decode()
@@ -143,6 +144,6 @@ def test_workers_of_a_pool_use_pickled_clients_and_locks(folder, observer, monke
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")
     monkeypatch.setenv("PYTHONPATH", str(EXTRAS))
     command = [sys.executable, str(PROGRAM), kind, str(WORKERS), str(JOBS)]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=folder, timeout=5 * WITHIN_S, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, cwd=folder, timeout=5 * TIMEOUT_S, check=False)
     assert (done.returncode, done.stdout) == (0, "held by parent\n"), done.stderr
     check_jobs(folder, observer)

@@ -13,9 +13,9 @@ import pytest
 from sqlalchemy import NullPool, create_engine, text
 
 from lockd_client import LockdClient
-from tests.frameworks.guides import DJANGO, INVOICES, IS_FULL_SIZE, WITHIN_S, Project, finish
+from tests.frameworks.guides import DJANGO, INVOICES, IS_FULL_SIZE, Project, finish
 from tests.support.databases import postgresql
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.support.servers import serving
 
@@ -56,7 +56,7 @@ def check_under_gunicorn(project: Project, observer: LockdClient, options: list[
     paths = list(islice(cycle(f"{route}/{name}" for route, name in product(routes, CUSTOMERS)), REQUESTS))
 
     def post(path: str) -> int:
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
         try:
             connection.request("POST", path)
             return connection.getresponse().status
@@ -109,7 +109,7 @@ def test_two_migrations_run_one_after_the_other(django: Project, observer: Lockd
     django.append("paused", "")
     replicas = [django.start("django", "migrate") for _ in range(2)]
     try:
-        eventually(lambda: django.records("begun") and observer.get("shop/migrate/postgres").waiters, WITHIN_S)
+        eventually(lambda: django.records("begun") and observer.get("shop/migrate/postgres").waiters)
     finally:
         (django.folder / "paused").unlink()
         first, second = sorted(map(finish, replicas), key=lambda output: "Waiting" in output)

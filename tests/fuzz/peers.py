@@ -29,7 +29,7 @@ LIAR = 3
 TERMS = [0, 1, 2, 2**31, 2**40, 2**53, 2**62, 2**63, 2**64 - 1]
 """The terms that the fuzzer claims. The first few are in the past, and the others are far ahead of the cluster's."""
 
-WITHIN_S = 5.0
+HANDSHAKE_TIMEOUT_S = 5.0
 
 NOT_A_SNAPSHOT = b"lockd snapshot 1\n" + b"\xff" * 300
 NOT_A_SNAPSHOT_SHA256 = hashlib.sha256(NOT_A_SNAPSHOT).digest()
@@ -181,13 +181,13 @@ class Liar:
         self.done[who] += 1
         port = self._cluster.nodes[to].peer_port
         try:
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
         except (OSError, TimeoutError) as error:
             self._findings.add(f"node {to} takes no connection from peers: {error!r}")
             return
         try:
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 if who != "stranger":
                     handshake = DiallerHandshake(me=LIAR, peer=to, secret=SECRET.encode(), purpose=purpose)
                     writer.write(framed(handshake.hello(await _frame(reader))))
@@ -204,7 +204,7 @@ class Liar:
         except LinkError as error:
             self.done[str(error)] += 1
         except TimeoutError:
-            self._findings.add(f"node {to} did not shake hands in {WITHIN_S} s")
+            self._findings.add(f"node {to} did not shake hands in {HANDSHAKE_TIMEOUT_S} s")
         finally:
             writer.transport.abort()
 

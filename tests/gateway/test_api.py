@@ -14,7 +14,6 @@ from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
@@ -170,7 +169,7 @@ def test_watchers_that_left_are_forgotten() -> None:
                     return answer.status_code == 200
 
             for _ in range(5):
-                assert await async_eventually(watch, WITHIN_S)
+                assert await async_eventually(watch)
 
     run(go())
 

@@ -14,8 +14,8 @@ from lockd.gateway.listener import ReloadableTls
 from lockd.gateway.web_server import WebServer
 from lockd.pki.files import read
 from tests.support.certificates import CertificateAuthority
+from tests.support.eventually import TIMEOUT_S
 
-WITHIN_S = 30.0
 ANSWER = b"HTTP/1.1 200 OK"
 
 
@@ -56,7 +56,7 @@ async def asked(listener: WebServer, authority: CertificateAuthority, path: str,
 
 async def ends(connection: Connection) -> bool:
     reader, writer = connection
-    await asyncio.wait_for(reader.read(), WITHIN_S)
+    await asyncio.wait_for(reader.read(), TIMEOUT_S)
     writer.close()
     return reader.at_eof()
 

@@ -20,7 +20,6 @@ from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
 
 LIMIT = 3
-WITHIN_S = 10.0
 
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -96,7 +95,7 @@ def test_a_burst_of_silent_connections_never_takes_more_descriptors(loop: str, u
                     streams.append(stream)
                 return len(streams) == LIMIT
 
-            await async_eventually(all_slots_are_reused, WITHIN_S)
+            await async_eventually(all_slots_are_reused)
             assert await request(address, tls=client_tls) is None
             for _, writer in streams:
                 writer.transport.abort()

@@ -9,7 +9,7 @@ import pytest
 from lockd.config import Auth
 from lockd.metrics.health import all_pass
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, running_with_http
+from tests.support.node import running_with_http
 
 
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])
@@ -43,7 +43,7 @@ def test_a_node_that_stops_is_not_ready():
             health = node.services.health
             assert all_pass(health.ready())
             node.stop()
-            await async_eventually(lambda: health.ready()["running"], WITHIN_S)
+            await async_eventually(lambda: health.ready()["running"])
             assert all_pass(health.live())
 
     asyncio.run(go())

@@ -10,7 +10,8 @@ from lockd.config import Auth
 from lockd.gateway.application import application
 from lockd.gateway.calls import HttpContext
 from lockd.gateway.web_server import WebServer
-from tests.support.node import WITHIN_S, Node, running
+from tests.support.eventually import TIMEOUT_S
+from tests.support.node import Node, running
 
 
 @asynccontextmanager
@@ -32,7 +33,7 @@ async def serving(
         base = f"http://127.0.0.1:{place.getsockname()[1]}"
         listener.start()
         try:
-            async with httpx.AsyncClient(base_url=base, timeout=WITHIN_S, trust_env=False) as client:
+            async with httpx.AsyncClient(base_url=base, timeout=TIMEOUT_S, trust_env=False) as client:
                 yield client, node
         finally:
             await listener.stop()

@@ -24,7 +24,7 @@ COUNT = 3
 EXPOSURE = 2.0
 """The highest score that `systemd-analyze security` may give the service, out of 10. Most Debian services score 9.6."""
 
-WITHIN_S = 300.0
+EMULATED_TIMEOUT_S = 300.0
 APT = "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq"
 
 CLUSTER = """\
@@ -101,10 +101,10 @@ def join(hosts: list[Host], folder: Path) -> None:
         )
         host.run("tar -C /etc/lockd -x && chown -R lockd /etc/lockd", packed.stdout)
         host.run("systemctl restart --no-block lockd")
-    eventually(lambda: state(hosts[0]) == "active", WITHIN_S, every_s=1.0)
+    eventually(lambda: state(hosts[0]) == "active", EMULATED_TIMEOUT_S, every_s=1.0)
     assert state(hosts[1]) == "activating"
     lockd("member", "add", "2", "3", folder=folder)
-    on_each(hosts, lambda host: eventually(lambda: state(host) == "active", WITHIN_S, every_s=1.0))
+    on_each(hosts, lambda host: eventually(lambda: state(host) == "active", EMULATED_TIMEOUT_S, every_s=1.0))
     report(lockd("status", folder=folder).strip())
 
 
@@ -115,7 +115,7 @@ def state(host: Host) -> str:
 def hang(host: Host, folder: Path) -> None:
     before = main_process(host)
     host.run(f"kill -STOP {before}")
-    eventually(lambda: main_process(host) not in (before, "0"), WITHIN_S, every_s=1.0)
+    eventually(lambda: main_process(host) not in (before, "0"), EMULATED_TIMEOUT_S, every_s=1.0)
     lockd("status", "--wait", "300", folder=folder)
     assert "watchdog" in host.run("journalctl -b -u lockd").lower()
     report(f"{host.name} hung, and systemd started it again")

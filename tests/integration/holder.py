@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from lockd_client import LockdClient, LockLost
+from tests.support.eventually import sleep_in_real_time
 from tests.support.json_process import JsonProcess, serve
 
 POLL_S = 0.002
@@ -83,7 +84,7 @@ class _Process:
     def take(self, endpoint: str, names: list[str], ttl: float) -> None:
         self._holders = [_Holder(endpoint, name, ttl) for name in names]
         for holder in self._holders:  # The delays spread their renewals over time.
-            threading.Event().wait(random.uniform(0, ttl / 3 / len(names)))
+            sleep_in_real_time(random.uniform(0, ttl / 3 / len(names)))
             holder.take()
 
     def report(self) -> list[dict[str, Any]]:

@@ -18,7 +18,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.integration.checks import milliseconds
 from tests.integration.raw import CALL_S, Raw
 from tests.support.cluster import running
-from tests.support.eventually import eventually
+from tests.support.eventually import eventually, sleep_in_real_time
 
 TTL_MS = 3000
 TTL_S = TTL_MS / 1000
@@ -33,7 +33,6 @@ times.
 RENEWALS = 4
 KILLS = 3
 LEASES_AT_A_KILL = 4
-WITHIN_S = 30.0
 POLL_S = 0.002
 
 
@@ -106,7 +105,7 @@ def take(raw: Raw, name: str, *, in_session: bool) -> Held:
 
 def wait_until(moment: float) -> None:
     """Waits until `time.monotonic()` reaches this moment."""
-    eventually(lambda: time.monotonic() >= moment, WITHIN_S, every_s=POLL_S)
+    sleep_in_real_time(moment - time.monotonic())
 
 
 def renew_at_a_third(held: Held, times: int) -> Held:
@@ -122,7 +121,7 @@ def expiry_delays(held: list[Held], watches: list[ExpiryWatch], late_s: float) -
 
     Returns the delays from the sending of each last renewal, and from the deadline that its reply reported.
     """
-    eventually(lambda: all(each.token in one.expired_at for each in held for one in watches), WITHIN_S)
+    eventually(lambda: all(each.token in one.expired_at for each in held for one in watches))
     after_sending = [one.expired_at[each.token] - each.sent for each in held for one in watches]
     after_deadline = [one.expired_at[each.token] - each.answered - TTL_S for each in held for one in watches]
     assert min(after_sending) >= TTL_S, f"one ended {min(after_sending)} s after its renewal was sent"

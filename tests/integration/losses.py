@@ -21,12 +21,11 @@ from lockd_client import LockdClient
 from tests.integration.checks import spread
 from tests.integration.holder import Holders, Loss
 from tests.support.cluster import ROOT, Cluster, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 TTL_S = 3.0
 AT_ONCE = 5
 RUNS_OF_A_SCENARIO = 5
-WITHIN_S = 60.0
 
 HERE, THERE = "10.77.0.1", "10.77.0.2"
 LINK_HERE, LINK_THERE = "lockd-here", "lockd-there"
@@ -43,7 +42,7 @@ class Successors:
         self._may_leave = threading.Event()
         for thread in self._threads:
             thread.start()
-        eventually(lambda: len(list(client.waiters())) == len(names), WITHIN_S)
+        eventually(lambda: len(list(client.waiters())) == len(names))
 
     def _take(self, name: str) -> None:
         with self._locks[name]:
@@ -52,12 +51,12 @@ class Successors:
 
     def wait_for_grants(self) -> None:
         """Waits until every one of the locks has been granted."""
-        eventually(lambda: len(self.granted) == len(self._locks), WITHIN_S)
+        eventually(lambda: len(self.granted) == len(self._locks))
 
     def leave(self) -> None:
         self._may_leave.set()
         for thread in self._threads:
-            thread.join(WITHIN_S)
+            thread.join(TIMEOUT_S)
 
 
 def losses(

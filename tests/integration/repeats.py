@@ -27,7 +27,6 @@ HAS_PASSED_MS = 2_000
 WITHDRAWN_BY_MS = 4_000
 """By this time a node has withdrawn a call whose connection broke. It does so after 2 s."""
 
-WITHIN_S = 30.0
 REPEATS = 3
 
 
@@ -70,7 +69,7 @@ class Nodes:
         """Waits until the cluster's clock has advanced by `ms`."""
         asked = pb.GetRequest(name="the clock")  # Each Get is a log entry, which advances the clock.
         goal = self.observer.get(asked, timeout=CALL_S).clock_ms + ms
-        eventually(lambda: self.observer.get(asked, timeout=CALL_S).clock_ms >= goal, WITHIN_S)
+        eventually(lambda: self.observer.get(asked, timeout=CALL_S).clock_ms >= goal)
 
 
 @contextlib.contextmanager
@@ -103,11 +102,11 @@ def a_lost_answer_is_asked_for_again(folder: Path) -> str:
             asked = pb.LockRequest(name="once", ttl_ms=TTL_MS, request=client.request(), attempt=1)
             proxy.drop_replies()
             call = client.lock.future(asked)
-            eventually(lambda: nodes.token("once") > 0, WITHIN_S)
+            eventually(lambda: nodes.token("once") > 0)
             token = nodes.token("once")
             proxy.refuse()
             assert reason(call) == grpc.StatusCode.UNAVAILABLE.name, "the client does not know"
-        eventually(lambda: nodes.lease_remaining_ms("once") <= TTL_MS - HAS_PASSED_MS, WITHIN_S)
+        eventually(lambda: nodes.lease_remaining_ms("once") <= TTL_MS - HAS_PASSED_MS)
         left = [nodes.lease_remaining_ms("once")]
         for attempt, node in enumerate((nodes.there, nodes.observer, nodes.here), start=2):
             asked.attempt = attempt
@@ -159,9 +158,9 @@ def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
-        eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
+        eventually(lambda: nodes.waiters(name) == 1)
         rival = nodes.observer.lock.future(waiting(name, nodes.observer.request(), 1))
-        eventually(lambda: nodes.waiters(name) == 2, WITHIN_S)
+        eventually(lambda: nodes.waiters(name) == 2)
         proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
         again = nodes.there.lock.future(waiting(name, request, 2))
@@ -171,7 +170,7 @@ def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
     assert answer.acquired
     assert not rival.done(), f"{name}: the place was lost"
     rival.cancel()
-    eventually(lambda: nodes.waiters(name) == 0, WITHIN_S)
+    eventually(lambda: nodes.waiters(name) == 0)
     return int(answer.token)
 
 
@@ -181,7 +180,7 @@ def came_back_and_broke_off(nodes: Nodes, name: str) -> int:
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
-        eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
+        eventually(lambda: nodes.waiters(name) == 1)
         again = nodes.there.lock.future(waiting(name, request, 2))
         assert reason(first) == "SUPERSEDED"
         proxy.refuse()
@@ -197,10 +196,10 @@ def granted_unheard_and_came_back(nodes: Nodes, name: str) -> int:
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
-        eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
+        eventually(lambda: nodes.waiters(name) == 1)
         proxy.drop_replies()
         nodes.unblock(blocking)
-        eventually(lambda: nodes.token(name) > blocking, WITHIN_S)
+        eventually(lambda: nodes.token(name) > blocking)
         granted = nodes.token(name)
         proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
@@ -215,11 +214,11 @@ def broke_off_for_good(nodes: Nodes, name: str) -> None:
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
-        eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
+        eventually(lambda: nodes.waiters(name) == 1)
         began = time.monotonic()
         proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
-        eventually(lambda: nodes.waiters(name) == 0, WITHIN_S)
+        eventually(lambda: nodes.waiters(name) == 0)
         assert time.monotonic() - began > 1.0, "a client had no time to come back"
     assert reason(nodes.there.lock.future(waiting(name, request, 2))) == "WITHDRAWN"
     nodes.unblock(blocking)
@@ -233,7 +232,7 @@ def cancelled_and_came_back(nodes: Nodes, name: str, order: tuple[str, ...]) -> 
     blocking = nodes.block(name)
     request = nodes.here.request()
     first = nodes.here.lock.future(waiting(name, request, 1))
-    eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
+    eventually(lambda: nodes.waiters(name) == 1)
     again: Any = None
     for step in order:
         match step:

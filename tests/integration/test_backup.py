@@ -14,13 +14,12 @@ from lockd.backup.format import read
 from lockd_client import AsyncLockdClient, ClientClosed, Event, EventKind, QuotaBound
 from tests.cli.command import run
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import Load
 from tests.support.workloads import mixed
 
 HELD = 300
 BACKUPS = 5
-WITHIN_S = 30.0
 ENDS = (EventKind.RELEASED, EventKind.EXPIRED, EventKind.BROKEN)
 
 
@@ -39,7 +38,7 @@ def witnessed(cluster: Cluster) -> Iterator[list[Event]]:
         thread = threading.Thread(target=listen, daemon=True)
         thread.start()
         yield seen
-    thread.join(WITHIN_S)
+    thread.join(TIMEOUT_S)
 
 
 def held_at(events: list[Event], revision: int) -> set[int]:
@@ -68,7 +67,7 @@ def test_a_backup_under_load_becomes_a_new_cluster(tmp_path: Path):
             assert not load.failures
         last = max(event.token for event in events)
         newest = read(files[-1].read_bytes()).state.scalars.revision
-        eventually(lambda: events[-1].revision >= newest, WITHIN_S)
+        eventually(lambda: events[-1].revision >= newest)
     for file in files:
         state = read(file.read_bytes()).state
         assert set(state.holds) == held_at(events, state.scalars.revision)

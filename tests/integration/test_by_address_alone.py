@@ -18,12 +18,11 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from tests.support.cluster import ROOT, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
 SERVICES = {"lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking", "grpc.health.v1.Health"}
-DEADLINE_S = 10.0
 
 
 class ReflectionClient:
@@ -55,7 +54,7 @@ class ReflectionClient:
 
     def send(self, path: str, request: bytes) -> bytes:
         call: Any = self.channel.unary_unary(f"/{path}")  # The call sends and returns raw bytes.
-        answer = call(request, timeout=DEADLINE_S)
+        answer = call(request, timeout=TIMEOUT_S)
         assert isinstance(answer, bytes)
         return answer
 
@@ -102,7 +101,7 @@ def test_health_says_serving(client, service):
     health: Any = health_pb2_grpc.HealthStub(client.channel)
     asked = health_pb2.HealthCheckRequest(service=service)
     serving = health_pb2.HealthCheckResponse.SERVING
-    eventually(lambda: health.Check(asked, timeout=DEADLINE_S).status == serving, DEADLINE_S)
+    eventually(lambda: health.Check(asked, timeout=TIMEOUT_S).status == serving)
 
 
 # ---- errors

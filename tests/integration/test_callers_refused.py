@@ -21,7 +21,6 @@ from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.slow
 
-WITHIN_S = 20.0
 UNAUTHENTICATED, DENIED = "UNAUTHENTICATED", "PERMISSION_DENIED"
 
 
@@ -265,7 +264,7 @@ def test_revoked_token_is_refused_on_every_node(cluster: Cluster, id: int, held:
         Connection(cluster, id, f"Bearer {token.secret}") as connection,
         cluster.client(*cluster.others(id)) as elsewhere,
     ):
-        eventually(lambda: connection.ask(STATUS["Status"]) == "", WITHIN_S)
+        eventually(lambda: connection.ask(STATUS["Status"]) == "")
         everything = {**reads("db/held"), **SESSIONS, **STATUS}
         assert UNAUTHENTICATED not in set().union(*connection.reasons(everything).values())
         assert elsewhere.revoke_token(token.id)
@@ -276,7 +275,7 @@ def test_revoked_token_is_refused_on_every_node(cluster: Cluster, id: int, held:
             if name not in local
         }
         assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
-        eventually(lambda: connection.ask(STATUS["Status"]) == UNAUTHENTICATED, WITHIN_S)
+        eventually(lambda: connection.ask(STATUS["Status"]) == UNAUTHENTICATED)
         cases = {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **STATUS, **force(held)}
         assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
 
@@ -300,7 +299,7 @@ def test_a_node_that_comes_back_refuses_no_token_that_was_made_meanwhile(
             seen.add(connection.ask(STATUS["Status"], refused="no connection"))
         return "" in seen
 
-    eventually(is_let_in, WITHIN_S)
+    eventually(is_let_in)
     admin.revoke_token(token.id)
     assert seen <= {"", "NO_LEADER", "no connection"}
 
@@ -308,7 +307,7 @@ def test_a_node_that_comes_back_refuses_no_token_that_was_made_meanwhile(
 def test_streams_and_watches_of_a_revoked_token_end(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
     token = admin.create_token("robot", "lock")
     with Connection(cluster, id, f"Bearer {token.secret}") as connection:
-        hold_open = iter(lambda: eventually(lambda: ended, WITHIN_S), None)
+        hold_open = iter(lambda: eventually(lambda: ended), None)
         ended: list[str] = []
         first = pb.StreamRequest(operations=[pb.Operation(id=1, status=pb.StatusRequest())])
 
@@ -316,7 +315,7 @@ def test_streams_and_watches_of_a_revoked_token_end(cluster: Cluster, id: int, h
             yield first
             next(hold_open)
 
-        eventually(lambda: connection.ask(STATUS["Status"]) == "", WITHIN_S)
+        eventually(lambda: connection.ask(STATUS["Status"]) == "")
         stream, watch = connection.stream(requests()), connection.watch()
         assert len(list(islice(stream, 1))) == len(list(islice(watch, 1))) == 1
         assert admin.revoke_token(token.id)

@@ -12,14 +12,13 @@ from lockd_client import LockdClient
 from lockd_client.proto.lockapi_pb2 import LockName, LockResult
 from tests.cli.command import run
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import Load
 from tests.support.tally import Tally
 
 pytestmark = pytest.mark.slow
 
 CALLERS = 16
-WITHIN_S = 60.0
 
 
 @contextlib.contextmanager
@@ -31,7 +30,7 @@ def under_load(cluster: Cluster) -> Iterator[Load]:
         assert client.Unlock(name)
 
     with contextlib.ExitStack() as stack:
-        clients = {f"lock {each}": stack.enter_context(cluster.client(timeout=WITHIN_S)) for each in range(CALLERS)}
+        clients = {f"lock {each}": stack.enter_context(cluster.client(timeout=TIMEOUT_S)) for each in range(CALLERS)}
         with Load({name: partial(caller, client, name) for name, client in clients.items()}) as load:
             load.wait_for_progress()
             yield load
@@ -59,10 +58,10 @@ def test_a_node_whose_removal_is_refused_takes_calls_again(tmp_path: Path) -> No
         stays, down = cluster.others(cluster.wait_for_leader())
         cluster.kill(down)
         with cluster.client() as client:
-            eventually(lambda: "is a member, and" not in client.change_member(down, lets_in=True).refused, WITHIN_S)
+            eventually(lambda: "is a member, and" not in client.change_member(down, lets_in=True).refused)
         removed = run(None, "member", "remove", str(stays), "--cluster", str(cluster.file))
         assert removed.exit_code == 1, removed.output
         with grpc.insecure_channel(cluster.nodes[stays].endpoint) as channel:
             lock = channel.unary_unary("/lockapi.Locking/Lock", LockName.SerializeToString, LockResult.FromString)
-            assert lock(LockName(name="a"), timeout=WITHIN_S).success
+            assert lock(LockName(name="a"), timeout=TIMEOUT_S).success
         assert '"event": "member removed", "outcome": "refused"' in (tmp_path / f"node{stays}.log").read_text()

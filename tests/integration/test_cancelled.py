@@ -19,7 +19,6 @@ pytestmark = pytest.mark.slow
 ACQUISITIONS = 200
 NAMES = 4  # so that most of them wait
 LATEST_S = 0.05
-WITHIN_S = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +60,7 @@ def test_cancelled_acquisitions_leave_nothing_behind(cluster: Cluster, which: st
     acquired = asyncio.run(use())
     assert 0 < sum(acquired) < ACQUISITIONS
     with cluster.client() as client:
-        eventually(lambda: not left_behind(client), WITHIN_S)
+        eventually(lambda: not left_behind(client))
 
 
 INTERRUPTED = """
@@ -107,7 +106,7 @@ def test_ctrl_c_during_acquire_leaves_no_lock_or_waiter(cluster: Cluster) -> Non
     assert waited == 0
     assert acquired < 180
     with cluster.client() as client:
-        eventually(lambda: not left_behind(client), WITHIN_S)
+        eventually(lambda: not left_behind(client))
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
@@ -115,7 +114,7 @@ def test_killed_process_leaves_no_waiter(cluster: Cluster, number: signal.Signal
     waits = "import sys; from lockd_client import LockdClient; LockdClient(endpoints=[sys.argv[1]]).lock('a').acquire()"
     with cluster.client() as client, client.lock("a"):
         process = subprocess.Popen([sys.executable, "-c", waits, cluster.nodes[1].endpoint], cwd=ROOT)
-        eventually(lambda: list(client.waiters()), WITHIN_S)
+        eventually(lambda: list(client.waiters()))
         process.send_signal(number)
         process.wait()
-        eventually(lambda: not list(client.waiters()), WITHIN_S)
+        eventually(lambda: not list(client.waiters()))

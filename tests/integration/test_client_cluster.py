@@ -10,18 +10,16 @@ from lockd_client import AsyncLockdClient, Compacted, LockdClient
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc
 from tests.cli.command import run
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
-
-WITHIN_S = 60.0
 
 
 def start(cluster: Cluster) -> str:
     """Start the only node, and return its cluster ID."""
     cluster.start()
     cluster.wait_until_healthy()
-    return eventually(lambda: cluster.statuses()[1].cluster_id, WITHIN_S)
+    return eventually(lambda: cluster.statuses()[1].cluster_id)
 
 
 def wipe(cluster: Cluster) -> None:
@@ -30,7 +28,7 @@ def wipe(cluster: Cluster) -> None:
 
 
 def test_a_client_follows_a_restore_and_starts_afresh_with_a_new_cluster(tmp_path: Path):
-    with Cluster(tmp_path, 1) as cluster, cluster.client(timeout=WITHIN_S) as client:
+    with Cluster(tmp_path, 1) as cluster, cluster.client(timeout=TIMEOUT_S) as client:
         start(cluster)
         node, backup = cluster.nodes[1], str(tmp_path / "backup")
         lock, session = client.lock("kept", ttl=600), client.open_session(600)
@@ -54,7 +52,7 @@ def test_a_client_follows_a_restore_and_starts_afresh_with_a_new_cluster(tmp_pat
 
 def test_a_call_that_is_meant_for_another_cluster_takes_no_lock(tmp_path: Path):
     async def lock_by_name_across_a_replacement(endpoint: str) -> None:
-        async with AsyncLockdClient(endpoints=[endpoint], timeout=WITHIN_S) as client:
+        async with AsyncLockdClient(endpoints=[endpoint], timeout=TIMEOUT_S) as client:
             assert await client.Lock("x")
             wipe(cluster)  # This blocks the loop, so the client does not see that its stream has ended.
             new = start(cluster)

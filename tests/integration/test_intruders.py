@@ -29,7 +29,6 @@ from tests.support.eventually import eventually
 pytestmark = pytest.mark.slow
 
 CONFIG = 78
-WITHIN_S = 20.0
 SOCKET_S = 10.0
 
 
@@ -112,7 +111,7 @@ def check_that_it_is_kept_out(cluster: Cluster, why: str) -> None:
     def said() -> bool:
         return any(why in reason for id in (1, 2) for reason in reasons(cluster.nodes[id]))
 
-    eventually(said, WITHIN_S)
+    eventually(said)
     with cluster.client(1, 2) as client:
         assert client.unlock(client.try_lock("without node 3", ttl=60).token).released
     assert cluster.leader((1, 2)) == leader
@@ -138,7 +137,7 @@ def test_node_without_tls_cannot_join(cluster: Cluster) -> None:
         def knows() -> bool:
             return any("it speaks TLS and this node does not" in reason for reason in reasons(cluster.nodes[3]))
 
-        eventually(knows, WITHIN_S)
+        eventually(knows)
 
 
 def test_node_with_certificate_from_unknown_ca_cannot_join(

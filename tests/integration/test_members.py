@@ -14,7 +14,7 @@ from lockd_client import AsyncLockdClient, LockdClient
 from tests.cli.command import run
 from tests.integration.checks import held_through
 from tests.support.cluster import Cluster, Node, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import Load
 from tests.support.workloads import mixed
 
@@ -22,7 +22,6 @@ pytestmark = pytest.mark.slow
 
 log = logging.getLogger("figures")
 
-PATIENCE_S = 60.0
 KEPT = {"kept/1": 1, "kept/2": 2}
 
 
@@ -37,7 +36,7 @@ def member(cluster: Cluster, *arguments: str) -> str:
 
 
 def votes(cluster: Cluster) -> list[int]:
-    with cluster.client(timeout=PATIENCE_S) as client:
+    with cluster.client(timeout=TIMEOUT_S) as client:
         return [each.node_id for each in client.status().members if each.part == "votes"]
 
 
@@ -67,7 +66,7 @@ def await_waiting(cluster: Cluster, *nodes: int) -> None:
         waiting = {each.node_id for each in status.members if each.part == "waits"} if status else set()
         return waiting >= set(nodes)
 
-    eventually(all_wait, PATIENCE_S)
+    eventually(all_wait)
 
 
 def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(tmp_path: Path) -> None:
@@ -76,8 +75,8 @@ def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(tmp_path
         begin_alone(cluster, nodes)
         with Load(
             mixed(
-                lambda: LockdClient(endpoints=endpoints, timeout=PATIENCE_S),
-                lambda: AsyncLockdClient(endpoints=endpoints, timeout=PATIENCE_S),
+                lambda: LockdClient(endpoints=endpoints, timeout=TIMEOUT_S),
+                lambda: AsyncLockdClient(endpoints=endpoints, timeout=TIMEOUT_S),
             )
         ) as load:
             load.wait_for_progress()
@@ -114,8 +113,8 @@ def await_replaced(cluster: Cluster, node: int) -> None:
         status = cluster.status(node)
         return status is not None and status.role == "follower"
 
-    eventually(has_joined, PATIENCE_S)
-    eventually(lambda: len(votes(cluster)) == 5, PATIENCE_S)
+    eventually(has_joined)
+    eventually(lambda: len(votes(cluster)) == 5)
 
 
 @pytest.mark.linux

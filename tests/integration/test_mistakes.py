@@ -17,7 +17,6 @@ from tests.integration.checks import held_through
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 
-WITHIN_S = 60.0
 EXIT_CONFIG = 78
 
 
@@ -43,10 +42,8 @@ def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
     )
     store.close()
     cluster.start(3)
-    eventually(
-        lambda: cluster.nodes[3].log_events("The state of node 3 has diverged from that of the majority"), WITHIN_S
-    )
-    eventually(lambda: all(problems(cluster, id) == [("diverged", 3)] for id in cluster.nodes), WITHIN_S)
+    eventually(lambda: cluster.nodes[3].log_events("The state of node 3 has diverged from that of the majority"))
+    eventually(lambda: all(problems(cluster, id) == [("diverged", 3)] for id in cluster.nodes))
     with wire_to(cluster, 3) as wire, pytest.raises(grpc.RpcError, match="differs from its cluster"):
         wire.ask("Get", name="x", consistency="STALE")
     cluster.stop(3)

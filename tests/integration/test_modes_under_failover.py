@@ -12,11 +12,10 @@ import pytest
 
 from lockd_client import LockdClient, LockLost, Slots
 from tests.support.cluster import running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
-WITHIN_S = 60.0
 TTL_S = 600.0
 WORK_S = 0.03
 KILLS = 2
@@ -132,7 +131,7 @@ def test_no_slot_or_ticket_is_used_twice_and_no_request_starves(tmp_path: Path) 
     with running(tmp_path) as cluster, ThreadPoolExecutor(32) as pool, ExitStack() as clients:
 
         def new_client() -> LockdClient:
-            return clients.enter_context(cluster.client(timeout=WITHIN_S))
+            return clients.enter_context(cluster.client(timeout=TIMEOUT_S))
 
         client = new_client()
         with client.lock("export/7", TTL_S, wait=0) as lock:
@@ -151,7 +150,7 @@ def test_no_slot_or_ticket_is_used_twice_and_no_request_starves(tmp_path: Path) 
                     assert not worker.done() or worker.result()
                 return all(work.finished[kind] >= before[kind] + ROUNDS for kind in kinds)
 
-            eventually(every_kind_of_work_has_finished, WITHIN_S)
+            eventually(every_kind_of_work_has_finished)
 
         try:
             wait_for_rounds()
@@ -163,9 +162,9 @@ def test_no_slot_or_ticket_is_used_twice_and_no_request_starves(tmp_path: Path) 
         finally:
             work.stop.set()
         for worker in workers:
-            worker.result(WITHIN_S)
+            worker.result(TIMEOUT_S)
 
         assert [(holder.name, holder.token) for holder in client.list()] == [("export/7", relay.ticket)]
         assert not next_export.done()
         assert client.unlock(relay.ticket)
-        assert next_export.result(WITHIN_S)
+        assert next_export.result(TIMEOUT_S)

@@ -11,8 +11,7 @@ from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
 from tests.integration.raw import OPTIONS, reason_of
 from tests.support.cluster import Cluster, running
-
-DEADLINE_S = 10.0
+from tests.support.eventually import TIMEOUT_S
 
 NAMES = {
     "one byte": "x",
@@ -159,7 +158,7 @@ def test_a_stream_that_carries_what_is_not_utf8_is_refused(channel, name):
     operation = field(1, b"\x08\x01" + field(3, field(1, name)))  # id 1, and a Lock of this name
     call: Any = channel.stream_stream(f"/{methods.STREAM.path.strip('/')}")
     with pytest.raises(grpc.RpcError) as raised:
-        next(call(iter([operation]), timeout=DEADLINE_S))
+        next(call(iter([operation]), timeout=TIMEOUT_S))
     assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
     assert "not valid UTF-8" in str(raised.value.details())
 
@@ -170,14 +169,14 @@ def answers(channel: grpc.Channel, request: pb.StreamRequest) -> list[pb.Result]
         request_serializer=pb.StreamRequest.SerializeToString,
         response_deserializer=pb.StreamResponse.FromString,
     )
-    return [result for response in call(iter([request]), timeout=DEADLINE_S) for result in response.results]
+    return [result for response in call(iter([request]), timeout=TIMEOUT_S) for result in response.results]
 
 
 def refusal(channel: grpc.Channel, path: str, request: bytes) -> str:
     """Sends a raw request that must fail with INVALID_ARGUMENT, and returns the error message."""
     call: Any = channel.unary_unary(f"/{path}")  # The call sends and returns raw bytes.
     with pytest.raises(grpc.RpcError) as raised:
-        call(request, timeout=DEADLINE_S)
+        call(request, timeout=TIMEOUT_S)
     assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
     assert reason_of(raised.value) == "INVALID_ARGUMENT"
     return str(raised.value.details())

@@ -111,12 +111,12 @@ def test_compatibility_apis_keep_working_when_the_leader_is_killed(tmp_path: Pat
         leader = cluster.wait_until_healthy()
         going = {id: pool.submit(go_on, id) for id in addresses}
         try:
-            eventually(lambda: all(rounds.values()) or any(each.done() for each in going.values()), 30)
+            eventually(lambda: all(rounds.values()) or any(each.done() for each in going.values()))
             cluster.kill(leader)
             before = dict(rounds)
             others = cluster.others(leader)
             # One round may have begun before the end of the leader, the next one has not.
-            eventually(lambda: all(rounds[id] >= before[id] + 2 or going[id].done() for id in others), 60)
+            eventually(lambda: all(rounds[id] >= before[id] + 2 or going[id].done() for id in others))
         finally:
             is_over.set()
         with pytest.raises(Gone):

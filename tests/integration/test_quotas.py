@@ -6,22 +6,21 @@ import pytest
 
 from lockd_client import LimitReached, LockdClient
 from tests.support.cluster import running
+from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
-PATIENCE_S = 60.0
-
 
 def test_every_node_counts_alike_also_after_the_leader_was_killed(tmp_path: Path) -> None:
-    with running(tmp_path, size=3) as cluster, cluster.client(timeout=PATIENCE_S) as client:
+    with running(tmp_path, size=3) as cluster, cluster.client(timeout=TIMEOUT_S) as client:
         set_by = next(id for id in cluster.nodes if id != client.status().leader_id)
-        with cluster.client(set_by, timeout=PATIENCE_S) as follower:
+        with cluster.client(set_by, timeout=TIMEOUT_S) as follower:
             assert follower.set_quota(prefix="ci/", holds=3).holds
         for id in cluster.nodes:
-            with cluster.client(id, timeout=PATIENCE_S) as one:
+            with cluster.client(id, timeout=TIMEOUT_S) as one:
                 assert one.try_lock(f"ci/{id}", ttl=600)
         for id in cluster.nodes:
-            with cluster.client(id, timeout=PATIENCE_S) as one:
+            with cluster.client(id, timeout=TIMEOUT_S) as one:
                 check_full(one)
         killed = client.status().leader_id
         cluster.kill(killed)
@@ -29,7 +28,7 @@ def test_every_node_counts_alike_also_after_the_leader_was_killed(tmp_path: Path
         cluster.start(killed)
         cluster.wait_until_healthy()
         for id in cluster.nodes:
-            with cluster.client(id, timeout=PATIENCE_S) as one:
+            with cluster.client(id, timeout=TIMEOUT_S) as one:
                 check_full(one)
 
 

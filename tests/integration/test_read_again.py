@@ -17,8 +17,6 @@ from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
-WITHIN_S = 20.0
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
@@ -224,5 +222,5 @@ def test_token_stays_valid_until_its_deleted_file_is_replaced(cluster: Cluster) 
     assert is_known(cluster, right)
     following = new_secret()
     cluster.secured.write("dashboard.token", following)
-    eventually(lambda: is_known(cluster, following), WITHIN_S)
+    eventually(lambda: is_known(cluster, following))
     assert not is_known(cluster, right)

@@ -27,7 +27,6 @@ pytestmark = pytest.mark.slow
 
 log = logging.getLogger("figures")
 
-TAKEN_WITHIN_S = 30.0
 
 TIMING = {"election_timeout_min_ms": 1500, "election_timeout_max_ms": 3000}
 """Long election timeouts, because the term must not change even on a machine that is busy with other tests."""
@@ -75,7 +74,7 @@ class Rotation:
 
         before = editions()
         yield
-        eventually(lambda: all(map(int.__gt__, editions(), before)), TAKEN_WITHIN_S)
+        eventually(lambda: all(map(int.__gt__, editions(), before)))
 
     def renew_nodes(self) -> None:
         for id in self.cluster.nodes:
@@ -181,7 +180,7 @@ def test_no_call_fails_while_certificates_and_cas_are_rotated(tmp_path: Path, cl
             rotating.trust(folder / "next" / "ca.crt")
         if left_behind:
             with rotating.step("a connection ended that goes on with the old CA's certificate"):
-                eventually(lambda: not left_behind.is_served(), TAKEN_WITHIN_S)
+                eventually(lambda: not left_behind.is_served())
                 rotating.cluster.wait_for_log(1, "connections closed: their client certificates are no longer trusted")
             left_behind.close()
 

@@ -22,7 +22,6 @@ from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.slow
 
-WITHIN_S = 20.0
 MANY = 150  # This exceeds compact_entries, so that the nodes write snapshots.
 LINE_CHARACTERS_MIN = 32
 
@@ -87,7 +86,7 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
             credentials = {**env_cert, "endpoints": cluster.endpoints()}
             del credentials["token_file"]
             with LockdClient(token=used.secret, **credentials) as robot:
-                eventually(lambda: known(robot), WITHIN_S)
+                eventually(lambda: known(robot))
                 for number in range(MANY):
                     assert robot.unlock(robot.try_lock(f"ci/{number % 7}", ttl=60).token).released
                 held = robot.try_lock("ci/held", ttl=600)

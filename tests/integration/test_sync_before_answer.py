@@ -21,8 +21,6 @@ SYNC_TAKES_S = {LEADER: 0.02, 2: 0.04, 3: 0.06}
 synced.
 """
 
-TRACE_ENDS_WITHIN_S = 20.0
-
 
 def owner(number: int) -> str:
     """Returns a unique owner name, by which a request and its log entry can be found in the trace."""
@@ -42,7 +40,7 @@ def traced_locks(folder: Path, size: int) -> tuple[list[LockAnswer], dict[int, l
         pids = {id: node.pid for id, node in cluster.nodes.items()}
         assert set(cluster.stop(*cluster.nodes)) == {0}
         for id, pid in pids.items():  # strace ends after its program
-            eventually(partial(ended, traces[id], pid), TRACE_ENDS_WITHIN_S)
+            eventually(partial(ended, traces[id], pid))
         return answers, {id: list(parse(trace.read_text().splitlines())) for id, trace in traces.items()}
 
 

@@ -15,7 +15,6 @@ from tests.support.tally import Tally, check_grants
 
 PROCESSES = 8
 ROUNDS = 25
-WITHIN_S = 60.0
 
 READER_PROCESSES = 4
 WRITER_PROCESSES = 2
@@ -134,7 +133,7 @@ def waiters_take_turns(folder: Path) -> str:
     with running(folder) as cluster, Contenders(PROCESSES, cluster.endpoints()) as contenders:
         for index, process in enumerate(contenders.processes):
             process.call("take_turns", wants=[["one name", False]], label=f"process-{index}", rounds=ROUNDS)
-        eventually(lambda: granted(contenders) >= goal // 2, WITHIN_S, every_s=0.002)
+        eventually(lambda: granted(contenders) >= goal // 2, every_s=0.002)
         leader = cluster.wait_for_leader()
         before = granted(contenders)
         cluster.kill(leader)
@@ -230,7 +229,7 @@ def a_ring_is_refused(folder: Path) -> str:
 
 
 def wait_for_a_waiter(client: LockdClient, name: str) -> None:
-    eventually(lambda: client.get(name).waiters_count == 1, WITHIN_S)
+    eventually(lambda: client.get(name).waiters_count == 1)
 
 
 def tasks_and_threads_of_one_client(folder: Path) -> str:

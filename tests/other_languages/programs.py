@@ -29,14 +29,13 @@ from typing import Self
 
 from tests.conventions.sources import ROOT
 from tests.other_languages.nodes import http_endpoint
-from tests.support.eventually import stretched
+from tests.support.eventually import TIMEOUT_S
 
 CLIENTS = ROOT / "packaging" / "clients"
 GO_PACKAGES = Path("/usr/share/gocode")  # Debian installs Go libraries here.
 MAVEN_REPOSITORY = Path("/usr/share/maven-repo")
 PYTHON38 = os.environ.get("PYTHON38") or str(ROOT / ".python38" / "bin" / "python")  # See `make python38`.
 QUICK = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # These options save CPU time in a short-lived JVM.
-ANSWER_WITHIN_S = 60.0
 ENDED = "(the program has ended)"
 
 
@@ -206,7 +205,7 @@ class Program:
 
     def says(self) -> str:
         """Returns the program's next line."""
-        return self._lines.get(timeout=stretched(ANSWER_WITHIN_S))
+        return self._lines.get(timeout=TIMEOUT_S)
 
     def ask(self, command: str) -> str:
         self.tell(command)

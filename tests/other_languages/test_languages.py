@@ -19,11 +19,10 @@ from tests.other_languages.nodes import NOWHERE, FakeNode, http_endpoint, runnin
 from tests.other_languages.programs import LANGUAGES, Client, Missing, Program
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time, stretched
 
 pytestmark = pytest.mark.external
 
-WITHIN_S = 30.0
 LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)
 
 
@@ -95,7 +94,7 @@ def test_second_client_waits_until_the_first_releases_the_lock(client: Client, c
         assert python.check_token("job", token).is_current
         assert second.ask("lock job 30 0") == "LockTimeout"
         second.tell("lock job 30 for-ever")
-        eventually(lambda: list(python.waiters("job")), WITHIN_S)
+        eventually(lambda: list(python.waiters("job")))
         assert first.ask("release job") == "released"
         assert token_of(second.says()) > token
         assert second.ask("release job") == "released"
@@ -138,7 +137,7 @@ def test_lock_with_an_unknown_outcome_is_reported_and_cancelled(client: Client) 
         node.after.extend([LOST_ANSWER] * 200)
         assert program.ask("lock job 30 0") == "OutcomeUnknown"
         node.after.clear()
-        eventually(lambda: "job" not in node.holds, WITHIN_S)
+        eventually(lambda: "job" not in node.holds)
         asked = {call.request.id for call in node.calls(lockd_pb2.LockRequest)}
         assert {call.request.id for call in node.calls(lockd_pb2.CancelRequest)} == asked
 
@@ -173,21 +172,21 @@ def test_a_block_whose_client_is_closed_ends_with_the_loss(program: Program, nam
 def test_an_interrupted_wait_leaves_the_queue(program: Program, cluster: Cluster, name: str) -> None:
     with cluster.client() as python, python.lock(name):
         program.tell(f"wait {name}")
-        eventually(lambda: list(python.waiters(name)), WITHIN_S)
+        eventually(lambda: list(python.waiters(name)))
         assert program.ask("interrupt") == "interrupted"
-        eventually(lambda: not list(python.waiters(name)), WITHIN_S)
+        eventually(lambda: not list(python.waiters(name)))
 
 
 def test_a_cancellation_that_reaches_no_node_does_not_keep_the_process_running(client: Client) -> None:
     with FakeNode() as node, Program(client, [node.endpoint], timeout=60.0) as program:
         node.lock(lockd_pb2.LockRequest(name="job", request=lockd_pb2.RequestId(id=b"another")), lambda _: None)
         program.tell("wait job")
-        eventually(lambda: node.state.waiters, WITHIN_S)
+        eventually(lambda: node.state.waiters)
         node.stop()
         assert program.ask("interrupt") == "interrupted"
         assert program.process.stdin is not None
         program.process.stdin.close()
-        assert program.process.wait(stretched(WITHIN_S)) == 0
+        assert program.process.wait(TIMEOUT_S) == 0
 
 
 # ---- TLS and access tokens
@@ -237,7 +236,7 @@ def test_a_semaphore_grants_its_slots_and_no_more(program: Program, cluster: Clu
         assert program.ask(f"lock {name} 30 0 3 1") == "LockTimeout"
         assert program.ask(f"release {name}") == "released"
         program.tell(f"lock {name} 30 for-ever 3 3")
-        eventually(lambda: list(python.waiters(name)), WITHIN_S)
+        eventually(lambda: list(python.waiters(name)))
     token_of(program.says())
     assert program.ask(f"slots {name}") == "0 1 2"
 
@@ -277,9 +276,9 @@ def test_text_that_ends_in_half_a_character_does_not_break_the_stream(program: P
 def test_a_wait_continues_under_its_id_when_the_stream_breaks(program: Program, fake: FakeNode) -> None:
     first = token_of(program.ask("lock job 3600 0"))
     program.tell("lock job 3600 for-ever")
-    eventually(lambda: fake.state.waiters, WITHIN_S)
+    eventually(lambda: fake.state.waiters)
     fake.break_connections()
-    eventually(lambda: len(fake.calls(lockd_pb2.LockRequest)) > 2, WITHIN_S)
+    eventually(lambda: len(fake.calls(lockd_pb2.LockRequest)) > 2)
     fake.lose(first)
     assert token_of(program.says()) > first
     assert len({call.request.id for call in fake.calls(lockd_pb2.LockRequest)[1:]}) == 1
@@ -318,7 +317,7 @@ def test_many_calls_back_off_together_while_there_is_no_leader(program: Program)
 def test_a_lock_is_renewed_across_broken_streams(program: Program, fake: FakeNode) -> None:
     token_of(program.ask(f"lock job {round(stretched(2))} 0"))
     fake.after.append(LOST_ANSWER)
-    eventually(lambda: len(fake.calls(lockd_pb2.RenewRequest)) >= 4, WITHIN_S)
+    eventually(lambda: len(fake.calls(lockd_pb2.RenewRequest)) >= 4)
     assert program.ask("release job") == "released"
 
 
@@ -335,10 +334,10 @@ def test_a_renewal_without_an_answer_does_not_extend_the_lease(program: Program,
 def test_a_grant_that_arrives_after_its_lease_is_not_used(program: Program, fake: FakeNode) -> None:
     fake.after.append(fake.hang)
     program.tell("lock job 1 for-ever")
-    eventually(lambda: fake.holds and not fake.after, WITHIN_S)
-    late, expired = fake.holds["job"].token, time.monotonic() + 1
+    eventually(lambda: fake.holds and not fake.after)
+    late = fake.holds["job"].token
     fake.lose(late)
-    eventually(lambda: time.monotonic() > expired, WITHIN_S)
+    sleep_in_real_time(1)
     fake.resume()
     assert token_of(program.says()) > late
 
@@ -406,7 +405,7 @@ def test_a_lock_is_lost_instead_of_renewed_in_a_new_cluster(program: Program, fa
 def test_a_lock_is_renewed_and_released_in_a_restored_cluster(program: Program, fake: FakeNode) -> None:
     token_of(program.ask(f"lock job {round(stretched(2))} 0"))
     replace_cluster_at_next_call(fake, "original")
-    eventually(lambda: fake.restored_from and fake.calls(lockd_pb2.RenewRequest), WITHIN_S)
+    eventually(lambda: fake.restored_from and fake.calls(lockd_pb2.RenewRequest))
     assert program.ask("release job") == "released"
 
 
@@ -419,7 +418,7 @@ def test_a_request_that_is_granted_by_a_new_cluster_belongs_to_it(program: Progr
 def test_a_new_node_is_not_used_until_it_knows_its_cluster(program: Program, fake: FakeNode) -> None:
     fake.cluster_id, fake.clock_ms = "", 0
     program.tell("lock job 30 0")
-    eventually(lambda: len(fake.calls(lockd_pb2.StatusRequest)) > 2, WITHIN_S)
+    eventually(lambda: len(fake.calls(lockd_pb2.StatusRequest)) > 2)
     assert not fake.calls(lockd_pb2.LockRequest)
     fake.cluster_id = "original"
     token_of(program.says())

@@ -24,7 +24,6 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which(PYTHON38), reason="Python 3.8 (make python38) is not installed"),
 ]
 
-WITHIN_S = 60.0
 PRELUDE = """
 import os, unittest, lockd_http
 from lockd_http import *
@@ -80,7 +79,7 @@ def test_single_file_and_full_clients_never_overlap_while_leaders_are_killed(tmp
             lines = Counter(log.read_text().split()) - before
             return min(lines["single"], lines["full"]) >= 20
 
-        eventually(both_have_had_turns, WITHIN_S)
+        eventually(both_have_had_turns)
 
     with running(tmp_path, size=3) as cluster:
         endpoints = cluster.endpoints()
@@ -217,6 +216,6 @@ def test_a_wait_outlasts_an_outage_that_is_longer_than_the_timeout() -> None:
         node.after.append(lambda _: setattr(node, "leader_id", 0))
         code = "client.acquire('first'); client._transport.timeout = 0.01; client.acquire('job', wait=3600)"
         with background(code, node.endpoint):
-            eventually(lambda: len(node.calls(lockd_pb2.StatusRequest)) > 3, WITHIN_S)
+            eventually(lambda: len(node.calls(lockd_pb2.StatusRequest)) > 3)
             node.leader_id = 1
         assert "job" in node.holds

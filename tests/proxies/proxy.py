@@ -14,11 +14,9 @@ import pytest
 
 from lockd_client import LockdClient
 from tests.support.cluster import DAYS, ROOT, Cluster
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.support.servers import serving
-
-WITHIN_S = 60.0
 
 NGINX_MAIN = """
 daemon off;
@@ -54,7 +52,7 @@ class Backend:
 
     def client(self, port: int = 0) -> LockdClient:
         """Return a client of this port on loopback, by default of the node itself."""
-        return LockdClient(endpoints=[f"127.0.0.1:{port or self.grpc_port}"], timeout=WITHIN_S, **self.credentials)
+        return LockdClient(endpoints=[f"127.0.0.1:{port or self.grpc_port}"], timeout=TIMEOUT_S, **self.credentials)
 
     @property
     def credentials(self) -> dict[str, Any]:
@@ -111,7 +109,7 @@ def proxy_for(name: str, folder: Path, backend: Backend, handover_port: int, tim
     url = f"https://127.0.0.1:{http_port}"
     headers = {"Authorization": f"Bearer {backend.secured.secret('admin')}"}
     trust = ssl.create_default_context(cafile=authority.ca)
-    with httpx.Client(base_url=url, headers=headers, verify=trust, trust_env=False, timeout=WITHIN_S) as http:
+    with httpx.Client(base_url=url, headers=headers, verify=trust, trust_env=False, timeout=TIMEOUT_S) as http:
 
         def answers(path: str = "/readyz") -> bool:
             with contextlib.suppress(httpx.TransportError):
@@ -119,5 +117,5 @@ def proxy_for(name: str, folder: Path, backend: Backend, handover_port: int, tim
             return False
 
         with serving(command, folder, answers):
-            eventually(lambda: answers("/console/livez"), WITHIN_S)
+            eventually(lambda: answers("/console/livez"))
             yield Proxy(name, grpc_port, url, http)

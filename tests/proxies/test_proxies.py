@@ -12,8 +12,8 @@ from playwright.sync_api import Browser, Page, expect
 from lockd_client._core import watch_cursor
 from lockd_client._core.retry import Failure
 from tests.gateway.console.browsing import browser, looking
-from tests.proxies.proxy import WITHIN_S, Backend, Proxy, proxy_for
-from tests.support.eventually import eventually
+from tests.proxies.proxy import Backend, Proxy, proxy_for
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.external
@@ -42,7 +42,7 @@ def test_one_grpc_stream_carries_more_than_a_megabyte(proxy: Proxy, backend: Bac
         for number in range(300):
             assert client.try_lock(f"{proxy.name}/{number}", ttl=2, metadata={"note": "x" * 4000}).acquired
         direct.unlock(held.token)
-        waiting.result(WITHIN_S)
+        waiting.result(TIMEOUT_S)
         assert [next(events).kind for _ in range(3)] == ["RELEASED", "GRANTED", "RELEASED"]
 
 
@@ -82,11 +82,11 @@ def test_a_watch_and_a_wait_survive_a_short_timeout(
         held = direct.try_lock(f"other/{name}", ttl=600)
         event = pool.submit(next, client.watch(name, direct.status().revision + 1))
         acquired = pool.submit(client.lock(f"other/{name}", ttl=600).acquire)
-        eventually(lambda: len(cuts) >= 2 or event.done(), WITHIN_S)
+        eventually(lambda: len(cuts) >= 2 or event.done())
         token = direct.try_lock(name, ttl=600).token
         direct.unlock(held.token)
-        assert event.result(WITHIN_S).token == token
-        assert acquired.result(WITHIN_S)
+        assert event.result(TIMEOUT_S).token == token
+        assert acquired.result(TIMEOUT_S)
 
 
 def visit(page: Page, url: str) -> list[str]:

@@ -17,14 +17,13 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"^(?:\$ |\.venv/bin/)?(lockd (?!serve).*?)(?: +#.*)?$", re.MULTILINE)
 HELD = "nightly-report"  # what the page's commands ask for
 HOLDS = re.compile(r"lockd run (\S+) -- sleep")
-WITHIN_S = 60.0
 
 PYTHON = """
 import doctest, sys
@@ -68,7 +67,7 @@ class Reader:
 
     def serve(self) -> None:
         self.start("lockd serve")
-        self.type(f"lockd status --wait {WITHIN_S}")
+        self.type(f"lockd status --wait {TIMEOUT_S}")
 
     def type(self, command: str) -> str:
         return self._run(shlex.split(command))
@@ -89,7 +88,7 @@ class Reader:
         while self._going_on:
             process = self._going_on.pop()
             process.terminate()
-            process.wait(WITHIN_S)
+            process.wait(TIMEOUT_S)
 
 
 def follow(programs: Path) -> None:
@@ -102,7 +101,7 @@ def follow(programs: Path) -> None:
             for command in (f"lockd run {HELD} -- sleep 60", *commands(page)):
                 if found := HOLDS.match(command):
                     reader.start(command)
-                    eventually(partial(reader.sees_held, found[1]), WITHIN_S)
+                    eventually(partial(reader.sees_held, found[1]))
                 else:
                     sys.stdout.write(f"$ {command}\n{reader.type(command)}")
             reader.run_python(PYTHON, *code(page))

@@ -20,7 +20,6 @@ CALL = re.compile(r"^\d+ +(\w+)\(", re.MULTILINE)
 FAMILY = re.compile(r"\bsocket(?:pair)?\((AF_\w+)")
 WRITABLE_CODE = re.compile(r"^.*(?:PROT_WRITE\|PROT_EXEC|mprotect\(.*PROT_EXEC|SHM_EXEC).*$", re.MULTILINE)
 ENDED = re.compile(r"\+\+\+ exited with 0 \+\+\+\n\Z")
-WITHIN_S = 60.0
 
 
 def option(name: str) -> list[str]:
@@ -50,7 +49,7 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> str:
         with client.lock("demo"):
             process.send_signal(signal.SIGHUP)
         process.send_signal(signal.SIGTERM)
-        eventually(lambda: ENDED.search(trace.read_text()), WITHIN_S)
+        eventually(lambda: ENDED.search(trace.read_text()))
     return trace.read_text()
 
 

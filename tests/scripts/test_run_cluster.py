@@ -66,7 +66,7 @@ class Script:
         return (self.folder / "out").read_text()
 
     def wait_until_ready(self) -> None:
-        eventually(lambda: "Ctrl-C stops them." in self.output(), 20)
+        eventually(lambda: "Ctrl-C stops them." in self.output())
 
     def children(self) -> list[psutil.Process]:
         assert self.process is not None
@@ -107,7 +107,7 @@ def test_killing_the_parent_process_stops_all_nodes(script):
     nodes = psutil.Process(script.process.pid).children(recursive=True)
     assert len(nodes) == 4
     script.process.kill()
-    eventually(lambda: all(has_ended(node) for node in nodes), 20)
+    eventually(lambda: all(has_ended(node) for node in nodes))
 
 
 def test_cluster_script_prints_example_command_and_console_url(script):

@@ -13,7 +13,7 @@ from lockd.config import Auth, DeclaredToken
 from lockd_client.proto import lockapi_pb2, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, StreamClient, running
+from tests.support.node import Node, Refusal, StreamClient, running
 
 ADMIN, CI, READER = "a" * 40, "c" * 40, "r" * 40
 
@@ -154,7 +154,7 @@ def test_list_awaited_cursor_does_not_reveal_hidden_locks():
         for count, name in enumerate(names, 1):
             await ask(node, ADMIN, "Lock", name=name)
             waiting.append(asyncio.ensure_future(ask(node, ADMIN, "Lock", name=name, wait_ms=-1, session_id=session)))
-            await async_eventually(partial(waits, node, count), WITHIN_S)
+            await async_eventually(partial(waits, node, count))
         first = await ask(node, CI, "ListAwaited", prefix="ci/", limit=1)
         assert ([lock.name for lock in first.locks], first.next) == (["ci/a"], 1)
         second = await ask(node, CI, "ListAwaited", prefix="ci/", limit=1, after=first.next)
@@ -240,7 +240,7 @@ def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
             asyncio.ensure_future(ask(node, ADMIN, "Lock", name="db/c", agent="one", **ops)),
             asyncio.ensure_future(ask(node, ADMIN, "Lock", name="ci/a", agent="two", **ops)),
         ]
-        await async_eventually(lambda: len(node.replica.state.waiters) == 2, WITHIN_S)
+        await async_eventually(lambda: len(node.replica.state.waiters) == 2)
         cycle = (await ask(node, CI, "Lock", name="ci/b", **mine)).cycle
         assert [(link.agent, link.name) for link in cycle] == [("ci-1", "ci/b"), ("", ""), ("two", "ci/a")]
         for wait in waits:
@@ -360,7 +360,7 @@ def test_streams_and_watches_of_a_revoked_token_end():
         await other.send(pb.Operation(id=2, status=pb.StatusRequest()))
         assert (await other.result()).status.node_id == 1, "others go on"
         other.call.cancel()
-        await async_eventually(lambda: not node.replica.state.waiters, WITHIN_S)
+        await async_eventually(lambda: not node.replica.state.waiters)
 
     on_a_node(scenario)
 
@@ -384,10 +384,10 @@ def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
         await is_stuck.wait()
         lock = pb.LockRequest(name="a", wait_ms=-1)
         requests.put_nowait(pb.StreamRequest(operations=[pb.Operation(id=2, lock=lock)]))
-        await async_eventually(lambda: node.replica.state.waiters, WITHIN_S)
+        await async_eventually(lambda: node.replica.state.waiters)
         await ask(node, ADMIN, "RevokeToken", token_id=id)
         node.streams.end_revoked()
-        await async_eventually(lambda: not node.replica.state.waiters, WITHIN_S)
+        await async_eventually(lambda: not node.replica.state.waiters)
         assert not node.admission.caller_limits.waiting
         assert not node.unsent._bytes
         assert not stream.done()
@@ -465,6 +465,6 @@ def test_caller_with_too_many_unread_responses_is_throttled():
         node.unsent.drop("ci", 2**20 + 1)
         assert (await reading).is_locked.clock_ms >= 0
         stream.call.cancel()
-        await async_eventually(lambda: not node.unsent._bytes, WITHIN_S)
+        await async_eventually(lambda: not node.unsent._bytes)
 
     on_a_node(scenario, unsent_bytes_max=2**20)

@@ -20,7 +20,7 @@ from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, CI, READER, bearer, hashed
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, running
+from tests.support.node import Node, Refusal, running
 
 BOUND = "b" * 40
 AUTH = Auth(
@@ -135,7 +135,7 @@ def test_cancelled_backups_free_their_slots():
                 except Refusal:
                     return False
 
-            await async_eventually(can, WITHIN_S)
+            await async_eventually(can)
 
     asyncio.run(run())
 

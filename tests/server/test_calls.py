@@ -11,7 +11,7 @@ from lockd.machine.constants import VERSION
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, running
+from tests.support.node import Node, Refusal, running
 
 CLIENT = bytes(range(16))
 
@@ -238,7 +238,7 @@ def test_default_deadline_does_not_limit_a_wait():
         held = await node.lock("a")
         waits = [asyncio.ensure_future(node.lock(name, wait_ms=wait)) for name, wait in (("a", 60_000), ("a", -1))]
         await node.waiters("a", 2)
-        await async_eventually(lambda: node.admission.clock_ms > 300, WITHIN_S)
+        await async_eventually(lambda: node.admission.clock_ms > 300)
         await node.unlock(token=held.token)
         first = await waits[0]
         assert first.acquired
@@ -307,7 +307,7 @@ def test_status_reports_counts_leader_and_versions():
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", session_id=session, wait_ms=-1))
         await node.waiters("a", 1)
-        await async_eventually(lambda: node.replica.state.scalars.version == VERSION, WITHIN_S)
+        await async_eventually(lambda: node.replica.state.scalars.version == VERSION)
         status = await node.cluster.Status(pb.StatusRequest())
         assert (status.held_locks, status.waiters, status.sessions, status.revision) == (1, 1, 1, 2)
         assert (status.role, status.leader_id, status.leader_address) == ("leader", 1, "127.0.0.1:2080")

@@ -15,11 +15,10 @@ from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 from lockd.server.client_certs import CertStatus, ClientCertTracker
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 OLD, NEW = make_ca("old"), make_ca("new")
 NODE = make_node(OLD, 1, ["127.0.0.1"])
-WITHIN_S = 20.0
 
 
 class Server:
@@ -57,7 +56,7 @@ class Guest:
     """Represents a client with one connection, on which it also keeps a watch open."""
 
     def __init__(self, channel: Any) -> None:
-        self.ask: Any = lambda: channel.unary_unary("/test/Ask")(b"", wait_for_ready=True, timeout=WITHIN_S)
+        self.ask: Any = lambda: channel.unary_unary("/test/Ask")(b"", wait_for_ready=True, timeout=TIMEOUT_S)
         self.place = b""
         self.watch: Any = channel.unary_stream("/test/Watch")(b"")
 
@@ -91,7 +90,7 @@ def test_connections_from_a_removed_ca_close_after_the_grace_period(monkeypatch:
                 server.tls.client_certs.sweep()
                 return bool(old.watch.done())
 
-            await async_eventually(has_ended, WITHIN_S)
+            await async_eventually(has_ended)
             assert await old.watch.code() is grpc.StatusCode.UNAVAILABLE
             assert await new.ask() == new.place
             assert not new.watch.done()
@@ -122,7 +121,7 @@ def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
                 guests.check(ann.place.decode(), b"")
             assert refused.value.reason is Reason.RECONNECT
             guests.sweep()
-            assert await asyncio.wait_for(ann.watch.code(), WITHIN_S) is grpc.StatusCode.UNAVAILABLE
+            assert await asyncio.wait_for(ann.watch.code(), TIMEOUT_S) is grpc.StatusCode.UNAVAILABLE
 
     asyncio.run(scenario())
 

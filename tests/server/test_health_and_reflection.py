@@ -53,9 +53,9 @@ def test_stalled_health_watcher_does_not_block_updates_to_others():
             await asyncio.get_running_loop().create_future()
 
         watching = [asyncio.ensure_future(told.Watch(watched(), CALLER, each)) for each in (never, send)]
-        await async_eventually(lambda: len(heard) == 1, 5.0)
+        await async_eventually(lambda: len(heard) == 1)
         told.set_status(serving=True)
-        await async_eventually(lambda: len(heard) == 2, 5.0)
+        await async_eventually(lambda: len(heard) == 2)
         assert heard == [STATUS.NOT_SERVING, STATUS.SERVING]
         for task in watching:
             task.cancel()

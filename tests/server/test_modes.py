@@ -10,7 +10,7 @@ from lockd.machine.versions import IDENTITY, MODES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_quotas import ask, on_a_node, refused
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, StreamClient
+from tests.support.node import Node, StreamClient
 
 TTL_MS = 600_000
 
@@ -343,9 +343,9 @@ def test_a_caller_that_leaves_while_the_version_is_being_enabled_leaves_nothing_
         gate = node.replica.version_gate
         operation = pb.Operation(id=1, timeout_ms=TTL_MS, lock=pb.LockRequest(name="a", mode=pb.EXCLUSIVE_TREE))
         async with node.stream(operation):
-            await async_eventually(lambda: gate.wanted == MODES, WITHIN_S)
+            await async_eventually(lambda: gate.wanted == MODES)
             assert list(node.admission.caller_limits.in_flight.values()) == [1]
-        await async_eventually(lambda: not gate.wanted, WITHIN_S)
+        await async_eventually(lambda: not gate.wanted)
         assert not node.admission.caller_limits.in_flight
 
     on_a_node(scenario, leads=False)
@@ -358,7 +358,7 @@ def test_requests_that_wait_for_the_machine_version_keep_their_order():
             in_flight = node.admission.caller_limits.in_flight.values()
             for _ in range(12):
                 calls.append(asyncio.ensure_future(node.lock("gpu", mode=pb.SLOTS, slots=12)))
-                await async_eventually(lambda: sum(in_flight) == len(calls), WITHIN_S, every_s=0.003)
+                await async_eventually(lambda: sum(in_flight) == len(calls), every_s=0.003)
         assert [response.token for response in await asyncio.gather(*calls)] == list(range(1, 13))
 
     on_a_node(scenario, machine_version=MODES, default_deadline_ms=60_000)

@@ -16,8 +16,8 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import bearer, hashed
 from tests.server.test_modes import TTL_MS, events
 from tests.server.test_quotas import ask, on_a_node, refused
-from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, StreamClient
+from tests.support.eventually import TIMEOUT_S, async_eventually
+from tests.support.node import Node, StreamClient
 
 OPS, TEAM, LEAD = "o" * 40, "t" * 40, "l" * 40
 AUTH = Auth(
@@ -88,7 +88,7 @@ def test_a_node_catches_up_before_it_judges_a_ticket_that_it_has_not_seen():
             command = c.TakeOver(call=call, request=request, token=number, ttl_ms=TTL_MS, heir=heir)
             batch = [Pending(command, 1, caller, time.monotonic())]
             node.admission.submit(batch, node.admission.timeout(), lambda done: answers.append(done[0][1]))
-        await async_eventually(lambda: len(answers) == 2, WITHIN_S)
+        await async_eventually(lambda: len(answers) == 2)
         assert [answer.token for answer in answers if isinstance(answer, o.Granted)] == [token + 1, token + 2]
         assert (await refused(node, "Ask", TEAM, token=token + 99)).reason == "PERMISSION_DENIED"
 
@@ -111,7 +111,7 @@ def test_a_granted_conversion_or_take_over_is_not_withdrawn_when_its_caller_leav
             await answered.wait()
             node.admission.abandon(pending)
             node.replica.calls.withdrawals.flush()
-            await node.replica.calls.pass_barrier(WITHIN_S)
+            await node.replica.calls.pass_barrier(TIMEOUT_S)
             token += 1
             assert (await ask(node, "CheckToken", OPS, name="a", token=token)).is_current
 
@@ -141,7 +141,7 @@ def test_a_tree_above_reveals_nothing_outside_the_prefixes():
         async def waiting(**fields: Any) -> "asyncio.Future[Any]":
             before = len(node.replica.state.waiters)
             call = asyncio.ensure_future(ask(node, "Lock", OPS, wait_ms=-1, **fields))
-            await async_eventually(lambda: len(node.replica.state.waiters) > before, WITHIN_S)
+            await async_eventually(lambda: len(node.replica.state.waiters) > before)
             return call
 
         async def everything() -> str:

@@ -11,7 +11,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.server.test_access import ADMIN, AUTH, CI, READER, bearer
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, running
+from tests.support.node import Node, Refusal, running
 
 
 def on_a_node(scenario: Any, **how: Any) -> None:
@@ -108,7 +108,7 @@ def test_identity_quota_is_refused_when_auth_is_disabled():
 
 def test_machine_version_rises_only_when_the_first_quota_is_set():
     async def scenario(node: Node) -> None:
-        await async_eventually(lambda: node.replica.state.scalars.version == MEMBERS, WITHIN_S)
+        await async_eventually(lambda: node.replica.state.scalars.version == MEMBERS)
         before = (await ask(node, "Status")).version_in_force
         assert not (await ask(node, "ListQuotas")).quotas
         assert not (await ask(node, "RemoveQuota", prefix="ci/")).removed

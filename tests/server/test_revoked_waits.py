@@ -8,8 +8,8 @@ import pytest
 from lockd.config import Auth
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, AUTH, CI, ask, create, on_a_node
-from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal
+from tests.support.eventually import TIMEOUT_S, async_eventually
+from tests.support.node import Node, Refusal
 
 OLD, NEW = "o" * 40, "n" * 40
 
@@ -21,7 +21,7 @@ async def wait_for(node: Node, name: str, secret: str = OLD, **fields: Any) -> "
         waits = {wanted for waiter in node.replica.state.waiters.values() for wanted, _ in waiter.wants}
         return name in waits and len(node.admission.parked) == len(waits)
 
-    await async_eventually(has_parked, WITHIN_S)
+    await async_eventually(has_parked)
     return waiting
 
 
@@ -31,7 +31,7 @@ async def held(node: Node, *names: str) -> list[int]:
 
 async def ends(waiting: "asyncio.Task[Any]") -> None:
     with pytest.raises(Refusal, match="UNAUTHENTICATED: the access token was revoked"):
-        await asyncio.wait_for(waiting, WITHIN_S)
+        await asyncio.wait_for(waiting, TIMEOUT_S)
 
 
 def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
@@ -64,9 +64,9 @@ def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
         node.streams.end_revoked()
         await ends(waiting)
         again = asyncio.ensure_future(ask(node, NEW, "Lock", name="a", wait_ms=-1, request=request, attempt=2))
-        await async_eventually(lambda: node.admission.parked, WITHIN_S)
+        await async_eventually(lambda: node.admission.parked)
         await ask(node, ADMIN, "Unlock", token=token)
-        assert (await asyncio.wait_for(again, WITHIN_S)).acquired
+        assert (await asyncio.wait_for(again, TIMEOUT_S)).acquired
 
     on_a_node(scenario)
 

@@ -23,8 +23,8 @@ from lockd.machine.state import State
 from lockd.server.services import stream as module
 from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
-from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, StreamClient, running
+from tests.support.eventually import TIMEOUT_S, async_eventually
+from tests.support.node import Node, Refusal, StreamClient, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
@@ -208,7 +208,7 @@ def test_timeout_ms_does_not_bound_the_wait():
         operations = lock(1, "a", timeout_ms=bound, wait_ms=60_000), lock(2, "a", timeout_ms=bound, wait_ms=-1)
         async with node.stream(*operations) as talk:
             assert [(await talk.result()).lock.outcome for _ in range(2)] == [pb.QUEUED, pb.QUEUED]
-            await async_eventually(lambda: node.admission.clock_ms > held.clock_ms + bound, WITHIN_S)
+            await async_eventually(lambda: node.admission.clock_ms > held.clock_ms + bound)
             await node.unlock(token=held.token)
             assert (await talk.result()).lock.acquired
 
@@ -242,7 +242,7 @@ def test_lost_stream_withdraws_only_waiters_without_a_session():
             await node.waiters("a", 2)
         left = await node.waiters("a", 1)
         assert left.waiters[0].session_id == session
-        await async_eventually(lambda: not node.streams._open, WITHIN_S)
+        await async_eventually(lambda: not node.streams._open)
         assert not node.admission.caller_limits.in_flight
 
     on_a_node(scenario)
@@ -270,14 +270,14 @@ def test_a_grant_that_was_never_sent_is_taken_back():
         await connection.is_stuck.wait()
         more = [lock(2, "unsent"), lock(3, "in session", session_id=session)]
         connection.requests.put_nowait(pb.StreamRequest(operations=more))
-        await async_eventually(lambda: len(node.replica.state.holds) == 3, WITHIN_S)
+        await async_eventually(lambda: len(node.replica.state.holds) == 3)
         serving.cancel()
 
         async def held() -> Any:
             page = await node.call("List")
             return {holder.name for holder in page.holders} == {"sent", "in session"}
 
-        await async_eventually(held, WITHIN_S)
+        await async_eventually(held)
 
     on_a_node(scenario)
 
@@ -353,13 +353,13 @@ def test_keep_alive_is_admitted_at_the_callers_call_limit():
     async def scenario(node: Node) -> None:
         locks = [lock(id, "a", timeout_ms=60_000) for id in range(3)]
         async with node.stream(*locks) as full, node.stream() as other:
-            await async_eventually(lambda: sum(node.admission.caller_limits.in_flight.values()) == 2, WITHIN_S)
+            await async_eventually(lambda: sum(node.admission.caller_limits.in_flight.values()) == 2)
             keep = pb.Operation(id=1, timeout_ms=50, keep_alive=pb.KeepAliveRequest(session_id=1))
             await other.send(keep)
             assert error(await other.result())[1] == "NO_LEADER", "it was taken in"
             assert sum(node.admission.caller_limits.in_flight.values()) == 2, "and the third lock was not"
             full.call.cancel()
-        await async_eventually(lambda: not node.admission.caller_limits.in_flight, WITHIN_S)
+        await async_eventually(lambda: not node.admission.caller_limits.in_flight)
 
     on_a_node(scenario, leads=False, calls_per_caller_max=2)
 
@@ -416,7 +416,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
 
 
 def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
-    monkeypatch.setattr(module, "REFUSED_PAUSE_S", WITHIN_S)
+    monkeypatch.setattr(module, "REFUSED_PAUSE_S", TIMEOUT_S)
 
     async def scenario(node: Node) -> None:
         await node.lock("held")
@@ -478,9 +478,9 @@ def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
         requests.put_nowait(pb.StreamRequest(operations=status))
         requests.put_nowait(None)
         serving = asyncio.ensure_future(node.streams.Stream(requests.get, Caller("peer"), send))
-        await async_eventually(lambda: node.streams._open, WITHIN_S)
+        await async_eventually(lambda: node.streams._open)
         (stream,) = node.streams._open
-        await async_eventually(lambda: stream._drained is not None and stream._unsent > 1_000, WITHIN_S)
+        await async_eventually(lambda: stream._drained is not None and stream._unsent > 1_000)
         assert requests.qsize() == 1
         assert stream._unsent < 1_200
         is_free.set()

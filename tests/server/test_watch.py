@@ -12,7 +12,7 @@ from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S, Node, Refusal, StreamClient, running
+from tests.support.node import Node, Refusal, StreamClient, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
@@ -47,7 +47,7 @@ def test_watch_sends_the_current_revision_and_then_new_events():
 def test_past_and_live_events_are_delivered_without_a_tick(monkeypatch: pytest.MonkeyPatch):
     async def scenario(node: Node) -> None:
         await node.lock("a")
-        await async_eventually(lambda: node.feed.revision == 1, WITHIN_S)
+        await async_eventually(lambda: node.feed.revision == 1)
         monkeypatch.setattr(node.replica, "_run_periodic_work", lambda _now: None)
         await node.lock("b")
         async with node.watch(from_revision=1) as watch:
@@ -139,7 +139,7 @@ def test_watcher_over_the_limit_is_refused_until_another_leaves():
                     return False
                 return True
 
-        await async_eventually(is_admitted, WITHIN_S)
+        await async_eventually(is_admitted)
 
     on_a_node(scenario, watchers_max=1)
 

@@ -4,7 +4,6 @@ The outcomes and repairs are those of docs/backup.md. The callers check that no 
 """
 
 import shutil
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,9 +13,9 @@ from random import Random
 
 from lockd_client import LockdError, Status
 from tests.compatibility.data import wire_to
-from tests.soak.operations import MEMBERS_MAX, WITHIN_S, Operator, nodes
+from tests.soak.operations import MEMBERS_MAX, Operator, nodes
 from tests.support.cluster import Cluster, Node
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 from tests.support.ports import free_port
 from tests.support.proxy import Proxy
 from tests.support.workloads import KEPT, SHARED
@@ -110,19 +109,18 @@ class CarelessOperator(Operator):
             if leads:
                 self._transfer(id)
             was_leader = self.cluster.wait_for_leader() == id
-            with ThreadPoolExecutor(1) as pool, self.cluster.client(id, *others, timeout=WITHIN_S) as client:
+            with ThreadPoolExecutor(1) as pool, self.cluster.client(id, *others, timeout=TIMEOUT_S) as client:
                 events = client.watch(SHARED)
                 next(events)
                 for proxy in proxies:
                     blocks.enter_context(proxy.blocked())
                 term = self._status(id).term
                 self.cluster.wait_for_leader(*others)
-                end = time.monotonic() + ONE_WAY_S
-                eventually(lambda: time.monotonic() >= end, ONE_WAY_S)
+                sleep_in_real_time(ONE_WAY_S)
                 leader = self._status(self.cluster.wait_for_leader(*others))
                 # A node that receives nothing can raise its term only by campaigning, which would depose the leader.
                 assert self._status(id).term <= (term if inbound else leader.term)
-                pool.submit(next, (event for event in events if event.revision > leader.revision)).result(WITHIN_S)
+                pool.submit(next, (event for event in events if event.revision > leader.revision)).result(TIMEOUT_S)
         role = "the leader" if was_leader else "a follower"
         return f"{nodes([id])}, {role}, cannot {'receive' if inbound else 'send'}"
 
@@ -133,7 +131,7 @@ class CarelessOperator(Operator):
             other.write_file(other.file)
             other.start()
             other.wait_until_healthy()
-            their_id = eventually(lambda: cluster_id_of(other, id), WITHIN_S)
+            their_id = eventually(lambda: cluster_id_of(other, id))
             other.stop(*other.nodes)
             return their_id, other.nodes[id].data
 
@@ -171,7 +169,7 @@ class CarelessOperator(Operator):
         return file
 
     def _status(self, id: int) -> Status:
-        status = eventually(lambda: self.cluster.status(id), WITHIN_S)
+        status = eventually(lambda: self.cluster.status(id))
         assert status is not None
         return status
 

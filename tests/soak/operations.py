@@ -6,7 +6,6 @@ The procedures follow the manual's instructions for members, backups, certificat
 import json
 import shutil
 import signal
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
@@ -18,7 +17,7 @@ from tests.compatibility.released import as_released
 from tests.integration.checks import held_through, milliseconds
 from tests.soak.hosts import Clock, ProxiedPorts
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
+from tests.support.eventually import eventually, sleep_in_real_time
 from tests.support.ports import free_port
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
@@ -26,7 +25,6 @@ MEMBERS_MIN, MEMBERS_MAX = 3, 5
 """The smallest and the largest number of members that the cluster has during a trial."""
 
 SPARE_ADDRESSES = 2
-WITHIN_S = 60.0
 DOWN_MAX_S = 3.0
 EXIT_IO, EXIT_REMOVED = 74, 78
 SLOW_S = (0.02, 0.15)
@@ -107,7 +105,7 @@ class Operator:
         self._reload(but=new)
         self.cluster.start(*new)
         for id in new:
-            eventually(lambda id=id: self.cluster.status(id), WITHIN_S)  # type: ignore[misc]
+            eventually(lambda id=id: self.cluster.status(id))  # type: ignore[misc]
         self.lockd("member", "add", *map(str, new))
         self._has_changed_members = True
         return nodes(new)
@@ -157,7 +155,7 @@ class Operator:
         """Replaces a node that lost its disk, or leaves that to the cluster, and says which happened."""
         if not self._has_changed_members or self.rng.random() < 0.5:
             return "which comes back by itself"
-        eventually(lambda: self.cluster.status(id), WITHIN_S)
+        eventually(lambda: self.cluster.status(id))
         replaced = run(None, "member", "replace", str(id), "--cluster", str(self.cluster.file))
         if "is a member, and" in replaced.output:  # The cluster has already replaced it.
             return "which was replaced before the command came"
@@ -189,7 +187,7 @@ class Operator:
         for id in (first, *others):
             self._restart(id)
         self._is_upgraded = True
-        eventually(lambda: all(self._cluster_ids()), WITHIN_S)
+        eventually(lambda: all(self._cluster_ids()))
         (cluster_id,) = set(self._cluster_ids())
         return f"from {RELEASE}, to cluster {cluster_id}"
 
@@ -233,10 +231,10 @@ class Operator:
         clock = Clock(self.cluster.folder / f"clock{id}")
         self._restart(id, clock.under)
         clock.jump_to(ahead_s)
-        eventually(lambda: "clocks" in [each["about"] for each in self._findings()], WITHIN_S)
+        eventually(lambda: "clocks" in [each["about"] for each in self._findings()])
         self._wait_a_while()
         clock.jump_to(0)
-        eventually(lambda: "clocks" not in [each["about"] for each in self._findings()], WITHIN_S)
+        eventually(lambda: "clocks" not in [each["about"] for each in self._findings()])
         self._restart(id)
         return f"{nodes([id])}, by {ahead_s} s"
 
@@ -342,8 +340,7 @@ class Operator:
 
     def _wait_a_while(self) -> None:
         """Lets a random time of up to DOWN_MAX_S pass."""
-        end = time.monotonic() + self.rng.uniform(0, DOWN_MAX_S)
-        eventually(lambda: time.monotonic() >= end, DOWN_MAX_S)
+        sleep_in_real_time(self.rng.uniform(0, DOWN_MAX_S))
 
     def _configure(self, *ids: int) -> None:
         """Rewrites cluster.yml so that it names exactly these nodes."""

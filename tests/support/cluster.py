@@ -22,15 +22,13 @@ from typing import Any, Self
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, LockdError, Status
 from tests.support.certificates import CertificateAuthority
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 
 GO_PEER_PORT_OFFSET = 10_000
 
-LEADER_WITHIN_S = 20.0
-EXIT_WITHIN_S = 60.0
 STATUS_WITHIN_S = 0.5
 HEALTH_POLL_S = 0.1  # Each check calls every node, which takes CPU time from those that are still starting.
 LOG_LINES = 25
@@ -264,7 +262,7 @@ class Cluster:
             text=True,
             cwd=ROOT,
             env=self.environment(),
-            timeout=EXIT_WITHIN_S,
+            timeout=TIMEOUT_S,
         )
 
     def kill(self, *ids: int, with_signal: int = signal.SIGKILL) -> list[int]:
@@ -280,7 +278,7 @@ class Cluster:
     def wait_for_exit(self, id: int) -> int:
         node = self.nodes[id]
         assert node.process is not None
-        code = node.process.wait(EXIT_WITHIN_S)
+        code = node.process.wait(TIMEOUT_S)
         node.codes.append(code)
         return code
 
@@ -351,7 +349,7 @@ class Cluster:
 
     def wait_for_leader(self, *ids: int, every_s: float = 0.02) -> int:
         """Waits until one of these nodes, or of all, is the leader, and returns its ID. Other nodes are not asked."""
-        leader = eventually(lambda: self.leader(ids), LEADER_WITHIN_S, every_s=every_s)
+        leader = eventually(lambda: self.leader(ids), every_s=every_s)
         assert leader is not None
         return leader
 
@@ -368,7 +366,7 @@ class Cluster:
             linked = all(peer.connected for status in known.values() for peer in status.peers)
             return one.pop() if len(known) == len(self.nodes) and len(one) == 1 and linked else None
 
-        leader = eventually(leaders, LEADER_WITHIN_S, every_s=every_s)
+        leader = eventually(leaders, every_s=every_s)
         assert leader is not None
         return leader
 
@@ -387,7 +385,7 @@ class Cluster:
             status = self.status(id)
             return status is not None and status.applied_index >= index
 
-        eventually(applied, LEADER_WITHIN_S)
+        eventually(applied)
 
     def wait_until_caught_up(self) -> None:
         """Waits until every node that answers has applied all that is committed now. A node's status is local, so a
@@ -405,7 +403,7 @@ class Cluster:
         def line() -> dict[str, Any] | None:
             return next((each for each in self.nodes[id].log_events(event)[after:]), None)
 
-        found = eventually(line, LEADER_WITHIN_S)
+        found = eventually(line)
         assert found is not None
         return found
 

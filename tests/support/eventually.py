@@ -1,7 +1,4 @@
-"""Waits for conditions. This is the only module of the tests that sleeps.
-
-Timeouts are written for an idle machine, and are stretched in proportion to the load on a busy one.
-"""
+"""Waits for conditions. This is the only module of the tests that sleeps."""
 
 import asyncio
 import contextlib
@@ -13,6 +10,9 @@ from pathlib import Path
 from typing import TypeVar
 
 T = TypeVar("T")
+
+TIMEOUT_S = 60.0
+"""The timeout of every wait that is expected to end. Only a hang reaches it, even on a busy machine."""
 
 POLL_S = 0.02
 STRETCH_MAX = 8.0  # If something takes longer than this many times its deadline, load is not the reason.
@@ -31,44 +31,48 @@ def stretched(seconds: float) -> float:
     return seconds * busyness()
 
 
-def missed(condition: Callable[[], object], deadline_s: float, last: object) -> AssertionError:
+def missed(condition: Callable[[], object], timeout_s: float, last: object) -> AssertionError:
     what = getattr(condition, "__name__", repr(condition))
     if what == "<lambda>":
         what = inspect.getsource(condition).strip()
-    return AssertionError(f"not within {deadline_s} s: {what} (last: {last!r})")
+    return AssertionError(f"not within {timeout_s} s: {what} (last: {last!r})")
 
 
-def is_over(waited_s: float, deadline_s: float) -> bool:
-    return waited_s >= deadline_s and waited_s >= deadline_s * busyness()
-
-
-def eventually(condition: Callable[[], T], deadline_s: float, *, every_s: float = POLL_S) -> T:
+def eventually(condition: Callable[[], T], timeout_s: float = TIMEOUT_S, *, every_s: float = POLL_S) -> T:
     """Polls `condition` every `every_s` seconds, and returns its first true value.
 
     The condition is checked at least once, and once more at the deadline, before AssertionError is raised.
     """
     began = time.monotonic()
     while True:
-        over = is_over(time.monotonic() - began, deadline_s)
+        over = time.monotonic() - began >= timeout_s
         if value := condition():
             return value
         if over:
-            raise missed(condition, deadline_s, value)
+            raise missed(condition, timeout_s, value)
         time.sleep(every_s)
 
 
 async def async_eventually(
-    condition: Callable[[], T | Awaitable[T]], deadline_s: float, *, every_s: float = POLL_S
+    condition: Callable[[], T | Awaitable[T]], timeout_s: float = TIMEOUT_S, *, every_s: float = POLL_S
 ) -> T:
     """Does what `eventually` does without blocking the event loop. The condition may be a coroutine function."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     while True:
-        over = is_over(loop.time() - began, deadline_s)
+        over = loop.time() - began >= timeout_s
         answer = condition()
         value = await answer if inspect.isawaitable(answer) else answer
         if value:
             return value
         if over:
-            raise missed(condition, deadline_s, value)
+            raise missed(condition, timeout_s, value)
         await asyncio.sleep(every_s)
+
+
+def sleep_in_real_time(seconds: float) -> None:
+    """Sleeps for at least this long, for a test in which real time itself must pass, such as a real node's lease.
+
+    The test must still pass if the sleep takes much longer. To wait until something happens, use `eventually`.
+    """
+    time.sleep(max(0.0, seconds))

@@ -28,7 +28,6 @@ Caller = Callable[[Tally], Awaitable[None] | None]
 """A function or coroutine function that does one round of work, records it in the tally, and raises if it fails."""
 
 PROGRESS_ROUNDS = 5
-PROGRESS_WITHIN_S = 60.0
 PAUSE_AFTER_FAILURE_S = 1.0
 
 CATCH_UP_S = 20.0
@@ -97,7 +96,7 @@ class Load:
         def has_progressed() -> bool:
             return bool(self.failures) or all(self.rounds[name] >= goal for name, goal in goals.items())
 
-        eventually(has_progressed, PROGRESS_WITHIN_S)
+        eventually(has_progressed)
         assert self.failures == [], self.failures
 
     def take_tally(self) -> Tally:
@@ -198,7 +197,7 @@ class LoadProcesses:
     def wait_for_grants(self, count: int) -> None:
         """Waits until the callers have been granted `count` more locks."""
         goal = sum(self._call_all("count_grants")) + count
-        eventually(lambda: sum(self._call_all("count_grants")) >= goal, PROGRESS_WITHIN_S)
+        eventually(lambda: sum(self._call_all("count_grants")) >= goal)
 
     def check(self) -> tuple[Tally, float]:
         """Asserts that since the last check no call has failed, and no lock was lost or had two holders.

@@ -7,7 +7,6 @@ import httpx
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.eventually import async_eventually
-from tests.support.node import WITHIN_S
 
 Labels = frozenset[tuple[str, str]]
 
@@ -49,5 +48,5 @@ async def until(http: httpx.AsyncClient, name: str, value: float, /, **labels: s
         found = await metrics(http)
         return found.samples.get(name, {}).get(frozenset(labels.items()), 0) == value
 
-    await async_eventually(has_value, WITHIN_S)
+    await async_eventually(has_value)
     return found

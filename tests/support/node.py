@@ -20,10 +20,9 @@ from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd_client.proto import lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 HOST = "127.0.0.1"
-WITHIN_S = 10.0
 POLL_S = 0.002
 
 
@@ -91,7 +90,7 @@ class Node:
             found = await self.get(name)
             return found if found.waiters_count == count else None
 
-        return await async_eventually(has_waiters, WITHIN_S)
+        return await async_eventually(has_waiters)
 
     def stream(self, *operations: pb.Operation) -> "StreamClient":
         talk = StreamClient(self.locks.Stream())
@@ -125,7 +124,7 @@ class StreamClient:
     async def read(self) -> Any:
         """Returns the next message. Raises Refusal if the call ended with an error, or EOFError if it ended with OK."""
         try:
-            message = await asyncio.wait_for(self.call.read(), WITHIN_S)
+            message = await asyncio.wait_for(self.call.read(), TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             raise Refusal(error) from error
         if message is grpc.aio.EOF:
@@ -200,7 +199,7 @@ async def running(
             return bool(listens and (has_settled or not leads))
 
         try:
-            await async_eventually(is_ready, WITHIN_S, every_s=POLL_S)
+            await async_eventually(is_ready, every_s=POLL_S)
             node = Node(daemon)
             async with node.channel:
                 yield node
@@ -216,5 +215,5 @@ async def running_with_http(**options: Any) -> AsyncIterator[tuple[DaemonNode, h
     async with running(http_port=0, **options) as node:
         base = f"http://{HOST}:{node.daemon.http_port}"
         # There is no TLS here. Without verify=False, httpx would spend 30 ms on loading CA certificates.
-        async with httpx.AsyncClient(base_url=base, timeout=WITHIN_S, trust_env=False, verify=False) as client:
+        async with httpx.AsyncClient(base_url=base, timeout=TIMEOUT_S, trust_env=False, verify=False) as client:
             yield node.daemon, client

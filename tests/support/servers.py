@@ -7,10 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.support.eventually import eventually
-
-READY_WITHIN_S = 60.0  # A JVM can take this long while other tests run.
-EXIT_WITHIN_S = 60.0
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 @contextlib.contextmanager
@@ -44,8 +41,8 @@ def serving(
         return answers()
 
     try:
-        eventually(is_ready, READY_WITHIN_S)
+        eventually(is_ready)
         yield process
     finally:
         process.send_signal(ended_by)
-        process.wait(EXIT_WITHIN_S)
+        process.wait(TIMEOUT_S)

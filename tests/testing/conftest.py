@@ -6,9 +6,6 @@ from typing import Any
 
 import pytest
 
-WITHIN_S = 10.0
-"""The real-time timeout for things that take no time on the manual clock."""
-
 Call = Callable[..., "Future[Any]"]
 
 

@@ -8,7 +8,7 @@ import pytest
 from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient
 from lockd_client.errors import LockLost
-from tests.testing.conftest import WITHIN_S
+from tests.support.eventually import TIMEOUT_S
 
 
 def test_a_lock_is_renewed_lost_and_granted_as_time_is_moved(lockd_server, lockd_async_client):
@@ -137,6 +137,6 @@ def test_server_works_as_an_async_context_manager():
             lock = lockd.async_client().lock("a")
             await lock.acquire()
             began = time.monotonic()
-        assert time.monotonic() - began < WITHIN_S
+        assert time.monotonic() - began < TIMEOUT_S
 
     asyncio.run(main(), debug=True)

@@ -4,7 +4,7 @@ import pytest
 
 from lockd_client import LockdClient
 from lockd_client.errors import LockLost, NotOwned, OutcomeUnknown, SessionLost, Unavailable
-from tests.testing.conftest import WITHIN_S
+from tests.support.eventually import TIMEOUT_S
 
 
 def test_a_client_that_is_cut_off_loses_its_lock_before_anybody_else_gets_it(lockd_server, lockd_client, in_thread):
@@ -20,7 +20,7 @@ def test_a_client_that_is_cut_off_loses_its_lock_before_anybody_else_gets_it(loc
     assert lockd_server.holders("a") != ()
     lockd_server.advance(0.6)
     assert other.owned
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
 
 
 def test_partitioned_call_blocks_until_the_clock_reaches_its_timeout(lockd_server, in_thread):
@@ -33,7 +33,7 @@ def test_partitioned_call_blocks_until_the_clock_reaches_its_timeout(lockd_serve
     assert not asks.done()
     lockd_server.advance(1)
     with pytest.raises(Unavailable, match="no answer within"):
-        asks.result(WITHIN_S)
+        asks.result(TIMEOUT_S)
 
 
 def test_write_during_a_partition_raises_outcome_unknown(lockd_server, lockd_client, in_thread):
@@ -44,7 +44,7 @@ def test_write_during_a_partition_raises_outcome_unknown(lockd_server, lockd_cli
     lockd_server.advance(11)
     for each in asks:
         with pytest.raises(OutcomeUnknown):
-            each.result(WITHIN_S)
+            each.result(TIMEOUT_S)
 
 
 def test_first_call_of_a_partitioned_client_blocks_until_healed(lockd_server, lockd_client, in_thread):
@@ -54,7 +54,7 @@ def test_first_call_of_a_partitioned_client_blocks_until_healed(lockd_server, lo
     lockd_server.advance(5)
     assert not asks.done()
     lockd_server.heal(lockd_client)
-    assert asks.result(WITHIN_S) is False
+    assert asks.result(TIMEOUT_S) is False
 
 
 @pytest.mark.slow
@@ -127,7 +127,7 @@ def test_waiter_keeps_its_place_through_a_short_partition(lockd_server, lockd_cl
     lockd_server.heal(lockd_client)
     assert [each.agent for each in lockd_server.waiters("a")] == [place.agent]
     holder.release()
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
 
 
 def test_clients_with_the_same_endpoint_are_cut_off_together(lockd_server, in_thread):
@@ -137,7 +137,7 @@ def test_clients_with_the_same_endpoint_are_cut_off_together(lockd_server, in_th
         lockd_server.until_asking(other)
         assert not asks.done()
         lockd_server.heal(other)
-        assert asks.result(WITHIN_S) is False
+        assert asks.result(TIMEOUT_S) is False
 
 
 def test_a_client_of_another_cluster_cannot_be_cut_off(lockd_server):
@@ -159,7 +159,7 @@ def test_a_lease_that_ends_on_the_node_is_noticed_when_it_is_renewed(lockd_serve
     assert lock.owned
     lockd_server.advance(10)
     assert lock.lost.is_set()
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
 
 
 def test_a_lease_that_ends_on_the_node_is_noticed_when_the_lock_is_released(lockd_server, lockd_client):

@@ -14,8 +14,7 @@ from lockd.testing import InProcessLockd
 from lockd_client import LockdClient, now
 from lockd_client.clock import grpc_timeout
 from lockd_client.errors import ClientClosed
-from tests.support.eventually import eventually
-from tests.testing.conftest import WITHIN_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 def test_only_one_server_can_run_at_a_time():
@@ -50,7 +49,7 @@ def test_server_closes_promptly_despite_a_partitioned_clients_pending_call():
         session = client.open_session()
         lockd.partition(client)
         lockd.lose(session)
-    assert time.monotonic() - began < WITHIN_S
+    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_clock_resumes_after_close_without_going_backwards():
@@ -58,7 +57,7 @@ def test_clock_resumes_after_close_without_going_backwards():
         lockd.advance(86_400)
         last = now()
     assert now() >= last
-    eventually(lambda: now() > last + 0.1, WITHIN_S)
+    eventually(lambda: now() > last + 0.1)
 
 
 def test_server_overrides_and_restores_client_environment_variables(monkeypatch):
@@ -128,7 +127,7 @@ def test_closed_server_refuses_to_create_a_client():
 def test_advance_raises_if_the_node_has_stopped():
     with InProcessLockd() as lockd:
         lockd._node._loop.call_soon_threadsafe(lockd._node._node.stop)
-        eventually(lambda: not lockd._node.is_running, WITHIN_S)
+        eventually(lambda: not lockd._node.is_running)
         with pytest.raises(RuntimeError, match="the node is not running"):
             lockd.advance(1)
 

@@ -16,9 +16,9 @@ from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, ClientClosed, LockdClient, LockLost
 from lockd_client.celery import LockedTask, get_client
 from tests.support.cluster import Cluster
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
-WITHIN_S = 60.0
 TTL_S = 3600
 
 
@@ -33,7 +33,7 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def shared(real: Cluster) -> Iterator[LockdClient]:
-    with real.client(timeout=WITHIN_S) as client:
+    with real.client(timeout=TIMEOUT_S) as client:
         yield client
 
 

@@ -7,13 +7,7 @@ import time
 import pytest
 
 from lockd_client import LockdClient, State, now
-from tests.support.eventually import eventually
-from tests.testing.conftest import WITHIN_S
-
-
-def real_time_passes(seconds: float) -> None:
-    end = time.monotonic() + seconds
-    eventually(lambda: time.monotonic() >= end, seconds + WITHIN_S)
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
 
 @pytest.mark.slow
@@ -48,7 +42,7 @@ def test_a_year_in_which_nothing_happens_passes_at_once(lockd_server, lockd_clie
     began = time.monotonic()
     lockd_server.advance(365 * 86_400)
     assert not lockd_client.is_locked("a")
-    assert time.monotonic() - began < WITHIN_S
+    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_a_lock_that_is_not_renewed_goes_to_the_next_when_its_ttl_is_over(lockd_server, in_thread):
@@ -64,7 +58,7 @@ def test_a_lock_that_is_not_renewed_goes_to_the_next_when_its_ttl_is_over(lockd_
     lockd_server.advance(1)
     assert lock.lost.is_set()
     assert lockd_server.holders("a")[0].token == other.token > first
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
 
 
 def test_waiter_gives_up_when_the_clock_reaches_its_timeout(lockd_server, lockd_client, in_thread):
@@ -75,7 +69,7 @@ def test_waiter_gives_up_when_the_clock_reaches_its_timeout(lockd_server, lockd_
     assert len(lockd_server.waiters("a")) == 1
     lockd_server.advance(0.1)
     assert lockd_server.waiters("a") == ()
-    assert not waits.result(WITHIN_S)
+    assert not waits.result(TIMEOUT_S)
 
 
 @pytest.mark.slow
@@ -90,7 +84,7 @@ def test_wait_without_a_timeout_survives_a_long_advance(lockd_server, lockd_clie
     (waiter,) = lockd_server.waiters("a")
     assert waiter.waited >= 7200
     lock.release()
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
 
 
 def test_wait_for_a_shared_lock_object_times_out_on_the_manual_clock(lockd_server, lockd_client, in_thread):
@@ -102,7 +96,7 @@ def test_wait_for_a_shared_lock_object_times_out_on_the_manual_clock(lockd_serve
         lockd_server.advance(1)
         return bool(waits.done())
 
-    eventually(gives_up, WITHIN_S)
+    eventually(gives_up)
     assert lockd_server.elapsed >= 5
     assert waits.result() is False
     assert lock.owned
@@ -124,7 +118,7 @@ def test_the_next_in_line_is_renewed_from_its_grant_on(lockd_server, in_thread):
     waits = in_thread(other.acquire)
     lockd_server.until_waiting("a")
     lockd_server.advance(1000)
-    assert waits.result(WITHIN_S)
+    assert waits.result(TIMEOUT_S)
     assert other.owned
 
 
@@ -141,7 +135,7 @@ def test_real_time_expires_no_lease_or_wait(lockd_server, lockd_client, in_threa
     lock.acquire()
     waits = in_thread(lockd_server.client(timeout=1).lock("a").acquire, timeout=1)
     lockd_server.until_waiting("a")
-    real_time_passes(2.5)
+    sleep_in_real_time(2.5)
     assert lock.owned
     assert lock.remaining() > 1.8
     assert not waits.done()
@@ -202,7 +196,7 @@ def test_busy_threads_do_not_block_advance(lockd_server, lockd_client, in_thread
     lock.acquire()
     lockd_server.advance(10)
     is_over.set()
-    assert all(each.result(WITHIN_S) for each in busy)
+    assert all(each.result(TIMEOUT_S) for each in busy)
     assert lock.owned
 
 

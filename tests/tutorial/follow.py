@@ -69,8 +69,6 @@ OF_JOBS = re.compile(r"^\[\d\][+-]? +(Killed|Terminated|Done|Exit) .*\n?", re.MU
 
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 
-WITHIN_S = 30.0
-
 
 def settled(text: str) -> str:
     """Without what differs from run to run."""
@@ -118,7 +116,7 @@ class Shell(Terminal):
             self.type("\x03" if step.typed == CTRL_C else f"{step.typed}\n")
         expected = ".*".join(map(re.escape, settled(step.shown).split("…")))
         try:
-            eventually(lambda: self._shows(expected, goes_on=step.goes_on), WITHIN_S)
+            eventually(lambda: self._shows(expected, goes_on=step.goes_on))
         except AssertionError as error:
             seen = settled(self._new())
             raise AssertionError(f"$ {step.typed}\nThe page shows:\n{step.shown}\nHere it is:\n{seen}") from error

@@ -13,7 +13,6 @@ from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
 SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # Debian's script; the one in PATH switches to another user
-READY_WITHIN_S = 60.0
 MISSING = "RabbitMQ is not installed (apt-get install rabbitmq-server)"
 
 
@@ -58,7 +57,7 @@ class RabbitMQ:
 
     def __enter__(self) -> Self:
         self._names = self._start("epmd", "-port", f"{self._epmd_port}", "-address", "127.0.0.1")
-        eventually(lambda: _listens(self._epmd_port), READY_WITHIN_S)
+        eventually(lambda: _listens(self._epmd_port))
         self.start()
         self.wait_until_ready()
         return self
@@ -73,7 +72,7 @@ class RabbitMQ:
         self._server = self._start(str(SERVER))
 
     def wait_until_ready(self) -> None:
-        eventually(self._is_ready, READY_WITHIN_S)
+        eventually(self._is_ready)
 
     def kill(self) -> None:
         _end(self._server)

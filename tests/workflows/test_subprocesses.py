@@ -77,10 +77,10 @@ subprocesses.run(["sh", "-c", {SLEEPERS.format(tmp_path / "pid") + "wait"!r}], "
 """
     service = subprocess.Popen([sys.executable, "-c", program], cwd=os.getcwd())
     try:
-        eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), 30)
+        eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
         assert not gone(tmp_path / "pid")
         service.send_signal(end)
-        eventually(lambda: gone(tmp_path / "pid"), 15)
+        eventually(lambda: gone(tmp_path / "pid"))
     finally:
         service.kill()
         service.wait()

@@ -6,7 +6,6 @@ from lockd_client import AsyncLockdClient, LockdClient, now
 from lockd_client._core.operation import Link
 from lockd_client.proto import lockd_pb2
 
-WITHIN_S = 60.0
 INTERNAL = 13
 """The gRPC status code after which the client reports an unknown outcome without retrying."""
 

@@ -7,8 +7,8 @@ import anyio.to_thread
 import pytest
 
 from lockd_client import DeadlockError, InvalidArgument
-from tests.client.modes.faults import WITHIN_S, Faults
-from tests.support.eventually import async_eventually
+from tests.client.modes.faults import Faults
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 KINDS = ["plain", "reentrant", "session"]
 
@@ -31,7 +31,7 @@ def test_deadlock_is_found_across_kinds_of_locks(lockd_server, client, other, in
         lockd_server.until_waiting("a")
         with pytest.raises(DeadlockError, match="independent=True"):
             new_lock(client, "b", second).acquire()
-    waiting.result(WITHIN_S)
+    waiting.result(TIMEOUT_S)
 
 
 def test_reentrant_holder_passes_a_freeze_that_waits_for_it(lockd_server, client, other, in_thread):
@@ -40,7 +40,7 @@ def test_reentrant_holder_passes_a_freeze_that_waits_for_it(lockd_server, client
         lockd_server.until_waiting("db/users")
         with client.lock("db/orders", wait=0):
             assert not freeze.done()
-    assert freeze.result(WITHIN_S)
+    assert freeze.result(TIMEOUT_S)
 
 
 def test_thread_can_wait_for_its_own_independent_hold(lockd_server, client, in_thread):
@@ -63,7 +63,7 @@ async def test_pool_thread_can_wait_for_a_lock_that_its_previous_job_took(lockd_
     first, second = client.lock("a"), client.lock("a")
     await run(first.acquire)
     waiting = asyncio.ensure_future(run(second.acquire))
-    await async_eventually(lambda: waiting.done() or client.get("a").waiters, WITHIN_S)
+    await async_eventually(lambda: waiting.done() or client.get("a").waiters)
     first.release()
     assert await waiting
 
@@ -92,7 +92,7 @@ async def test_cancelled_take_over_causes_no_deadlock(lockd_server):
             ticket = await lock.detach(600)
         faults, task = Faults(client), asyncio.current_task()
         faults.withholding.add("take_over")
-        applied = asyncio.create_task(async_eventually(lambda: faults.responses("take_over"), WITHIN_S))
+        applied = asyncio.create_task(async_eventually(lambda: faults.responses("take_over")))
         applied.add_done_callback(lambda _: task and task.cancel())
         with pytest.raises(asyncio.CancelledError):
             await client.take_over(ticket).acquire()

@@ -5,8 +5,8 @@ import pytest
 from lockd_client import LockLost, now
 from lockd_client._rpc import asks
 from lockd_client.proto.lockd_pb2 import NOT_HELD, RENEWED
-from tests.client.modes.faults import WITHIN_S, Faults, renew_now
-from tests.support.eventually import eventually
+from tests.client.modes.faults import Faults, renew_now
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 @pytest.mark.parametrize(
@@ -49,12 +49,12 @@ def test_conversion_first_makes_up_for_a_renewal_that_the_previous_one_outran(cl
     with client.lock("part/0") as lock:
         faults.withholding.add("convert")
         converting = in_thread(lock.convert, ["part/1"])
-        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        eventually(lambda: faults.responses("convert"))
         renew_now(lock)
-        eventually(lambda: lock._holding.lease.is_outrun, WITHIN_S)
+        eventually(lambda: lock._holding.lease.is_outrun)
         lock._holding.lease.is_renewing = True  # The background thread loses the race against the next conversion.
         faults.deliver()
-        assert converting.result(WITHIN_S)
+        assert converting.result(TIMEOUT_S)
         assert lock.convert(["part/2"])
         assert [response.outcome for response in faults.responses("renew")] == [NOT_HELD, RENEWED]
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from lockd_client import LockLost, LockTimeout, Mode
-from tests.client.modes.faults import WITHIN_S
+from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import examples
 
 
@@ -62,7 +62,7 @@ def test_ask_examples_stop_working_when_asked_for_the_lock(lockd_server, client,
     assert next(steps) == 2
     stop = threading.Event()
     exec(callbacks, {"client": client, "stop": stop, "work_until": be_asked})
-    assert stop.wait(WITHIN_S)
+    assert stop.wait(TIMEOUT_S)
     output = capsys.readouterr().out
     asks = [line for line in output.splitlines() if line.startswith("asked ")]  # the node's audit log is printed too
     assert (len(asks), output.count("needs the lock: deploy at 14:00")) == (2, 1)

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from lockd_client import HoldBusy, InvalidArgument, LockLost, NotOwned, OutcomeUnknown, Slots, Tree
-from tests.client.modes.faults import WITHIN_S, Faults, renew_now
-from tests.support.eventually import async_eventually, eventually
+from tests.client.modes.faults import Faults, renew_now
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 
 def ticket_of(client, ttl=600):
@@ -37,7 +37,7 @@ def test_a_set_is_handed_over_to_one_receiver_before_any_waiter(lockd_server, cl
         lockd_server.advance(100)
         assert [(each.owner, each.tree) for each in lockd_server.holders("b/c")] == [("worker", "b/")]
         assert not waiting.done()
-    assert waiting.result(WITHIN_S)
+    assert waiting.result(TIMEOUT_S)
 
 
 def test_a_ticket_expires(lockd_server, client):
@@ -99,11 +99,11 @@ def test_a_renewal_during_a_detach_does_not_report_a_loss(client, in_thread):
     with client.lock("a") as lock:
         faults.withholding.add("take_over")
         detaching = in_thread(lock.detach, 60)
-        eventually(lambda: faults.responses("take_over"), WITHIN_S)
+        eventually(lambda: faults.responses("take_over"))
         renew_now(lock)
-        eventually(lambda: faults.responses("renew"), WITHIN_S)
+        eventually(lambda: faults.responses("renew"))
         faults.deliver()
-        assert client.check_token("a", detaching.result(WITHIN_S))
+        assert client.check_token("a", detaching.result(TIMEOUT_S))
         assert not lock.lost.is_set()
 
 
@@ -140,7 +140,7 @@ def test_a_cancelled_task_leaves_no_hold_behind(lockd_server, lockd_async_client
             faults.results.clear()
             faults.withholding.add("take_over")
             task = asyncio.create_task(receiver.acquire() if receiver else lock.detach(600))
-            await async_eventually(lambda: faults.responses("take_over"), WITHIN_S)
+            await async_eventually(lambda: faults.responses("take_over"))
             task.cancel()
             if has_response:  # It arrives before the task runs again.
                 faults.deliver()

@@ -9,10 +9,10 @@ import pytest
 
 from lockd_client import LockLost, PermissionDenied
 from lockd_client._core import wanted
-from tests.client.modes.faults import WITHIN_S, Faults
+from tests.client.modes.faults import Faults
 from tests.client.test_greenlets import PATCH
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,7 @@ def test_only_the_heir_can_take_over_for_another_identity(cluster):
             ticket = lock.detach(600, heir="worker")
         with worker.take_over(ticket) as lock:
             (holder,) = web.ask("app/export/1", reason="cancelled")
-            assert lock.wanted.wait(WITHIN_S)
+            assert lock.wanted.wait(TIMEOUT_S)
             assert (holder.identity, lock.asked.by_identity) == ("worker", "web")
 
 
@@ -61,9 +61,9 @@ def test_explain_says_that_it_cannot_see_everything_beneath_a_waiting_freeze(clu
         with admin.lock("app/other"):
             freezer = threading.Thread(target=admin.freeze, args=("app/",), kwargs={"reason": "test"})
             freezer.start()
-            eventually(lambda: worker.get("app/export/2").waiters, WITHIN_S)
+            eventually(lambda: worker.get("app/export/2").waiters)
             found = worker.explain("app/export/2")
-        freezer.join(WITHIN_S)
+        freezer.join(TIMEOUT_S)
         assert admin.thaw("app/")
         assert (found.beneath, found.is_whole) == ((), False)
 
@@ -98,7 +98,7 @@ def test_wanted_works_across_a_fork_and_with_greenlets(cluster, library):
     credentials = {key: str(value) for key, value in cluster.secured.credentials().items()}
     program = PROGRAM.format(patch=PATCH.get(library, ""))
     command = [sys.executable, "-W", "ignore", "-c", program, cluster.nodes[1].endpoint, repr(credentials)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * WITHIN_S)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * TIMEOUT_S)
     assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
 
 
@@ -106,16 +106,16 @@ def test_names_without_a_watch_are_still_checked(cluster, monkeypatch):
     """One name is beyond the number that a set watches, and the node rejects the watch on another."""
     monkeypatch.setattr(wanted, "WATCHES_MAX", WATCHERS_MAX)
     monkeypatch.setattr(wanted, "CHECK_S", 0.1)
-    with cluster.client(timeout=WITHIN_S) as client:
+    with cluster.client(timeout=TIMEOUT_S) as client:
         faults = Faults(client)
         with client.lock_all(["a", "b", "c", "d"], ttl=600) as several, client.lock("e", ttl=600) as single:
             assert not several.wanted.is_set()
-            eventually(lambda: len(faults.responses("check_token")) > WATCHERS_MAX, WITHIN_S)
+            eventually(lambda: len(faults.responses("check_token")) > WATCHERS_MAX)
             assert not single.wanted.is_set()
-            eventually(lambda: client.status().refused.get("watchers_max"), WITHIN_S)
+            eventually(lambda: client.status().refused.get("watchers_max"))
             waiter = threading.Thread(target=client.lock("d").acquire)
             waiter.start()
             client.ask("e")
-            assert several.wanted.wait(WITHIN_S)
-            assert single.wanted.wait(WITHIN_S)
-        waiter.join(WITHIN_S)
+            assert several.wanted.wait(TIMEOUT_S)
+            assert single.wanted.wait(TIMEOUT_S)
+        waiter.join(TIMEOUT_S)

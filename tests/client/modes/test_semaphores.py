@@ -8,7 +8,7 @@ import pytest
 from lockd_client import InvalidArgument, LockdClient, LockTimeout, Mode, SemaphoreSize, Slots, TooFewSlots, Tree
 from lockd_client._rpc import sizes
 from lockd_client.fence.web import headers
-from tests.client.modes.faults import WITHIN_S
+from tests.support.eventually import TIMEOUT_S
 
 
 def test_holders_get_the_lowest_free_slots_and_keep_them_while_they_renew(lockd_server, client):
@@ -51,7 +51,7 @@ def test_a_large_request_reserves_slots_and_explain_counts_them(lockd_server, cl
     assert (found.slots, found.lock.slots_held, found.lock.slots_reserved) == (5, 2, 3)
     assert not other.semaphore("gpu", slots=5).acquire(blocking=False)
     small.release()
-    assert waiting.result(WITHIN_S)
+    assert waiting.result(TIMEOUT_S)
     assert large.slots == (0, 1, 2, 3)
 
 
@@ -77,7 +77,7 @@ def test_a_lower_size_ends_the_wait_of_a_request_that_no_longer_fits(lockd_serve
         lockd_server.until_waiting("gpu")
         client.set_size("gpu", 2)
         with pytest.raises(TooFewSlots):
-            waiting.result(WITHIN_S)
+            waiting.result(TIMEOUT_S)
         held.check()
 
 

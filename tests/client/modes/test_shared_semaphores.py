@@ -8,8 +8,7 @@ import pytest
 
 from lockd_client import DeadlockError, InvalidArgument, LockLost, NotOwned, Slots
 from lockd_client._core.semaphore_base import LANES
-from tests.client.modes.faults import WITHIN_S
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 
 def held(client):
@@ -19,7 +18,7 @@ def held(client):
 @pytest.mark.parametrize("as_set", [False, True])
 def test_threads_fill_all_slots_and_each_sees_its_own(client, in_thread, as_set):
     gpus = client.lock_all([Slots("gpu", 3)]) if as_set else client.semaphore("gpu", slots=3)
-    together = threading.Barrier(3, timeout=WITHIN_S)
+    together = threading.Barrier(3, timeout=TIMEOUT_S)
 
     def job():
         with gpus as mine:
@@ -28,7 +27,7 @@ def test_threads_fill_all_slots_and_each_sees_its_own(client, in_thread, as_set)
             return gpus.slots[0]
 
     jobs = [in_thread(job) for _ in range(6)]
-    assert (sorted(job.result(WITHIN_S) for job in jobs), held(client)) == ([0, 0, 1, 1, 2, 2], [])
+    assert (sorted(job.result(TIMEOUT_S) for job in jobs), held(client)) == ([0, 0, 1, 1, 2, 2], [])
 
 
 @pytest.mark.anyio
@@ -43,7 +42,7 @@ async def test_many_tasks_fill_all_slots_with_a_limited_number_of_requests(lockd
     async with lockd_server.async_client() as client:
         gpus, go, used = client.semaphore("gpu", slots=4), asyncio.Event(), set[object]()
         jobs = asyncio.gather(*(job() for _ in range(2 * LANES)))
-        await async_eventually(lambda: (len(used), len(other.get("gpu").waiters)) == (4, LANES), WITHIN_S)
+        await async_eventually(lambda: (len(used), len(other.get("gpu").waiters)) == (4, LANES))
         go.set()
         await jobs
     assert held(other) == []
@@ -57,7 +56,7 @@ def test_dispatcher_waits_for_slots_that_other_threads_release(lockd_server, cli
         in_thread(lambda: lockd_server.until_waiting("gpu") and gpus.release())
         assert gpus.acquire()
     for _ in range(size):
-        in_thread(gpus.release).result(WITHIN_S)
+        in_thread(gpus.release).result(TIMEOUT_S)
     with pytest.raises(NotOwned):
         gpus.release()
     assert held(client) == []
@@ -93,7 +92,7 @@ def test_block_that_was_released_early_does_not_release_another(client, in_threa
 
     gpus = client.semaphore("gpu", slots=2)
     with gpus:
-        assert isinstance(in_thread(job).exception(WITHIN_S), NotOwned)
+        assert isinstance(in_thread(job).exception(TIMEOUT_S), NotOwned)
         assert held(client) == [0]
 
 
@@ -105,7 +104,7 @@ def test_block_that_ends_in_another_thread_releases_its_own_slot(client, in_thre
     gpus, blocks = client.semaphore("gpu", slots=3), [dependency() for _ in range(3)]
     assert [next(block) for block in blocks] == [(0,), (1,), (2,)]
     for index, left in (1, [0, 2]), (0, [2]), (2, []):
-        in_thread(blocks[index].close).result(WITHIN_S)
+        in_thread(blocks[index].close).result(TIMEOUT_S)
         assert held(client) == left
 
 
@@ -114,9 +113,9 @@ def test_numbered_slots_that_other_threads_release_stay_held_until_the_last_rele
     assert [gpus.acquire() and gpus.slots for _ in range(2)] == [(0,), (1,)]
     for call in lambda: gpus.slots, lambda: gpus.token:
         with pytest.raises(InvalidArgument, match="independent=True"):
-            in_thread(call).result(WITHIN_S)
+            in_thread(call).result(TIMEOUT_S)
     for left in [0, 1], []:
-        in_thread(gpus.release).result(WITHIN_S)
+        in_thread(gpus.release).result(TIMEOUT_S)
         assert held(client) == left
 
 
@@ -134,5 +133,5 @@ def test_losing_one_slot_runs_the_callback_and_spares_the_others(lockd_server, c
     with gpus:
         with pytest.raises(LockLost), gpus as second:
             lockd_server.lose(second)
-        assert lost.wait(WITHIN_S)
+        assert lost.wait(TIMEOUT_S)
         assert (gpus.owned, gpus.lost.is_set(), any_lost.is_set()) == (True, False, True)

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from lockd_client import DeadlockError, EventKind, LockTimeout, Tree
-from tests.client.modes.faults import WITHIN_S
+from tests.support.eventually import TIMEOUT_S
 
 
 def test_a_shared_tree_admits_only_readers(client, other):
@@ -72,7 +72,7 @@ def test_a_freeze_that_times_out_names_the_holders_that_are_left(lockd_server, c
         lockd_server.until_waiting("db/")
         lockd_server.advance(60)
         with pytest.raises(LockTimeout, match=r"'db/a' is held by ada for 1m00s; also held: 'db/b' by bob") as raised:
-            freezing.result(WITHIN_S)
+            freezing.result(TIMEOUT_S)
     assert [holder.name for holder in raised.value.holders] == ["db/a", "db/b"]
     assert not client.is_locked("db/a")
 
@@ -83,13 +83,13 @@ def test_explain_shows_the_holders_beneath_a_waiting_tree_and_who_passes_it(lock
     def hold_one_and_wait_for_another():
         with other.lock("db/a", owner="ada"):
             has_first.set()
-            may_continue.wait(WITHIN_S)
+            may_continue.wait(TIMEOUT_S)
             with other.lock("db/b", owner="ada"):
                 pass
 
     with client.lock("db/b", owner="bob"):
         worker = in_thread(hold_one_and_wait_for_another)
-        assert has_first.wait(WITHIN_S)
+        assert has_first.wait(TIMEOUT_S)
         freezing = in_thread(client.freeze, "db/", reason="disk swap")
         lockd_server.until_waiting("db/b")
         may_continue.set()
@@ -102,8 +102,8 @@ def test_explain_shows_the_holders_beneath_a_waiting_tree_and_who_passes_it(lock
         assert [holder.name for holder in held.beneath] == ["db/a"]
         (passing,) = held.passing
         assert (passing.waiter.owner, [waiter.tree for waiter in passing.passed]) == ("ada", ["db/"])
-    worker.result(WITHIN_S)
-    assert freezing.result(WITHIN_S)
+    worker.result(TIMEOUT_S)
+    assert freezing.result(TIMEOUT_S)
 
 
 def test_a_freeze_is_not_the_leader_of_an_election_beneath_it(lockd_server, client, other, in_thread):

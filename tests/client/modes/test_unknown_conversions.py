@@ -14,9 +14,9 @@ from lockd_client import (
     Slots,
 )
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
-from tests.client.modes.faults import WITHIN_S, Faults, renew_now
+from tests.client.modes.faults import Faults, renew_now
 from tests.client.modes.test_converting import held
-from tests.support.eventually import async_eventually, eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 def rejected_renewal(lock, faults):
     """Renews the lock, and waits until the client has handled the node's rejection."""
     renew_now(lock)
-    eventually(lambda: faults.responses("renew") and not lock._holding.lease.is_renewing, WITHIN_S)
+    eventually(lambda: faults.responses("renew") and not lock._holding.lease.is_renewing)
     assert faults.responses("renew")[0].outcome == lockd_pb2.NOT_HELD
 
 
@@ -33,13 +33,13 @@ def test_a_rejected_renewal_is_no_loss_while_the_response_is_on_its_way(lockd_se
     with client.lock("a", shared=True) as lock:
         faults.withholding.add("convert")
         upgrading = in_thread(lock.upgrade)
-        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        eventually(lambda: faults.responses("convert"))
         rejected_renewal(lock, faults)
         assert (lock.owned, lock.names) == (True, (("a", True),))
         with pytest.raises(HoldBusy, match="Another call"):
             lock.downgrade()
         faults.deliver()
-        assert upgrading.result(WITHIN_S)
+        assert upgrading.result(TIMEOUT_S)
         lockd_server.advance(0)
         assert [response.outcome for response in faults.responses("renew")][1:] == [lockd_pb2.RENEWED]
 
@@ -49,11 +49,11 @@ def test_a_rejection_of_the_old_token_that_arrives_after_the_conversion_is_no_lo
     with client.lock("a", shared=True) as lock:
         faults.withholding.update({"convert", "renew"})
         upgrading = in_thread(lock.upgrade)
-        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        eventually(lambda: faults.responses("convert"))
         renew_now(lock)
-        eventually(lambda: faults.responses("renew"), WITHIN_S)
+        eventually(lambda: faults.responses("renew"))
         faults.deliver("convert")
-        assert upgrading.result(WITHIN_S)
+        assert upgrading.result(TIMEOUT_S)
         faults.deliver()
         lockd_server.advance(100)
         assert lock.owned
@@ -80,12 +80,12 @@ def test_an_unknown_conversion_whose_new_hold_has_ended_is_a_loss(lockd_server, 
     lock.acquire()
     faults.withholding.add("convert")
     upgrading = in_thread(lock.upgrade)
-    (converted,) = eventually(lambda: faults.responses("convert"), WITHIN_S)
+    (converted,) = eventually(lambda: faults.responses("convert"))
     other.break_hold(converted.token, reason="test")
     faults.fail_withheld()
     with pytest.raises(OutcomeUnknown):
-        upgrading.result(WITHIN_S)
-    assert lock.lost.wait(WITHIN_S)
+        upgrading.result(TIMEOUT_S)
+    assert lock.lost.wait(TIMEOUT_S)
 
 
 def test_after_an_unknown_downgrade_the_lock_counts_as_shared_and_learns_its_token(lockd_server, client):
@@ -112,7 +112,7 @@ def test_a_conversion_that_arrives_after_it_was_given_up_has_no_effect(lockd_ser
             lock.downgrade()
         lockd_server.advance(0)
         with grpc.insecure_channel(lockd_server.endpoint, options=[("grpc.enable_http_proxy", 0)]) as channel:
-            late = lockd_pb2_grpc.LockServiceStub(channel).Convert(faults.dropped[0].convert, timeout=WITHIN_S)
+            late = lockd_pb2_grpc.LockServiceStub(channel).Convert(faults.dropped[0].convert, timeout=TIMEOUT_S)
         assert late.outcome == lockd_pb2.CANCELLED
         assert (lock.token, lock.names, held(lockd_server, "a")) == (token, (("a", False),), [(token, Mode.EXCLUSIVE)])
 
@@ -145,7 +145,7 @@ def test_the_next_call_first_finds_out_which_token_counts(lockd_server, client, 
         faults.withholding.add("cancel")
         with pytest.raises(OutcomeUnknown):
             lock.upgrade()
-        eventually(lambda: faults.responses("cancel"), WITHIN_S)
+        eventually(lambda: faults.responses("cancel"))
         faults.withholding.clear()  # The response to the background Cancel stays withheld.
         if then == "upgrade":
             assert lock.upgrade()
@@ -167,7 +167,7 @@ def test_a_release_that_cannot_find_out_is_finished_in_the_background(lockd_serv
     faults.withholding.add("cancel")
     with pytest.raises(OutcomeUnknown):
         lock.upgrade()
-    eventually(lambda: faults.responses("cancel"), WITHIN_S)
+    eventually(lambda: faults.responses("cancel"))
     faults.failing.add("cancel")
     with pytest.raises(OutcomeUnknown):
         lock.release()
@@ -183,10 +183,10 @@ def test_a_release_during_a_conversion_releases_the_new_token(lockd_server, clie
     with client.lock("a", shared=True, ttl=0) as lock:
         faults.withholding.add("convert")
         upgrading = in_thread(lock.upgrade)
-        eventually(lambda: faults.responses("convert"), WITHIN_S)
+        eventually(lambda: faults.responses("convert"))
     faults.deliver()
     with pytest.raises(NotOwned):
-        upgrading.result(WITHIN_S)
+        upgrading.result(TIMEOUT_S)
     lockd_server.advance(0)
     assert (lock.token, client.is_locked("a")) == (0, False)
 
@@ -198,7 +198,7 @@ def test_the_lock_is_lost_if_its_token_cannot_be_found_out(lockd_server, client)
     faults.failing.update({"convert", "cancel"})
     with pytest.raises(OutcomeUnknown):
         lock.downgrade()
-    assert lock.lost.wait(WITHIN_S)
+    assert lock.lost.wait(TIMEOUT_S)
 
 
 def test_closing_the_client_during_a_conversion_loses_the_lock(client, in_thread):
@@ -207,10 +207,10 @@ def test_closing_the_client_during_a_conversion_loses_the_lock(client, in_thread
     lock.acquire()
     faults.withholding.add("convert")
     downgrading = in_thread(lock.downgrade)
-    eventually(lambda: faults.responses("convert"), WITHIN_S)
+    eventually(lambda: faults.responses("convert"))
     client.close()
     with pytest.raises(ClientClosed):
-        downgrading.result(WITHIN_S)
+        downgrading.result(TIMEOUT_S)
     assert not lock.owned
 
 
@@ -223,11 +223,11 @@ def test_a_partition_during_a_conversion_costs_the_lock_only_after_its_ttl(
     lock.acquire()
     faults.withholding.add("convert")
     upgrading = in_thread(lock.upgrade)
-    eventually(lambda: faults.responses("convert"), WITHIN_S)
+    eventually(lambda: faults.responses("convert"))
     lockd_server.partition(client)
     lockd_server.advance(partition_s)
     with pytest.raises(OutcomeUnknown):
-        upgrading.result(WITHIN_S)
+        upgrading.result(TIMEOUT_S)
     lockd_server.heal(client)
     lockd_server.advance(100)
     assert lock.owned == (partition_s < 40)
@@ -241,7 +241,7 @@ def test_a_cancelled_task_keeps_its_lock_under_the_new_token(lockd_server, lockd
         async with lockd_async_client.lock("a", shared=True) as lock:
             faults.withholding.add("convert")
             upgrading = asyncio.create_task(lock.upgrade())
-            await async_eventually(lambda: faults.responses("convert"), WITHIN_S)
+            await async_eventually(lambda: faults.responses("convert"))
             upgrading.cancel()
             if has_response:  # It arrives before the task runs again.
                 faults.deliver()

@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from lockd_client import Asked, Slots, Tree
-from tests.client.modes.faults import WITHIN_S, Faults
-from tests.support.eventually import async_eventually, eventually
+from tests.client.modes.faults import Faults
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 
 def watch_threads():
@@ -17,7 +17,7 @@ def watch_threads():
 
 @pytest.fixture(autouse=True)
 def no_watch_from_an_earlier_test():
-    eventually(lambda: not watch_threads(), WITHIN_S)
+    eventually(lambda: not watch_threads())
 
 
 def test_a_lock_that_never_asks_makes_no_call_and_starts_no_watch(lockd_server, client, other):
@@ -44,12 +44,12 @@ def test_the_watch_reports_a_waiter_and_ends_with_the_hold(client, other, in_thr
     faults = Faults(client)
     with client.lock_all(held) as lock:
         assert not lock.wanted.is_set()
-        eventually(lambda: len(faults.responses("check_token")) >= 2, WITHIN_S)  # A watch has connected.
+        eventually(lambda: len(faults.responses("check_token")) >= 2)  # A watch has connected.
         waiting = in_thread(other.lock_all(requested).acquire)
-        assert lock.wanted.wait(WITHIN_S)
+        assert lock.wanted.wait(TIMEOUT_S)
         assert lock.asked is None
-    assert waiting.result(WITHIN_S)
-    eventually(lambda: not watch_threads(), WITHIN_S)
+    assert waiting.result(TIMEOUT_S)
+    eventually(lambda: not watch_threads())
 
 
 def test_wanted_follows_the_waiters_and_is_up_to_date_after_advance(lockd_server, client, other, in_thread):
@@ -63,15 +63,15 @@ def test_wanted_follows_the_waiters_and_is_up_to_date_after_advance(lockd_server
             lockd_server.advance(0)
             assert (lock.wanted.is_set(), len(calls)) == (True, expected)
             lockd_server.advance(5)
-            assert (waiting.result(WITHIN_S), lock.wanted.is_set()) == (False, False)
+            assert (waiting.result(TIMEOUT_S), lock.wanted.is_set()) == (False, False)
 
 
 def test_a_downgrade_that_admits_the_waiter_clears_wanted(lockd_server, client, other, in_thread):
     with client.lock("a") as lock:
         waiting = in_thread(other.lock("a", shared=True).acquire)
-        assert lock.wanted.wait(WITHIN_S)
+        assert lock.wanted.wait(TIMEOUT_S)
         lock.downgrade()
-        assert waiting.result(WITHIN_S)
+        assert waiting.result(TIMEOUT_S)
         lockd_server.advance(0)
         assert (lock.wanted.is_set(), lock.owned) == (False, True)
 
@@ -91,7 +91,7 @@ def test_the_first_ask_is_reported_once_and_follows_the_hold(lockd_server, clien
         assert (asks, lock.asked, lock.wanted.is_set()) == ([holder.asked], holder.asked, True)
         ticket = lock.detach(60)
     with other.take_over(ticket) as receiver:
-        assert receiver.wanted.wait(WITHIN_S)
+        assert receiver.wanted.wait(TIMEOUT_S)
         assert receiver.asked == holder.asked
     assert client.history("a").entries[0].asked == holder.asked
     with lock:
@@ -118,18 +118,18 @@ def test_a_lock_that_is_watched_notices_a_break_before_its_renewal(client, other
     lock.on_wanted(lambda: None)
     lock.acquire()
     other.break_hold(lock.token, reason="test")
-    assert lock.lost.wait(WITHIN_S)
+    assert lock.lost.wait(TIMEOUT_S)
 
 
 def test_a_watched_lock_can_be_garbage_collected(client, other):
     lock = client.lock("a", ttl=0)
     lock.acquire()
     event = lock.wanted
-    eventually(watch_threads, WITHIN_S)
+    eventually(watch_threads)
     del lock
     gc.collect()
     other.ask("a")
-    eventually(lambda: not watch_threads(), WITHIN_S)
+    eventually(lambda: not watch_threads())
     assert not event.is_set()
 
 
@@ -139,7 +139,7 @@ def test_a_task_awaits_wanted_and_its_callback_runs_on_the_loop(lockd_async_clie
         async with lockd_async_client.lock("a") as lock:
             lock.on_asked(lambda _: loops.put_nowait(asyncio.get_running_loop()))
             await lockd_async_client.ask("a", reason="deploy")
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 await lock.wanted.wait()
                 assert await loops.get() is asyncio.get_running_loop()
             assert (lock.asked.reason, watch_threads()) == ("deploy", [])
@@ -152,7 +152,7 @@ def test_the_watch_of_an_asyncio_lock_outlives_its_event_loop(lockd_async_client
     lock.on_wanted(lambda: None)
     asyncio.run(lock.acquire())
     other.ask("a")
-    asyncio.run(asyncio.wait_for(lock.wanted.wait(), WITHIN_S))
+    asyncio.run(asyncio.wait_for(lock.wanted.wait(), TIMEOUT_S))
     assert lock.asked is not None
 
 
@@ -161,7 +161,7 @@ def test_the_watch_of_an_asyncio_lock_leaves_a_loop_that_has_stopped(lockd_async
     event = lock.wanted
     with asyncio.Runner() as first_loop:
         first_loop.run(lock.acquire())
-        first_loop.run(async_eventually(lambda: len(faults.responses("check_token")) >= 2, WITHIN_S))
+        first_loop.run(async_eventually(lambda: len(faults.responses("check_token")) >= 2))
         assert asyncio.run(lockd_async_client.is_locked("a"))
         other.ask("a")
-        eventually(event.is_set, WITHIN_S)
+        eventually(event.is_set)

@@ -12,11 +12,8 @@ from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-unt
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from tests.support.cluster import Cluster
-from tests.support.eventually import stretched
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
-
-LOOKS_WITHIN_S = 10.0
-"""On an otherwise idle machine, a page must show a change within this many seconds."""
 
 CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium-headless-shell") or shutil.which("chromium")
 """The browser's executable. The headless shell has the same engine, and needs about half the CPU time."""
@@ -79,7 +76,7 @@ def browser() -> Iterator[Browser]:
 def looking(chromium: Browser, url: str, **options: Any) -> Iterator[Page]:
     """Opens a tab in a fresh browser context. On exit, it fails if a page had an error or contacted another host."""
     context = chromium.new_context(base_url=url, **options)
-    within_ms = stretched(LOOKS_WITHIN_S) * 1000
+    within_ms = TIMEOUT_S * 1000
     context.set_default_timeout(within_ms)
     expect.set_options(timeout=within_ms)
     faults: list[str] = []

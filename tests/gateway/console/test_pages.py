@@ -143,7 +143,7 @@ def test_the_cluster_page_shows_the_id_and_a_foreign_node(chromium: Browser, nod
         status = route.fetch().json()["nodes"][0] | {"peers": [peer], "problems": [problem]}
         route.fulfill(json={"nodes": [status], "findings": [finding]})
 
-    cluster_id = eventually(lambda: node.statuses()[1].cluster_id, 30)
+    cluster_id = eventually(lambda: node.statuses()[1].cluster_id)
     with looking(chromium, node.url()) as page:
         page.goto("/ui/cluster")
         expect(page.get_by_text(cluster_id)).to_be_visible()

@@ -16,11 +16,11 @@ def test_a_second_process_is_refused_and_both_sides_report_it():
             (peer, heard), (real, told_real) = nodes[1], nodes[2]
             twin = TcpLink(2, peer._addresses, SECRET, limits=LinkLimits(), listen=addresses_of(9)[9])
             async with started(twin, told_twin := Events()):
-                await async_eventually(lambda: ("duplicate", 2) in told_twin.told, 10.0)
+                await async_eventually(lambda: ("duplicate", 2) in told_twin.told)
                 assert ("duplicate", 2) in heard.told
                 assert not twin.connected(1)
                 real.send(1, b"still here")
-                await async_eventually(lambda: heard.data(2), 5.0)
+                await async_eventually(lambda: heard.data(2))
             assert told_real.told[told_real.told.index(("up", 1)) :] == [("up", 1)]
 
     asyncio.run(scenario())
@@ -33,7 +33,7 @@ def test_a_node_notices_its_own_id_on_the_host_of_another_node():
         addresses, events = addresses_of(1, 2), Events()
         twin = TcpLink(1, addresses, SECRET, listen=addresses[2])
         async with started(TcpLink(1, addresses, SECRET), Events()), started(twin, events):
-            await async_eventually(lambda: ("duplicate", 1) in events.told, 10.0)
+            await async_eventually(lambda: ("duplicate", 1) in events.told)
 
     asyncio.run(scenario())
 
@@ -46,7 +46,7 @@ def test_a_process_without_the_secret_is_no_duplicate():
             started(TcpLink(1, addresses, SECRET, listen=addresses[2]), events),
             started(stranger, told_stranger),
         ):
-            await async_eventually(lambda: ("down", 2) in told_stranger.told, 10.0)
+            await async_eventually(lambda: ("down", 2) in told_stranger.told)
         assert ("duplicate", 1) not in events.told + told_stranger.told
 
     asyncio.run(scenario())

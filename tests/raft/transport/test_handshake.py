@@ -92,7 +92,7 @@ async def unharmed(link: TcpLink, events: Events) -> None:
     assert events.frames == []
     raw = await Raw.authenticated(link, 2)
     raw.write(framed(b"honest"))
-    await async_eventually(lambda: events.data(2) == [b"honest"], 5.0)
+    await async_eventually(lambda: events.data(2) == [b"honest"])
     await raw.close()
 
 
@@ -275,10 +275,10 @@ def test_a_peer_that_answers_on_our_connection_loses_it():
             await link.start(events)
             raw = await accepted()
             await raw.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
-            await async_eventually(lambda: link.connected(2), 5.0)
+            await async_eventually(lambda: link.connected(2))
             raw.write(framed(b"uninvited"))
             await raw.ended()
-            await async_eventually(lambda: events.told == [("up", 2), ("down", 2)], 5.0)
+            await async_eventually(lambda: events.told == [("up", 2), ("down", 2)])
             assert events.frames == []
             await link.stop()
 

@@ -91,7 +91,7 @@ async def traffic(nodes):
     yield flowing
     task.cancel()
     await asyncio.wait([task])
-    await async_eventually(flowing.arrives, 5.0)
+    await async_eventually(flowing.arrives)
 
 
 def dialled(nodes):
@@ -110,7 +110,7 @@ async def gone_over(nodes, before):
             for key in before
         )
 
-    await async_eventually(each, 10.0)
+    await async_eventually(each)
 
 
 def grace_is_over(link):
@@ -139,7 +139,7 @@ def test_frames_flow_through_renewals_without_a_loss(loop, authority):
                     await asyncio.sleep(0)
                 await gone_over(nodes, before)
             sent = flow.sent
-            await async_eventually(lambda: flow.sent > sent + 10, 5.0)
+            await async_eventually(lambda: flow.sent > sent + 10)
         for me, peer in flow.pairs():
             assert flow.seen(me, peer) == list(range(flow.sent))
             numbers = flow.connections(me, peer)
@@ -165,8 +165,8 @@ def test_renewal_on_one_node_reconnects_both_directions_without_loss(loop, autho
             with capture_logs() as lines:
                 nodes[1][0].renew(security_of(authority.ca, pair=authority.node(1)))
                 await gone_over(nodes, before)
-                await async_eventually(lambda: all(connection.ended for connection in accepted), 5.0)
-                await async_eventually(partial(grace_is_over, nodes[1][0]), 5.0)
+                await async_eventually(lambda: all(connection.ended for connection in accepted))
+                await async_eventually(partial(grace_is_over, nodes[1][0]))
             assert lines == []
         for me, peer in flow.pairs():
             assert flow.seen(me, peer) == list(range(flow.sent))
@@ -194,12 +194,12 @@ def test_ca_is_rotated_through_a_bundle_without_losing_frames(loop, authority, s
                     before = dialled(nodes)
                     link.renew(step(node, authority, successor))
                     await gone_over(nodes, before)
-                    await async_eventually(partial(grace_is_over, link), 5.0)
+                    await async_eventually(partial(grace_is_over, link))
             for node, (link, _) in nodes.items():
                 before = dialled(nodes)
                 link.renew(security(node, successor, by=successor))
                 await gone_over(nodes, before)
-                await async_eventually(partial(grace_is_over, link), 5.0)
+                await async_eventually(partial(grace_is_over, link))
             with pytest.raises((OSError, asyncio.IncompleteReadError)):
                 await Raw.authenticated(nodes[1][0], 2, tls=security(2, authority, successor, by=authority).client)
         for me, peer in flow.pairs():
@@ -221,8 +221,8 @@ def test_untrusted_peer_is_disconnected_after_the_grace_period(loop, authority, 
                     events.told.clear()
                 one.renew(security_of(successor.ca, pair=successor.node(1)))
                 one.send(2, b"within the grace")
-                await async_eventually(lambda: seen.data(1) == [b"within the grace"], 5.0)
-                await async_eventually(lambda: ("down", 2) in told.told and ("down", 1) in seen.told, 10.0)
+                await async_eventually(lambda: seen.data(1) == [b"within the grace"])
+                await async_eventually(lambda: ("down", 2) in told.told and ("down", 1) in seen.told)
                 assert not one.connected(2)
                 one.send(2, b"not for a stranger")
                 with pytest.raises(LinkError, match="its certificate is not trusted"):
@@ -230,7 +230,7 @@ def test_untrusted_peer_is_disconnected_after_the_grace_period(loop, authority, 
                 two.renew(security_of(successor.ca, pair=successor.node(2)))  # and is back when it has caught up
                 await joined(nodes)
                 two.send(1, b"back")
-                await async_eventually(lambda: told.data(2) == [b"back"], 5.0)
+                await async_eventually(lambda: told.data(2) == [b"back"])
             assert b"not for a stranger" not in seen.data(1)
         said = [line["event"] for line in lines if line.get("peer") == 2]
         assert "reconnecting to peer failed, keeping the old connection" in said
@@ -252,7 +252,6 @@ def test_peer_keeps_its_old_connection_until_it_trusts_the_renewed_certificate(l
                     lambda: (
                         {"reconnecting to peer failed, keeping the old connection"} <= {line["event"] for line in lines}
                     ),
-                    5.0,
                 )
                 assert dialled(nodes) == before
                 nodes[2][0].renew(security_of(authority.ca, successor.ca, pair=authority.node(2)))
@@ -276,9 +275,9 @@ def test_frames_queued_during_certificate_renewal_are_delivered(loop, authority)
             one.renew(security_of(authority.ca, pair=authority.node(1)))
             for frame in frames:
                 one.send(2, frame)
-            await async_eventually(lambda: one._diallers[2]._connection is not before, 20.0)
+            await async_eventually(lambda: one._diallers[2]._connection is not before)
             one.send(2, b"by the new one")
-            await async_eventually(lambda: len(seen.frames) == 4, 20.0)
+            await async_eventually(lambda: len(seen.frames) == 4)
             assert seen.data(1) == [*frames, b"by the new one"]
             assert len({number for _, number, _ in seen.frames}) == 2
 
@@ -299,7 +298,7 @@ def test_peer_that_does_not_redial_is_disconnected_after_the_grace_period(loop, 
                 await raw.ended()
             assert [line["peer"] for line in lines if line["event"] == "connection closed"] == [2]
             after.write(framed(b"stays"))
-            await async_eventually(lambda: events.data(3) == [b"stays"], 5.0)
+            await async_eventually(lambda: events.data(3) == [b"stays"])
             await after.close()
 
     run_on(loop, scenario())
@@ -333,12 +332,12 @@ def test_replacement_connection_is_read_only_after_the_old_one_ends(loop):
             new = await Raw.authenticated(link, 2, RAFT_NEXT)
             new.write(framed(b"second"))
             old.write(framed(b"first"))
-            await async_eventually(lambda: events.data(2) == [b"first"], 5.0)
+            await async_eventually(lambda: events.data(2) == [b"first"])
             old.write(framed(b"the last"))
             await old.close()
-            await async_eventually(lambda: events.has(2, 2), 5.0)
+            await async_eventually(lambda: events.has(2, 2))
             new.write(framed(b"third"))
-            await async_eventually(lambda: events.has(2, events.data(2).count(b"the last") + 3), 5.0)
+            await async_eventually(lambda: events.has(2, events.data(2).count(b"the last") + 3))
             assert [data for data in events.data(2) if data != b"the last"] == [b"first", b"second", b"third"]
             numbers = [number for _, number, _ in events.frames]
             assert numbers == sorted(numbers)
@@ -359,7 +358,7 @@ def test_replaced_connection_is_closed_after_the_handshake_timeout(loop):
             new.write(framed(b"new"))
             await old.ended()
             await new.ended()
-            await async_eventually(lambda: b"newest" in events.data(2), 5.0)
+            await async_eventually(lambda: b"newest" in events.data(2))
             assert events.data(2) in ([b"newest"], [b"new", b"newest"])
             await newest.close()
 
@@ -379,7 +378,7 @@ def test_superseding_connection_closes_all_earlier_ones(loop):
             await old.ended()
             await waiting_one.ended()
             reborn.write(framed(b"reborn"))
-            await async_eventually(lambda: events.data(2) == [b"reborn"], 5.0)
+            await async_eventually(lambda: events.data(2) == [b"reborn"])
             await reborn.close()
 
     run_on(loop, scenario())

@@ -25,7 +25,7 @@ def test_a_lookup_may_take_longer_than_the_handshake_timeout(loop):
         async with started(two, Events(body_of(b"snapshot"))), started(one, events):
             asyncio.get_running_loop().call_later(2 * limits.handshake_s, dns.answering.set)
             assert await exhaust(one.fetch(2, b"sha", 0)) == b"snapshot"
-            await async_eventually(lambda: one.connected(2), 5.0)
+            await async_eventually(lambda: one.connected(2))
             assert events.told == [("up", 2)]
 
     with fake_dns({HOST: "127.0.0.1"}) as dns:
@@ -42,12 +42,12 @@ def test_a_known_peer_is_redialled_without_waiting_for_dns(loop):
         one, events = TcpLink(1, {**addresses, 2: (HOST, addresses[2][1])}, SECRET), Events()
         async with started(one, events):
             async with started(TcpLink(2, addresses, SECRET), Events()):
-                await async_eventually(lambda: one.connected(2), 5.0)
+                await async_eventually(lambda: one.connected(2))
                 dns.answering.clear()
                 events.told.clear()
-            await async_eventually(lambda: ("refused", 2) in events.told, 5.0)
+            await async_eventually(lambda: ("refused", 2) in events.told)
             async with started(TcpLink(2, addresses, SECRET), Events(body_of(b"snapshot"))):
-                await async_eventually(lambda: one.connected(2), 5.0)
+                await async_eventually(lambda: one.connected(2))
                 assert await exhaust(one.fetch(2, b"sha", 0)) == b"snapshot"
 
     with fake_dns({HOST: "127.0.0.1"}) as dns:
@@ -61,9 +61,9 @@ def test_a_slow_answer_updates_the_cache():
         dns.answering.clear()
         dns.records[HOST] = "127.0.0.2"
         assert [await resolver.resolve(HOST) for _ in range(3)] == [["127.0.0.1"]] * 3
-        await async_eventually(lambda: dns.lookups == {HOST: 2}, 5.0)
+        await async_eventually(lambda: dns.lookups == {HOST: 2})
         dns.answering.set()
-        await async_eventually(lambda: not resolver._running, 5.0)
+        await async_eventually(lambda: not resolver._running)
         dns.answering.clear()
         assert await resolver.resolve(HOST) == ["127.0.0.2"]
 
@@ -77,7 +77,7 @@ def test_the_cache_survives_an_outage_but_not_the_removal_of_the_name():
 
         async def resolve_twice():
             await resolver.resolve(HOST)
-            await async_eventually(lambda: not resolver._running, 5.0)
+            await async_eventually(lambda: not resolver._running)
             return await resolver.resolve(HOST)
 
         await resolve_twice()

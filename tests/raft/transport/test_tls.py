@@ -65,7 +65,7 @@ def test_links_exchange_frames_and_snapshots(loop, security):
             for frame in frames:
                 nodes[1][0].send(2, frame)
                 nodes[3][0].send(2, frame)
-            await async_eventually(lambda: len(nodes[2][1].frames) == 2 * len(frames), 10.0)
+            await async_eventually(lambda: len(nodes[2][1].frames) == 2 * len(frames))
             assert nodes[2][1].data(1) == nodes[2][1].data(3) == frames
             assert await exhaust(nodes[1][0].fetch(2, b"sha", 7)) == data[7:]
 
@@ -114,15 +114,15 @@ def test_a_link_that_is_no_peer_is_kept_out_on_both_sides_and_both_say_why(
                 honest, told = nodes[1]
                 other = TcpLink(2, honest._addresses, SECRET, security=make(authority, foreign))
                 async with started(other, seen := Events(body_of(b"forged"))):
-                    await async_eventually(lambda: dialled_why in reasons(lines, 1), 20.0)
-                    await async_eventually(lambda: accepted_why in reasons(lines, None) | reasons(lines, 2), 20.0)
+                    await async_eventually(lambda: dialled_why in reasons(lines, 1))
+                    await async_eventually(lambda: accepted_why in reasons(lines, None) | reasons(lines, 2))
                     with pytest.raises(LinkError, match="node 1: "):
                         await exhaust(other.fetch(1, b"sha", 0))
                     with pytest.raises(LinkError, match="node 2: "):
                         await exhaust(honest.fetch(2, b"sha", 0))
                     honest.send(2, b"for node 2 only")
                     other.send(1, b"forged")
-                    await async_eventually(lambda: ("down", 2) in told.told, 5.0)
+                    await async_eventually(lambda: ("down", 2) in told.told)
         told_of = [what for events in (told, seen) for what, _ in events.told]
         assert set(told_of) <= {"down", "refused"}
         assert told.frames == seen.frames == []
@@ -141,7 +141,7 @@ def test_no_failure_of_tls_counts_as_a_dead_process(loop, stranger, security, au
         two = TcpLink(2, addresses, SECRET, security=wrong, limits=limits)
         one, told = TcpLink(1, addresses, SECRET, security=security(1), limits=limits), Events()
         async with started(two, Events()), started(one, told):
-            await async_eventually(lambda: one._diallers[2]._backoff._failures > 3, 20.0)
+            await async_eventually(lambda: one._diallers[2]._backoff._failures > 3)
             assert told.told == [("down", 2)]
 
     run_on(loop, scenario())
@@ -164,7 +164,7 @@ def test_peer_needs_both_a_certificate_and_the_secret(loop, security, authority)
             with capture_logs() as lines:
                 with pytest.raises((OSError, asyncio.IncompleteReadError)):
                     await Raw.authenticated(link, 2, tls=bare)
-                await async_eventually(lambda: "it has no certificate" in reasons(lines, None), 5.0)
+                await async_eventually(lambda: "it has no certificate" in reasons(lines, None))
             assert events.frames == []
 
     run_on(loop, scenario())
@@ -190,7 +190,7 @@ def test_tls_below_1_3_is_refused(security, authority):
             with capture_logs() as lines:
                 with pytest.raises(OSError, match=r"(?i)protocol.version"):
                     await Raw.dial(nodes[1][0], old)
-                await async_eventually(lambda: "it does not speak TLS 1.3" in reasons(lines, None), 5.0)
+                await async_eventually(lambda: "it does not speak TLS 1.3" in reasons(lines, None))
 
     asyncio.run(scenario())
 
@@ -213,7 +213,7 @@ def test_a_dialler_says_nothing_to_one_that_its_certificate_does_not_name(loop, 
                 raw = await accepted()
                 raw.write(framed(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET).challenge()))
                 assert await raw.ended() == b""
-                await async_eventually(lambda: "its certificate does not name node 2" in reasons(lines, 2), 5.0)
+                await async_eventually(lambda: "its certificate does not name node 2" in reasons(lines, 2))
             assert ("up", 2) not in events.told
 
     run_on(loop, scenario())

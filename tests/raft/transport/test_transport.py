@@ -55,7 +55,7 @@ def test_three_links_exchange_frames_in_order():
                     await asyncio.sleep(0)
             for me, (_, events) in nodes.items():
                 for peer in nodes.keys() - {me}:
-                    await async_eventually(partial(events.has, peer, 300), 5.0)
+                    await async_eventually(partial(events.has, peer, 300))
                     assert events.data(peer) == [f"{peer}:{number}".encode() for number in range(300)]
                 assert events.data(me) == []
 
@@ -68,7 +68,7 @@ def test_large_and_empty_frames_arrive_whole():
         async with pair() as ((one, _), (_, seen)):
             for frame in frames:
                 one.send(2, frame)
-            await async_eventually(lambda: len(seen.frames) == len(frames), 10.0)
+            await async_eventually(lambda: len(seen.frames) == len(frames))
             assert seen.data(1) == frames
 
     asyncio.run(scenario())
@@ -134,7 +134,7 @@ def test_a_frame_leaves_before_its_sender_does_anything_else(loop):
             async with started(link, Events()):
                 peer = await accepted()
                 await peer.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
-                await async_eventually(lambda: link.connected(2), 5.0)
+                await async_eventually(lambda: link.connected(2))
                 link.send(2, b"an entry")
                 assert peer.has_more(), "what a leader writes to its disk now would hold up the loop"
                 assert await peer.frame() == b"an entry"
@@ -166,13 +166,13 @@ def test_a_peer_that_does_not_read_loses_its_connection():
             link, events = TcpLink(1, addresses, SECRET, limits=limits), Events()
             await link.start(events)
             await (await accepted()).welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
-            await async_eventually(lambda: link.connected(2), 5.0)
+            await async_eventually(lambda: link.connected(2))
             for _ in range(1000):
                 link.send(2, bytes(64 * 1024))
                 await asyncio.sleep(0)
                 if not link.connected(2):
                     break
-            await async_eventually(lambda: ("down", 2) in events.told, 5.0)
+            await async_eventually(lambda: ("down", 2) in events.told)
             await link.stop()
 
     asyncio.run(scenario())
@@ -184,7 +184,7 @@ def test_a_frame_no_peer_would_accept_is_not_sent():
             with pytest.raises(ValueError, match="101 bytes, at most 100"):
                 one.send(2, bytes(101))
             one.send(2, bytes(100))
-            await async_eventually(lambda: seen.data(1) == [bytes(100)], 5.0)
+            await async_eventually(lambda: seen.data(1) == [bytes(100)])
 
     asyncio.run(scenario())
 
@@ -210,13 +210,13 @@ def test_a_newer_connection_supersedes_the_older():
             old = await Raw.authenticated(link, 2)
             other = await Raw.authenticated(link, 3)
             old.write(framed(b"old"))
-            await async_eventually(lambda: events.data(2) == [b"old"], 5.0)
+            await async_eventually(lambda: events.data(2) == [b"old"])
             new = await Raw.authenticated(link, 2)
             old.write(framed(b"too late"))
             await old.ended()
             new.write(framed(b"new"))
             other.write(framed(b"undisturbed"))
-            await async_eventually(lambda: len(events.frames) == 3, 5.0)
+            await async_eventually(lambda: len(events.frames) == 3)
             assert events.data(2) == [b"old", b"new"]
             first, second = (connection for peer, connection, _ in events.frames if peer == 2)
             assert second > first
@@ -251,21 +251,21 @@ def test_a_peer_that_comes_back_is_joined_again():
     async def scenario():
         async with pair() as ((one, told), (two, seen)):
             one.send(2, b"first")
-            await async_eventually(lambda: seen.data(1) == [b"first"], 5.0)
+            await async_eventually(lambda: seen.data(1) == [b"first"])
             told.told.clear()
             await two.stop()
-            await async_eventually(lambda: ("refused", 2) in told.told, 5.0)
+            await async_eventually(lambda: ("refused", 2) in told.told)
             assert not one.connected(2)
             one.send(2, b"into the void")
             again = Events()
             reborn = TcpLink(2, two._addresses, SECRET)
             await reborn.start(again)
-            await async_eventually(lambda: one.connected(2), 5.0)
+            await async_eventually(lambda: one.connected(2))
             one.send(2, b"second")
-            await async_eventually(lambda: again.data(1) == [b"second"], 5.0)
+            await async_eventually(lambda: again.data(1) == [b"second"])
             await reborn.stop()
             await async_eventually(
-                lambda: [what for what, _ in told.told if what != "refused"] == ["down", "up", "down"], 5.0
+                lambda: [what for what, _ in told.told if what != "refused"] == ["down", "up", "down"]
             )
 
     asyncio.run(scenario())
@@ -291,10 +291,10 @@ def test_killed_peer_is_reported_as_down_and_then_refused(pytestconfig):
         link, events = TcpLink(1, addresses, SECRET), Events()
         await link.start(events)
         try:
-            await async_eventually(lambda: link.connected(2), 20.0)
+            await async_eventually(lambda: link.connected(2))
             events.told.clear()
             process.kill()
-            await async_eventually(lambda: len(events.told) >= 2, 5.0)
+            await async_eventually(lambda: len(events.told) >= 2)
             assert events.told[:2] == [("down", 2), ("refused", 2)]
         finally:
             with suppress(ProcessLookupError):
@@ -309,7 +309,7 @@ def test_peer_that_never_started_is_reported_as_down_once():
     async def scenario():
         link, events = TcpLink(1, addresses_of(1, 2), SECRET), Events()
         await link.start(events)
-        await async_eventually(lambda: events.told.count(("refused", 2)) >= 3, 5.0)
+        await async_eventually(lambda: events.told.count(("refused", 2)) >= 3)
         await link.stop()
         assert events.told.count(("down", 2)) == 1
         assert ("up", 2) not in events.told
@@ -357,7 +357,7 @@ def test_listen_address_can_differ_from_the_advertised_address():
             writer.close()
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection(*told[1])
-            await async_eventually(lambda: one.connected(2), 5.0)
+            await async_eventually(lambda: one.connected(2))
         with pytest.raises(OSError, match=f"cannot listen for peers on {bound[0]}:{bound[1]}"):
             async with started(TcpLink(1, told, SECRET, listen=bound), Events()):
                 await TcpLink(1, told, SECRET, listen=bound).start(Events())

@@ -92,7 +92,7 @@ def test_two_snapshots_are_served_to_a_peer_at_once_and_their_ends_make_room():
             await first.aclose()
             await second.aclose()
             assert two._acceptor is not None
-            await async_eventually(lambda: two._acceptor is not None and two._acceptor.snapshot_count(1) == 0, 5.0)
+            await async_eventually(lambda: two._acceptor is not None and two._acceptor.snapshot_count(1) == 0)
             assert len(await exhaust(one.fetch(2, b"sha", 0))) == 200 * CHUNK
 
     asyncio.run(scenario())

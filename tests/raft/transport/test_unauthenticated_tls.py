@@ -48,7 +48,7 @@ async def gets_through(nodes, security):
     link, events = nodes[1]
     raw = await Raw.authenticated(link, 2, tls=security(2).client)
     raw.write(framed(b"honest"))
-    await async_eventually(lambda: events.data(2) == [b"honest"], 5.0)
+    await async_eventually(lambda: events.data(2) == [b"honest"])
     await raw.close()
 
 
@@ -126,7 +126,7 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
                 for _ in range(3):
                     await gets_through(nodes, security)
                     nodes[1][1].frames.clear()
-                await async_eventually(lambda: not door._unauthenticated and not door._authenticated, 5.0)
+                await async_eventually(lambda: not door._unauthenticated and not door._authenticated)
                 held = [each for each in gc.get_objects() if isinstance(each, TlsStream) and each._tls is not None]
                 assert len(held) <= 1  # the one that dials node 2
                 assert alive() - before <= 3  # asyncio's own, of the three that got through
@@ -174,7 +174,7 @@ def test_invalid_tls_handshake_is_closed_and_logged_once(loop, record, security)
             with capture_logs() as lines:
                 raw.write(data)
                 await raw.ended()
-                await async_eventually(lambda: [line for line in lines if line["event"] == "connection closed"], 5.0)
+                await async_eventually(lambda: [line for line in lines if line["event"] == "connection closed"])
             (reason,) = [line["reason"] for line in lines if line["event"] == "connection closed"]
             assert any(part in reason for part in why.split("|")), reason
             await gets_through(nodes, security)

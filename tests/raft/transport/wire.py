@@ -106,7 +106,7 @@ async def joined(nodes: Nodes) -> None:
     def each_to_each() -> bool:
         return all(link.connected(peer) for me, (link, _) in nodes.items() for peer in nodes if peer != me)
 
-    await async_eventually(each_to_each, 5.0)
+    await async_eventually(each_to_each)
 
 
 @asynccontextmanager

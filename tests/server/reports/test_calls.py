@@ -17,7 +17,7 @@ from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
 from tests.server.test_history import on_a_node
 from tests.support.eventually import async_eventually
 from tests.support.night import CULPRIT, CULPRIT_HELD_MS, CULPRIT_LOCK, DELAYED, HOUR_MS, MINUTE_MS, Night
-from tests.support.node import WITHIN_S, Node, Refusal, running_with_http
+from tests.support.node import Node, Refusal, running_with_http
 
 
 @cache
@@ -141,7 +141,7 @@ def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch
     made_up = Night(600, names=16)
 
     async def scenario(node: Node) -> None:
-        await async_eventually(lambda: node.replica.history.head.first > 1, WITHIN_S)
+        await async_eventually(lambda: node.replica.history.head.first > 1)
         report = await node.call("Report")
         coverage = report.coverage
         assert not coverage.complete
@@ -318,12 +318,12 @@ def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_p
         calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX)]
         (refused,), waiting = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
         assert "LIMIT_REACHED: reports: this caller has 8 of 9, and the rest is reserved" in str(refused.exception())
-        await async_eventually(lambda: running, WITHIN_S)
+        await async_eventually(lambda: running)
         assert (await node.lock("a")).outcome == pb.GRANTED
         assert (len(running), len(running[0].holds)) == (1, 2_000)
         for call in waiting:
             call.cancel()
-        assert await async_eventually(partial(is_answered, node), WITHIN_S)
-        await async_eventually(lambda: not running[0].holds, WITHIN_S)  # Its spans are freed in the background.
+        assert await async_eventually(partial(is_answered, node))
+        await async_eventually(lambda: not running[0].holds)  # Its spans are freed in the background.
 
     on_a_node(scenario, records=night().records())

@@ -144,7 +144,7 @@ def test_tables_are_copied_in_parallel_and_a_stop_ends_them_all(mariadb, source:
         blocker("LOCK TABLES gene WRITE, other WRITE")
         with pytest.raises(Stopped):
             job.fill()
-        eventually(lambda: not any(thread.name == "copy" for thread in threading.enumerate()), 60)
+        eventually(lambda: not any(thread.name == "copy" for thread in threading.enumerate()))
     restore(target, TOKEN)
 
 

@@ -207,7 +207,7 @@ def test_a_killed_worker_does_not_disturb_the_next(source: Address, target: Addr
     )
     worker = subprocess.Popen([sys.executable, "-c", program, source.uri, target.uri, TOKEN])
     beside = scratch(target, TOKEN)
-    eventually(lambda: exists(beside) and "zz_large" in tables(beside), 60)
+    eventually(lambda: exists(beside) and "zz_large" in tables(beside))
     worker.kill()
     worker.wait()
     copy(source, target, TOKEN)

@@ -41,7 +41,7 @@ def test_server_drops_the_temporary_database_of_a_killed_process(request, kind, 
         assert check_copy(source, target).is_rehearsed
         assert beside(target) == [temporary], "one rehearsal must not disturb another"
         process.kill()
-    eventually(lambda: not beside(target), 60)
+    eventually(lambda: not beside(target))
 
 
 def test_database_that_a_server_crash_has_left_is_dropped_by_the_next_rehearsal(mariadb, new_name):

@@ -25,7 +25,6 @@ from tests.workflows.event.hives import Hive, write_lookups
 
 pytestmark = pytest.mark.slow
 
-SOON_S = 30.0
 EVENT = {"type": "assembled", "genome": "homo_sapiens"}
 DNA = "event:dump_dna:homo_sapiens"
 
@@ -92,7 +91,7 @@ def serve(jobs: Jobs, cluster: Cluster) -> Iterator[Callable[[Events], WorkerPoo
 
 
 def is_now(events: Events, job: EventJob, state: State) -> EventJob:
-    found = eventually(lambda: now if (now := events.get(job.process, job.id)).state is state else None, SOON_S)
+    found = eventually(lambda: now if (now := events.get(job.process, job.id)).state is state else None)
     assert found
     return found
 
@@ -104,26 +103,26 @@ def messages(jobs: Jobs, job: EventJob) -> list[str]:
 def test_a_job_in_ehive_is_followed_to_its_end(events, hive, serve, jobs, lockd_client):
     serve(events)
     (job,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     assert lockd_client.holders(DNA)[0].owner == f"event:{job.task}"
     hive.set(1, "RUN")
     is_now(events, job, State.RUNNING)
     funnel, parts = hive.fan_out(1, ["READY", "DONE"])
     hive.set(1, "DONE")
-    eventually(lambda: events.get("dump_dna", "1").progress_total == 4, SOON_S)
+    eventually(lambda: events.get("dump_dna", "1").progress_total == 4)
     hive.execute("INSERT INTO result VALUES (1, :output)", output='{"files": 2, "at": "ftp://ada:S3cret@x/"}')
     for id in (*parts, funnel):
         hive.set(id, "DONE")
     done = is_now(events, job, State.COMPLETE)
     assert (done.progress_complete, done.output) == (4, {"files": 2, "at": "ftp://ada:***@x/"})
     assert done.completed
-    eventually(lambda: not list(lockd_client.list()), SOON_S)
+    eventually(lambda: not list(lockd_client.list()))
 
 
 def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_client):
     serve(events)
     (job,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     _, (part, _) = hive.fan_out(1, ["DONE", "RUN"])
     _, (lost, other) = hive.fan_out(part, ["FAILED", "RUN"])
     hive.execute(
@@ -136,21 +135,21 @@ def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_clie
     assert lockd_client.is_locked(DNA)  # the remaining jobs may write to the same files as the next run
     for id in (3, 4, other):
         hive.set(id, "DONE")
-    eventually(lambda: not lockd_client.is_locked(DNA), SOON_S)
+    eventually(lambda: not lockd_client.is_locked(DNA))
     said = f"Event failed: job {lost} of part failed: disk full"
-    eventually(lambda: events.get("dump_dna", "1").message == said, SOON_S)
+    eventually(lambda: events.get("dump_dna", "1").message == said)
 
 
 def test_repeated_event_waits_and_names_the_blocking_job(events, hive, serve, lockd_client):
     serve(events)
     (first,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     (second,) = events.submit(EVENT)
     (mouse,) = events.submit(EVENT | {"genome": "mus_musculus"})
     assert is_now(events, second, State.WAITING).waits_for == (f"{first.process} {first.id}",)
-    eventually(lambda: hive.jobs() == {1: "READY", 2: "SEMAPHORED", 3: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY", 2: "SEMAPHORED", 3: "READY"})
     hive.set(1, "DONE")
-    eventually(lambda: hive.jobs()[2] == "READY", SOON_S)
+    eventually(lambda: hive.jobs()[2] == "READY")
     for id in (2, 3):
         hive.set(id, "DONE")
     for job in (first, second, mouse):
@@ -188,30 +187,29 @@ def test_a_job_whose_service_died_is_waited_for(events, hive, serve, jobs, lockd
     """eHive keeps running when the service dies, but the service's locks expire after a few seconds."""
     first_service = serve(events)
     (first,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     first_service.stop()
-    eventually(lambda: not lockd_client.is_locked(DNA), SOON_S)
+    eventually(lambda: not lockd_client.is_locked(DNA))
     (second,) = events.submit(EVENT)
     with lockd_client.lock(f"job:event:{first.task}"):  # keeps workers from resuming the job
         serve(events)
         eventually(
             lambda: "Waiting for job 1, which is still running dump_dna for homo_sapiens" in messages(jobs, second),
-            SOON_S,
         )
         assert hive.jobs() == {1: "READY", 2: "SEMAPHORED"}
     hive.set(1, "DONE")
     is_now(events, first, State.COMPLETE)
-    eventually(lambda: hive.jobs()[2] == "READY", SOON_S)
+    eventually(lambda: hive.jobs()[2] == "READY")
 
 
 def test_an_outage_of_the_pipeline_is_waited_out(events, hive, serve, jobs, tmp_path):
     serve(events)
     (job,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     path = tmp_path / "hive.sqlite"
     away = path.rename(tmp_path / "away")
     path.mkdir()  # opening a directory fails with "unable to open database file"
-    eventually(lambda: any("Retrying process" in message for message in messages(jobs, job)), SOON_S)
+    eventually(lambda: any("Retrying process" in message for message in messages(jobs, job)))
     path.rmdir()
     away.rename(path)
     hive.set(1, "DONE")
@@ -287,28 +285,28 @@ def test_follow_up_event_is_posted_to_event_uri(events, serve, jobs, status):
 def test_a_job_that_is_deleted_is_not_followed_any_more(events, hive, serve, jobs, lockd_client):
     serve(events)
     events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     events.delete("dump_dna", "1")
     assert hive.jobs() == {}
-    eventually(lambda: not list(lockd_client.list()), SOON_S)
-    eventually(lambda: not jobs.list().jobs, SOON_S)
+    eventually(lambda: not list(lockd_client.list()))
+    eventually(lambda: not jobs.list().jobs)
 
 
 def test_a_command_whose_job_is_deleted_ends(events, serve, jobs, lockd_client, tmp_path):
     serve(events)
     (job,) = events.submit(EVENT | {"type": "endless", "file": str(tmp_path / "pid")})
-    pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), SOON_S)
+    pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
     events.delete("sleep", job.id)
-    eventually(lambda: not psutil.pid_exists(int(pid)), SOON_S)
-    eventually(lambda: not list(lockd_client.list()), SOON_S)
+    eventually(lambda: not psutil.pid_exists(int(pid)))
+    eventually(lambda: not list(lockd_client.list()))
 
 
 def test_a_cancelled_job_stops_and_keeps_its_record(events, hive, serve, lockd_client, tmp_path):
     serve(events)
     (command,) = events.submit(EVENT | {"type": "endless", "file": str(tmp_path / "pid")})
     (pipeline,) = events.submit(EVENT)
-    pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), SOON_S)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
+    eventually(lambda: hive.jobs() == {1: "READY"})
     hive.set(1, "RUN")
     with pytest.raises(AlreadyRunning):
         events.cancel(pipeline.process, pipeline.id)
@@ -318,7 +316,7 @@ def test_a_cancelled_job_stops_and_keeps_its_record(events, hive, serve, lockd_c
         assert [step.done for step in is_now(events, job, State.CANCELLED).steps] == [False, False]
     assert hive.jobs() == {}
     assert not psutil.pid_exists(int(pid))
-    eventually(lambda: not list(lockd_client.list()), SOON_S)
+    eventually(lambda: not list(lockd_client.list()))
 
 
 def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
@@ -326,20 +324,20 @@ def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
     (job,) = events.submit(EVENT)
     hive.execute("INSERT INTO result VALUES (1, '[1, 2, 3]')")
     serve(events)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     hive.set(1, "DONE")
     assert is_now(events, job, State.COMPLETE).output is None
     assert messages(jobs, job)[-2] == "its output has 9 bytes and is stored only in eHive's table result"
 
 
 def has_ended(jobs: Jobs, job: EventJob) -> None:
-    eventually(lambda: jobs.get("event", job.task).state.is_final, SOON_S)
+    eventually(lambda: jobs.get("event", job.task).state.is_final)
 
 
 def test_a_retry_resets_what_failed_in_ehive_once_it_has_the_lock(events, hive, serve, jobs, lockd_client):
     serve(events)
     (job,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "READY"})
     with pytest.raises(WrongState, match="dump_dna 1 has not failed; only a failed job"):
         events.retry("dump_dna", "1")
     funnel, (failed, running) = hive.fan_out(1, ["FAILED", "RUN"])
@@ -355,7 +353,7 @@ def test_a_retry_resets_what_failed_in_ehive_once_it_has_the_lock(events, hive, 
         assert events.retry("dump_dna", "1").state is State.SUBMITTED
         is_now(events, job, State.WAITING)
         assert hive.jobs()[failed] == "FAILED"
-    eventually(lambda: hive.jobs() == {1: "DONE", funnel: "SEMAPHORED", failed: "READY", running: "DONE"}, SOON_S)
+    eventually(lambda: hive.jobs() == {1: "DONE", funnel: "SEMAPHORED", failed: "READY", running: "DONE"})
     for id in (failed, funnel):
         hive.set(id, "DONE")
     is_now(events, job, State.COMPLETE)

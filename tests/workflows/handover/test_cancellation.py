@@ -43,11 +43,11 @@ def cancel_during(tmp_path, lockd_client):
         workers.start()
         try:
             jobs.submit("handover", check(settings, request_for(source, target)))
-            eventually(lambda: is_running(source.location, statement), 60)
+            eventually(lambda: is_running(source.location, statement))
             jobs.cancel("handover", "h")
-            eventually(lambda: jobs.get("handover", "h").state is State.CANCELLED, 60)
-            eventually(lambda: not is_running(source.location, statement), 60)
-            eventually(lambda: not list(lockd_client.list()), 60)
+            eventually(lambda: jobs.get("handover", "h").state is State.CANCELLED)
+            eventually(lambda: not is_running(source.location, statement))
+            eventually(lambda: not list(lockd_client.list()))
             assert jobs.get("handover", "h").message == "Handover cancelled."
             assert rows(source.location, f"SHOW DATABASES LIKE '{target.name}_lockd%%'") == []
         finally:

@@ -13,11 +13,9 @@ from lockd.workflows.jobs import Database, Job, Jobs, State, WorkerPool
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE, genes
-
-WITHIN_S = 30
 
 
 class Service:
@@ -45,7 +43,7 @@ class Service:
         return samples.sqlite(self.folder / f"from-{number_of_genes}" / f"{CORE}.db", genes=number_of_genes)
 
     def ended(self, token: str) -> Job:
-        eventually(lambda: self.job(token).state.is_final, WITHIN_S)
+        eventually(lambda: self.job(token).state.is_final)
         return self.job(token)
 
     def job(self, token: str) -> Job:
@@ -75,7 +73,7 @@ class Gate:
 
         def wait(*arguments: object, **keywords: object) -> object:
             self.came.append(arguments)
-            assert self.opens.wait(WITHIN_S)
+            assert self.opens.wait(TIMEOUT_S)
             return act(*arguments, **keywords)
 
         monkeypatch.setattr(databases, name, wait)
@@ -84,9 +82,9 @@ class Gate:
 def test_two_handovers_to_one_target_never_overlap(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     service.submit(service.source(3), "first")
-    eventually(lambda: gate.came, WITHIN_S)
+    eventually(lambda: gate.came)
     service.submit(service.source(5), "second")
-    eventually(lambda: service.job("second").state is State.WAITING, WITHIN_S)
+    eventually(lambda: service.job("second").state is State.WAITING)
     waits = service.job("second")
     assert waits.waits_for == ("handover:first",)
     assert waits.message == f"Waiting for {service.target.resource}, held by handover:first"
@@ -102,10 +100,10 @@ def test_one_of_two_opposite_handovers_fails_with_a_deadlock(service, monkeypatc
     gate = Gate(monkeypatch, "copy")
     one, other = service.source(3), service.source(5)
     reaches = threading.Barrier(2)
-    monkeypatch.setattr("lockd.workflows.handover.steps.datachecks.check_source", lambda *_: reaches.wait(WITHIN_S))
+    monkeypatch.setattr("lockd.workflows.handover.steps.datachecks.check_source", lambda *_: reaches.wait(TIMEOUT_S))
     service.submit(one, "one", target=other)
     service.submit(other, "other", target=one)
-    eventually(lambda: gate.came, WITHIN_S)
+    eventually(lambda: gate.came)
     gate.opens.set()
     states = {token: service.ended(token).state for token in ("one", "other")}
     assert sorted(states.values()) == [State.FAILED, State.SUCCEEDED]
@@ -123,16 +121,16 @@ def test_copies_to_one_server_wait_for_a_slot_and_others_do_not(service, monkeyp
     (service.folder / "elsewhere").mkdir()
     beside, elsewhere = service.target.with_name("beside"), Address.of(f"sqlite:///{service.folder}/elsewhere/a.db")
     service.submit(service.source(3), "first")
-    eventually(lambda: gate.came, WITHIN_S)
+    eventually(lambda: gate.came)
     service.submit(service.source(5), "second", target=beside)
-    eventually(lambda: service.job("second").state is State.WAITING, WITHIN_S)
+    eventually(lambda: service.job("second").state is State.WAITING)
     waits, folder = service.job("second"), f"sqlite:///{service.folder}"
     assert waits.waits_for == ("handover:first",)
     assert waits.message == (
         f"Waiting for a slot of {folder}/from-5/.copies, {folder}/staging/.copies, held by handover:first"
     )
     service.submit(service.source(7), "third", target=elsewhere)
-    eventually(lambda: len(gate.came) == 2, WITHIN_S)
+    eventually(lambda: len(gate.came) == 2)
     assert [target for _, target, _ in gate.came] == [service.target, elsewhere]
     gate.opens.set()
     assert {service.ended(token).state for token in ("first", "second", "third")} == {State.SUCCEEDED}
@@ -143,7 +141,7 @@ def test_copies_to_one_server_wait_for_a_slot_and_others_do_not(service, monkeyp
 def test_a_handover_that_waits_for_its_target_holds_no_slot(service):
     with service.client.lock(service.target.resource, owner="someone"):
         service.submit(service.source(3), "blocked")
-        eventually(lambda: service.job("blocked").state is State.WAITING, WITHIN_S)
+        eventually(lambda: service.job("blocked").state is State.WAITING)
         service.submit(service.source(5), "other", target=service.target.with_name("beside"))
         assert service.ended("other").state is State.SUCCEEDED
     assert service.ended("blocked").state is State.SUCCEEDED
@@ -154,9 +152,9 @@ def test_a_handover_that_waits_for_its_target_holds_no_slot(service):
 def test_a_handover_can_be_deleted_while_it_waits_for_a_slot(service):
     with service.client.semaphore(f"sqlite:///{service.folder}/staging/.copies", slots=1):
         service.submit(service.source(3), "a")
-        eventually(lambda: service.job("a").state is State.WAITING, WITHIN_S)
+        eventually(lambda: service.job("a").state is State.WAITING)
         service.jobs.delete("handover", "a")
-        eventually(lambda: not service.jobs.list(kind="handover").jobs, WITHIN_S)
+        eventually(lambda: not service.jobs.list(kind="handover").jobs)
     assert list((service.folder / "staging").iterdir()) == []
 
 
@@ -168,7 +166,7 @@ def test_a_failed_copy_releases_its_slots_before_the_rollback(service, monkeypat
     monkeypatch.setattr(databases, "copy", fail)
     rollback = Gate(monkeypatch, "restore")
     service.submit(service.source(3), "a")
-    eventually(lambda: rollback.came, WITHIN_S)
+    eventually(lambda: rollback.came)
     assert [holder.name for holder in service.client.list() if holder.name.endswith(".copies")] == []
     rollback.opens.set()
     assert service.ended("a").message == "Handover failed: the disk is full"
@@ -191,10 +189,10 @@ def test_deleting_a_running_handover_leaves_the_target_unchanged(service, monkey
     samples.sqlite(Path(service.target.path), genes=1)
     gate = Gate(monkeypatch, "replace")
     service.submit(service.source(3), "a")
-    eventually(lambda: gate.came, WITHIN_S)
+    eventually(lambda: gate.came)
     service.jobs.delete("handover", "a")
     gate.opens.set()
-    eventually(lambda: not service.jobs.list(kind="handover").jobs, WITHIN_S)
+    eventually(lambda: not service.jobs.list(kind="handover").jobs)
     assert genes(service.target) == 1
     assert [path.name for path in (service.folder / "staging").iterdir()] == [f"{CORE}.db"]
 

@@ -67,7 +67,7 @@ def test_source_state_changes_after_an_update_or_a_dropped_table(source):
             connection.execute(text("UPDATE gene SET stable_id = CONCAT(stable_id, 'x')"))
         return state_of(source) != before
 
-    eventually(write, 10)
+    eventually(write)
     before = state_of(source)
     with connected(source, write=True) as connection:
         connection.execute(text("DROP TABLE gene"))

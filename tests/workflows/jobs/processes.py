@@ -12,8 +12,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.support.cluster import ROOT
-
-EXIT_WITHIN_S = 60.0
+from tests.support.eventually import TIMEOUT_S
 
 
 class Program:
@@ -41,7 +40,7 @@ class Program:
         """Sends a signal to the process and returns its exit code."""
         assert self._process is not None
         self._process.send_signal(number)
-        return self._process.wait(EXIT_WITHIN_S)
+        return self._process.wait(TIMEOUT_S)
 
     @property
     def pid(self) -> int:

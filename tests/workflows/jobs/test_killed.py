@@ -21,7 +21,6 @@ from tests.workflows.jobs.processes import Program
 from tests.workflows.jobs.program import workflow
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
 
-SOON_S = 40.0
 FREE_WITHIN_S = 10.0  # the documented time in which a killed worker's locks are released
 
 
@@ -60,13 +59,13 @@ def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
 ) -> None:
     with Program(tmp_path, "service", settings) as service:
         local_jobs.submit("handover", Submission({"stays": True}, id="a"))
-        eventually(lambda: local_jobs.get("handover", "a").memory, SOON_S)
+        eventually(lambda: local_jobs.get("handover", "a").memory)
         service.end()
         killed = time.monotonic()
-        eventually(lambda: not list(client.list()), SOON_S)
+        eventually(lambda: not list(client.list()))
         assert time.monotonic() - killed < FREE_WITHIN_S
         service.start()
-        eventually(lambda: has_succeeded(local_jobs), SOON_S)
+        eventually(lambda: has_succeeded(local_jobs))
         assert service.end(signal.SIGTERM) == 0
     assert acts(settings) == ["first", "second", "second", "third"]
     assert not list(client.list())
@@ -78,14 +77,14 @@ def test_a_worker_that_was_paused_changes_nothing_any_more(
 ) -> None:
     with Program(tmp_path, "service", settings) as late, Program(tmp_path, "service", settings) as other:
         local_jobs.submit("handover", Submission({"stays": True}, id="a"))
-        eventually(lambda: local_jobs.get("handover", "a").memory, SOON_S)
+        eventually(lambda: local_jobs.get("handover", "a").memory)
         holder = next(
             program for program in (late, other) if f" {program.pid}\n" in Path(settings["notes"]).read_text()
         )
         with holder.paused():
-            eventually(lambda: has_succeeded(local_jobs), SOON_S)
+            eventually(lambda: has_succeeded(local_jobs))
             job = local_jobs.get("handover", "a")
-        eventually(lambda: "job interrupted" in holder.log.read_text(), SOON_S)
+        eventually(lambda: "job interrupted" in holder.log.read_text())
         assert local_jobs.get("handover", "a") == job
     assert acts(settings) == ["first", "second", "second", "third"]
 
@@ -96,7 +95,7 @@ def test_a_worker_beside_the_service_needs_no_broker(
 ) -> None:
     with Program(tmp_path, "worker", settings) as worker:
         local_jobs.submit("handover", Submission({}, id="a"))
-        eventually(lambda: has_succeeded(local_jobs), SOON_S)
+        eventually(lambda: has_succeeded(local_jobs))
         assert worker.end(signal.SIGTERM) == 0
 
 
@@ -107,13 +106,13 @@ def test_celery_workers_are_woken_and_take_over_from_one_that_was_killed(
     settings |= {"broker_uri": broker.url}
     with Program(tmp_path, "service", settings), Program(tmp_path, "worker", settings) as worker:
         local_jobs.submit("handover", Submission({"stays": True}, id="a"))
-        eventually(lambda: local_jobs.get("handover", "a").memory, SOON_S)
+        eventually(lambda: local_jobs.get("handover", "a").memory)
         with Program(tmp_path, "worker", settings) as other:
             worker.end()
-            eventually(lambda: has_succeeded(local_jobs), SOON_S)
+            eventually(lambda: has_succeeded(local_jobs))
             assert other.end(signal.SIGTERM) == 0
     assert acts(settings) == ["first", "second", "second", "third"]
-    eventually(lambda: not list(client.list()), SOON_S)
+    eventually(lambda: not list(client.list()))
 
 
 @pytest.mark.external
@@ -123,12 +122,12 @@ def test_a_celery_worker_that_stops_gives_its_job_back_at_once(
     settings |= {"broker_uri": broker.url}
     with Program(tmp_path, "service", settings), Program(tmp_path, "worker", settings) as worker:
         local_jobs.submit("handover", Submission({"stays": True}, id="a"))
-        eventually(lambda: local_jobs.get("handover", "a").memory, SOON_S)
+        eventually(lambda: local_jobs.get("handover", "a").memory)
         assert worker.end(signal.SIGTERM) == 0
         assert local_jobs.get("handover", "a").state is State.QUEUED
         assert not list(client.list())
         with Program(tmp_path, "worker", settings):
-            eventually(lambda: has_succeeded(local_jobs), SOON_S)
+            eventually(lambda: has_succeeded(local_jobs))
 
 
 @pytest.mark.external
@@ -138,7 +137,7 @@ def test_worker_finds_a_job_without_a_broker_message(
     """The job is submitted without a message to the broker."""
     with Program(tmp_path, "worker", settings | {"broker_uri": broker.url}):
         local_jobs.submit("handover", Submission({}, id="a"))
-        eventually(lambda: has_succeeded(local_jobs), SOON_S)
+        eventually(lambda: has_succeeded(local_jobs))
 
 
 @pytest.mark.external
@@ -154,7 +153,7 @@ def test_a_message_wakes_a_worker(
         waited = []
         for number in range(4):
             local_jobs.submit("handover", Submission({}, id=f"{number}"))
-            eventually(partial(has_succeeded, local_jobs, f"{number}"), SOON_S)
+            eventually(partial(has_succeeded, local_jobs, f"{number}"))
             job = local_jobs.get("handover", f"{number}")
             waited.append(job.changed - job.created)
     assert announcer.problem == ""

@@ -13,8 +13,6 @@ from lockd_client.errors import OutcomeUnknown
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 
-SOON_S = 20.0
-
 
 class Deaf:
     """A client that loses the replies to its lock requests while `is_deaf` is set."""
@@ -130,7 +128,7 @@ def test_a_late_grant_causes_a_retry(job_locks: JobLocks, deaf: Deaf, client: Lo
     with pytest.raises(TryAgain):
         take(job_locks, a=False)
     assert take(job_locks, a=False)
-    eventually(lambda: holds(client) == ["a EXCLUSIVE"], SOON_S)
+    eventually(lambda: holds(client) == ["a EXCLUSIVE"])
 
 
 @pytest.mark.slow

@@ -10,11 +10,9 @@ from lockd.workflows.jobs import Database, DatabaseDown, Jobs, State, Submission
 from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd.workflows.steps import Run, Step, Workflow
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.proxy import Proxy
 from tests.workflows.jobs.empty import empty_database
-
-SOON_S = 60.0
 
 
 def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Cluster) -> None:
@@ -25,7 +23,7 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
         acts.append(run.job_id)
         run.lock(exclusive=["db/target"])
         reached.set()
-        goes_on.wait(SOON_S)
+        goes_on.wait(TIMEOUT_S)
         run.remember(copied=True)
         run.report("copied")
 
@@ -38,17 +36,17 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
         )
         workers.start()
         jobs.submit("handover", Submission({}, id="a"))
-        assert reached.wait(SOON_S)
+        assert reached.wait(TIMEOUT_S)
         proxy.refuse()
         goes_on.set()
         with pytest.raises(DatabaseDown, match="does not answer|was lost") as caught:
             jobs.get("handover", "a")
         assert mariadb.password not in str(caught.value)
-        eventually(lambda: "does not answer" in workers.problem, SOON_S)
+        eventually(lambda: "does not answer" in workers.problem)
         proxy.resume()
-        eventually(lambda: jobs.get("handover", "a").state is State.SUCCEEDED, SOON_S)
+        eventually(lambda: jobs.get("handover", "a").state is State.SUCCEEDED)
         assert [report.message for report in jobs.reports("handover", "a")] == ["copied"]
         assert acts == ["a"]
-        eventually(lambda: not workers.problem, SOON_S)
+        eventually(lambda: not workers.problem)
         assert workers.stop()
         database.close()

@@ -14,15 +14,14 @@ from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
 Serve = Callable[..., WorkerPool]
-SOON_S = 20.0
 
 
 def ended(jobs: Jobs, id: str) -> Job:
-    return eventually(lambda: job if (job := jobs.get("handover", id)).state.is_final else None, SOON_S)  # type: ignore[return-value]  # eventually() never returns None
+    return eventually(lambda: job if (job := jobs.get("handover", id)).state.is_final else None)  # type: ignore[return-value]  # eventually() never returns None
 
 
 def is_at(jobs: Jobs, id: str, state: State) -> Job:
-    return eventually(lambda: job if (job := jobs.get("handover", id)).state is state else None, SOON_S)  # type: ignore[return-value]  # eventually() never returns None
+    return eventually(lambda: job if (job := jobs.get("handover", id)).state is state else None)  # type: ignore[return-value]  # eventually() never returns None
 
 
 def messages(jobs: Jobs, id: str) -> list[str]:
@@ -56,7 +55,7 @@ def test_steps_run_in_order_and_recall_stored_values(local_jobs: Jobs, serve: Se
         "job:handover:a EXCLUSIVE handover:a",
         "False",
     ]
-    eventually(lambda: not list(client.list()), SOON_S)
+    eventually(lambda: not list(client.list()))
 
 
 @pytest.mark.slow
@@ -70,7 +69,7 @@ def test_workers_of_several_services_run_each_job_once(local_jobs: Jobs, serve: 
         serve(work)
     for number in range(30):
         local_jobs.submit("handover", Submission({}, id=f"{number}"))
-    eventually(lambda: local_jobs.counts("handover")[State.SUCCEEDED] == 30, SOON_S)
+    eventually(lambda: local_jobs.counts("handover")[State.SUCCEEDED] == 30)
     assert sorted(did, key=int) == [f"{number}" for number in range(30)]
 
 
@@ -84,7 +83,7 @@ def test_a_waiting_job_names_the_holder(local_jobs: Jobs, serve: Serve, client: 
 
     serve(copy)
     local_jobs.submit("handover", Submission({}, id="first"))
-    eventually(lambda: client.is_locked("db/target"), SOON_S)
+    eventually(lambda: client.is_locked("db/target"))
     local_jobs.submit("handover", Submission({}, id="second"))
     waiting = is_at(local_jobs, "second", State.WAITING)
     assert waiting.waits_for == ("handover:first",)
@@ -159,7 +158,7 @@ def test_a_failed_job_is_rolled_back_under_its_locks(local_jobs: Jobs, serve: Se
     job = ended(local_jobs, "a")
     assert (job.state, job.message) == (State.FAILED, "Handover failed: the source has no tables")
     assert undone == [("the source has no tables", True)] * 2
-    eventually(lambda: not list(client.list()), SOON_S)
+    eventually(lambda: not list(client.list()))
 
 
 def test_a_deleted_running_job_is_rolled_back_and_removed(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
@@ -171,12 +170,12 @@ def test_a_deleted_running_job_is_rolled_back_and_removed(local_jobs: Jobs, serv
     undone: list[Any] = []
     serve(workflow=undoing(act, client, undone))
     local_jobs.submit("handover", Submission({}, id="a"))
-    eventually(lambda: client.is_locked("db/target"), SOON_S)
+    eventually(lambda: client.is_locked("db/target"))
     local_jobs.delete("handover", "a")
     assert local_jobs.get("handover", "a").state is State.CANCELLED
-    eventually(lambda: not local_jobs.list().jobs, SOON_S)
+    eventually(lambda: not local_jobs.list().jobs)
     assert undone == [("it was cancelled", True)] * 2
-    eventually(lambda: not list(client.list()), SOON_S)
+    eventually(lambda: not list(client.list()))
 
 
 @pytest.mark.slow
@@ -189,7 +188,7 @@ def test_a_job_that_is_deleted_while_it_waits_is_gone(local_jobs: Jobs, serve: S
         local_jobs.submit("handover", Submission({}, id="a"))
         is_at(local_jobs, "a", State.WAITING)
         local_jobs.delete("handover", "a")
-        eventually(lambda: not local_jobs.list().jobs, SOON_S)
+        eventually(lambda: not local_jobs.list().jobs)
         with pytest.raises(UnknownJob):
             local_jobs.get("handover", "a")
         assert not list(client.waiters())
@@ -212,7 +211,7 @@ def test_a_lost_lock_stops_the_next_action(local_jobs: Jobs, serve: Serve, clien
 
     serve(act)
     local_jobs.submit("handover", Submission({}, id="a"))
-    eventually(lambda: local_jobs.get("handover", "a").memory, SOON_S)
+    eventually(lambda: local_jobs.get("handover", "a").memory)
     client.break_hold(client.holders("db/target")[0].token, reason="a test")
     assert ended(local_jobs, "a").state is State.SUCCEEDED
     assert len(stopped) == 1
@@ -234,7 +233,7 @@ def test_a_clean_stop_releases_the_locks_and_the_job_resumes(
 
     workers = serve(first, second)
     local_jobs.submit("handover", Submission({}, id="a"))
-    eventually(lambda: client.is_locked("db/target"), SOON_S)
+    eventually(lambda: client.is_locked("db/target"))
     began = time.monotonic()
     assert workers.stop()
     assert time.monotonic() - began < 10
@@ -272,7 +271,7 @@ def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Ser
     try:
         workers = serve(act)
         local_jobs.submit("handover", Submission({}, id="a"))
-        job = eventually(lambda: job if (job := local_jobs.get("handover", "a")).message else None, SOON_S)
+        job = eventually(lambda: job if (job := local_jobs.get("handover", "a")).message else None)
         assert job is not None
         assert job.state is State.QUEUED
         assert "start it with `lockd serve`" in job.message
@@ -280,4 +279,4 @@ def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Ser
     finally:
         cluster.start(1)
     assert ended(local_jobs, "a").message == "done"
-    eventually(lambda: not workers.problem, SOON_S)
+    eventually(lambda: not workers.problem)

@@ -11,7 +11,7 @@ from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost
 from lockd.workflows.steps import Failed, Run, Step, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.eventually import eventually
-from tests.workflows.jobs.test_pool import SOON_S, Serve, ended, is_at, messages
+from tests.workflows.jobs.test_pool import Serve, ended, is_at, messages
 
 KIND = "handover"
 
@@ -79,7 +79,7 @@ def test_a_cancelled_job_is_rolled_back_and_kept(
     workflow = Workflow(KIND, (Step("act", act),), rollback=lambda run, _reason: run.report("rolled back"))
     workers = serve(workflow=workflow)
     local_jobs.submit(KIND, Submission({}, id="a"))
-    eventually(lambda: client.is_locked("db/target"), SOON_S)
+    eventually(lambda: client.is_locked("db/target"))
     if restart:
         workers.stop()
     local_jobs.cancel(KIND, "a", by="ada")
@@ -87,7 +87,7 @@ def test_a_cancelled_job_is_rolled_back_and_kept(
         serve(workflow=workflow)
     assert ended(local_jobs, "a").state is State.CANCELLED
     assert messages(local_jobs, "a") == ["Cancellation requested by ada", "rolled back", "Handover cancelled."]
-    eventually(lambda: not list(client.list()), SOON_S)
+    eventually(lambda: not list(client.list()))
     assert local_jobs.get(KIND, "a").ended is not None
 
 
@@ -166,7 +166,7 @@ def test_a_job_that_backs_off_frees_its_slot_and_waits_to_get_it_back(local_jobs
     is_at(local_jobs, "flaky", State.RETRYING)
     local_jobs.submit(KIND, Submission({}, id="other"))
     assert other_started.wait(60)
-    eventually(lambda: not workers._worker.waiting(), SOON_S)  # the backoff is over
+    eventually(lambda: not workers._worker.waiting())  # the backoff is over
     release.set()
     assert ended(local_jobs, "flaky").state is State.SUCCEEDED
     assert order == ["other", "flaky"]

@@ -18,7 +18,6 @@ from tests.support.eventually import eventually
 from tests.workflows.reports.mailbox import HANG_UP, Mailbox
 from tests.workflows.reports.queues import sending, set_aside, waiting
 
-SOON_S = 30.0
 ADA, BOB = "ada@example.org", "bob@example.org"
 
 
@@ -40,7 +39,7 @@ def fail(database: Database, contact: str, message: str = "failed") -> str:
 
 def drain(database: Database, mailbox: Mailbox, **settings: str) -> None:
     with sending(database, smtp_server=mailbox.address, mail_from="lockd <lockd@example.org>", **settings):
-        eventually(lambda: not waiting(database), SOON_S)
+        eventually(lambda: not waiting(database))
 
 
 def offer_tls(mailbox: Mailbox, folder: Path, host: str = "127.0.0.1") -> str:
@@ -67,9 +66,9 @@ def test_a_temporary_refusal_is_retried_and_does_not_delay_other_mail(database, 
     fail(database, ADA)
     fail(database, BOB)
     with sending(database, smtp_server=mailbox.address):
-        eventually(lambda: mailbox.recipients == [BOB], SOON_S)
+        eventually(lambda: mailbox.recipients == [BOB])
         mailbox.refusals.clear()
-        eventually(lambda: mailbox.recipients == [BOB, ADA], SOON_S)
+        eventually(lambda: mailbox.recipients == [BOB, ADA])
     assert set_aside(database, "mail") == []
 
 
@@ -167,12 +166,12 @@ def test_mail_waits_until_the_login_is_right(database, mailbox, tmp_path):
     mailbox.login = ("lockd", "new")
     fail(database, ADA)
     with sending(database, smtp_server=mailbox.address):
-        eventually(lambda: mailbox.commands.count("MAIL") > 1, SOON_S)
+        eventually(lambda: mailbox.commands.count("MAIL") > 1)
     login = {"smtp_user": "lockd", "smtp_password_file": password_file(tmp_path, "old"), "smtp_cacert": cacert}
     with sending(database, smtp_server=mailbox.address, **login):
-        eventually(lambda: mailbox.commands.count("AUTH") > 1, SOON_S)
+        eventually(lambda: mailbox.commands.count("AUTH") > 1)
         password_file(tmp_path, "new")
-        eventually(lambda: mailbox.recipients == [ADA], SOON_S)
+        eventually(lambda: mailbox.recipients == [ADA])
 
 
 @pytest.mark.parametrize(

@@ -19,14 +19,13 @@ from lockd.workflows.reports import Reports
 from lockd.workflows.reports.formats import for_amqp, for_mail
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
 from tests.workflows.reports.mailbox import Mailbox
 from tests.workflows.reports.queues import sending, set_aside, waiting
 
 SPEC = {"src_uri": "mysql://ada:s3cret@db/homo_sapiens_core_100_38", "comment": "ä", "contact": "ada@example.org"}
-SOON_S = 30.0
 MESSAGE_MAX = 100_000
 
 
@@ -55,7 +54,7 @@ def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
         with connection.SimpleQueue(bound) as found:
 
             def get() -> tuple[str, dict[str, Any]]:
-                message = found.get(timeout=SOON_S)
+                message = found.get(timeout=TIMEOUT_S)
                 message.ack()
                 assert message.properties["delivery_mode"] == 2
                 return message.delivery_info["routing_key"], message.payload
@@ -97,7 +96,7 @@ def test_reports_from_a_broker_outage_arrive_later_and_in_order(database: Databa
         back = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
         back.start()
         assert [get()[1]["message"] for _ in range(3)] == ["one", "two", "three"]
-        eventually(lambda: not waiting(database), SOON_S)
+        eventually(lambda: not waiting(database))
     back.stop()
 
 
@@ -113,8 +112,8 @@ def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Datab
     ):
         add_reports(database, reports, "one", "two")
         reports.reject("handover", SPEC, "three")
-        assert errors.get(timeout=SOON_S).payload["message"] == "three"
-        assert [infos.get(timeout=SOON_S).payload["message"] for _ in range(2)] == ["one", "two"]
+        assert errors.get(timeout=TIMEOUT_S).payload["message"] == "three"
+        assert [infos.get(timeout=TIMEOUT_S).payload["message"] for _ in range(2)] == ["one", "two"]
 
 
 @pytest.mark.external
@@ -134,7 +133,7 @@ def test_an_existing_exchange_with_other_properties_is_used(database: Database, 
         sending(database, report_server=broker.url, report_exchange="broadcast") as reports,
     ):
         add_reports(database, reports, "one")
-        assert queue.get(timeout=SOON_S).payload["message"] == "one"
+        assert queue.get(timeout=TIMEOUT_S).payload["message"] == "one"
 
 
 @pytest.mark.external
@@ -152,9 +151,9 @@ def test_the_broker_notifier_survives_a_nack(
     announcer = BrokerNotifier(jobs, [Workflow("handover", ())], CommonSettings(jobs_uri="", broker_uri=broker.url))
     announcer.start()
     jobs.submit("handover", Submission(SPEC))
-    eventually(lambda: "MessageNacked" in announcer.problem, SOON_S)
+    eventually(lambda: "MessageNacked" in announcer.problem)
     accepts.set()
-    eventually(lambda: not announcer.problem, SOON_S)
+    eventually(lambda: not announcer.problem)
     assert announcer.stop()
 
 
@@ -173,8 +172,8 @@ def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Data
     claim.write({}, [reports.prepare(job, NewReport(Level.ERROR, say_failed))])
     assert waiting(database) == 1
     with Mailbox(port) as mailbox:
-        eventually(lambda: mailbox.mails, SOON_S)
-        eventually(lambda: not waiting(database), SOON_S)
+        eventually(lambda: mailbox.mails)
+        eventually(lambda: not waiting(database))
     reports.stop()
     (mail,) = mailbox.mails
     assert (mail["To"], mail["From"], mail["Subject"]) == ("ada@example.org", "lockd@example.org", say_failed)
@@ -197,7 +196,7 @@ def test_a_refused_recipient_delays_no_other_mail(database: Database) -> None:
             claim.take(0)
             claim.write({}, [reports.prepare(job, NewReport(Level.ERROR, "failed"))])
         reports.start()
-        eventually(lambda: not waiting(database), SOON_S)
+        eventually(lambda: not waiting(database))
     reports.stop()
     assert [mail["To"] for mail in mailbox.mails] == ["c@d.e"]
 

@@ -22,9 +22,9 @@ from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.serving.main import ServiceFactory, handover_service
 from lockd.workflows.serving.server import Server
 from lockd.workflows.settings import LockdSettings
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
-WITHIN_S = 30.0
 CONSOLE = "https://locks.example/ui/"
 
 
@@ -72,7 +72,7 @@ async def serving(
     await server.start()
     try:
         base = f"http://127.0.0.1:{server.http_port}"
-        async with httpx.AsyncClient(base_url=base, timeout=WITHIN_S, trust_env=False) as http:
+        async with httpx.AsyncClient(base_url=base, timeout=TIMEOUT_S, trust_env=False) as http:
             yield Service(http, server, jobs, rejected)
     finally:
         await server.stop()
@@ -105,11 +105,11 @@ def started(folder: Path, **options: Any) -> Iterator[Service]:
     structlog.reset_defaults()
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # keeps the log out of the captured output
     thread.start()
-    begun.wait(WITHIN_S)
+    begun.wait(TIMEOUT_S)
     try:
         yield ready[0]
     finally:
         if ready:
             loop.call_soon_threadsafe(ends.set)
-        thread.join(WITHIN_S)
+        thread.join(TIMEOUT_S)
         structlog.configure(**before)

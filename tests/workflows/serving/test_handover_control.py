@@ -41,7 +41,7 @@ class Site:
         return Address.of(f"sqlite:///{self.folder}/staging/{name}.db")
 
     def reaches(self, token: str, state: State) -> Job:
-        eventually(lambda: self.service.jobs.get("handover", token).state is state, 30)
+        eventually(lambda: self.service.jobs.get("handover", token).state is state)
         return self.service.jobs.get("handover", token)
 
     def messages(self, token: str) -> str:

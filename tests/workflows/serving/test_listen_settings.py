@@ -14,7 +14,7 @@ from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.settings import BadSetting
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import async_eventually
-from tests.workflows.serving.service import WITHIN_S, serving
+from tests.workflows.serving.service import serving
 
 
 def test_the_default_is_loopback_without_tokens() -> None:
@@ -70,7 +70,7 @@ def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> Non
             async def is_new() -> Any:
                 return await asyncio.to_thread(believes, new, port)
 
-            await async_eventually(is_new, WITHIN_S)
+            await async_eventually(is_new)
             arguments = ["handover", "list", "--service", f"127.0.0.1:{service.server.grpc_port}", "--timeout", "5"]
             found = await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--cacert", str(new.ca)])
             assert (found.exit_code, found.stderr) == (0, "no matching handovers\n")

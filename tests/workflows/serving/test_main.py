@@ -13,11 +13,9 @@ from click.testing import CliRunner
 
 from lockd.cli import main
 from tests.support.cluster import ROOT, Cluster
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.workflows.handover import samples
-
-WITHIN_S = 60.0
 
 
 def command(*arguments: str) -> list[str]:
@@ -55,14 +53,14 @@ def test_a_database_is_handed_over_and_the_service_ends_at_a_signal(lockd: str, 
             except httpx.TransportError:
                 return False
 
-        eventually(is_ready, WITHIN_S)
+        eventually(is_ready)
         submit = ["handover", "submit", uri, "--contact", "ann@example.org", "--comment", "new genes", "--follow"]
         result = CliRunner(env={"LOCKD_HANDOVER": f"127.0.0.1:{port}"}).invoke(main, submit)
         assert result.exit_code == 0, result.output
         assert "Handover successful" in result.stdout
         assert (staging / f"{samples.CORE}.db").exists()
         process.send_signal(signal.SIGTERM)
-        assert process.wait(stretched(WITHIN_S)) == 0
+        assert process.wait(TIMEOUT_S) == 0
     finally:
         process.kill()
         process.wait()

@@ -23,7 +23,7 @@ from pathlib import Path
 from sqlalchemy import text
 
 from lockd.workflows.jobs import Job, State
-from tests.support.eventually import eventually
+from tests.support.eventually import POLL_S, TIMEOUT_S, eventually, sleep_in_real_time
 from tests.workflows.trial.databases import Place, connected
 from tests.workflows.trial.world import World, made
 
@@ -33,7 +33,6 @@ NEW_MAX = 2  # new handovers for each kill, since creating a source takes a whil
 DOWN_MAX_S = 3.0
 BETWEEN_MAX_S = 3.0
 ENDS_WITHIN_S = 240.0
-SUBMITTED_WITHIN_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +74,7 @@ class Trial:
         request = urllib.request.Request(f"{self.world.url}/v1/handovers", json.dumps(given).encode())
         request.add_header("Content-Type", "application/json")
         try:
-            with urllib.request.urlopen(request, timeout=SUBMITTED_WITHIN_S):
+            with urllib.request.urlopen(request, timeout=TIMEOUT_S):
                 return True
         except urllib.error.HTTPError as error:
             if error.code < 500:
@@ -100,7 +99,8 @@ class Trial:
     def rest(self, seconds: float) -> None:
         """Checks the targets again and again for this many seconds."""
         end = time.monotonic() + seconds
-        eventually(lambda: self.are_whole() and time.monotonic() >= end, seconds)
+        while self.are_whole() and time.monotonic() < end:
+            sleep_in_real_time(POLL_S)
 
     def are_whole(self) -> bool:
         """Raises AssertionError if a SQLite target is incomplete or mixes two contents."""
@@ -133,7 +133,7 @@ class Trial:
         expected = {(by_token[token].target, by_token[token].name): by_token[token].content for token in loaded}
         found = {(place, name): place.content(name) for place, name in expected}
         assert found == expected, f"the targets have {found}, but metadata were loaded in the order {loaded}"
-        eventually(lambda: not list(self.world.cluster.client().list()), 20)
+        eventually(lambda: not list(self.world.cluster.client().list()))
 
 
 def main() -> None:

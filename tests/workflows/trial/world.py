@@ -17,12 +17,12 @@ from sqlalchemy.pool import NullPool
 from lockd.workflows.jobs import Database, Jobs
 from tests.support import databases
 from tests.support.cluster import ROOT, Cluster, running
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.workflows.rabbitmq import RabbitMQ
 from tests.workflows.trial.databases import Place
 
 WORKERS = 2
-EXIT_WITHIN_S = 60.0
 
 
 class Program:
@@ -48,7 +48,7 @@ class Program:
     def kill(self) -> None:
         assert self._process is not None
         self._process.kill()
-        self._process.wait(EXIT_WITHIN_S)
+        self._process.wait(TIMEOUT_S)
 
 
 @dataclass
