@@ -120,5 +120,5 @@ def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
 
 @pytest.fixture
 def anyio_backend() -> str:
-    """Runs the tests that are marked `anyio` on asyncio alone."""
+    """Runs the `async def` tests on asyncio alone."""
     return "asyncio"

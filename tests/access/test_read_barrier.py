@@ -22,37 +22,31 @@ async def some_turns() -> None:
         await asyncio.sleep(0)
 
 
-def test_reads_that_arrive_during_a_barrier_share_the_next_one():
-    async def run() -> None:
-        log = Log()
-        freshness = ReadBarrier(log.pass_barrier)
-        first = asyncio.ensure_future(freshness.catch_up())
+async def test_reads_that_arrive_during_a_barrier_share_the_next_one():
+    log = Log()
+    freshness = ReadBarrier(log.pass_barrier)
+    first = asyncio.ensure_future(freshness.catch_up())
+    await some_turns()
+    later = [asyncio.ensure_future(freshness.catch_up()) for _ in range(3)]
+    await some_turns()
+    log.begun[0].set_result(None)
+    assert await first
+    while len(log.begun) == 1:
+        await asyncio.sleep(0)
+    assert not any(each.done() for each in later)
+    log.begun[1].set_result(None)
+    assert await asyncio.gather(*later) == [True] * 3
+    assert len(log.begun) == 2, "they share one"
+
+
+async def test_catch_up_fails_until_there_is_a_leader():
+    log = Log()
+    freshness = ReadBarrier(log.pass_barrier)
+    for outcome, expected in ((NoLeader("none"), False), (None, True)):
+        asked = asyncio.ensure_future(freshness.catch_up())
         await some_turns()
-        later = [asyncio.ensure_future(freshness.catch_up()) for _ in range(3)]
-        await some_turns()
-        log.begun[0].set_result(None)
-        assert await first
-        while len(log.begun) == 1:
-            await asyncio.sleep(0)
-        assert not any(each.done() for each in later)
-        log.begun[1].set_result(None)
-        assert await asyncio.gather(*later) == [True] * 3
-        assert len(log.begun) == 2, "they share one"
-
-    asyncio.run(run())
-
-
-def test_catch_up_fails_until_there_is_a_leader():
-    async def run() -> None:
-        log = Log()
-        freshness = ReadBarrier(log.pass_barrier)
-        for outcome, expected in ((NoLeader("none"), False), (None, True)):
-            asked = asyncio.ensure_future(freshness.catch_up())
-            await some_turns()
-            if outcome:
-                log.begun[-1].set_exception(outcome)
-            else:
-                log.begun[-1].set_result(None)
-            assert await asked is expected
-
-    asyncio.run(run())
+        if outcome:
+            log.begun[-1].set_exception(outcome)
+        else:
+            log.begun[-1].set_result(None)
+        assert await asked is expected

@@ -84,14 +84,11 @@ def test_large_response_delays_later_starts_by_its_size():
     assert asyncio.run(run()) >= 3
 
 
-def test_cancelled_waiter_does_not_block_the_scheduler():
-    async def run() -> None:
-        turns = FairScheduler()
-        turns.charge(2 * STARTS_PER_ITERATION * BYTES_PER_START)
-        gone = asyncio.ensure_future(turns.take("a"))
-        await asyncio.sleep(0)
-        gone.cancel()
-        for _ in range(STARTS_PER_ITERATION):
-            await turns.take("a")
-
-    asyncio.run(run())
+async def test_cancelled_waiter_does_not_block_the_scheduler():
+    turns = FairScheduler()
+    turns.charge(2 * STARTS_PER_ITERATION * BYTES_PER_START)
+    gone = asyncio.ensure_future(turns.take("a"))
+    await asyncio.sleep(0)
+    gone.cancel()
+    for _ in range(STARTS_PER_ITERATION):
+        await turns.take("a")

@@ -19,7 +19,7 @@ from lockd.machine.versions import MODES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.data import wire_to
 from tests.compatibility.released import as_released
-from tests.compatibility.running import environment, node, run
+from tests.compatibility.running import PROGRAM_TIMEOUT_S, environment, node, run
 from tests.compatibility.wire import Wire
 from tests.server.test_modes import FIRST_USES
 from tests.support.cluster import Cluster
@@ -64,7 +64,7 @@ def test_released_programs_work_beside_the_features_and_wait_for_a_freeze(
             return process
 
         def finish(process: subprocess.Popen[str], *, succeeds: bool = True) -> str:
-            output = process.communicate(timeout=TIMEOUT_S)[0]
+            output = process.communicate(timeout=PROGRAM_TIMEOUT_S)[0]
             assert (process.returncode == 0) == succeeds, output
             return output
 

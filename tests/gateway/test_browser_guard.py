@@ -1,6 +1,5 @@
 """Tests which HTTP requests are accepted, depending on their access token, host name and origin."""
 
-import asyncio
 import hashlib
 from collections.abc import Mapping
 
@@ -32,36 +31,27 @@ READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hash
         ({"Origin": "https://console.example.evil.example"}, 403),
     ],
 )
-def test_pages_of_other_sites_may_not_lock(headers: Mapping[str, str], status: int) -> None:
-    async def go() -> None:
-        async with serving(origins=("https://console.example",)) as (http, node):
-            answer = await http.post("/v1/lock", json={"name": "a"}, headers=headers)
-            assert answer.status_code == status
-            assert (await node.get("a")).holders_count == (status == 200)
-
-    asyncio.run(go())
+async def test_pages_of_other_sites_may_not_lock(headers: Mapping[str, str], status: int) -> None:
+    async with serving(origins=("https://console.example",)) as (http, node):
+        answer = await http.post("/v1/lock", json={"name": "a"}, headers=headers)
+        assert answer.status_code == status
+        assert (await node.get("a")).holders_count == (status == 200)
 
 
-def test_cors_preflight_allows_only_listed_origins() -> None:
-    async def go() -> None:
-        async with serving(origins=("https://console.example",)) as (http, _):
-            asked = {"Origin": "https://console.example", "Access-Control-Request-Method": "POST"}
-            assert (await http.options("/v1/lock", headers=asked)).headers["access-control-allow-origin"]
-            asked["Origin"] = "https://other.example"
-            assert "access-control-allow-origin" not in (await http.options("/v1/lock", headers=asked)).headers
-
-    asyncio.run(go())
+async def test_cors_preflight_allows_only_listed_origins() -> None:
+    async with serving(origins=("https://console.example",)) as (http, _):
+        asked = {"Origin": "https://console.example", "Access-Control-Request-Method": "POST"}
+        assert (await http.options("/v1/lock", headers=asked)).headers["access-control-allow-origin"]
+        asked["Origin"] = "https://other.example"
+        assert "access-control-allow-origin" not in (await http.options("/v1/lock", headers=asked)).headers
 
 
-def test_tokens_have_the_rights_that_they_have_over_grpc() -> None:
-    async def go() -> None:
-        async with serving(auth=Auth(tokens=(READER,))) as (http, _):
-            known = {"Authorization": f"Bearer {SECRET}"}
-            assert (await http.get("/v1/locks/a/x")).status_code == 401
-            assert (await http.get("/v1/locks/a/x", headers={"Authorization": "Bearer " + "b" * 40})).status_code == 401
-            assert (await http.get("/v1/locks/a/x", headers=known)).status_code == 200
-            assert (await http.get("/v1/locks/b/x", headers=known)).status_code == 403
-            assert (await http.post("/v1/lock", json={"name": "a/x"}, headers=known)).status_code == 403
-            assert (await http.get("/v1/watch?prefix=b/", headers=known)).status_code == 403
-
-    asyncio.run(go())
+async def test_tokens_have_the_rights_that_they_have_over_grpc() -> None:
+    async with serving(auth=Auth(tokens=(READER,))) as (http, _):
+        known = {"Authorization": f"Bearer {SECRET}"}
+        assert (await http.get("/v1/locks/a/x")).status_code == 401
+        assert (await http.get("/v1/locks/a/x", headers={"Authorization": "Bearer " + "b" * 40})).status_code == 401
+        assert (await http.get("/v1/locks/a/x", headers=known)).status_code == 200
+        assert (await http.get("/v1/locks/b/x", headers=known)).status_code == 403
+        assert (await http.post("/v1/lock", json={"name": "a/x"}, headers=known)).status_code == 403
+        assert (await http.get("/v1/watch?prefix=b/", headers=known)).status_code == 403

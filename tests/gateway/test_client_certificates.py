@@ -61,29 +61,23 @@ async def ends(connection: Connection) -> bool:
     return reader.at_eof()
 
 
-def test_connections_close_when_the_trusted_cas_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connections_close_when_the_trusted_cas_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     authority = CertificateAuthority(tmp_path)
 
-    async def scenario() -> None:
-        async with serving(authority) as listener:
-            idle, watching = await asked(listener, authority, "/"), await asked(listener, authority, "/events")
-            listener.renew()
-            assert await ends(idle)
-            assert not watching[0].at_eof()
-            monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
-            listener.renew()
-            assert await ends(watching)
-
-    asyncio.run(scenario())
+    async with serving(authority) as listener:
+        idle, watching = await asked(listener, authority, "/"), await asked(listener, authority, "/events")
+        listener.renew()
+        assert await ends(idle)
+        assert not watching[0].at_eof()
+        monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
+        listener.renew()
+        assert await ends(watching)
 
 
 @pytest.mark.slow
-def test_connection_closes_when_its_certificate_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_closes_when_its_certificate_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
     authority = CertificateAuthority(tmp_path)
 
-    async def scenario() -> None:
-        async with serving(authority) as listener:
-            assert await ends(await asked(listener, authority, "/events", days=5 / 86400))
-
-    asyncio.run(scenario())
+    async with serving(authority) as listener:
+        assert await ends(await asked(listener, authority, "/events", days=5 / 86400))

@@ -1,6 +1,5 @@
 """Tests Ensembl's resource lock API: its response formats, and proper errors where the old service failed."""
 
-import asyncio
 import re
 from typing import Any
 
@@ -24,89 +23,77 @@ async def lock(http: httpx.AsyncClient, *values: str) -> Any:
     return answer.json()
 
 
-def test_lock_can_be_created_read_listed_and_deleted() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            taken = await lock(http)
-            created = taken.pop("created")
-            assert re.fullmatch(r"[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT", created)
-            id, client, resource = taken["resource_lock_id"], taken["client"], taken["resource"]
-            assert taken == {
-                "resource_lock_id": id,
-                "lock_type": "write",
-                "client": {"client_id": client["client_id"], "name": PIPELINE},
-                "resource": {"resource_id": resource["resource_id"], "uri": DB},
-            }
-            assert all(isinstance(each, int) for each in (id, client["client_id"], resource["resource_id"]))
-            whole = {**taken, "created": created}
-            assert await said(http, "GET", f"/locks/{id}") == (200, whole)
-            assert await said(http, "GET", "/locks") == (200, [whole])
-            assert await said(http, "DELETE", f"/locks/{id}") == (200, {"id": id})
-            assert await said(http, "DELETE", f"/locks/{id}") == (404, {"error": f"No lock found for ID {id}"})
-            assert await said(http, "GET", f"/locks/{id}") == (404, {"error": f"No lock found for ID {id}"})
-            assert await said(http, "GET", "/locks") == (200, [])
-
-    asyncio.run(go())
+async def test_lock_can_be_created_read_listed_and_deleted() -> None:
+    async with serving() as (http, _):
+        taken = await lock(http)
+        created = taken.pop("created")
+        assert re.fullmatch(r"[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT", created)
+        id, client, resource = taken["resource_lock_id"], taken["client"], taken["resource"]
+        assert taken == {
+            "resource_lock_id": id,
+            "lock_type": "write",
+            "client": {"client_id": client["client_id"], "name": PIPELINE},
+            "resource": {"resource_id": resource["resource_id"], "uri": DB},
+        }
+        assert all(isinstance(each, int) for each in (id, client["client_id"], resource["resource_id"]))
+        whole = {**taken, "created": created}
+        assert await said(http, "GET", f"/locks/{id}") == (200, whole)
+        assert await said(http, "GET", "/locks") == (200, [whole])
+        assert await said(http, "DELETE", f"/locks/{id}") == (200, {"id": id})
+        assert await said(http, "DELETE", f"/locks/{id}") == (404, {"error": f"No lock found for ID {id}"})
+        assert await said(http, "GET", f"/locks/{id}") == (404, {"error": f"No lock found for ID {id}"})
+        assert await said(http, "GET", "/locks") == (200, [])
 
 
-def test_reads_are_shared_and_a_conflict_is_424() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            first, second = await lock(http, "read"), await lock(http, "read")
-            assert first["resource_lock_id"] != second["resource_lock_id"]
-            status, answer = await said(http, "POST", "/locks", json=wanted("write", "other"))
-            assert status == 424
-            assert f"read lock {first['resource_lock_id']} of {PIPELINE}" in answer["error"]
-            assert [each["name"] for each in (await http.get("/clients")).json()] == [PIPELINE]  # and no "other"
-
-    asyncio.run(go())
+async def test_reads_are_shared_and_a_conflict_is_424() -> None:
+    async with serving() as (http, _):
+        first, second = await lock(http, "read"), await lock(http, "read")
+        assert first["resource_lock_id"] != second["resource_lock_id"]
+        status, answer = await said(http, "POST", "/locks", json=wanted("write", "other"))
+        assert status == 424
+        assert f"read lock {first['resource_lock_id']} of {PIPELINE}" in answer["error"]
+        assert [each["name"] for each in (await http.get("/clients")).json()] == [PIPELINE]  # and no "other"
 
 
-def test_filters_are_anded_and_unknown_values_find_nothing() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            await lock(http, "read", "ann", "a")
-            await lock(http, "read", "bob", "a")
-            await lock(http, "write", "bob", "b")
-            for query, found in [
-                ({"client_name": "bob"}, ["a", "b"]),
-                ({"client_name": "bob", "lock_type": "read"}, ["a"]),
-                ({"resource_uri": "a"}, ["a", "a"]),
-                ({"resource_uri": "a", "client_name": "ann"}, ["a"]),
-                ({"lock_type": "write"}, ["b"]),
-                ({"lock_type": "none"}, []),
-                ({"client_name": "eve"}, []),
-                ({"resource_uri": ""}, []),
-            ]:
-                answer = await http.get("/locks", params=query)
-                assert (answer.status_code, [each["resource"]["uri"] for each in answer.json()]) == (200, found)
-
-    asyncio.run(go())
+async def test_filters_are_anded_and_unknown_values_find_nothing() -> None:
+    async with serving() as (http, _):
+        await lock(http, "read", "ann", "a")
+        await lock(http, "read", "bob", "a")
+        await lock(http, "write", "bob", "b")
+        for query, found in [
+            ({"client_name": "bob"}, ["a", "b"]),
+            ({"client_name": "bob", "lock_type": "read"}, ["a"]),
+            ({"resource_uri": "a"}, ["a", "a"]),
+            ({"resource_uri": "a", "client_name": "ann"}, ["a"]),
+            ({"lock_type": "write"}, ["b"]),
+            ({"lock_type": "none"}, []),
+            ({"client_name": "eve"}, []),
+            ({"resource_uri": ""}, []),
+        ]:
+            answer = await http.get("/locks", params=query)
+            assert (answer.status_code, [each["resource"]["uri"] for each in answer.json()]) == (200, found)
 
 
 @pytest.mark.parametrize(
     ("path", "query", "id", "name"),
     [("/clients", "client_name", "client_id", "name"), ("/resources", "resource_uri", "resource_id", "uri")],
 )
-def test_clients_and_resources_can_be_deleted_only_when_unused(path: str, query: str, id: str, name: str) -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            made = (await http.post(path, params={query: "x/ä"})).json()
-            assert made == {id: made[id], name: "x/ä"}
-            assert (await http.post(path, params={query: "x/ä"})).json() == made
-            assert await said(http, "GET", path) == (200, [made])
-            assert await said(http, "GET", f"{path}/{made[id]}") == (200, made)
-            held = await lock(http, "write", "x/ä", "x/ä")
-            status, answer = await said(http, "DELETE", f"{path}/{made[id]}")
-            assert status == 400
-            assert answer["error"].endswith("x/ä has active locks")
-            assert (await http.get("/locks")).json() == [held]
-            await http.delete(f"/locks/{held['resource_lock_id']}")
-            assert await said(http, "DELETE", f"{path}/{made[id]}") == (200, {"id": made[id]})
-            for verb in ("GET", "DELETE"):
-                assert (await said(http, verb, f"{path}/{made[id]}"))[0] == 404
-
-    asyncio.run(go())
+async def test_clients_and_resources_can_be_deleted_only_when_unused(path: str, query: str, id: str, name: str) -> None:
+    async with serving() as (http, _):
+        made = (await http.post(path, params={query: "x/ä"})).json()
+        assert made == {id: made[id], name: "x/ä"}
+        assert (await http.post(path, params={query: "x/ä"})).json() == made
+        assert await said(http, "GET", path) == (200, [made])
+        assert await said(http, "GET", f"{path}/{made[id]}") == (200, made)
+        held = await lock(http, "write", "x/ä", "x/ä")
+        status, answer = await said(http, "DELETE", f"{path}/{made[id]}")
+        assert status == 400
+        assert answer["error"].endswith("x/ä has active locks")
+        assert (await http.get("/locks")).json() == [held]
+        await http.delete(f"/locks/{held['resource_lock_id']}")
+        assert await said(http, "DELETE", f"{path}/{made[id]}") == (200, {"id": made[id]})
+        for verb in ("GET", "DELETE"):
+            assert (await said(http, verb, f"{path}/{made[id]}"))[0] == 404
 
 
 @pytest.mark.parametrize(
@@ -131,35 +118,28 @@ def test_clients_and_resources_can_be_deleted_only_when_unused(path: str, query:
         ("DELETE", "/resources/7", b"", 404, "No resource"),
     ],
 )
-def test_invalid_request_gets_a_descriptive_error(verb: str, path: str, body: bytes, status: int, error: str) -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            headers = {"content-type": "application/json"}
-            found, answer = await said(http, verb, path, content=body, headers=headers)
-            assert found == status
-            assert error in answer["error"]
-
-    asyncio.run(go())
-
-
-def test_a_body_that_is_no_json_is_415() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            assert (await said(http, "POST", "/locks", data=wanted()))[0] == 415
-
-    asyncio.run(go())
+async def test_invalid_request_gets_a_descriptive_error(
+    verb: str, path: str, body: bytes, status: int, error: str
+) -> None:
+    async with serving() as (http, _):
+        headers = {"content-type": "application/json"}
+        found, answer = await said(http, verb, path, content=body, headers=headers)
+        assert found == status
+        assert error in answer["error"]
 
 
-def test_a_lock_whose_caller_gets_no_id_is_given_back() -> None:
-    async def go() -> None:
-        async with serving(registered_max=0) as (http, node):
-            status, _ = await said(http, "POST", "/locks", json=wanted())
-            assert status == 429
-            events = node.watch(from_revision=1)
-            async with events:
-                assert await _released(events)
+async def test_a_body_that_is_no_json_is_415() -> None:
+    async with serving() as (http, _):
+        assert (await said(http, "POST", "/locks", data=wanted()))[0] == 415
 
-    asyncio.run(go())
+
+async def test_a_lock_whose_caller_gets_no_id_is_given_back() -> None:
+    async with serving(registered_max=0) as (http, node):
+        status, _ = await said(http, "POST", "/locks", json=wanted())
+        assert status == 429
+        events = node.watch(from_revision=1)
+        async with events:
+            assert await _released(events)
 
 
 async def _released(events: Any) -> bool:
@@ -169,12 +149,9 @@ async def _released(events: Any) -> bool:
                 return True
 
 
-def test_ping_and_root_identify_the_service_and_browsers_are_redirected() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            assert await said(http, "GET", "/ping") == (200, {"status": "ok"})
-            assert await said(http, "GET", "/") == (200, {"title": "Production resource lock REST endpoints"})
-            browser = await http.get("/", headers={"accept": "text/html,application/xhtml+xml,*/*;q=0.8"})
-            assert (browser.status_code, browser.headers["location"]) == (307, "ui/")
-
-    asyncio.run(go())
+async def test_ping_and_root_identify_the_service_and_browsers_are_redirected() -> None:
+    async with serving() as (http, _):
+        assert await said(http, "GET", "/ping") == (200, {"status": "ok"})
+        assert await said(http, "GET", "/") == (200, {"title": "Production resource lock REST endpoints"})
+        browser = await http.get("/", headers={"accept": "text/html,application/xhtml+xml,*/*;q=0.8"})
+        assert (browser.status_code, browser.headers["location"]) == (307, "ui/")

@@ -20,36 +20,30 @@ async def said(http: httpx.AsyncClient, verb: str, path: str, **options: Any) ->
     return answer.status_code, answer.json()
 
 
-def test_lock_and_unlock_accept_the_name_in_the_path() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            for verb, expected in [
-                ("GET", NOT_FOUND),
-                ("DELETE", NOT_FOUND),
-                ("POST", (200, {})),
-                ("POST", CONFLICT),
-                ("GET", (200, {})),
-                ("DELETE", (200, {})),
-                ("DELETE", NOT_FOUND),
-            ]:
-                assert await said(http, verb, "/lock/foo") == expected
-
-    asyncio.run(go())
+async def test_lock_and_unlock_accept_the_name_in_the_path() -> None:
+    async with serving() as (http, _):
+        for verb, expected in [
+            ("GET", NOT_FOUND),
+            ("DELETE", NOT_FOUND),
+            ("POST", (200, {})),
+            ("POST", CONFLICT),
+            ("GET", (200, {})),
+            ("DELETE", (200, {})),
+            ("DELETE", NOT_FOUND),
+        ]:
+            assert await said(http, verb, "/lock/foo") == expected
 
 
 @pytest.mark.parametrize("base", ["/api", ""])
-def test_lock_and_unlock_accept_the_name_in_a_json_field(base: str) -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            body = {"json": {"name": "Foo"}}
-            assert await said(http, "GET", f"{base}/lock?name=Foo") == NOT_FOUND
-            assert await said(http, "POST", f"{base}/lock", **body) == (200, {})
-            assert await said(http, "POST", f"{base}/lock", **body) == CONFLICT
-            assert await said(http, "GET", f"{base}/lock?name=Foo") == (200, {})
-            assert await said(http, "POST", f"{base}/unlock", **body) == (200, {})
-            assert await said(http, "POST", f"{base}/unlock", **body) == (409, {"error": "Not locked"})
-
-    asyncio.run(go())
+async def test_lock_and_unlock_accept_the_name_in_a_json_field(base: str) -> None:
+    async with serving() as (http, _):
+        body = {"json": {"name": "Foo"}}
+        assert await said(http, "GET", f"{base}/lock?name=Foo") == NOT_FOUND
+        assert await said(http, "POST", f"{base}/lock", **body) == (200, {})
+        assert await said(http, "POST", f"{base}/lock", **body) == CONFLICT
+        assert await said(http, "GET", f"{base}/lock?name=Foo") == (200, {})
+        assert await said(http, "POST", f"{base}/unlock", **body) == (200, {})
+        assert await said(http, "POST", f"{base}/unlock", **body) == (409, {"error": "Not locked"})
 
 
 @pytest.mark.parametrize(
@@ -64,15 +58,12 @@ def test_lock_and_unlock_accept_the_name_in_a_json_field(base: str) -> None:
         ("a%2F..%2Fb", "a/../b"),
     ],
 )
-def test_name_in_the_path_refers_to_the_same_lock_as_in_grpc(path: str, name: str) -> None:
-    async def go() -> None:
-        async with serving() as (http, node):
-            assert await said(http, "POST", f"/lock/{path}") == (200, {})
-            assert (await node.get(name)).holders_count == 1
-            assert (await node.lockapi.Unlock(lockapi_pb2.LockName(name=name))).success
-            assert await said(http, "GET", f"/lock/{path}") == NOT_FOUND
-
-    asyncio.run(go())
+async def test_name_in_the_path_refers_to_the_same_lock_as_in_grpc(path: str, name: str) -> None:
+    async with serving() as (http, node):
+        assert await said(http, "POST", f"/lock/{path}") == (200, {})
+        assert (await node.get(name)).holders_count == 1
+        assert (await node.lockapi.Unlock(lockapi_pb2.LockName(name=name))).success
+        assert await said(http, "GET", f"/lock/{path}") == NOT_FOUND
 
 
 @pytest.mark.slow
@@ -108,36 +99,27 @@ def test_invalid_request_gets_a_descriptive_error(verb: str, path: str, body: by
     asyncio.run(go())
 
 
-def test_non_json_body_returns_415() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            status, answer = await said(http, "POST", "/api/lock", data={"name": "a"})
-            assert status == 415
-            assert "application/json" in answer["error"]
-
-    asyncio.run(go())
+async def test_non_json_body_returns_415() -> None:
+    async with serving() as (http, _):
+        status, answer = await said(http, "POST", "/api/lock", data={"name": "a"})
+        assert status == 415
+        assert "application/json" in answer["error"]
 
 
 @pytest.mark.parametrize("ttl_ms", [0, 10_000])
-def test_unlocking_a_native_lock_returns_409_with_its_holder(ttl_ms: int) -> None:
-    async def go() -> None:
-        async with serving() as (http, node):
-            token = (await node.lock("a", ttl_ms=ttl_ms, owner="ann")).token
-            status, answer = await said(http, "DELETE", "/lock/a")
-            assert status == 409
-            assert "ann" in answer["error"]
-            assert [(each["owner"], each["token"]) for each in answer["holders"]] == [("ann", str(token))]
-            assert (await said(http, "POST", "/api/unlock", json={"name": "a"}))[0] == 409
-            assert (await node.get("a")).holders_count == 1
-
-    asyncio.run(go())
+async def test_unlocking_a_native_lock_returns_409_with_its_holder(ttl_ms: int) -> None:
+    async with serving() as (http, node):
+        token = (await node.lock("a", ttl_ms=ttl_ms, owner="ann")).token
+        status, answer = await said(http, "DELETE", "/lock/a")
+        assert status == 409
+        assert "ann" in answer["error"]
+        assert [(each["owner"], each["token"]) for each in answer["holders"]] == [("ann", str(token))]
+        assert (await said(http, "POST", "/api/unlock", json={"name": "a"}))[0] == 409
+        assert (await node.get("a")).holders_count == 1
 
 
-def test_request_without_a_leader_returns_503() -> None:
-    async def go() -> None:
-        async with serving(leads=False, default_deadline_ms=200) as (http, _):
-            for verb in ("GET", "POST", "DELETE"):
-                status, answer = await said(http, verb, "/lock/a")
-                assert (status, answer["reason"]) == (503, "NO_LEADER")
-
-    asyncio.run(go())
+async def test_request_without_a_leader_returns_503() -> None:
+    async with serving(leads=False, default_deadline_ms=200) as (http, _):
+        for verb in ("GET", "POST", "DELETE"):
+            status, answer = await said(http, verb, "/lock/a")
+            assert (status, answer["reason"]) == (503, "NO_LEADER")

@@ -47,40 +47,34 @@ def test_names_beyond_the_template_limit_are_labelled_other():
     ]
 
 
-def test_waits_and_holds_are_timed_by_name():
-    async def go() -> None:
-        async with running_with_http() as (_, http):
-            tokens = {}
-            for name in ("job/1", "job/2", "other"):
-                tokens[name] = (await http.post("/v1/lock", json={"name": name})).json()["token"]
-            waits = asyncio.ensure_future(http.post("/v1/lock", json={"name": "job/2", "waitMs": 60_000}))
-            await until(http, "lockd_waiters", 1)
-            for token in tokens.values():
-                await http.post("/v1/unlock", json={"token": token})
-            waited_ms = int((await waits).json()["waitedMs"])
-            found = await metrics(http)
-            assert found.by("lockd_lock_wait_seconds_count", "name") == {"job/*": 3, "other": 1}
-            assert found.by("lockd_lock_hold_seconds_count", "name") == {"job/*": 2, "other": 1}
-            assert found.value("lockd_lock_wait_seconds_sum", name="job/*") == waited_ms / 1000
-
-    asyncio.run(go())
+async def test_waits_and_holds_are_timed_by_name():
+    async with running_with_http() as (_, http):
+        tokens = {}
+        for name in ("job/1", "job/2", "other"):
+            tokens[name] = (await http.post("/v1/lock", json={"name": name})).json()["token"]
+        waits = asyncio.ensure_future(http.post("/v1/lock", json={"name": "job/2", "waitMs": 60_000}))
+        await until(http, "lockd_waiters", 1)
+        for token in tokens.values():
+            await http.post("/v1/unlock", json={"token": token})
+        waited_ms = int((await waits).json()["waitedMs"])
+        found = await metrics(http)
+        assert found.by("lockd_lock_wait_seconds_count", "name") == {"job/*": 3, "other": 1}
+        assert found.by("lockd_lock_hold_seconds_count", "name") == {"job/*": 2, "other": 1}
+        assert found.value("lockd_lock_wait_seconds_sum", name="job/*") == waited_ms / 1000
 
 
-def test_restricted_token_sees_only_metrics_of_names_within_its_prefixes():
-    async def go() -> None:
-        async with running_with_http(auth=Auth(tokens=TOKENS)) as (_, http):
-            admin, ci = ({"Authorization": f"Bearer {secret}"} for secret in (ADMIN, CI))
-            for name in ("ci/build-1", "ci/build-2", "secret/plan", "ci", "team7/a", "team8/a"):
-                assert (await http.post("/v1/lock", json={"name": name}, headers=admin)).json()["acquired"]
-            counts = (await metrics(http, admin)).by("lockd_lock_wait_seconds_count", "name")
-            assert counts == {"ci/build-*": 2, "secret/plan": 1, "ci": 1, "team*/a": 2}
-            counts = (await metrics(http, ci)).by("lockd_lock_wait_seconds_count", "name")
-            assert counts == {"ci/build-*": 2}
-            text = (await http.get("/metrics", headers=ci)).text
-            assert "lockd_ready 1.0" in text
-            assert "lockd_locks_held" not in text
-            assert "lockd_calls_total" not in text
-            assert "secret" not in text
-            assert "team" not in text
-
-    asyncio.run(go())
+async def test_restricted_token_sees_only_metrics_of_names_within_its_prefixes():
+    async with running_with_http(auth=Auth(tokens=TOKENS)) as (_, http):
+        admin, ci = ({"Authorization": f"Bearer {secret}"} for secret in (ADMIN, CI))
+        for name in ("ci/build-1", "ci/build-2", "secret/plan", "ci", "team7/a", "team8/a"):
+            assert (await http.post("/v1/lock", json={"name": name}, headers=admin)).json()["acquired"]
+        counts = (await metrics(http, admin)).by("lockd_lock_wait_seconds_count", "name")
+        assert counts == {"ci/build-*": 2, "secret/plan": 1, "ci": 1, "team*/a": 2}
+        counts = (await metrics(http, ci)).by("lockd_lock_wait_seconds_count", "name")
+        assert counts == {"ci/build-*": 2}
+        text = (await http.get("/metrics", headers=ci)).text
+        assert "lockd_ready 1.0" in text
+        assert "lockd_locks_held" not in text
+        assert "lockd_calls_total" not in text
+        assert "secret" not in text
+        assert "team" not in text

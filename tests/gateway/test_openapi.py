@@ -1,6 +1,5 @@
 """Tests the OpenAPI document and the page that displays it."""
 
-import asyncio
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -57,16 +56,13 @@ def test_floating_point_fields_are_numbers() -> None:
     assert document(API)["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
 
 
-def test_the_page_loads_from_this_node_alone() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            page = await http.get("/apidocs")
-            assert "'unsafe" not in page.headers["content-security-policy"]
-            needed = re.findall(r'(?:src|href)="([^"]+)"', page.text)
-            assert "openapi.json" in needed
-            for path in set(needed) - {"data:,"}:
-                packed = await http.get(f"/{path}")
-                plain = await http.get(f"/{path}", headers={"accept-encoding": "identity"})
-                assert (packed.status_code, packed.content) == (200, plain.content)
-
-    asyncio.run(go())
+async def test_the_page_loads_from_this_node_alone() -> None:
+    async with serving() as (http, _):
+        page = await http.get("/apidocs")
+        assert "'unsafe" not in page.headers["content-security-policy"]
+        needed = re.findall(r'(?:src|href)="([^"]+)"', page.text)
+        assert "openapi.json" in needed
+        for path in set(needed) - {"data:,"}:
+            packed = await http.get(f"/{path}")
+            plain = await http.get(f"/{path}", headers={"accept-encoding": "identity"})
+            assert (packed.status_code, packed.content) == (200, plain.content)

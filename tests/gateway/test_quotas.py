@@ -1,27 +1,22 @@
 """Tests quotas over HTTP and in the metrics."""
 
-import asyncio
-
 from tests.support.metrics import metrics
 from tests.support.node import running_with_http
 
 WHOSE = {"prefix": "ci/", "identity": "", "counted": "holds"}
 
 
-def test_a_quota_is_set_counted_and_removed():
-    async def go() -> None:
-        async with running_with_http() as (_, http):
-            assert "lockd_quota_used" not in (await http.get("/metrics")).text
-            answer = await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 1})
-            assert answer.json()["quota"] == {"prefix": "ci/", "identity": "", "holds": {"most": 1, "used": 0}}
-            assert (await http.post("/v1/lock", json={"name": "ci/a"})).json()["acquired"]
-            refused = await http.post("/v1/lock", json={"name": "ci/b"})
-            assert (refused.status_code, refused.json()["reason"]) == (429, "QUOTA_REACHED")
-            found = await metrics(http)
-            assert found.value("lockd_quota_used", **WHOSE) == found.value("lockd_quota_max", **WHOSE) == 1
-            (quota,) = (await http.get("/v1/quotas")).json()["quotas"]
-            assert quota["holds"] == {"most": 1, "used": 1}
-            assert (await http.delete("/v1/quotas", params={"prefix": "ci/"})).json()["removed"]
-            assert (await http.get("/v1/quotas")).json()["quotas"] == []
-
-    asyncio.run(go())
+async def test_a_quota_is_set_counted_and_removed():
+    async with running_with_http() as (_, http):
+        assert "lockd_quota_used" not in (await http.get("/metrics")).text
+        answer = await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 1})
+        assert answer.json()["quota"] == {"prefix": "ci/", "identity": "", "holds": {"most": 1, "used": 0}}
+        assert (await http.post("/v1/lock", json={"name": "ci/a"})).json()["acquired"]
+        refused = await http.post("/v1/lock", json={"name": "ci/b"})
+        assert (refused.status_code, refused.json()["reason"]) == (429, "QUOTA_REACHED")
+        found = await metrics(http)
+        assert found.value("lockd_quota_used", **WHOSE) == found.value("lockd_quota_max", **WHOSE) == 1
+        (quota,) = (await http.get("/v1/quotas")).json()["quotas"]
+        assert quota["holds"] == {"most": 1, "used": 1}
+        assert (await http.delete("/v1/quotas", params={"prefix": "ci/"})).json()["removed"]
+        assert (await http.get("/v1/quotas")).json()["quotas"] == []

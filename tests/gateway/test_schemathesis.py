@@ -33,9 +33,6 @@ async def ask_much(url: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_answers_as_its_description_says() -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            await ask_much(str(http.base_url))
-
-    asyncio.run(go())
+async def test_a_node_answers_as_its_description_says() -> None:
+    async with serving() as (http, _):
+        await ask_much(str(http.base_url))

@@ -1,6 +1,5 @@
 """Tests state locking with the requests that Terraform and OpenTofu send."""
 
-import asyncio
 import hashlib
 import json
 from typing import Any, Literal
@@ -28,63 +27,51 @@ def info(id: str, who: str = "ann@web1") -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("lock", "unlock"), [("LOCK", "UNLOCK"), ("POST", "DELETE")])
-def test_a_state_is_locked_and_its_holder_is_named(lock: str, unlock: str) -> None:
-    async def go() -> None:
-        async with serving() as (http, node):
-            assert await said(http, lock, STATE, json=info("one")) == (200, {})
-            assert await said(http, lock, STATE, json=info("one")) == (200, {})  # its first answer was lost
-            status, holder = await said(http, lock, STATE, json=info("two", "bob@web2"))
-            assert (status, holder["ID"], holder["Who"]) == (423, "one", "ann@web1")
-            (held,) = (await node.get("prod/network")).holders
-            assert (held.owner, held.reason) == ("ann@web1", "OperationTypeApply")
-            status, holder = await said(http, unlock, STATE, json=info("two", "bob@web2"))
-            assert (status, holder["ID"]) == (409, "one")
-            assert await said(http, unlock, STATE, json=info("one")) == (200, {})
-            assert await said(http, unlock, STATE, json=info("one")) == (200, {})
-            assert await said(http, lock, STATE, json=info("two")) == (200, {})
-
-    asyncio.run(go())
+async def test_a_state_is_locked_and_its_holder_is_named(lock: str, unlock: str) -> None:
+    async with serving() as (http, node):
+        assert await said(http, lock, STATE, json=info("one")) == (200, {})
+        assert await said(http, lock, STATE, json=info("one")) == (200, {})  # its first answer was lost
+        status, holder = await said(http, lock, STATE, json=info("two", "bob@web2"))
+        assert (status, holder["ID"], holder["Who"]) == (423, "one", "ann@web1")
+        (held,) = (await node.get("prod/network")).holders
+        assert (held.owner, held.reason) == ("ann@web1", "OperationTypeApply")
+        status, holder = await said(http, unlock, STATE, json=info("two", "bob@web2"))
+        assert (status, holder["ID"]) == (409, "one")
+        assert await said(http, unlock, STATE, json=info("one")) == (200, {})
+        assert await said(http, unlock, STATE, json=info("one")) == (200, {})
+        assert await said(http, lock, STATE, json=info("two")) == (200, {})
 
 
 @pytest.mark.parametrize("body", [b'{"ID": "one", "Who": "", "Created": "0001-01-01T00:00:00Z"}', b""])
-def test_force_unlock_sends_the_id_alone_or_nothing(body: bytes) -> None:
-    async def go() -> None:
-        async with serving() as (http, node):
-            await said(http, "LOCK", STATE, json=info("one"))
-            sent: dict[str, Any] = {"content": body, "headers": {"content-type": "application/json"}}
-            assert await said(http, "UNLOCK", STATE, **sent) == (200, {})
-            assert (await node.get("prod/network")).holders_count == 0
-
-    asyncio.run(go())
+async def test_force_unlock_sends_the_id_alone_or_nothing(body: bytes) -> None:
+    async with serving() as (http, node):
+        await said(http, "LOCK", STATE, json=info("one"))
+        sent: dict[str, Any] = {"content": body, "headers": {"content-type": "application/json"}}
+        assert await said(http, "UNLOCK", STATE, **sent) == (200, {})
+        assert (await node.get("prod/network")).holders_count == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("metadata", [{}, {"terraform": "{"}, {"terraform": "[]"}, {"terraform": '{"ID": 7}'}])
-def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str, str]) -> None:
-    async def go() -> None:
-        async with serving() as (http, node):
-            await node.lock("prod/network", owner="eve", metadata=metadata)
-            status, holder = await said(http, "LOCK", STATE, json=info("one"))
-            assert (status, "held by eve" in holder["ID"]) == (423, True)
-            assert (await said(http, "UNLOCK", STATE, content=b""))[0] == 409
-            assert (await node.get("prod/network")).holders_count == 1
-
-    asyncio.run(go())
+async def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str, str]) -> None:
+    async with serving() as (http, node):
+        await node.lock("prod/network", owner="eve", metadata=metadata)
+        status, holder = await said(http, "LOCK", STATE, json=info("one"))
+        assert (status, "held by eve" in holder["ID"]) == (423, True)
+        assert (await said(http, "UNLOCK", STATE, content=b""))[0] == 409
+        assert (await node.get("prod/network")).holders_count == 1
 
 
-def test_the_password_is_the_token_and_an_admin_unlocks_by_force() -> None:
+async def test_the_password_is_the_token_and_an_admin_unlocks_by_force() -> None:
     tokens = (declared("ann", "lock"), declared("bob", "lock"), declared("root", "admin"))
 
-    async def go() -> None:
-        async with serving(auth=Auth(tokens=tokens)) as (http, _):
-            assert (await said(http, "LOCK", STATE, json=info("one")))[0] == 401
-            assert (await said(http, "LOCK", STATE, json=info("one"), auth=("any", "b" * 40)))[0] == 401
-            assert (await said(http, "LOCK", STATE, json=info("one"), auth=("any", secret_of("ann")))) == (200, {})
-            forced = {"content": json.dumps({"ID": "one"}), "headers": {"content-type": "application/json"}}
-            assert (await said(http, "UNLOCK", STATE, auth=("any", secret_of("bob")), **forced))[0] == 403
-            assert await said(http, "UNLOCK", STATE, auth=("any", secret_of("root")), **forced) == (200, {})
-
-    asyncio.run(go())
+    async with serving(auth=Auth(tokens=tokens)) as (http, _):
+        assert (await said(http, "LOCK", STATE, json=info("one")))[0] == 401
+        assert (await said(http, "LOCK", STATE, json=info("one"), auth=("any", "b" * 40)))[0] == 401
+        assert (await said(http, "LOCK", STATE, json=info("one"), auth=("any", secret_of("ann")))) == (200, {})
+        forced = {"content": json.dumps({"ID": "one"}), "headers": {"content-type": "application/json"}}
+        assert (await said(http, "UNLOCK", STATE, auth=("any", secret_of("bob")), **forced))[0] == 403
+        assert await said(http, "UNLOCK", STATE, auth=("any", secret_of("root")), **forced) == (200, {})
 
 
 def declared(name: str, role: Literal["lock", "admin"]) -> DeclaredToken:
@@ -105,12 +92,9 @@ def secret_of(name: str) -> str:
         (b'{"ID": "\\ud800"}', "ID is not"),
     ],
 )
-def test_invalid_request_gets_a_descriptive_error(body: bytes, error: str) -> None:
-    async def go() -> None:
-        async with serving() as (http, _):
-            headers = {"content-type": "application/json"}
-            status, answer = await said(http, "LOCK", STATE, content=body, headers=headers)
-            assert status == 400
-            assert error in answer["error"]
-
-    asyncio.run(go())
+async def test_invalid_request_gets_a_descriptive_error(body: bytes, error: str) -> None:
+    async with serving() as (http, _):
+        headers = {"content-type": "application/json"}
+        status, answer = await said(http, "LOCK", STATE, content=body, headers=headers)
+        assert status == 400
+        assert error in answer["error"]

@@ -1,6 +1,5 @@
 """Tests how the HTTP server accepts connections."""
 
-import asyncio
 import socket
 
 from lockd.gateway.web_server import WebServer
@@ -17,13 +16,10 @@ def test_the_body_of_an_answer_does_not_wait_for_its_head_to_be_acknowledged() -
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-def test_server_accepts_connections_as_soon_as_start_returns() -> None:
-    async def go() -> None:
-        with socket.socket() as sock:
-            sock.bind(("127.0.0.1", 0))
-            listener = WebServer(app, sock, None, 1)
-            listener.start()
-            socket.create_connection(sock.getsockname()).close()  # before the event loop runs again
-            await listener.stop()
-
-    asyncio.run(go())
+async def test_server_accepts_connections_as_soon_as_start_returns() -> None:
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        listener = WebServer(app, sock, None, 1)
+        listener.start()
+        socket.create_connection(sock.getsockname()).close()  # before the event loop runs again
+        await listener.stop()

@@ -35,14 +35,6 @@ def bearer(secret: str) -> tuple[tuple[str, str], ...]:
     return (("authorization", f"Bearer {secret}"),)
 
 
-def on_a_node(scenario: Any, **limits: Any) -> None:
-    async def run() -> None:
-        async with running(auth=AUTH, **limits) as node:
-            await scenario(node)
-
-    asyncio.run(run())
-
-
 async def ask(node: Node, secret: str, method: str, **fields: Any) -> Any:
     """Makes a call with an access token and returns the response. Raises Refusal if the call fails."""
     access = lockd_pb2_grpc.AccessServiceStub(node.channel)
@@ -53,15 +45,12 @@ async def ask(node: Node, secret: str, method: str, **fields: Any) -> Any:
         raise Refusal(error) from error
 
 
-def test_a_node_without_a_leader_does_not_judge_tokens_that_it_does_not_know():
-    async def run() -> None:
-        async with running(auth=AUTH, leads=False) as node:
-            with pytest.raises(Refusal) as refusal:
-                await ask(node, "w" * 40, "Status")
-            assert (refusal.value.code.name, refusal.value.reason) == ("UNAVAILABLE", "NO_LEADER")
-            assert await ask(node, READER, "Status"), "one that its file declares is known"
-
-    asyncio.run(run())
+async def test_a_node_without_a_leader_does_not_judge_tokens_that_it_does_not_know():
+    async with running(auth=AUTH, leads=False) as node:
+        with pytest.raises(Refusal) as refusal:
+            await ask(node, "w" * 40, "Status")
+        assert (refusal.value.code.name, refusal.value.reason) == ("UNAVAILABLE", "NO_LEADER")
+        assert await ask(node, READER, "Status"), "one that its file declares is known"
 
 
 async def refused(node: Node, secret: str, method: str, **fields: Any) -> str:
@@ -84,8 +73,8 @@ async def refused(node: Node, secret: str, method: str, **fields: Any) -> str:
         bearer(ADMIN) + bearer(CI),
     ],
 )
-def test_calls_without_a_valid_token_are_unauthenticated(metadata):
-    async def scenario(node: Node) -> None:
+async def test_calls_without_a_valid_token_are_unauthenticated(metadata):
+    async with running(auth=AUTH) as node:
         calls: list[Any] = [
             node.locks.Lock(pb.LockRequest(name="a"), metadata=metadata),
             node.locks.IsLocked(pb.IsLockedRequest(name="a", consistency=pb.STALE), metadata=metadata),
@@ -100,11 +89,9 @@ def test_calls_without_a_valid_token_are_unauthenticated(metadata):
             assert await call.code() is grpc.StatusCode.UNAUTHENTICATED
         assert not node.replica.state.holds
 
-    on_a_node(scenario)
 
-
-def test_calls_outside_role_or_prefixes_are_denied():
-    async def scenario(node: Node) -> None:
+async def test_calls_outside_role_or_prefixes_are_denied():
+    async with running(auth=AUTH) as node:
         assert (await ask(node, CI, "Lock", name="ci/a", wait_ms=0)).acquired
         assert await refused(node, CI, "Lock", name="db/a") == "PERMISSION_DENIED"
         assert await refused(node, CI, "Get", name="db/a", consistency=pb.STALE) == "PERMISSION_DENIED"
@@ -116,20 +103,16 @@ def test_calls_outside_role_or_prefixes_are_denied():
         status = await ask(node, READER, "Status")
         assert status.refused == {"PERMISSION_DENIED": 5}
 
-    on_a_node(scenario)
 
-
-def test_a_caller_learns_who_they_are_and_what_they_may_see():
-    async def scenario(node: Node) -> None:
+async def test_a_caller_learns_who_they_are_and_what_they_may_see():
+    async with running(auth=AUTH) as node:
         bound, free = await ask(node, CI, "Status"), await ask(node, READER, "Status")
         assert (bound.identity, list(bound.prefixes)) == ("ci", ["ci/"])
         assert (free.identity, list(free.prefixes)) == ("dashboard", [])
 
-    on_a_node(scenario)
 
-
-def test_status_hides_totals_from_prefix_restricted_tokens():
-    async def scenario(node: Node) -> None:
+async def test_status_hides_totals_from_prefix_restricted_tokens():
+    async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="a")
         await ask(node, ADMIN, "OpenSession", ttl_ms=60_000)
         assert await refused(node, CI, "Get", name="a") == "PERMISSION_DENIED"
@@ -139,15 +122,13 @@ def test_status_hides_totals_from_prefix_restricted_tokens():
         assert not any(getattr(bound, name) for name in (*totals, "waiters"))
         assert (bound.node_id, bound.term) == (free.node_id, free.term)
 
-    on_a_node(scenario)
-
 
 def waits(node: Node, count: int) -> bool:
     return len(node.replica.state.waiters) == count
 
 
-def test_list_awaited_cursor_does_not_reveal_hidden_locks():
-    async def scenario(node: Node) -> None:
+async def test_list_awaited_cursor_does_not_reveal_hidden_locks():
+    async with running(auth=AUTH) as node:
         names = ("ci/a", "db/a", "db/b", "ci/b")
         session = (await ask(node, ADMIN, "OpenSession", ttl_ms=60_000)).session_id
         waiting = []
@@ -162,11 +143,9 @@ def test_list_awaited_cursor_does_not_reveal_hidden_locks():
         await ask(node, ADMIN, "CloseSession", session_id=session)
         await asyncio.gather(*waiting, return_exceptions=True)
 
-    on_a_node(scenario)
 
-
-def test_lock_of_another_identity_can_be_released_only_by_force():
-    async def scenario(node: Node) -> None:
+async def test_lock_of_another_identity_can_be_released_only_by_force():
+    async with running(auth=AUTH) as node:
         token = (await ask(node, CI, "Lock", name="ci/a", ttl_ms=5_000)).token
         assert (await ask(node, ADMIN, "Unlock", token=token)).outcome == pb.NOT_HELD
         assert (await ask(node, ADMIN, "Renew", token=token, ttl_ms=60_000)).outcome == pb.NOT_HELD
@@ -180,22 +159,18 @@ def test_lock_of_another_identity_can_be_released_only_by_force():
         assert event.by_credential.startswith("file:")
         watch.call.cancel()
 
-    on_a_node(scenario)
 
-
-def test_another_identity_cannot_renew_or_close_a_session():
-    async def scenario(node: Node) -> None:
+async def test_another_identity_cannot_renew_or_close_a_session():
+    async with running(auth=AUTH) as node:
         session = (await ask(node, CI, "OpenSession", ttl_ms=10_000)).session_id
         with pytest.raises(Refusal, match="SESSION_ENDED"):
             await ask(node, ADMIN, "KeepAlive", session_id=session)
         await ask(node, ADMIN, "CloseSession", session_id=session)
         assert (await ask(node, CI, "KeepAlive", session_id=session)).lease_remaining_ms > 0
 
-    on_a_node(scenario)
 
-
-def test_watching_shows_no_name_outside_of_the_prefixes():
-    async def scenario(node: Node) -> None:
+async def test_watching_shows_no_name_outside_of_the_prefixes():
+    async with running(auth=AUTH) as node:
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
         await watch.read()
         await ask(node, ADMIN, "Lock", wants=[pb.Want(name="db/secret"), pb.Want(name="ci/a")])
@@ -205,13 +180,11 @@ def test_watching_shows_no_name_outside_of_the_prefixes():
         outside = node.locks.Watch(pb.WatchRequest(prefix="c"), metadata=bearer(CI))
         assert await outside.code() is grpc.StatusCode.PERMISSION_DENIED
 
-    on_a_node(scenario)
 
-
-def test_an_answer_shows_no_holder_outside_of_the_prefixes():
+async def test_an_answer_shows_no_holder_outside_of_the_prefixes():
     """Fencing tokens are sequential, so a caller could guess another's token to find out which locks it holds."""
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH) as node:
         secret = (await ask(node, ADMIN, "Lock", name="db/secret", owner="ann", reason="payroll")).token
         plain = (await ask(node, ADMIN, "Lock", name="ci/a")).token
         for request in (
@@ -224,11 +197,9 @@ def test_an_answer_shows_no_holder_outside_of_the_prefixes():
         assert [holder.name for holder in (await ask(node, CI, "Unlock", token=plain)).holders] == ["ci/a"]
         assert [holder.name for holder in (await ask(node, ADMIN, "Unlock", token=99, name="db/secret")).holders]
 
-    on_a_node(scenario)
 
-
-def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
-    async def scenario(node: Node) -> None:
+async def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
+    async with running(auth=AUTH) as node:
         ours = (await ask(node, CI, "OpenSession", ttl_ms=10_000)).session_id
         theirs = (await ask(node, ADMIN, "OpenSession", ttl_ms=10_000)).session_id
         mine: dict[str, Any] = {"session_id": ours, "agent": "ci-1", "wait_ms": -1}
@@ -246,8 +217,6 @@ def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
         for wait in waits:
             wait.cancel()
 
-    on_a_node(scenario)
-
 
 # -- tokens of the log
 
@@ -258,8 +227,8 @@ async def create(node: Node, secret: str, **fields: Any) -> int:
     return id
 
 
-def test_a_token_is_made_used_shown_and_revoked():
-    async def scenario(node: Node) -> None:
+async def test_a_token_is_made_used_shown_and_revoked():
+    async with running(auth=AUTH) as node:
         id = await create(node, "n" * 40, prefixes=("new/",))
         assert (await ask(node, "n" * 40, "Lock", name="new/a")).acquired
         (shown,) = (await ask(node, ADMIN, "ListTokens")).tokens
@@ -270,11 +239,9 @@ def test_a_token_is_made_used_shown_and_revoked():
         assert not (await ask(node, ADMIN, "RevokeToken", token_id=id)).revoked
         assert (await ask(node, ADMIN, "IsLocked", name="new/a")).is_locked, "what was done with it stays"
 
-    on_a_node(scenario)
 
-
-def test_restricted_admin_breaks_by_fencing_token_only_within_its_prefixes():
-    async def scenario(node: Node) -> None:
+async def test_restricted_admin_breaks_by_fencing_token_only_within_its_prefixes():
+    async with running(auth=AUTH) as node:
         await create(node, "n" * 40, role=pb.ADMIN, prefixes=("a/",))
         within = (await ask(node, ADMIN, "Lock", name="a/x")).token
         outside = (await ask(node, ADMIN, "Lock", name="b/x")).token
@@ -288,16 +255,12 @@ def test_restricted_admin_breaks_by_fencing_token_only_within_its_prefixes():
             assert (theirs.released, theirs.outcome, list(theirs.holders)) == (False, gone.outcome, [])
         assert (await ask(node, ADMIN, "IsLocked", name="b/x")).is_locked
 
-    on_a_node(scenario)
 
-
-def test_restricted_admin_cannot_create_tokens():
-    async def scenario(node: Node) -> None:
+async def test_restricted_admin_cannot_create_tokens():
+    async with running(auth=AUTH) as node:
         await create(node, "n" * 40, role=pb.ADMIN, prefixes=("a/",))
         fields = {"name": "more", "role": pb.ADMIN, "secret_sha256": hashed("m" * 40)}
         assert await refused(node, "n" * 40, "CreateToken", **fields) == "PERMISSION_DENIED"
-
-    on_a_node(scenario)
 
 
 @pytest.mark.parametrize(
@@ -313,17 +276,15 @@ def test_restricted_admin_cannot_create_tokens():
         ({"secret_sha256": b"short"}, "secret_sha256 has 5 bytes; a SHA-256 has 32"),
     ],
 )
-def test_a_token_that_cannot_be_made_names_the_field(fields, said):
-    async def scenario(node: Node) -> None:
+async def test_a_token_that_cannot_be_made_names_the_field(fields, said):
+    async with running(auth=AUTH) as node:
         good: dict[str, Any] = {"name": "new", "role": pb.READ, "secret_sha256": hashed("n" * 40)}
         with pytest.raises(Refusal, match=f"INVALID_ARGUMENT: {said}"):
             await ask(node, ADMIN, "CreateToken", **{**good, **fields})
 
-    on_a_node(scenario)
 
-
-def test_a_secret_belongs_to_one_token_and_tokens_have_a_limit():
-    async def scenario(node: Node) -> None:
+async def test_a_secret_belongs_to_one_token_and_tokens_have_a_limit():
+    async with running(auth=AUTH, tokens_max=2) as node:
         await create(node, "n" * 40)
         with pytest.raises(Refusal, match="SECRET_IN_USE"):
             await create(node, "n" * 40, name="other")
@@ -331,13 +292,11 @@ def test_a_secret_belongs_to_one_token_and_tokens_have_a_limit():
         with pytest.raises(Refusal, match="LIMIT_REACHED: tokens_max: 2 of 2"):
             await create(node, "k" * 40)
 
-    on_a_node(scenario, tokens_max=2)
 
-
-def test_streams_and_watches_of_a_revoked_token_end():
+async def test_streams_and_watches_of_a_revoked_token_end():
     """The daemon checks for revoked tokens regularly. This test triggers the check itself."""
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH) as node:
         id = await create(node, "n" * 40)
         await ask(node, ADMIN, "Lock", name="a")
         stream = StreamClient(node.locks.Stream(metadata=bearer("n" * 40)))
@@ -362,13 +321,11 @@ def test_streams_and_watches_of_a_revoked_token_end():
         other.call.cancel()
         await async_eventually(lambda: not node.replica.state.waiters)
 
-    on_a_node(scenario)
 
-
-def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
+async def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
     """The stream cannot end until the client reads, but its requests stop waiting at once."""
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH) as node:
         id = await create(node, "n" * 40)
         caller = Caller("peer", None, "new", f"token:{id}")
         is_stuck = asyncio.Event()
@@ -395,13 +352,11 @@ def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
         assert (await ask(node, ADMIN, "Unlock", token=held)).released
         assert not node.replica.state.holds
 
-    on_a_node(scenario)
 
-
-def test_watch_ends_when_its_token_loses_access_to_the_prefix():
+async def test_watch_ends_when_its_token_loses_access_to_the_prefix():
     """Reloading cluster.yml can change the prefixes, and further events would then reveal names that are now hidden."""
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH) as node:
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
         other = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/new/"), metadata=bearer(CI)))
         await watch.read()
@@ -415,15 +370,13 @@ def test_watch_ends_when_its_token_loses_access_to_the_prefix():
         assert (await other.read()).events, "what is still within them goes on"
         other.call.cancel()
 
-    on_a_node(scenario)
-
 
 async def at_once() -> None:
     pass
 
 
-def test_reconnect_request_ends_streams_and_watches_but_keeps_waiters():
-    async def scenario(node: Node) -> None:
+async def test_reconnect_request_ends_streams_and_watches_but_keeps_waiters():
+    async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="a")
         stream = StreamClient(node.locks.Stream(metadata=bearer(ADMIN)))
         await stream.send(pb.Operation(id=1, lock=pb.LockRequest(name="a", wait_ms=-1)))
@@ -437,22 +390,18 @@ def test_reconnect_request_ends_streams_and_watches_but_keeps_waiters():
                 await talk.read()
         assert node.replica.state.waiters, "its client has time to come back for its place"
 
-    on_a_node(scenario)
 
-
-def test_oversized_request_error_names_the_limit():
-    async def scenario(node: Node) -> None:
+async def test_oversized_request_error_names_the_limit():
+    async with running(auth=AUTH, message_bytes=16 * 1024) as node:
         with pytest.raises(Refusal, match=r"INVALID_ARGUMENT: message_bytes: the request has \d+ bytes"):
             await ask(node, ADMIN, "Lock", name="a" * 20_000)
         assert node.refusals.counts["message_bytes"] == 1
 
-    on_a_node(scenario, message_bytes=16 * 1024)
 
-
-def test_caller_with_too_many_unread_responses_is_throttled():
+async def test_caller_with_too_many_unread_responses_is_throttled():
     """Unread responses take up memory on the node."""
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH, unsent_bytes_max=2**20) as node:
         node.unsent.add("ci", 2**20 + 1)
         with pytest.raises(Refusal, match="LIMIT_REACHED: unsent_bytes_max: 1048577 bytes"):
             await ask(node, CI, "Get", name="ci/a")
@@ -466,5 +415,3 @@ def test_caller_with_too_many_unread_responses_is_throttled():
         assert (await reading).is_locked.clock_ms >= 0
         stream.call.cancel()
         await async_eventually(lambda: not node.unsent._bytes)
-
-    on_a_node(scenario, unsent_bytes_max=2**20)

@@ -47,97 +47,79 @@ async def taken(node: Node) -> Backup:
     return read(b"".join([part.data for part in await parts(node)]))
 
 
-def test_backup_contains_every_acknowledged_lock():
-    async def run() -> None:
-        async with running() as node:
-            for number in range(200):
-                token = (await node.lock(f"lock {number}")).token
-                if number % 40 == 0:
-                    backup = await taken(node)
-                    assert max(backup.state.holds) == backup.header.last_token == token
-                    assert backup.header.locks == number + 1
-                    assert backup.header.is_complete
-
-    asyncio.run(run())
+async def test_backup_contains_every_acknowledged_lock():
+    async with running() as node:
+        for number in range(200):
+            token = (await node.lock(f"lock {number}")).token
+            if number % 40 == 0:
+                backup = await taken(node)
+                assert max(backup.state.holds) == backup.header.last_token == token
+                assert backup.header.locks == number + 1
+                assert backup.header.is_complete
 
 
-def test_a_restored_cluster_keeps_sizes_slots_trees_asks_and_tickets():
-    async def run() -> None:
-        async with running() as node:
-            assert (await taken(node)).header.machine < MODES
-            await node.locks.SetSize(pb.SetSizeRequest(name="gpu", size=3))
-            slots = await node.lock("gpu", mode=pb.SLOTS, take=2)
-            ticket = await node.locks.TakeOver(pb.TakeOverRequest(token=slots.token, ttl_ms=600_000))
-            freeze = await node.lock("db/", mode=pb.EXCLUSIVE_TREE)
-            await node.locks.Ask(pb.AskRequest(token=freeze.token, reason="deploy"))
-            backup = await taken(node)
-        assert backup.header.machine == MODES
-        rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
-        records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
-        assert MODES_MARKER[0] in records
-        state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
-        assert (state.scalars.version, state.sizes["gpu"].size) == (MODES, 3)
-        assert state.holds[ticket.token].slots[0].held == (0, 1)
-        assert [(holder.tree, holder.asked and holder.asked.reason) for holder in holders(state, "db/1", 9)] == [
-            ("db/", "deploy")
-        ]
-
-    asyncio.run(run())
+async def test_a_restored_cluster_keeps_sizes_slots_trees_asks_and_tickets():
+    async with running() as node:
+        assert (await taken(node)).header.machine < MODES
+        await node.locks.SetSize(pb.SetSizeRequest(name="gpu", size=3))
+        slots = await node.lock("gpu", mode=pb.SLOTS, take=2)
+        ticket = await node.locks.TakeOver(pb.TakeOverRequest(token=slots.token, ttl_ms=600_000))
+        freeze = await node.lock("db/", mode=pb.EXCLUSIVE_TREE)
+        await node.locks.Ask(pb.AskRequest(token=freeze.token, reason="deploy"))
+        backup = await taken(node)
+    assert backup.header.machine == MODES
+    rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
+    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    assert MODES_MARKER[0] in records
+    state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
+    assert (state.scalars.version, state.sizes["gpu"].size) == (MODES, 3)
+    assert state.holds[ticket.token].slots[0].held == (0, 1)
+    assert [(holder.tree, holder.asked and holder.asked.reason) for holder in holders(state, "db/1", 9)] == [
+        ("db/", "deploy")
+    ]
 
 
-def test_backup_progress_runs_from_zero_to_the_record_total():
-    async def run() -> None:
-        async with running() as node:
-            await node.lock("a")
-            found = await parts(node)
-            assert found[0].records == 0
-            assert found[-1].records == found[-1].records_all == found[0].records_all > 0
-
-    asyncio.run(run())
+async def test_backup_progress_runs_from_zero_to_the_record_total():
+    async with running() as node:
+        await node.lock("a")
+        found = await parts(node)
+        assert found[0].records == 0
+        assert found[-1].records == found[-1].records_all == found[0].records_all > 0
 
 
 @pytest.mark.parametrize("secret", [BOUND, CI, READER])
-def test_backup_requires_an_unrestricted_admin(secret: str):
-    async def run() -> None:
-        async with running(auth=AUTH) as node:
-            with pytest.raises(Refusal) as refusal:
-                await parts(node, secret)
-            assert refusal.value.reason == "PERMISSION_DENIED"
-            with capture_logs() as logs:
-                await parts(node, ADMIN)
-            (line,) = [each for each in logs if each["event"] == "backup taken"]
-            assert (line["outcome"], line["identity"]) == ("done", "ops")
-
-    asyncio.run(run())
+async def test_backup_requires_an_unrestricted_admin(secret: str):
+    async with running(auth=AUTH) as node:
+        with pytest.raises(Refusal) as refusal:
+            await parts(node, secret)
+        assert refusal.value.reason == "PERMISSION_DENIED"
+        with capture_logs() as logs:
+            await parts(node, ADMIN)
+        (line,) = [each for each in logs if each["event"] == "backup taken"]
+        assert (line["outcome"], line["identity"]) == ("done", "ops")
 
 
 @pytest.mark.slow
-def test_backup_is_refused_before_the_node_has_joined():
-    async def run() -> None:
-        async with running(leads=False) as node:
-            with pytest.raises(Refusal, match="has not joined the cluster yet"):
-                await parts(node)
-
-    asyncio.run(run())
+async def test_backup_is_refused_before_the_node_has_joined():
+    async with running(leads=False) as node:
+        with pytest.raises(Refusal, match="has not joined the cluster yet"):
+            await parts(node)
 
 
-def test_cancelled_backups_free_their_slots():
-    async def run() -> None:
-        async with running() as node:
-            for _ in range(2 * BACKUPS_MAX):
-                call = node.cluster.Backup(pb.BackupRequest())
-                await call.read()
-                call.cancel()
+async def test_cancelled_backups_free_their_slots():
+    async with running() as node:
+        for _ in range(2 * BACKUPS_MAX):
+            call = node.cluster.Backup(pb.BackupRequest())
+            await call.read()
+            call.cancel()
 
-            async def can() -> Any:
-                try:
-                    return bool(await parts(node))
-                except Refusal:
-                    return False
+        async def can() -> Any:
+            try:
+                return bool(await parts(node))
+            except Refusal:
+                return False
 
-            await async_eventually(can)
-
-    asyncio.run(run())
+        await async_eventually(can)
 
 
 def test_a_file_that_was_cut_or_changed_is_refused():

@@ -1,7 +1,7 @@
 """Tests each unary RPC of lockd.v1 from the point of view of a gRPC client."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Any
 
 import grpc
@@ -11,17 +11,9 @@ from lockd.machine.constants import VERSION
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import Node, Refusal, running
+from tests.support.node import Refusal, running
 
 CLIENT = bytes(range(16))
-
-
-def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
-    async def run() -> None:
-        async with running(**settings) as node:
-            await scenario(node)
-
-    asyncio.run(run())
 
 
 def request(sequence: int, **fields: Any) -> pb.RequestId:
@@ -37,8 +29,8 @@ async def refusal(call: Awaitable[Any]) -> Refusal:
 # -- locks
 
 
-def test_a_lock_is_taken_shown_renewed_and_released():
-    async def scenario(node: Node) -> None:
+async def test_a_lock_is_taken_shown_renewed_and_released():
+    async with running() as node:
         lock = await node.lock("a", ttl_ms=60_000, owner="me", reason="why", metadata={"job": "1"})
         assert (lock.outcome, lock.acquired, lock.token, lock.count) == (pb.GRANTED, True, 1, 1)
         assert lock.lease_remaining_ms == 60_000
@@ -55,11 +47,9 @@ def test_a_lock_is_taken_shown_renewed_and_released():
         assert (await node.call("Renew", token=1, ttl_ms=80_000)).outcome == pb.NOT_HELD
         assert not (await node.call("CheckToken", name="a", token=1)).is_current
 
-    on_a_node(scenario)
 
-
-def test_a_lock_that_is_held_is_answered_with_its_holder_or_waited_for():
-    async def scenario(node: Node) -> None:
+async def test_a_lock_that_is_held_is_answered_with_its_holder_or_waited_for():
+    async with running() as node:
         held = await node.lock("a", owner="first")
         at_once = await node.lock("a")
         assert (at_once.outcome, at_once.acquired) == (pb.HELD_BY_OTHER, False)
@@ -71,20 +61,16 @@ def test_a_lock_that_is_held_is_answered_with_its_holder_or_waited_for():
         granted = await waiting
         assert (granted.outcome, granted.token) == (pb.GRANTED, held.token + 1)
 
-    on_a_node(scenario)
 
-
-def test_expired_wait_returns_timed_out_with_the_holder():
-    async def scenario(node: Node) -> None:
+async def test_expired_wait_returns_timed_out_with_the_holder():
+    async with running(default_deadline_ms=5_000) as node:
         await node.lock("a", owner="first")
         late = await node.lock("a", wait_ms=1)
         assert (late.outcome, late.holders[0].owner) == (pb.TIMED_OUT, "first")
 
-    on_a_node(scenario, default_deadline_ms=5_000)
 
-
-def test_lock_set_is_acquired_atomically():
-    async def scenario(node: Node) -> None:
+async def test_lock_set_is_acquired_atomically():
+    async with running() as node:
         wants = [pb.Want(name="a"), pb.Want(name="b", mode=pb.SHARED)]
         granted = await node.lock(wants=wants)
         assert granted.acquired
@@ -93,11 +79,9 @@ def test_lock_set_is_acquired_atomically():
         assert [holder.names for holder in refused.holders] == [2, 1]
         assert not (await node.call("IsLocked", name="c")).is_locked
 
-    on_a_node(scenario)
 
-
-def test_a_lock_delay_shows_until_when_it_lasts():
-    async def scenario(node: Node) -> None:
+async def test_a_lock_delay_shows_until_when_it_lasts():
+    async with running() as node:
         held = await node.lock("a", lock_delay_ms=60_000)
         broken = await node.unlock(token=held.token, force=True, reason="stuck", owner="operator")
         assert broken.released
@@ -107,11 +91,9 @@ def test_a_lock_delay_shows_until_when_it_lasts():
         found = await node.call("IsLocked", name="a")
         assert (found.is_locked, found.delayed_until_ms) == (False, refused.delayed_until_ms)
 
-    on_a_node(scenario)
 
-
-def test_lists_are_filtered_and_come_in_pages():
-    async def scenario(node: Node) -> None:
+async def test_lists_are_filtered_and_come_in_pages():
+    async with running() as node:
         for number in range(4):
             await node.lock(f"jobs/{number}", mode=number % 2, owner=f"owner{number // 2}")
         await node.lock("other")
@@ -122,14 +104,12 @@ def test_lists_are_filtered_and_come_in_pages():
         shared = await node.call("List", owner="owner0", mode=pb.ONLY_SHARED)
         assert [holder.name for holder in shared.holders] == ["jobs/1"]
 
-    on_a_node(scenario)
-
 
 # -- sessions
 
 
-def test_session_holds_reentrant_locks_until_it_is_closed():
-    async def scenario(node: Node) -> None:
+async def test_session_holds_reentrant_locks_until_it_is_closed():
+    async with running() as node:
         opened = await node.call("OpenSession", ttl_ms=5_000, owner="me")
         assert (opened.ttl_ms, opened.lease_remaining_ms) == (5_000, 5_000)
         session = opened.session_id
@@ -147,11 +127,9 @@ def test_session_holds_reentrant_locks_until_it_is_closed():
         ended = await refusal(node.call("KeepAlive", session_id=session))
         assert (ended.code, ended.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "SESSION_ENDED")
 
-    on_a_node(scenario)
 
-
-def test_a_deadlock_is_an_answer_that_names_the_cycle():
-    async def scenario(node: Node) -> None:
+async def test_a_deadlock_is_an_answer_that_names_the_cycle():
+    async with running() as node:
         ann, bob = await node.open_session(), await node.open_session()
         await node.lock("a", session_id=ann, agent="t", owner="ann")
         await node.lock("b", session_id=bob, agent="t", owner="bob")
@@ -163,14 +141,12 @@ def test_a_deadlock_is_an_answer_that_names_the_cycle():
         await node.call("CloseSession", session_id=bob)
         assert (await waiting).acquired
 
-    on_a_node(scenario)
-
 
 # -- request ids
 
 
-def test_a_repeated_request_is_answered_as_it_was():
-    async def scenario(node: Node) -> None:
+async def test_a_repeated_request_is_answered_as_it_was():
+    async with running() as node:
         first = await node.lock("a", request=request(1), attempt=1)
         again = await node.lock("a", request=request(1), attempt=2)
         assert (again.outcome, again.token) == (pb.GRANTED, first.token)
@@ -183,11 +159,9 @@ def test_a_repeated_request_is_answered_as_it_was():
         tokens = {(await node.lock("c", request=free)).token for _ in range(2)}
         assert len(tokens) == 1
 
-    on_a_node(scenario)
 
-
-def test_a_later_attempt_takes_the_place_of_an_earlier_one():
-    async def scenario(node: Node) -> None:
+async def test_a_later_attempt_takes_the_place_of_an_earlier_one():
+    async with running() as node:
         held = await node.lock("a")
         attempts = []
         for attempt in (1, 2):
@@ -198,11 +172,9 @@ def test_a_later_attempt_takes_the_place_of_an_earlier_one():
         await node.unlock(token=held.token)
         assert (await attempts[1]).acquired
 
-    on_a_node(scenario)
 
-
-def test_cancel_ends_a_wait_and_forestalls_a_lock_that_has_not_come():
-    async def scenario(node: Node) -> None:
+async def test_cancel_ends_a_wait_and_forestalls_a_lock_that_has_not_come():
+    async with running() as node:
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", wait_ms=-1, request=request(1)))
         await node.waiters("a", 1)
@@ -214,14 +186,12 @@ def test_cancel_ends_a_wait_and_forestalls_a_lock_that_has_not_come():
         cancelled = await refusal(node.call("OpenSession", ttl_ms=5_000, request=request(3)))
         assert (cancelled.code, cancelled.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "CANCELLED")
 
-    on_a_node(scenario)
-
 
 # -- deadlines and callers that go
 
 
-def test_a_deadline_bounds_the_wait_and_the_waiter_leaves():
-    async def scenario(node: Node) -> None:
+async def test_a_deadline_bounds_the_wait_and_the_waiter_leaves():
+    async with running() as node:
         await node.lock("a")
         refused = await refusal(node.lock("a", wait_ms=-1, deadline_s=0.2))
         assert (refused.code, refused.reason) in (
@@ -230,11 +200,9 @@ def test_a_deadline_bounds_the_wait_and_the_waiter_leaves():
         )
         await node.waiters("a", 0)
 
-    on_a_node(scenario)
 
-
-def test_default_deadline_does_not_limit_a_wait():
-    async def scenario(node: Node) -> None:
+async def test_default_deadline_does_not_limit_a_wait():
+    async with running(default_deadline_ms=100) as node:
         held = await node.lock("a")
         waits = [asyncio.ensure_future(node.lock(name, wait_ms=wait)) for name, wait in (("a", 60_000), ("a", -1))]
         await node.waiters("a", 2)
@@ -245,22 +213,18 @@ def test_default_deadline_does_not_limit_a_wait():
         await node.unlock(token=first.token)
         assert (await waits[1]).acquired
 
-    on_a_node(scenario, default_deadline_ms=100)
 
-
-def test_a_caller_that_breaks_off_leaves_no_waiter():
-    async def scenario(node: Node) -> None:
+async def test_a_caller_that_breaks_off_leaves_no_waiter():
+    async with running() as node:
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", wait_ms=-1))
         await node.waiters("a", 1)
         waiting.cancel()
         await node.waiters("a", 0)
 
-    on_a_node(scenario)
 
-
-def test_without_a_leader_lock_fails_but_status_and_stale_reads_work():
-    async def scenario(node: Node) -> None:
+async def test_without_a_leader_lock_fails_but_status_and_stale_reads_work():
+    async with running(leads=False, default_deadline_ms=300) as node:
         refused = await refusal(node.lock("a"))
         assert (refused.code, refused.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
         assert "lockd-leader" not in refused.trailers
@@ -269,14 +233,12 @@ def test_without_a_leader_lock_fails_but_status_and_stale_reads_work():
         stale = await node.call("IsLocked", name="a", consistency=pb.STALE)
         assert stale.HasField("staleness"), "what the node itself knows can be asked for"
 
-    on_a_node(scenario, leads=False, default_deadline_ms=300)
-
 
 # -- the rest of an answer
 
 
-def test_stale_reads_say_how_old_they_are():
-    async def scenario(node: Node) -> None:
+async def test_stale_reads_say_how_old_they_are():
+    async with running() as node:
         await node.lock("a")
         for method in ("IsLocked", "Get"):
             before = node.replica.journal.applied  # The node may append entries of its own meanwhile.
@@ -287,22 +249,18 @@ def test_stale_reads_say_how_old_they_are():
         assert len((await node.call("List", consistency=pb.STALE)).holders) == 1
         assert not (await node.call("Get", name="a")).HasField("staleness")
 
-    on_a_node(scenario)
 
-
-def test_every_answer_says_who_leads():
-    async def scenario(node: Node) -> None:
+async def test_every_answer_says_who_leads():
+    async with running() as node:
         call = node.locks.IsLocked(pb.IsLockedRequest(name="a"))
         await call
         assert dict(await call.trailing_metadata())["lockd-leader"] == "127.0.0.1:2080"
         refused = await refusal(node.lock(""))
         assert refused.trailers["lockd-leader"] == "127.0.0.1:2080"
 
-    on_a_node(scenario)
 
-
-def test_status_reports_counts_leader_and_versions():
-    async def scenario(node: Node) -> None:
+async def test_status_reports_counts_leader_and_versions():
+    async with running() as node:
         session = await node.open_session()
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", session_id=session, wait_ms=-1))
@@ -314,8 +272,6 @@ def test_status_reports_counts_leader_and_versions():
         assert (status.version_in_force, status.machine_version) == (VERSION, VERSION)
         await node.call("CloseSession", session_id=session)
         assert (await refusal(waiting)).reason == "SESSION_ENDED"
-
-    on_a_node(scenario)
 
 
 @pytest.mark.parametrize(
@@ -332,31 +288,27 @@ def test_status_reports_counts_leader_and_versions():
         ("Get", {"name": "", "consistency": pb.STALE}, "name is empty"),
     ],
 )
-def test_requests_out_of_bounds_are_refused(method, fields, message):
-    async def scenario(node: Node) -> None:
+async def test_requests_out_of_bounds_are_refused(method, fields, message):
+    async with running() as node:
         refused = await refusal(node.call(method, **fields))
         assert (refused.code, refused.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_ARGUMENT")
         assert refused.message.startswith(message)
 
-    on_a_node(scenario)
 
-
-def test_bytes_that_are_no_request_are_an_invalid_argument():
-    async def scenario(node: Node) -> None:
+async def test_bytes_that_are_no_request_are_an_invalid_argument():
+    async with running() as node:
         call: Any = node.channel.unary_unary("/lockd.v1.LockService/Lock")
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await call(b"\x0a\x01\xff")
         assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
         assert Refusal(raised.value).message.startswith("LockRequest does not decode")
 
-    on_a_node(scenario)
-
 
 # -- lockapi
 
 
-def test_lockapi_frees_only_what_it_took():
-    async def scenario(node: Node) -> None:
+async def test_lockapi_frees_only_what_it_took():
+    async with running() as node:
         foo, bar = lockapi_pb2.LockName(name="foo"), lockapi_pb2.LockName(name="bar")
         assert (await node.lockapi.Lock(foo)).success
         assert not (await node.lockapi.Lock(foo)).success
@@ -365,5 +317,3 @@ def test_lockapi_frees_only_what_it_took():
         assert not (await node.lockapi.Unlock(foo)).success
         await node.lock("bar")
         assert not (await node.lockapi.Unlock(bar)).success
-
-    on_a_node(scenario)

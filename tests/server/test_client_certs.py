@@ -71,59 +71,50 @@ async def serving(ca: bytes) -> AsyncIterator[Server]:
         await server.server.stop(None)
 
 
-def test_connections_from_a_removed_ca_close_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connections_from_a_removed_ca_close_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.3)
 
-    async def scenario() -> None:
-        async with (
-            serving(OLD.cert + NEW.cert) as server,
-            server.guest(make_client(OLD, "old")) as old,
-            server.guest(make_client(NEW, "new")) as new,
-        ):
-            for guest in (old, new):
-                assert await guest.watch.read() == b"begun"
-            server.tls.renew(NODE.cert, NODE.key, NEW.cert)
+    async with (
+        serving(OLD.cert + NEW.cert) as server,
+        server.guest(make_client(OLD, "old")) as old,
+        server.guest(make_client(NEW, "new")) as new,
+    ):
+        for guest in (old, new):
+            assert await guest.watch.read() == b"begun"
+        server.tls.renew(NODE.cert, NODE.key, NEW.cert)
+        server.tls.client_certs.sweep()
+        assert await old.ask() == old.place, "it has a while to come back by another"
+
+        def has_ended() -> bool:
             server.tls.client_certs.sweep()
-            assert await old.ask() == old.place, "it has a while to come back by another"
+            return bool(old.watch.done())
 
-            def has_ended() -> bool:
-                server.tls.client_certs.sweep()
-                return bool(old.watch.done())
-
-            await async_eventually(has_ended)
-            assert await old.watch.code() is grpc.StatusCode.UNAVAILABLE
-            assert await new.ask() == new.place
-            assert not new.watch.done()
-
-    asyncio.run(scenario())
+        await async_eventually(has_ended)
+        assert await old.watch.code() is grpc.StatusCode.UNAVAILABLE
+        assert await new.ask() == new.place
+        assert not new.watch.done()
 
 
-def test_renewing_the_node_certificate_keeps_connections_open(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_renewing_the_node_certificate_keeps_connections_open(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.0)
 
-    async def scenario() -> None:
-        async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
-            server.tls.renew(NODE.cert, NODE.key, OLD.cert)
-            server.tls.client_certs.sweep()
-            assert await ann.ask() == ann.place
-            assert connected(server.port) == {peer_of(ann.place.decode())}
-
-    asyncio.run(scenario())
+    async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
+        server.tls.renew(NODE.cert, NODE.key, OLD.cert)
+        server.tls.client_certs.sweep()
+        assert await ann.ask() == ann.place
+        assert connected(server.port) == {peer_of(ann.place.decode())}
 
 
-def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
-    async def scenario() -> None:
-        async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
-            assert await ann.watch.read() == b"begun"
-            guests = server.tls.client_certs
-            guests._verify, guests._statuses = lambda _ca, _certificate: CertStatus(time.time() - 60, True), {}
-            with pytest.raises(Refused, match="has expired: reconnect") as refused:
-                guests.check(ann.place.decode(), b"")
-            assert refused.value.reason is Reason.RECONNECT
-            guests.sweep()
-            assert await asyncio.wait_for(ann.watch.code(), TIMEOUT_S) is grpc.StatusCode.UNAVAILABLE
-
-    asyncio.run(scenario())
+async def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
+    async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
+        assert await ann.watch.read() == b"begun"
+        guests = server.tls.client_certs
+        guests._verify, guests._statuses = lambda _ca, _certificate: CertStatus(time.time() - 60, True), {}
+        with pytest.raises(Refused, match="has expired: reconnect") as refused:
+            guests.check(ann.place.decode(), b"")
+        assert refused.value.reason is Reason.RECONNECT
+        guests.sweep()
+        assert await asyncio.wait_for(ann.watch.code(), TIMEOUT_S) is grpc.StatusCode.UNAVAILABLE
 
 
 def test_client_cert_status_reports_trust_and_expiry() -> None:

@@ -1,13 +1,12 @@
 """Tests that a caller who takes everything that it can get still leaves capacity for another caller."""
 
-import asyncio
 from typing import Any
 
 import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.server.test_access import ADMIN, READER, bearer, on_a_node
+from tests.server.test_access import ADMIN, AUTH, READER, bearer
 from tests.support.node import Node, Refusal, StreamClient, running
 
 
@@ -19,8 +18,9 @@ async def opens(talk: StreamClient) -> bool:
     return True
 
 
-def test_streams_and_watches_of_one_caller_leave_room_for_others():
-    async def scenario(node: Node) -> None:
+async def test_streams_and_watches_of_one_caller_leave_room_for_others():
+    async with running(auth=AUTH, streams_max=20, watchers_max=20) as node:
+
         def watch(secret: str) -> StreamClient:
             return StreamClient(node.locks.Watch(pb.WatchRequest(), metadata=bearer(secret)))
 
@@ -36,22 +36,17 @@ def test_streams_and_watches_of_one_caller_leave_room_for_others():
         assert await opens(await stream(ADMIN))
         assert await opens(watch(ADMIN))
 
-    on_a_node(scenario, streams_max=20, watchers_max=20)
 
-
-def test_caller_limits_apply_per_connection_when_auth_is_disabled():
-    async def run() -> None:
-        async with running(sessions_per_caller_max=20, records_per_caller_max=100) as node, node.connect() as channel:
-            another = lockd_pb2_grpc.LockServiceStub(channel)
-            for _ in range(20):
-                await node.open_session()
-            with pytest.raises(Refusal, match="sessions_per_caller_max: 20 of 20 are in use"):
-                await node.open_session()
-            assert (await another.OpenSession(pb.OpenSessionRequest(ttl_ms=10_000))).session_id
-            assert await until_refused(node) == "records_per_caller_max"
-            assert (await another.Lock(pb.LockRequest(name="mine"))).acquired
-
-    asyncio.run(run())
+async def test_caller_limits_apply_per_connection_when_auth_is_disabled():
+    async with running(sessions_per_caller_max=20, records_per_caller_max=100) as node, node.connect() as channel:
+        another = lockd_pb2_grpc.LockServiceStub(channel)
+        for _ in range(20):
+            await node.open_session()
+        with pytest.raises(Refusal, match="sessions_per_caller_max: 20 of 20 are in use"):
+            await node.open_session()
+        assert (await another.OpenSession(pb.OpenSessionRequest(ttl_ms=10_000))).session_id
+        assert await until_refused(node) == "records_per_caller_max"
+        assert (await another.Lock(pb.LockRequest(name="mine"))).acquired
 
 
 async def until_refused(node: Node) -> Any:

@@ -26,70 +26,58 @@ def watched(service: str = "") -> health.HealthCheckRequest:
     return health.HealthCheckRequest(service=service)
 
 
-def test_every_service_reports_the_health_of_the_node():
-    async def run() -> None:
-        told = Health(SERVICES, 10)
-        for serving, status in ((False, STATUS.NOT_SERVING), (True, STATUS.SERVING)):
-            told.set_status(serving=serving)
-            for name in ("", *SERVICES):
-                assert (await told.Check(watched(name), CALLER)).status == status
-            assert set((await told.List(None, CALLER)).statuses) == {"", *SERVICES}
-        with pytest.raises(Refused) as raised:
-            await told.Check(watched("other"), CALLER)
-        assert raised.value.reason is Reason.UNKNOWN_SERVICE
-
-    asyncio.run(run())
+async def test_every_service_reports_the_health_of_the_node():
+    told = Health(SERVICES, 10)
+    for serving, status in ((False, STATUS.NOT_SERVING), (True, STATUS.SERVING)):
+        told.set_status(serving=serving)
+        for name in ("", *SERVICES):
+            assert (await told.Check(watched(name), CALLER)).status == status
+        assert set((await told.List(None, CALLER)).statuses) == {"", *SERVICES}
+    with pytest.raises(Refused) as raised:
+        await told.Check(watched("other"), CALLER)
+    assert raised.value.reason is Reason.UNKNOWN_SERVICE
 
 
-def test_stalled_health_watcher_does_not_block_updates_to_others():
-    async def run() -> None:
-        told = Health(SERVICES, 10)
-        heard: list[int] = []
+async def test_stalled_health_watcher_does_not_block_updates_to_others():
+    told = Health(SERVICES, 10)
+    heard: list[int] = []
 
-        async def send(data: bytes) -> None:
-            heard.append(STATUS.FromString(data).status)
+    async def send(data: bytes) -> None:
+        heard.append(STATUS.FromString(data).status)
 
-        async def never(data: bytes) -> None:
-            await asyncio.get_running_loop().create_future()
+    async def never(data: bytes) -> None:
+        await asyncio.get_running_loop().create_future()
 
-        watching = [asyncio.ensure_future(told.Watch(watched(), CALLER, each)) for each in (never, send)]
-        await async_eventually(lambda: len(heard) == 1)
-        told.set_status(serving=True)
-        await async_eventually(lambda: len(heard) == 2)
-        assert heard == [STATUS.NOT_SERVING, STATUS.SERVING]
-        for task in watching:
-            task.cancel()
-        await asyncio.gather(*watching, return_exceptions=True)
-        assert not told._watchers
-
-    asyncio.run(run())
+    watching = [asyncio.ensure_future(told.Watch(watched(), CALLER, each)) for each in (never, send)]
+    await async_eventually(lambda: len(heard) == 1)
+    told.set_status(serving=True)
+    await async_eventually(lambda: len(heard) == 2)
+    assert heard == [STATUS.NOT_SERVING, STATUS.SERVING]
+    for task in watching:
+        task.cancel()
+    await asyncio.gather(*watching, return_exceptions=True)
+    assert not told._watchers
 
 
-def test_health_watchers_over_the_limit_are_refused():
-    async def run() -> None:
-        told = Health(SERVICES, 0)
-        with pytest.raises(Refused, match="watchers_max: 0 of 0"):
-            await told.Watch(watched(), CALLER, None)  # type: ignore[arg-type]  # nothing is sent
-
-    asyncio.run(run())
+async def test_health_watchers_over_the_limit_are_refused():
+    told = Health(SERVICES, 0)
+    with pytest.raises(Refused, match="watchers_max: 0 of 0"):
+        await told.Watch(watched(), CALLER, None)  # type: ignore[arg-type]  # nothing is sent
 
 
-def test_reflection_streams_over_the_limit_are_refused():
+async def test_reflection_streams_over_the_limit_are_refused():
     """Reflection requires no authentication, and each open stream takes memory."""
 
-    async def run() -> None:
-        reflection = Reflection(SERVICES, 1)
-        asked: asyncio.Queue[None] = asyncio.Queue()
-        first = asyncio.ensure_future(reflection.ServerReflectionInfo(asked.get, CALLER, None))  # type: ignore[arg-type]  # nothing is sent
-        await asyncio.sleep(0)
-        with pytest.raises(Refused, match="watchers_max: 1 of 1"):
-            await reflection.ServerReflectionInfo(asked.get, CALLER, None)  # type: ignore[arg-type]
-        asked.put_nowait(None)
-        await first
-        asked.put_nowait(None)
+    reflection = Reflection(SERVICES, 1)
+    asked: asyncio.Queue[None] = asyncio.Queue()
+    first = asyncio.ensure_future(reflection.ServerReflectionInfo(asked.get, CALLER, None))  # type: ignore[arg-type]  # nothing is sent
+    await asyncio.sleep(0)
+    with pytest.raises(Refused, match="watchers_max: 1 of 1"):
         await reflection.ServerReflectionInfo(asked.get, CALLER, None)  # type: ignore[arg-type]
-
-    asyncio.run(run())
+    asked.put_nowait(None)
+    await first
+    asked.put_nowait(None)
+    await reflection.ServerReflectionInfo(asked.get, CALLER, None)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -100,25 +88,22 @@ def test_reflection_streams_over_the_limit_are_refused():
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
     ],
 )
-def test_malformed_request_is_an_invalid_argument(path: str):
-    async def run() -> None:
-        server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        edge = FrontEnd(Callers(None), Refusals(), lambda: "", 16 * 1024, SharedLimits(SendBuffers(1024)))
-        server.add_generic_rpc_handlers(
-            (
-                generic_handler(HEALTH, (Health(SERVICES, 10),), edge),
-                generic_handler(REFLECTION, (Reflection(SERVICES, 10),), edge),
-            )
+async def test_malformed_request_is_an_invalid_argument(path: str):
+    server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
+    edge = FrontEnd(Callers(None), Refusals(), lambda: "", 16 * 1024, SharedLimits(SendBuffers(1024)))
+    server.add_generic_rpc_handlers(
+        (
+            generic_handler(HEALTH, (Health(SERVICES, 10),), edge),
+            generic_handler(REFLECTION, (Reflection(SERVICES, 10),), edge),
         )
-        port = server.add_insecure_port("127.0.0.1:0")
-        await server.start()
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-            method: Any = channel.stream_stream(path)
-            call = method(iter([b"\x0a\x02\xc3\x28"]))
-            with pytest.raises(grpc.aio.AioRpcError) as raised:
-                await call.read()
-            assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
-            assert ("lockd-reason", "INVALID_ARGUMENT") in list(raised.value.trailing_metadata() or ())
-        await server.stop(None)
-
-    asyncio.run(run())
+    )
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        method: Any = channel.stream_stream(path)
+        call = method(iter([b"\x0a\x02\xc3\x28"]))
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await call.read()
+        assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+        assert ("lockd-reason", "INVALID_ARGUMENT") in list(raised.value.trailing_metadata() or ())
+    await server.stop(None)

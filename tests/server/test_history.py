@@ -1,26 +1,16 @@
 """Tests LockService.History: what a caller may read, and how it is paged."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
-from tests.support.node import Node, Refusal, running
+from tests.support.node import Refusal, running
 
 
-def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
-    async def run() -> None:
-        async with running(**settings) as node:
-            await scenario(node)
-
-    asyncio.run(run())
-
-
-def test_history_reports_holders_and_how_each_hold_ended():
-    async def scenario(node: Node) -> None:
+async def test_history_reports_holders_and_how_each_hold_ended():
+    async with running() as node:
         first = await node.lock("a", owner="stuck", reason="nightly", lock_delay_ms=1)
         await node.unlock(token=first.token, force=True, reason="hangs", owner="ops")
         second = await node.lock("a", owner="ann", mode=pb.SHARED, wait_ms=1000)
@@ -33,11 +23,9 @@ def test_history_reports_holders_and_how_each_hold_ended():
         assert (answer.next, answer.complete_since_ms) == ("", 0)
         assert answer.staleness.applied_index
 
-    on_a_node(scenario)
 
-
-def test_history_pages_return_every_entry_in_order():
-    async def scenario(node: Node) -> None:
+async def test_history_pages_return_every_entry_in_order():
+    async with running() as node:
         for name in ("a", "b", "a/b", "c"):
             for _ in range(3):
                 await node.unlock(token=(await node.lock(name)).token)
@@ -52,8 +40,6 @@ def test_history_pages_return_every_entry_in_order():
             if not (after := page.next):
                 break
         assert found == list(whole)
-
-    on_a_node(scenario)
 
 
 @pytest.mark.parametrize(
@@ -71,17 +57,15 @@ def test_history_pages_return_every_entry_in_order():
         ({"after": "1/a\0b"}, "after has the control character U+0000 at position 4"),
     ],
 )
-def test_invalid_history_request_is_refused(asked: dict[str, Any], message: str):
-    async def scenario(node: Node) -> None:
+async def test_invalid_history_request_is_refused(asked: dict[str, Any], message: str):
+    async with running() as node:
         with pytest.raises(Refusal, match="INVALID_ARGUMENT") as refusal:
             await node.call("History", **asked)
         assert refusal.value.message.endswith(message)
 
-    on_a_node(scenario)
 
-
-def test_history_shows_only_names_within_the_callers_prefixes():
-    async def scenario(node: Node) -> None:
+async def test_history_shows_only_names_within_the_callers_prefixes():
+    async with running(auth=AUTH) as node:
         wants = [pb.Want(name="ci/x"), pb.Want(name="secret")]
         token = (await ask(node, ADMIN, "Lock", wants=wants)).token
         await ask(node, ADMIN, "Unlock", token=token)
@@ -93,5 +77,3 @@ def test_history_shows_only_names_within_the_callers_prefixes():
                 await ask(node, CI, "History", **asked)
         with pytest.raises(Refusal, match="UNAUTHENTICATED"):
             await ask(node, "w" * 40, "History", name="ci/x")
-
-    on_a_node(scenario, auth=AUTH)

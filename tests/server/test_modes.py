@@ -8,9 +8,9 @@ import pytest
 
 from lockd.machine.versions import IDENTITY, MODES
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_quotas import ask, on_a_node, refused
+from tests.server.test_quotas import ask, refused
 from tests.support.eventually import async_eventually
-from tests.support.node import Node, StreamClient
+from tests.support.node import StreamClient, running
 
 TTL_MS = 600_000
 
@@ -29,8 +29,8 @@ async def events(watch: StreamClient, count: int) -> list[pb.Event]:
 # -- semaphores
 
 
-def test_slots_are_numbered_counted_and_shown_as_shared():
-    async def scenario(node: Node) -> None:
+async def test_slots_are_numbered_counted_and_shown_as_shared():
+    async with running() as node:
         first = await node.lock("gpu", mode=pb.SLOTS, slots=4, take=3)
         assert list(first.granted) == [pb.Want(name="gpu", mode=pb.SHARED, take=3, slots=4, held_slots=[0, 1, 2])]
         waiting = asyncio.ensure_future(node.lock("gpu", mode=pb.SLOTS, slots=4, take=2, wait_ms=-1))
@@ -44,11 +44,9 @@ def test_slots_are_numbered_counted_and_shown_as_shared():
         await node.unlock(token=first.token)
         assert (await waiting).granted[0].held_slots == [0, 1]
 
-    on_a_node(scenario)
 
-
-def test_sizes_are_set_listed_and_removed():
-    async def scenario(node: Node) -> None:
+async def test_sizes_are_set_listed_and_removed():
+    async with running() as node:
         assert (await node.lock("gpu/a", mode=pb.SLOTS)).outcome == pb.TOO_FEW_SLOTS
         for name in ("gpu/a", "gpu/b", "other"):
             assert (await node.call("SetSize", name=name, size=2)).previous_size == 0
@@ -65,14 +63,12 @@ def test_sizes_are_set_listed_and_removed():
         assert (await node.call("SetSize", name="gpu/a")).previous_size == 1
         assert (await node.get("gpu/a")).size == 0
 
-    on_a_node(scenario)
-
 
 # -- tree locks
 
 
-def test_a_tree_appears_under_the_name_that_was_asked_about():
-    async def scenario(node: Node) -> None:
+async def test_a_tree_appears_under_the_name_that_was_asked_about():
+    async with running() as node:
         freeze = await node.lock("db/", mode=pb.EXCLUSIVE_TREE, owner="ops", reason="disk swap")
         check = await node.call("CheckToken", name="db/a", token=freeze.token)
         assert check.is_current
@@ -82,11 +78,9 @@ def test_a_tree_appears_under_the_name_that_was_asked_about():
         (listed,) = (await node.call("List", prefix="db/a")).holders
         assert (listed.name, listed.tree) == ("db/", "db/")
 
-    on_a_node(scenario)
 
-
-def test_awaited_trees_are_listed_once_with_a_holder_that_blocks_them():
-    async def scenario(node: Node) -> None:
+async def test_awaited_trees_are_listed_once_with_a_holder_that_blocks_them():
+    async with running() as node:
         for name in ("db/a/1", "db/b/1"):
             await node.lock(name, owner=name)
 
@@ -105,11 +99,9 @@ def test_awaited_trees_are_listed_once_with_a_holder_that_blocks_them():
             after = (await node.call("ListAwaited", prefix="db/b/", limit=1)).next
             assert await awaited(prefix="db/b/", after=after) == [last]
 
-    on_a_node(scenario)
 
-
-def test_each_watcher_sees_a_tree_above_it_under_its_own_prefix():
-    async def scenario(node: Node) -> None:
+async def test_each_watcher_sees_a_tree_above_it_under_its_own_prefix():
+    async with running() as node:
         async with node.watch("db/a") as beneath, node.watch("d") as above, node.watch("db2") as beside:
             for watch in (beneath, above, beside):
                 await watch.read()
@@ -121,14 +113,12 @@ def test_each_watcher_sees_a_tree_above_it_under_its_own_prefix():
         async with node.watch("db/b", from_revision=1) as replayed:
             assert [list(event.wants) for event in await events(replayed, 1)] == [[pb.Want(name="db/b", tree="db/")]]
 
-    on_a_node(scenario)
-
 
 # -- replacing a hold, and asking for one
 
 
-def test_watch_and_history_link_the_tokens_of_a_hold():
-    async def scenario(node: Node) -> None:
+async def test_watch_and_history_link_the_tokens_of_a_hold():
+    async with running() as node:
         gpu, tree = pb.Want(name="gpu", mode=pb.SLOTS, take=2, slots=4), pb.Want(name="db/", mode=pb.SHARED_TREE)
         first = (await node.lock(wants=[gpu])).token
         asked = await node.call("Ask", token=first, reason="deploy", owner="ann")
@@ -173,11 +163,9 @@ def test_watch_and_history_link_the_tokens_of_a_hold():
         ]
         assert not (await node.call("History", name="db/a")).entries
 
-    on_a_node(scenario)
 
-
-def test_history_keeps_the_links_of_plain_holds_that_end_in_one_entry():
-    async def scenario(node: Node) -> None:
+async def test_history_keeps_the_links_of_plain_holds_that_end_in_one_entry():
+    async with running() as node:
         session = await node.open_session(TTL_MS)
         before = (await node.lock("a")).token
         await node.call("TakeOver", token=before, session_id=session)
@@ -193,11 +181,9 @@ def test_history_keeps_the_links_of_plain_holds_that_end_in_one_entry():
             ("d", 0, ""),
         ]
 
-    on_a_node(scenario)
 
-
-def test_a_page_of_history_stays_small_when_its_holds_have_many_slots():
-    async def scenario(node: Node) -> None:
+async def test_a_page_of_history_stays_small_when_its_holds_have_many_slots():
+    async with running() as node:
         wants = [pb.Want(name=f"pool/{index}", mode=pb.SLOTS, take=4096, slots=4096) for index in range(8)]
         token = (await node.lock(wants=wants)).token
         for _ in range(11):
@@ -206,11 +192,9 @@ def test_a_page_of_history_stays_small_when_its_holds_have_many_slots():
         assert page.next
         assert page.ByteSize() < 2**20
 
-    on_a_node(scenario)
 
-
-def test_a_stream_carries_the_new_calls_and_cancel_reports_their_grants():
-    async def scenario(node: Node) -> None:
+async def test_a_stream_carries_the_new_calls_and_cancel_reports_their_grants():
+    async with running() as node:
         token = (await node.lock("index", mode=pb.SHARED)).token
         convert = pb.ConvertRequest(token=token, wants=[pb.Want(name="index")], request=request_id(b"c"))
         async with node.stream(pb.Operation(id=1, convert=convert)) as stream:
@@ -230,18 +214,14 @@ def test_a_stream_carries_the_new_calls_and_cancel_reports_their_grants():
         late = await node.call("TakeOver", token=results[5].take_over.token, ttl_ms=TTL_MS, request=request_id(b"t"))
         assert cancelled.outcome == late.outcome == pb.CANCELLED
 
-    on_a_node(scenario)
 
-
-def test_a_reentered_hold_is_busy():
-    async def scenario(node: Node) -> None:
+async def test_a_reentered_hold_is_busy():
+    async with running() as node:
         session = await node.open_session(TTL_MS)
         for _ in range(2):
             token = (await node.lock("a", session_id=session, agent="t", reentrant=True)).token
         assert (await node.call("Convert", token=token, wants=[pb.Want(name="b")])).outcome == pb.HOLD_BUSY
         assert (await node.call("TakeOver", token=token, ttl_ms=TTL_MS)).outcome == pb.HOLD_BUSY
-
-    on_a_node(scenario)
 
 
 # -- bad input and the machine version
@@ -289,8 +269,8 @@ FIRST_USES: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
-def test_bad_input_names_its_field_and_does_not_enable_the_machine_version():
-    async def scenario(node: Node) -> None:
+async def test_bad_input_names_its_field_and_does_not_enable_the_machine_version():
+    async with running(machine_version=MODES) as node:
         for method, fields, expected in BAD_INPUT:
             refusal = await refused(node, method, **fields)
             assert (refusal.reason, refusal.message[: len(expected)]) == ("INVALID_ARGUMENT", expected)
@@ -299,23 +279,19 @@ def test_bad_input_names_its_field_and_does_not_enable_the_machine_version():
         status = await ask(node, "Status")
         assert (status.version_in_force, status.revision) == (IDENTITY, 0)
 
-    on_a_node(scenario, machine_version=MODES)
-
 
 @pytest.mark.parametrize(("method", "fields"), FIRST_USES)
-def test_the_first_use_enables_the_machine_version(method: str, fields: dict[str, Any]):
-    async def scenario(node: Node) -> None:
+async def test_the_first_use_enables_the_machine_version(method: str, fields: dict[str, Any]):
+    async with running(machine_version=MODES) as node:
         await node.lock("a")
         assert (await ask(node, "Status")).version_in_force == IDENTITY
         assert getattr(await node.call(method, **fields), "outcome", pb.GRANTED) in (pb.GRANTED, pb.ASKED)
         assert (await ask(node, "Status")).version_in_force == MODES
         assert not node.admission.caller_limits.in_flight
 
-    on_a_node(scenario, machine_version=MODES)
 
-
-def test_an_older_node_makes_each_new_call_fail_without_effect():
-    async def scenario(node: Node) -> None:
+async def test_an_older_node_makes_each_new_call_fail_without_effect():
+    async with running(machine_version=IDENTITY) as node:
         await node.lock("a")
         for method, fields in FIRST_USES:
             refusal = await refused(node, method, **fields)
@@ -327,19 +303,15 @@ def test_an_older_node_makes_each_new_call_fail_without_effect():
         assert (await ask(node, "Status")).revision == 1
         assert not node.admission.caller_limits.in_flight
 
-    on_a_node(scenario, machine_version=IDENTITY)
 
-
-def test_without_a_leader_the_first_use_does_not_blame_older_nodes():
-    async def scenario(node: Node) -> None:
+async def test_without_a_leader_the_first_use_does_not_blame_older_nodes():
+    async with running(leads=False, default_deadline_ms=100) as node:
         assert (await refused(node, "Ask", token=1)).reason == "NO_LEADER"
         assert (await refused(node, "ListSizes")).reason == "NO_LEADER"
 
-    on_a_node(scenario, leads=False, default_deadline_ms=100)
 
-
-def test_a_caller_that_leaves_while_the_version_is_being_enabled_leaves_nothing_behind():
-    async def scenario(node: Node) -> None:
+async def test_a_caller_that_leaves_while_the_version_is_being_enabled_leaves_nothing_behind():
+    async with running(leads=False) as node:
         gate = node.replica.version_gate
         operation = pb.Operation(id=1, timeout_ms=TTL_MS, lock=pb.LockRequest(name="a", mode=pb.EXCLUSIVE_TREE))
         async with node.stream(operation):
@@ -348,11 +320,9 @@ def test_a_caller_that_leaves_while_the_version_is_being_enabled_leaves_nothing_
         await async_eventually(lambda: not gate.wanted)
         assert not node.admission.caller_limits.in_flight
 
-    on_a_node(scenario, leads=False)
 
-
-def test_requests_that_wait_for_the_machine_version_keep_their_order():
-    async def scenario(node: Node) -> None:
+async def test_requests_that_wait_for_the_machine_version_keep_their_order():
+    async with running(machine_version=MODES, default_deadline_ms=60_000) as node:
         gate, calls = node.replica.version_gate, []
         with patch.object(gate, "agreed", lambda _: IDENTITY):
             in_flight = node.admission.caller_limits.in_flight.values()
@@ -360,5 +330,3 @@ def test_requests_that_wait_for_the_machine_version_keep_their_order():
                 calls.append(asyncio.ensure_future(node.lock("gpu", mode=pb.SLOTS, slots=12)))
                 await async_eventually(lambda: sum(in_flight) == len(calls), every_s=0.003)
         assert [response.token for response in await asyncio.gather(*calls)] == list(range(1, 13))
-
-    on_a_node(scenario, machine_version=MODES, default_deadline_ms=60_000)

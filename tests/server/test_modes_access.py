@@ -15,9 +15,9 @@ from lockd.machine import outcomes as o
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import bearer, hashed
 from tests.server.test_modes import TTL_MS, events
-from tests.server.test_quotas import ask, on_a_node, refused
+from tests.server.test_quotas import ask, refused
 from tests.support.eventually import TIMEOUT_S, async_eventually
-from tests.support.node import Node, StreamClient
+from tests.support.node import Node, StreamClient, running
 
 OPS, TEAM, LEAD = "o" * 40, "t" * 40, "l" * 40
 AUTH = Auth(
@@ -40,8 +40,8 @@ def caller_of(node: Node, secret: str) -> Caller:
     return Caller("test", None, identity.name, identity.credential)
 
 
-def test_trees_conversions_and_sizes_must_lie_within_the_prefixes():
-    async def scenario(node: Node) -> None:
+async def test_trees_conversions_and_sizes_must_lie_within_the_prefixes():
+    async with running(auth=AUTH) as node:
         token = await token_of(node, "Lock", TEAM, name="db/team/", mode=pb.EXCLUSIVE_TREE)
         await ask(node, "SetSize", LEAD, name="db/team/gpu", size=2)
         denied: list[tuple[str, str, dict[str, Any]]] = [
@@ -58,11 +58,9 @@ def test_trees_conversions_and_sizes_must_lie_within_the_prefixes():
         convert = await ask(node, "Convert", LEAD, token=token, wants=[{"name": "db/team/a"}])
         assert convert.outcome == pb.NOT_HELD
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_only_an_heir_with_prefixes_for_all_names_takes_over():
-    async def scenario(node: Node) -> None:
+async def test_only_an_heir_with_prefixes_for_all_names_takes_over():
+    async with running(auth=AUTH) as node:
         token = await token_of(node, "Lock", OPS, wants=[{"name": "db/team/a"}, {"name": "db/secret"}])
         ticket = await token_of(node, "TakeOver", OPS, token=token, ttl_ms=TTL_MS, heir="team")
         refusal = await refused(node, "TakeOver", TEAM, token=ticket, ttl_ms=TTL_MS)
@@ -73,13 +71,11 @@ def test_only_an_heir_with_prefixes_for_all_names_takes_over():
         await token_of(node, "TakeOver", TEAM, token=ticket, ttl_ms=TTL_MS)
         assert (await ask(node, "Get", TEAM, name="db/team/a")).holders[0].identity == "team"
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_a_node_catches_up_before_it_judges_a_ticket_that_it_has_not_seen():
+async def test_a_node_catches_up_before_it_judges_a_ticket_that_it_has_not_seen():
     """The heir's call arrives before this node has applied the entry that made the ticket, as on a follower."""
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH) as node:
         token = await token_of(node, "Lock", OPS, name="db/team/", mode=pb.EXCLUSIVE_TREE)
         answers: list[Answer] = []
         for secret, number, heir in ((OPS, token, "team"), (TEAM, token + 1, "")):
@@ -92,11 +88,9 @@ def test_a_node_catches_up_before_it_judges_a_ticket_that_it_has_not_seen():
         assert [answer.token for answer in answers if isinstance(answer, o.Granted)] == [token + 1, token + 2]
         assert (await refused(node, "Ask", TEAM, token=token + 99)).reason == "PERMISSION_DENIED"
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_a_granted_conversion_or_take_over_is_not_withdrawn_when_its_caller_leaves():
-    async def scenario(node: Node) -> None:
+async def test_a_granted_conversion_or_take_over_is_not_withdrawn_when_its_caller_leaves():
+    async with running(auth=AUTH) as node:
         token, caller = await token_of(node, "Lock", OPS, name="a", mode=pb.SHARED_TREE), caller_of(node, OPS)
         changes: list[tuple[type[c.Convert | c.TakeOver], dict[str, Any]]] = [
             (c.Convert, {"wants": (c.Want("a", c.Mode.EXCLUSIVE),)}),
@@ -115,11 +109,9 @@ def test_a_granted_conversion_or_take_over_is_not_withdrawn_when_its_caller_leav
             token += 1
             assert (await ask(node, "CheckToken", OPS, name="a", token=token)).is_current
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_a_caller_may_ask_for_any_hold_that_covers_one_of_its_names():
-    async def scenario(node: Node) -> None:
+async def test_a_caller_may_ask_for_any_hold_that_covers_one_of_its_names():
+    async with running(auth=AUTH) as node:
         hidden = await token_of(node, "Lock", OPS, name="other")
         assert (await ask(node, "Ask", TEAM, token=hidden)).outcome == pb.NOT_HELD
         assert not (await ask(node, "CheckToken", OPS, name="other", token=hidden)).HasField("asked")
@@ -129,11 +121,9 @@ def test_a_caller_may_ask_for_any_hold_that_covers_one_of_its_names():
             assert (await refused(node, "Unlock", LEAD, token=token, force=True)).reason == "PERMISSION_DENIED"
             await ask(node, "Unlock", OPS, token=token)
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_a_tree_above_reveals_nothing_outside_the_prefixes():
-    async def scenario(node: Node) -> None:
+async def test_a_tree_above_reveals_nothing_outside_the_prefixes():
+    async with running(auth=AUTH) as node:
         blocker = await token_of(node, "Lock", OPS, name="db/secret", owner="secret owner")
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="db/team/"), metadata=bearer(TEAM)))
         await watch.read()
@@ -172,20 +162,16 @@ def test_a_tree_above_reveals_nothing_outside_the_prefixes():
         hidden_waiter.cancel()
         watch.call.cancel()
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_sizes_asks_and_heirs_are_audited():
-    async def scenario(node: Node) -> None:
-        for size in (4, 0):
-            await ask(node, "SetSize", LEAD, name="db/team/gpu", size=size)
-        token = await token_of(node, "Lock", OPS, name="db/team/a")
-        await ask(node, "Ask", TEAM, token=token, reason="deploy")
-        ticket = await token_of(node, "TakeOver", OPS, token=token, ttl_ms=TTL_MS, heir="team")
-        await token_of(node, "TakeOver", TEAM, token=ticket, ttl_ms=TTL_MS)
-
+async def test_sizes_asks_and_heirs_are_audited():
     with capture_logs() as lines:
-        on_a_node(scenario, auth=AUTH)
+        async with running(auth=AUTH) as node:
+            for size in (4, 0):
+                await ask(node, "SetSize", LEAD, name="db/team/gpu", size=size)
+            token = await token_of(node, "Lock", OPS, name="db/team/a")
+            await ask(node, "Ask", TEAM, token=token, reason="deploy")
+            ticket = await token_of(node, "TakeOver", OPS, token=token, ttl_ms=TTL_MS, heir="team")
+            await token_of(node, "TakeOver", TEAM, token=ticket, ttl_ms=TTL_MS)
     audited = [line for line in lines if "credential" in line]
     expected = [
         {"event": "semaphore size set", "identity": "lead", "name": "db/team/gpu", "size": 4, "previous_size": 0},
@@ -197,13 +183,11 @@ def test_sizes_asks_and_heirs_are_audited():
     assert {line["outcome"] for line in audited} == {"done"}
 
 
-def test_the_queue_of_a_tree_has_the_limit_of_a_name():
-    async def scenario(node: Node) -> None:
+async def test_the_queue_of_a_tree_has_the_limit_of_a_name():
+    async with running(waiters_per_name_max=1) as node:
         await node.lock("db/a")
         request = pb.LockRequest(name="db/", mode=pb.EXCLUSIVE_TREE, wait_ms=-1)
         async with node.stream(pb.Operation(id=1, lock=request)) as stream:
             assert (await stream.result()).lock.outcome == pb.QUEUED
             await stream.send(pb.Operation(id=2, lock=request))
             assert (await stream.result()).error.message.startswith("waiters_per_name_max")
-
-    on_a_node(scenario, waiters_per_name_max=1)

@@ -1,7 +1,7 @@
 """Tests that long responses are truncated to less than the 4 MiB that gRPC clients accept by default."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import grpc
@@ -19,14 +19,6 @@ from tests.support.node import Node, running
 LARGE = {"note": "ü" * 30_000}
 BYTES_MAX = 2 * paging.BYTES_MAX + 100_000
 """A response may have a full list of holds, a full list of waiters, and one entry beyond the limit."""
-
-
-def on_a_node(scenario: Callable[[Node], Awaitable[None]]) -> None:
-    async def run() -> None:
-        async with running(metadata_bytes=65_536) as node:
-            await scenario(node)
-
-    asyncio.run(run())
 
 
 async def listed(node: Node, **fields: Any) -> AsyncIterator[Any]:
@@ -52,8 +44,8 @@ async def leave(waiting: list["asyncio.Task[Any]"]) -> None:
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-def test_a_list_of_large_holds_comes_in_more_pages():
-    async def scenario(node: Node) -> None:
+async def test_a_list_of_large_holds_comes_in_more_pages():
+    async with running(metadata_bytes=65_536) as node:
         for number in range(100):
             await node.lock(f"l/{number:03}", metadata=LARGE)
         found = [page async for page in listed(node, with_waiters=True)]
@@ -61,11 +53,9 @@ def test_a_list_of_large_holds_comes_in_more_pages():
         assert names == [f"l/{number:03}" for number in range(100)]
         assert 6 <= len(found) <= 8
 
-    on_a_node(scenario)
 
-
-def test_a_lock_with_many_large_waiters_is_shown_with_the_first_of_them_and_counted():
-    async def scenario(node: Node) -> None:
+async def test_a_lock_with_many_large_waiters_is_shown_with_the_first_of_them_and_counted():
+    async with running(metadata_bytes=65_536) as node:
         await node.lock("a", metadata=LARGE)
         waiting = await wait_for(node, "a", 80)
         await node.lock("b")
@@ -76,17 +66,13 @@ def test_a_lock_with_many_large_waiters_is_shown_with_the_first_of_them_and_coun
         assert (len(first.waiters), [holder.name for holder in second.holders]) == (17, ["b"])
         await leave(waiting)
 
-    on_a_node(scenario)
 
-
-def test_a_hold_of_many_names_comes_in_pages_too():
-    async def scenario(node: Node) -> None:
+async def test_a_hold_of_many_names_comes_in_pages_too():
+    async with running(metadata_bytes=65_536) as node:
         wants = [pb.Want(name=f"s/{number:02}") for number in range(64)]
         token = (await node.lock(wants=wants, metadata=LARGE)).token
         found = [page async for page in listed(node, token=token)]
         assert [holder.name for page in found for holder in page.holders] == [want.name for want in wants]
-
-    on_a_node(scenario)
 
 
 def test_tokens_and_entries_of_the_registry_come_in_more_pages():
@@ -109,17 +95,14 @@ def test_a_long_cycle_is_shown_from_its_beginning():
 
 
 @pytest.mark.parametrize("letter", ["a", "ü", "\U0001f512"])
-def test_a_refusal_that_names_many_prefixes_arrives(letter: str):
+async def test_a_refusal_that_names_many_prefixes_arrives(letter: str):
     prefixes = tuple(f"{number:02}" + letter * (500 // len(letter.encode())) for number in range(64))
     auth = Auth(tokens=(DeclaredToken(name="ci", role="lock", prefixes=prefixes, sha256=hashed(CI)),))
 
-    async def scenario() -> None:
-        async with running(auth=auth) as node:
-            with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await node.locks.Lock(pb.LockRequest(name=letter * 100), metadata=bearer(CI))
-            trailers = dict(refused.value.trailing_metadata() or ())
-            assert (refused.value.code().name, trailers["lockd-reason"]) == ("PERMISSION_DENIED", "PERMISSION_DENIED")
-            assert (refused.value.details() or "").startswith(f"'{letter * 100}' is outside the prefixes of ci: '00")
-            assert await ask(node, CI, "Status")
-
-    asyncio.run(scenario())
+    async with running(auth=auth) as node:
+        with pytest.raises(grpc.aio.AioRpcError) as refused:
+            await node.locks.Lock(pb.LockRequest(name=letter * 100), metadata=bearer(CI))
+        trailers = dict(refused.value.trailing_metadata() or ())
+        assert (refused.value.code().name, trailers["lockd-reason"]) == ("PERMISSION_DENIED", "PERMISSION_DENIED")
+        assert (refused.value.details() or "").startswith(f"'{letter * 100}' is outside the prefixes of ci: '00")
+        assert await ask(node, CI, "Status")

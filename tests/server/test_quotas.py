@@ -1,6 +1,5 @@
 """Tests quotas over gRPC: who may set them, who sees them, and the error for exceeding one."""
 
-import asyncio
 from typing import Any
 
 import grpc
@@ -12,14 +11,6 @@ from lockd_client.proto import lockd_pb2_grpc
 from tests.server.test_access import ADMIN, AUTH, CI, READER, bearer
 from tests.support.eventually import async_eventually
 from tests.support.node import Node, Refusal, running
-
-
-def on_a_node(scenario: Any, **how: Any) -> None:
-    async def run() -> None:
-        async with running(**how) as node:
-            await scenario(node)
-
-    asyncio.run(run())
 
 
 async def ask(node: Node, method: str, secret: str = "", **fields: Any) -> Any:
@@ -39,8 +30,8 @@ async def refused(node: Node, method: str, secret: str = "", **fields: Any) -> R
     return refusal.value
 
 
-def test_quota_error_states_prefix_limit_usage_and_remedy():
-    async def scenario(node: Node) -> None:
+async def test_quota_error_states_prefix_limit_usage_and_remedy():
+    async with running() as node:
         answer = await ask(node, "SetQuota", prefix="ci/", holds=1)
         assert answer.quota == pb.Quota(prefix="ci/", holds=pb.QuotaBound(most=1))
         assert (await ask(node, "Lock", name="ci/a")).acquired
@@ -50,22 +41,18 @@ def test_quota_error_states_prefix_limit_usage_and_remedy():
         assert "lockd quota set --prefix ci/ --holds N" in refusal.message
         assert (await ask(node, "Lock", name="db")).acquired
 
-    on_a_node(scenario)
 
-
-def test_session_quota_limits_only_its_identity():
-    async def scenario(node: Node) -> None:
+async def test_session_quota_limits_only_its_identity():
+    async with running(auth=AUTH) as node:
         await ask(node, "SetQuota", ADMIN, identity="ci", sessions=1)
         await ask(node, "OpenSession", CI, ttl_ms=5_000)
         refusal = await refused(node, "OpenSession", CI, ttl_ms=5_000)
         assert "the quota of the identity ci is used up: 1 of 1 sessions are open" in refusal.message
         await ask(node, "OpenSession", ADMIN, ttl_ms=5_000)
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
-    async def scenario(node: Node) -> None:
+async def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
+    async with running(auth=AUTH) as node:
         for quota in ({"prefix": "ci/"}, {"prefix": "c"}, {"prefix": "db/"}, {"identity": "ci"}, {"identity": "ops"}):
             await ask(node, "SetQuota", ADMIN, holds=1, **quota)
         assert (await refused(node, "SetQuota", CI, prefix="ci/", holds=9)).reason == "PERMISSION_DENIED"
@@ -75,8 +62,6 @@ def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
             for secret in (CI, READER)
         }
         assert seen == {CI: {"ci/", "ci"}, READER: {"ci/", "c", "db/", "ci", "ops"}}
-
-    on_a_node(scenario, auth=AUTH)
 
 
 @pytest.mark.parametrize(
@@ -90,24 +75,20 @@ def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
         ({"identity": "a b", "holds": 1}, "identity is not valid: it must be"),
     ],
 )
-def test_bad_quotas_are_refused_with_the_field(fields: dict[str, Any], said: str):
-    async def scenario(node: Node) -> None:
+async def test_bad_quotas_are_refused_with_the_field(fields: dict[str, Any], said: str):
+    async with running(auth=AUTH) as node:
         refusal = await refused(node, "SetQuota", ADMIN, **fields)
         assert (refusal.reason, said in refusal.message) == ("INVALID_ARGUMENT", True), refusal.message
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_identity_quota_is_refused_when_auth_is_disabled():
-    async def scenario(node: Node) -> None:
+async def test_identity_quota_is_refused_when_auth_is_disabled():
+    async with running() as node:
         refusal = await refused(node, "SetQuota", identity="ci", holds=1)
         assert "authentication is disabled" in refusal.message
 
-    on_a_node(scenario)
 
-
-def test_machine_version_rises_only_when_the_first_quota_is_set():
-    async def scenario(node: Node) -> None:
+async def test_machine_version_rises_only_when_the_first_quota_is_set():
+    async with running(machine_version=4) as node:
         await async_eventually(lambda: node.replica.state.scalars.version == MEMBERS)
         before = (await ask(node, "Status")).version_in_force
         assert not (await ask(node, "ListQuotas")).quotas
@@ -117,11 +98,9 @@ def test_machine_version_rises_only_when_the_first_quota_is_set():
         assert (await ask(node, "Status")).version_in_force == 4
         assert (await ask(node, "RemoveQuota", prefix="ci/")).removed
 
-    on_a_node(scenario, machine_version=4)
 
-
-def test_status_lists_quotas_that_are_nearly_used_up():
-    async def scenario(node: Node) -> None:
+async def test_status_lists_quotas_that_are_nearly_used_up():
+    async with running() as node:
         await ask(node, "SetQuota", prefix="ci/", holds=5, waiters=5)
         await ask(node, "SetQuota", prefix="db/", holds=5)
         await ask(node, "SetQuota", prefix="frozen/", holds=0)
@@ -129,5 +108,3 @@ def test_status_lists_quotas_that_are_nearly_used_up():
             await ask(node, "Lock", name=f"ci/{each}")
         (quota,) = (await ask(node, "Status")).quotas
         assert quota == pb.Quota(prefix="ci/", holds=pb.QuotaBound(most=5, used=4))
-
-    on_a_node(scenario)

@@ -1,24 +1,14 @@
 """Tests the registry over gRPC, and looking up a hold by its fencing token alone."""
 
-import asyncio
 from typing import Any
 
 import grpc
 import pytest
 
-from lockd.config import Auth
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.server.test_access import ADMIN, AUTH, CI, READER, bearer
 from tests.support.node import Node, Refusal, running
-
-
-def on_a_node(scenario: Any, *, auth: Auth | None = None, **limits: Any) -> None:
-    async def run() -> None:
-        async with running(auth=auth, **limits) as node:
-            await scenario(node)
-
-    asyncio.run(run())
 
 
 async def ask(node: Node, method: str, secret: str = "", **fields: Any) -> Any:
@@ -42,8 +32,8 @@ async def listed(node: Node, kind: Any, secret: str = "", **fields: Any) -> list
     return [(entry.id, entry.name) for entry in answer.entries]
 
 
-def test_registered_name_keeps_its_id_until_unregistered():
-    async def scenario(node: Node) -> None:
+async def test_registered_name_keeps_its_id_until_unregistered():
+    async with running() as node:
         id = await register(node, pb.CLIENT, "ann")
         assert await register(node, pb.RESOURCE, "ann") != id
         assert await register(node, pb.CLIENT, "ann") == id
@@ -55,11 +45,9 @@ def test_registered_name_keeps_its_id_until_unregistered():
         assert await listed(node, pb.CLIENT) == []
         assert await register(node, pb.CLIENT, "ann") > id
 
-    on_a_node(scenario)
 
-
-def test_client_or_resource_in_use_cannot_be_unregistered():
-    async def scenario(node: Node) -> None:
+async def test_client_or_resource_in_use_cannot_be_unregistered():
+    async with running() as node:
         client, resource = await register(node, pb.CLIENT, "ann"), await register(node, pb.RESOURCE, "jobs")
         token = (await node.lock("jobs", owner="ann")).token
         for kind, id in ((pb.CLIENT, client), (pb.RESOURCE, resource)):
@@ -69,18 +57,14 @@ def test_client_or_resource_in_use_cannot_be_unregistered():
         for kind, id in ((pb.CLIENT, client), (pb.RESOURCE, resource)):
             assert (await ask(node, "Unregister", kind=kind, id=id)).removed
 
-    on_a_node(scenario)
 
-
-def test_entries_are_listed_in_pages():
-    async def scenario(node: Node) -> None:
+async def test_entries_are_listed_in_pages():
+    async with running() as node:
         ids = [await register(node, pb.RESOURCE, name) for name in "cab"]
         first = await ask(node, "ListRegistered", kind=pb.RESOURCE, limit=2)
         assert ([entry.name for entry in first.entries], first.next) == (["c", "a"], ids[1])
         last = await ask(node, "ListRegistered", kind=pb.RESOURCE, limit=2, after=first.next)
         assert ([entry.name for entry in last.entries], last.next) == (["b"], 0)
-
-    on_a_node(scenario)
 
 
 @pytest.mark.parametrize(
@@ -96,16 +80,14 @@ def test_entries_are_listed_in_pages():
         ("List", {"token": 2**53}, "token is 9007199254740992"),
     ],
 )
-def test_registry_error_names_the_invalid_field(method, fields, said):
-    async def scenario(node: Node) -> None:
+async def test_registry_error_names_the_invalid_field(method, fields, said):
+    async with running() as node:
         with pytest.raises(Refusal, match=f"INVALID_ARGUMENT: {said}"):
             await ask(node, method, **fields)
 
-    on_a_node(scenario)
 
-
-def test_registry_limit_refuses_only_new_entries():
-    async def scenario(node: Node) -> None:
+async def test_registry_limit_refuses_only_new_entries():
+    async with running(registered_max=1) as node:
         id = await register(node, pb.CLIENT, "ann")
         with pytest.raises(Refusal, match="LIMIT_REACHED: registered_max: 1 of 1"):
             await register(node, pb.RESOURCE, "jobs")
@@ -113,16 +95,14 @@ def test_registry_limit_refuses_only_new_entries():
         assert (await ask(node, "Unregister", kind=pb.CLIENT, id=id)).removed
         assert await register(node, pb.RESOURCE, "jobs") > id
 
-    on_a_node(scenario, registered_max=1)
 
-
-def test_registry_enforces_roles_and_prefixes():
+async def test_registry_enforces_roles_and_prefixes():
     async def denied(node: Node, method: str, secret: str, **fields: Any) -> bool:
         with pytest.raises(Refusal) as refusal:
             await ask(node, method, secret, **fields)
         return refusal.value.reason == "PERMISSION_DENIED"
 
-    async def scenario(node: Node) -> None:
+    async with running(auth=AUTH) as node:
         inside, outside = await register(node, pb.RESOURCE, "ci/a", CI), await register(node, pb.RESOURCE, "b", ADMIN)
         client = await register(node, pb.CLIENT, "ann", CI)
         assert await denied(node, "Register", CI, kind=pb.RESOURCE, name="db/a")
@@ -135,12 +115,11 @@ def test_registry_enforces_roles_and_prefixes():
         assert await listed(node, pb.RESOURCE, CI) == [(inside, "ci/a")]
         assert (await ask(node, "Unregister", CI, kind=pb.RESOURCE, id=inside)).removed
 
-    on_a_node(scenario, auth=AUTH)
-
 
 @pytest.mark.parametrize("consistency", [pb.LINEARIZABLE, pb.STALE])
-def test_a_hold_is_found_by_its_token_within_the_callers_prefixes(consistency):
-    async def scenario(node: Node) -> None:
+async def test_a_hold_is_found_by_its_token_within_the_callers_prefixes(consistency):
+    async with running(auth=AUTH) as node:
+
         async def names(secret: str, token: int, **fields: Any) -> list[str]:
             answer = await ask(node, "List", secret, token=token, limit=1, consistency=consistency, **fields)
             assert answer.next == ""
@@ -153,5 +132,3 @@ def test_a_hold_is_found_by_its_token_within_the_callers_prefixes(consistency):
         assert await names(READER, token + 1) == []
         with pytest.raises(Refusal, match="PERMISSION_DENIED: 'db/' is outside"):
             await names(CI, token, prefix="db/")
-
-    on_a_node(scenario, auth=AUTH)

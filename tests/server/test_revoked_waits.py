@@ -7,9 +7,9 @@ import pytest
 
 from lockd.config import Auth
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, AUTH, CI, ask, create, on_a_node
+from tests.server.test_access import ADMIN, AUTH, CI, ask, create
 from tests.support.eventually import TIMEOUT_S, async_eventually
-from tests.support.node import Node, Refusal
+from tests.support.node import Node, Refusal, running
 
 OLD, NEW = "o" * 40, "n" * 40
 
@@ -34,8 +34,8 @@ async def ends(waiting: "asyncio.Task[Any]") -> None:
         await asyncio.wait_for(waiting, TIMEOUT_S)
 
 
-def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
-    async def scenario(node: Node) -> None:
+async def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
+    async with running(auth=AUTH) as node:
         id = await create(node, OLD)
         await held(node, "a", "b", "c")
         session = (await ask(node, OLD, "OpenSession", ttl_ms=3_600_000)).session_id
@@ -49,11 +49,9 @@ def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
         assert not others.done()
         others.cancel()
 
-    on_a_node(scenario)
 
-
-def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
-    async def scenario(node: Node) -> None:
+async def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
+    async with running(auth=AUTH) as node:
         id = await create(node, OLD)
         await create(node, NEW)
         (token,) = await held(node, "a")
@@ -68,11 +66,9 @@ def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
         await ask(node, ADMIN, "Unlock", token=token)
         assert (await asyncio.wait_for(again, TIMEOUT_S)).acquired
 
-    on_a_node(scenario)
 
-
-def test_removing_a_declared_token_ends_its_waits():
-    async def scenario(node: Node) -> None:
+async def test_removing_a_declared_token_ends_its_waits():
+    async with running(auth=AUTH) as node:
         (token,) = await held(node, "ci/a")
         waiting = await wait_for(node, "ci/a", CI)
         node.authority.declare(Auth(tokens=(AUTH.tokens[0],)))
@@ -81,5 +77,3 @@ def test_removing_a_declared_token_ends_its_waits():
         await async_eventually(lambda: not node.replica.state.waiters, 1.5)
         await ask(node, ADMIN, "Unlock", token=token)
         assert not node.replica.state.holds
-
-    on_a_node(scenario)

@@ -146,17 +146,14 @@ def test_searches_run_one_at_a_time_and_only_a_few_may_wait(monkeypatch: pytest.
     with_locks(scenario)
 
 
-def test_a_restricted_caller_finds_only_its_own_prefixes() -> None:
-    async def go() -> None:
-        async with running(auth=AUTH) as node:
-            both = pb.LockRequest(wants=[pb.Want(name="ci/a"), pb.Want(name="cid/secret"), pb.Want(name="db/secret")])
-            await node.locks.Lock(both, metadata=bearer(ADMIN))
-            for prefix, expected in (("", ["ci/a"]), ("c", ["ci/a"]), ("db/", [])):
-                found = await node.locks.Search(pb.SearchRequest(prefix=prefix, group=True), metadata=bearer(CI))
-                assert ([row.name for row in found.rows], found.total_locks) == (expected, len(expected))
-                assert "secret" not in str(found)
-
-    asyncio.run(go())
+async def test_a_restricted_caller_finds_only_its_own_prefixes() -> None:
+    async with running(auth=AUTH) as node:
+        both = pb.LockRequest(wants=[pb.Want(name="ci/a"), pb.Want(name="cid/secret"), pb.Want(name="db/secret")])
+        await node.locks.Lock(both, metadata=bearer(ADMIN))
+        for prefix, expected in (("", ["ci/a"]), ("c", ["ci/a"]), ("db/", [])):
+            found = await node.locks.Search(pb.SearchRequest(prefix=prefix, group=True), metadata=bearer(CI))
+            assert ([row.name for row in found.rows], found.total_locks) == (expected, len(expected))
+            assert "secret" not in str(found)
 
 
 def test_a_semaphore_has_its_size_and_a_frozen_lock_its_freeze() -> None:
@@ -176,16 +173,13 @@ def test_a_semaphore_has_its_size_and_a_frozen_lock_its_freeze() -> None:
     with_locks(scenario)
 
 
-def test_a_restricted_caller_sees_a_tree_above_its_prefix_but_no_lock_of_that_name() -> None:
-    async def go() -> None:
-        async with running(auth=AUTH) as node:
-            for name, mode, owner in (
-                ("c", pb.SHARED, "secret"),
-                ("c", pb.SHARED_TREE, "ops"),
-                ("d", pb.SHARED_TREE, "secret"),
-            ):
-                await node.locks.Lock(pb.LockRequest(name=name, mode=mode, owner=owner), metadata=bearer(ADMIN))
-            (row,) = (await node.locks.Search(pb.SearchRequest(), metadata=bearer(CI))).rows
-            assert (row.name, row.holders_count, row.holder.owner) == ("c", 1, "ops")
-
-    asyncio.run(go())
+async def test_a_restricted_caller_sees_a_tree_above_its_prefix_but_no_lock_of_that_name() -> None:
+    async with running(auth=AUTH) as node:
+        for name, mode, owner in (
+            ("c", pb.SHARED, "secret"),
+            ("c", pb.SHARED_TREE, "ops"),
+            ("d", pb.SHARED_TREE, "secret"),
+        ):
+            await node.locks.Lock(pb.LockRequest(name=name, mode=mode, owner=owner), metadata=bearer(ADMIN))
+        (row,) = (await node.locks.Search(pb.SearchRequest(), metadata=bearer(CI))).rows
+        assert (row.name, row.holders_count, row.holder.owner) == ("c", 1, "ops")

@@ -31,53 +31,41 @@ async def refusal(watch: StreamClient) -> Refusal:
                 return found
 
 
-def test_progress_messages_carry_the_revision_and_come_only_on_request():
-    async def scenario() -> None:
-        async with running() as node, with_progress(node, "a") as asked, node.watch("a") as plain:
-            assert (await asked.read()).progress
-            assert not (await plain.read()).progress
-            await node.lock("other")
-            async with asyncio.timeout(60):
-                while (message := await asked.read()).revision < 1:
-                    pass
-            assert (list(message.events), message.progress) == ([], True)
-            await node.lock("a")
-            assert [event.revision for event in (await plain.read()).events] == [2]
-
-    asyncio.run(scenario())
+async def test_progress_messages_carry_the_revision_and_come_only_on_request():
+    async with running() as node, with_progress(node, "a") as asked, node.watch("a") as plain:
+        assert (await asked.read()).progress
+        assert not (await plain.read()).progress
+        await node.lock("other")
+        async with asyncio.timeout(60):
+            while (message := await asked.read()).revision < 1:
+                pass
+        assert (list(message.events), message.progress) == ([], True)
+        await node.lock("a")
+        assert [event.revision for event in (await plain.read()).events] == [2]
 
 
-def test_a_node_without_a_leader_accepts_a_watch_and_then_ends_it():
-    async def scenario() -> None:
-        async with running(leads=False) as node, node.watch() as watch:
-            assert (await watch.read()).revision == 0
+async def test_a_node_without_a_leader_accepts_a_watch_and_then_ends_it():
+    async with running(leads=False) as node, node.watch() as watch:
+        assert (await watch.read()).revision == 0
+        ended = await refusal(watch)
+        assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
+
+
+async def test_a_hung_disk_ends_watches_if_there_are_other_nodes(monkeypatch: pytest.MonkeyPatch):
+    async with running() as node, with_progress(node) as watch:
+        monkeypatch.setattr(Replica, "writing_s", 60.0)
+        for _ in range(5):
+            await watch.read()
+        with monkeypatch.context() as patch:
+            patch.setattr(Replica, "others", frozenset({2, 3}))
             ended = await refusal(watch)
-            assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
-
-    asyncio.run(scenario())
-
-
-def test_a_hung_disk_ends_watches_if_there_are_other_nodes(monkeypatch: pytest.MonkeyPatch):
-    async def scenario() -> None:
-        async with running() as node, with_progress(node) as watch:
-            monkeypatch.setattr(Replica, "writing_s", 60.0)
-            for _ in range(5):
-                await watch.read()
-            with monkeypatch.context() as patch:
-                patch.setattr(Replica, "others", frozenset({2, 3}))
-                ended = await refusal(watch)
-            assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_ANSWER")
-            assert "disk" in ended.message
-
-    asyncio.run(scenario())
+        assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_ANSWER")
+        assert "disk" in ended.message
 
 
-def test_server_sent_events_end_with_the_reason():
-    async def scenario() -> None:
-        async with serving(leads=False) as (http, _):
-            text = (await http.get("/v1/watch")).text
-            assert text.startswith("id: 0\n")
-            assert "event: problem\n" in text
-            assert '"reason": "NO_LEADER"' in text
-
-    asyncio.run(scenario())
+async def test_server_sent_events_end_with_the_reason():
+    async with serving(leads=False) as (http, _):
+        text = (await http.get("/v1/watch")).text
+        assert text.startswith("id: 0\n")
+        assert "event: problem\n" in text
+        assert '"reason": "NO_LEADER"' in text

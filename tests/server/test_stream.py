@@ -1,7 +1,6 @@
 """Tests LockService.Stream, which carries many concurrent operations and answers each as it finishes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
@@ -24,15 +23,7 @@ from lockd.server.services import stream as module
 from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import TIMEOUT_S, async_eventually
-from tests.support.node import Node, Refusal, StreamClient, running
-
-
-def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
-    async def run() -> None:
-        async with running(**settings) as node:
-            await scenario(node)
-
-    asyncio.run(run())
+from tests.support.node import Refusal, StreamClient, running
 
 
 def lock(id: int, name: str, *, timeout_ms: int = 0, **fields: Any) -> pb.Operation:
@@ -52,8 +43,8 @@ def error(result: pb.Result) -> tuple[int, str, str]:
     return result.error.code, result.error.reason, result.error.message
 
 
-def test_every_operation_is_answered_under_its_id():
-    async def scenario(node: Node) -> None:
+async def test_every_operation_is_answered_under_its_id():
+    async with running() as node:
         session = await node.open_session()
         operations = [
             lock(1, "a", session_id=session, agent="t1"),
@@ -86,19 +77,14 @@ def test_every_operation_is_answered_under_its_id():
             field.name for field in pb.Operation.DESCRIPTOR.oneofs_by_name["what"].fields
         }
 
-    on_a_node(scenario)
+
+async def test_stream_batches_simultaneous_results_in_one_message():
+    async with running() as node, node.stream(*(lock(number, f"name{number}") for number in range(50))) as talk:
+        first = await talk.read()
+        assert len(first.results) == 50
 
 
-def test_stream_batches_simultaneous_results_in_one_message():
-    async def scenario(node: Node) -> None:
-        async with node.stream(*(lock(number, f"name{number}") for number in range(50))) as talk:
-            first = await talk.read()
-            assert len(first.results) == 50
-
-    on_a_node(scenario)
-
-
-def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest.MonkeyPatch):
+async def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest.MonkeyPatch):
     """Each operation has its own outcome, and a refused one does not affect the others."""
     batches: list[int] = []
 
@@ -111,7 +97,7 @@ def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest.Monke
 
     monkeypatch.setattr("lockd.raft.replica.apply", counting)
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         held = await node.lock("held")
         operations = [lock(number, f"name{number}") for number in range(50)]
         more = [lock(50, ""), lock(51, "held"), lock(52, "name0", wait_ms=-1), unlock(53, held.token), unlock(54, 99)]
@@ -123,11 +109,9 @@ def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest.Monke
         assert (results[53].unlock.released, results[54].unlock.outcome) == (True, pb.NOT_HELD)
         assert batches == [1, 54]
 
-    on_a_node(scenario)
 
-
-def test_waiting_lock_reports_queued_and_does_not_block_the_stream():
-    async def scenario(node: Node) -> None:
+async def test_waiting_lock_reports_queued_and_does_not_block_the_stream():
+    async with running() as node:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "a", wait_ms=-1)) as talk:
             queued = [await talk.result(), await talk.result()]
@@ -139,11 +123,9 @@ def test_waiting_lock_reports_queued_and_does_not_block_the_stream():
             assert results[4].unlock.released
             assert results[1].lock.acquired
 
-    on_a_node(scenario)
 
-
-def test_invalid_operation_fails_without_affecting_the_others():
-    async def scenario(node: Node) -> None:
+async def test_invalid_operation_fails_without_affecting_the_others():
+    async with running() as node:
         await node.lock("held")
         wrong = [lock(1, ""), pb.Operation(id=2), lock(3, "held", wait_ms=-1), is_locked(4, "a", consistency=7)]
         async with node.stream(*wrong, is_locked(5, "held")) as talk:
@@ -163,46 +145,37 @@ def test_invalid_operation_fails_without_affecting_the_others():
             assert error(results[3]) == (code, "INVALID_ARGUMENT", "operations.id: 3 is already in flight")
             assert results[5].WhichOneof("what") == "is_locked", "an id whose operation has ended may be used again"
 
-    on_a_node(scenario)
 
-
-def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
+async def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
     """After such a bug in lockd, the other operations of the message are answered, and the node keeps running."""
     broken = replace(BY_FIELD["is_locked"], encode=lambda _outcome, _clock_ms: {"is_locked": "no truth value"})
     monkeypatch.setitem(BY_FIELD, "is_locked", broken)
 
-    async def scenario(node: Node) -> None:
-        async with node.stream(lock(1, "a"), is_locked(2, "a"), lock(3, "b")) as talk:
-            results = await talk.results(3)
-            assert (results[1].lock.acquired, results[3].lock.acquired) == (True, True)
-            assert error(results[2])[1:] == ("INTERNAL", "internal error in lockd: TypeError")
-            await talk.send(lock(4, "c"))
-            assert (await talk.result()).lock.acquired
-
-    on_a_node(scenario)
+    async with running() as node, node.stream(lock(1, "a"), is_locked(2, "a"), lock(3, "b")) as talk:
+        results = await talk.results(3)
+        assert (results[1].lock.acquired, results[3].lock.acquired) == (True, True)
+        assert error(results[2])[1:] == ("INTERNAL", "internal error in lockd: TypeError")
+        await talk.send(lock(4, "c"))
+        assert (await talk.result()).lock.acquired
 
 
-def test_errors_of_the_machine_have_their_codes():
-    async def scenario(node: Node) -> None:
+async def test_errors_of_the_machine_have_their_codes():
+    async with running() as node:
         async with node.stream(pb.Operation(id=1, keep_alive=pb.KeepAliveRequest(session_id=99))) as talk:
             code, reason, _ = error(await talk.result())
             assert (code, reason) == (grpc.StatusCode.FAILED_PRECONDITION.value[0], "SESSION_ENDED")
 
-    on_a_node(scenario)
 
-
-def test_timeout_ms_bounds_the_work():
-    async def scenario(node: Node) -> None:
+async def test_timeout_ms_bounds_the_work():
+    async with running(leads=False) as node:
         async with node.stream(lock(1, "a", timeout_ms=50), is_locked(2, "a", timeout_ms=50)) as talk:
             results = await talk.results(2)
             assert [error(results[id])[1] for id in (1, 2)] == ["NO_LEADER", "NO_LEADER"]
             assert talk.leader_address == ""
 
-    on_a_node(scenario, leads=False)
 
-
-def test_timeout_ms_does_not_bound_the_wait():
-    async def scenario(node: Node) -> None:
+async def test_timeout_ms_does_not_bound_the_wait():
+    async with running() as node:
         held = await node.lock("a")
         bound = 1_000  # long enough for the work on a busy machine
         operations = lock(1, "a", timeout_ms=bound, wait_ms=60_000), lock(2, "a", timeout_ms=bound, wait_ms=-1)
@@ -212,14 +185,12 @@ def test_timeout_ms_does_not_bound_the_wait():
             await node.unlock(token=held.token)
             assert (await talk.result()).lock.acquired
 
-    on_a_node(scenario)
-
 
 # -- how a stream ends
 
 
-def test_a_client_that_has_sent_everything_still_gets_all_answers():
-    async def scenario(node: Node) -> None:
+async def test_a_client_that_has_sent_everything_still_gets_all_answers():
+    async with running() as node:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), is_locked(2, "a")) as talk:
             await talk.call.done_writing()
@@ -230,11 +201,9 @@ def test_a_client_that_has_sent_everything_still_gets_all_answers():
                 await talk.read()
             assert await talk.call.code() is grpc.StatusCode.OK
 
-    on_a_node(scenario)
 
-
-def test_lost_stream_withdraws_only_waiters_without_a_session():
-    async def scenario(node: Node) -> None:
+async def test_lost_stream_withdraws_only_waiters_without_a_session():
+    async with running() as node:
         await node.lock("a")
         session = await node.open_session()
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "a", wait_ms=-1, session_id=session)) as talk:
@@ -245,10 +214,8 @@ def test_lost_stream_withdraws_only_waiters_without_a_session():
         await async_eventually(lambda: not node.streams._open)
         assert not node.admission.caller_limits.in_flight
 
-    on_a_node(scenario)
 
-
-def test_a_grant_that_was_never_sent_is_taken_back():
+async def test_a_grant_that_was_never_sent_is_taken_back():
     """The client disconnected while the answer was still waiting to be sent."""
 
     class Connection:
@@ -262,7 +229,7 @@ def test_a_grant_that_was_never_sent_is_taken_back():
             self.is_stuck.set()
             await asyncio.Event().wait()
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         connection = Connection()
         session = await node.open_session()
         connection.requests.put_nowait(pb.StreamRequest(operations=[lock(1, "sent")]))
@@ -279,11 +246,9 @@ def test_a_grant_that_was_never_sent_is_taken_back():
 
         await async_eventually(held)
 
-    on_a_node(scenario)
 
-
-def test_malformed_request_ends_the_stream():
-    async def scenario(node: Node) -> None:
+async def test_malformed_request_ends_the_stream():
+    async with running() as node:
         call: Any = node.channel.stream_stream("/lockd.v1.LockService/Stream")()
         talk = StreamClient(call)
         await call.write(pb.StreamRequest(operations=[is_locked(1, "a")]).SerializeToString())
@@ -294,11 +259,9 @@ def test_malformed_request_ends_the_stream():
         assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_ARGUMENT")
         assert raised.value.message.startswith("StreamRequest does not decode")
 
-    on_a_node(scenario)
 
-
-def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
-    async def scenario(node: Node) -> None:
+async def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
+    async with running() as node:
         await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1)) as talk, node.stream() as idle:
             await talk.result()
@@ -311,16 +274,14 @@ def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
                     await each.read()
                 assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.UNAVAILABLE, "STOPPING")
 
-    on_a_node(scenario)
-
 
 # -- limits
 
 
-def test_each_stale_list_runs_in_its_own_loop_iteration():
+async def test_each_stale_list_runs_in_its_own_loop_iteration():
     """A stale List scans thousands of names at once, and 300 of them in one message once stalled a node for seconds."""
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         count, turns = 8, 0
         began: set[int] = set()
 
@@ -344,13 +305,11 @@ def test_each_stale_list_runs_in_its_own_loop_iteration():
         counting.cancel()
         assert len(began) == count
 
-    on_a_node(scenario)
 
-
-def test_keep_alive_is_admitted_at_the_callers_call_limit():
+async def test_keep_alive_is_admitted_at_the_callers_call_limit():
     """Otherwise lock requests on one stream could make the same caller's sessions on another stream expire."""
 
-    async def scenario(node: Node) -> None:
+    async with running(leads=False, calls_per_caller_max=2) as node:
         locks = [lock(id, "a", timeout_ms=60_000) for id in range(3)]
         async with node.stream(*locks) as full, node.stream() as other:
             await async_eventually(lambda: sum(node.admission.caller_limits.in_flight.values()) == 2)
@@ -360,8 +319,6 @@ def test_keep_alive_is_admitted_at_the_callers_call_limit():
             assert sum(node.admission.caller_limits.in_flight.values()) == 2, "and the third lock was not"
             full.call.cancel()
         await async_eventually(lambda: not node.admission.caller_limits.in_flight)
-
-    on_a_node(scenario, leads=False, calls_per_caller_max=2)
 
 
 def test_message_with_many_operations_yields_to_the_event_loop():
@@ -415,10 +372,10 @@ def test_message_with_many_operations_yields_to_the_event_loop():
     assert len(seen) >= 4
 
 
-def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
+async def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
     monkeypatch.setattr(module, "REFUSED_PAUSE_S", TIMEOUT_S)
 
-    async def scenario(node: Node) -> None:
+    async with running(stream_operations_max=1) as node:
         await node.lock("held")
         more = [lock(id, "more") for id in range(2, 2 + module.REFUSALS_PER_PAUSE)]
         async with node.stream(lock(1, "held", wait_ms=-1), *more) as talk:
@@ -431,11 +388,9 @@ def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
             assert not answer.done()
             answer.cancel()
 
-    on_a_node(scenario, stream_operations_max=1)
 
-
-def test_stream_operation_limit_refuses_locks_but_allows_unlocks():
-    async def scenario(node: Node) -> None:
+async def test_stream_operation_limit_refuses_locks_but_allows_unlocks():
+    async with running(stream_operations_max=1) as node:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "b"), unlock(3, held.token)) as talk:
             assert error((await talk.results(1))[2])[1:] == (
@@ -446,27 +401,22 @@ def test_stream_operation_limit_refuses_locks_but_allows_unlocks():
             rest = await talk.results(2)
             assert (rest[1].lock.acquired, rest[3].unlock.released) == (True, True)
 
-    on_a_node(scenario, stream_operations_max=1)
+
+async def test_streams_over_the_limit_are_refused():
+    async with running(streams_max=1) as node, node.stream(is_locked(1, "a")) as talk:
+        await talk.result()
+        with pytest.raises(Refusal) as raised:
+            await node.stream().read()
+        assert raised.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+        assert raised.value.message.startswith("streams_max: 1 of 1 are in use")
 
 
-def test_streams_over_the_limit_are_refused():
-    async def scenario(node: Node) -> None:
-        async with node.stream(is_locked(1, "a")) as talk:
-            await talk.result()
-            with pytest.raises(Refusal) as raised:
-                await node.stream().read()
-            assert raised.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
-            assert raised.value.message.startswith("streams_max: 1 of 1 are in use")
-
-    on_a_node(scenario, streams_max=1)
-
-
-def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
+async def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
     """The client's requests wait on its side of the connection, and none is lost."""
     monkeypatch.setattr(module, "UNSENT_BYTES_MAX", 1_000)
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 500)
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         is_free, sent = asyncio.Event(), []
         requests: asyncio.Queue[pb.StreamRequest | None] = asyncio.Queue()
 
@@ -487,5 +437,3 @@ def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
         await serving
         assert [result.id for message in sent for result in message.results] == list(range(100))
         assert all(message.ByteSize() < 600 for message in sent)
-
-    on_a_node(scenario)

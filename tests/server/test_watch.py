@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import grpc
@@ -12,15 +11,7 @@ from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
-from tests.support.node import Node, Refusal, StreamClient, running
-
-
-def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:
-    async def run() -> None:
-        async with running(**settings) as node:
-            await scenario(node)
-
-    asyncio.run(run())
+from tests.support.node import Refusal, StreamClient, running
 
 
 async def events(talk: StreamClient, count: int) -> list[pb.Event]:
@@ -30,8 +21,8 @@ async def events(talk: StreamClient, count: int) -> list[pb.Event]:
     return found
 
 
-def test_watch_sends_the_current_revision_and_then_new_events():
-    async def scenario(node: Node) -> None:
+async def test_watch_sends_the_current_revision_and_then_new_events():
+    async with running() as node:
         await node.lock("a")
         async with node.watch() as watch:
             first = await watch.read()
@@ -41,11 +32,9 @@ def test_watch_sends_the_current_revision_and_then_new_events():
             assert (granted.revision, granted.kind, granted.token) == (2, pb.EVENT_GRANTED, 2)
             assert (granted.owner, [want.name for want in granted.wants]) == ("me", ["b"])
 
-    on_a_node(scenario)
 
-
-def test_past_and_live_events_are_delivered_without_a_tick(monkeypatch: pytest.MonkeyPatch):
-    async def scenario(node: Node) -> None:
+async def test_past_and_live_events_are_delivered_without_a_tick(monkeypatch: pytest.MonkeyPatch):
+    async with running() as node:
         await node.lock("a")
         await async_eventually(lambda: node.feed.revision == 1)
         monkeypatch.setattr(node.replica, "_run_periodic_work", lambda _now: None)
@@ -56,11 +45,9 @@ def test_past_and_live_events_are_delivered_without_a_tick(monkeypatch: pytest.M
             await node.lock("c")
             assert [event.token for event in await events(watch, 1)] == [3]
 
-    on_a_node(scenario)
 
-
-def test_watch_reports_the_lifecycle_events_of_a_lock_in_order():
-    async def scenario(node: Node) -> None:
+async def test_watch_reports_the_lifecycle_events_of_a_lock_in_order():
+    async with running() as node:
         async with node.watch("a") as watch:
             await watch.read()
             session = await node.open_session()
@@ -78,11 +65,9 @@ def test_watch_reports_the_lifecycle_events_of_a_lock_in_order():
         assert (told[4].reason, told[4].by) == ("stuck", "operator")
         assert (told[6].session_id, told[6].wants[0].mode) == (session, pb.SHARED)
 
-    on_a_node(scenario)
 
-
-def test_watch_resumes_from_the_given_revision():
-    async def scenario(node: Node) -> None:
+async def test_watch_resumes_from_the_given_revision():
+    async with running() as node:
         for number in range(5):
             await node.lock(f"name{number}")
         async with node.watch(from_revision=3) as watch:
@@ -91,13 +76,11 @@ def test_watch_resumes_from_the_given_revision():
             assert message.revision == 5
             assert message.clock_ms > 0
 
-    on_a_node(scenario)
 
-
-def test_each_replay_message_carries_the_revision_of_its_last_event(monkeypatch):
+async def test_each_replay_message_carries_the_revision_of_its_last_event(monkeypatch):
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 100)
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         for number in range(20):
             await node.lock(f"name{number}")
         async with node.watch(from_revision=1) as watch:
@@ -108,22 +91,18 @@ def test_each_replay_message_carries_the_revision_of_its_last_event(monkeypatch)
                 assert message.revision == told[-1]
             assert told == list(range(1, 21))
 
-    on_a_node(scenario)
 
-
-def test_watch_from_a_compacted_revision_is_out_of_range():
-    async def scenario(node: Node) -> None:
+async def test_watch_from_a_compacted_revision_is_out_of_range():
+    async with running(events_kept_max=3) as node:
         for number in range(5):
             await node.lock(f"name{number}")
         with pytest.raises(Refusal) as raised:
             await node.watch(from_revision=1).read()
         assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.OUT_OF_RANGE, "COMPACTED")
 
-    on_a_node(scenario, events_kept_max=3)
 
-
-def test_watcher_over_the_limit_is_refused_until_another_leaves():
-    async def scenario(node: Node) -> None:
+async def test_watcher_over_the_limit_is_refused_until_another_leaves():
+    async with running(watchers_max=1) as node:
         async with node.watch() as watch:
             await watch.read()
             with pytest.raises(Refusal) as raised:
@@ -141,31 +120,24 @@ def test_watcher_over_the_limit_is_refused_until_another_leaves():
 
         await async_eventually(is_admitted)
 
-    on_a_node(scenario, watchers_max=1)
 
-
-def test_overlong_watch_prefix_is_refused():
-    async def scenario(node: Node) -> None:
+async def test_overlong_watch_prefix_is_refused():
+    async with running() as node:
         with pytest.raises(Refusal) as raised:
             await node.watch("p" * 513).read()
         assert raised.value.message == "prefix has 513 bytes; the limit is 512"
 
-    on_a_node(scenario)
 
-
-def test_a_node_that_stops_ends_its_watches():
-    async def scenario(node: Node) -> None:
-        async with node.watch() as watch:
+async def test_a_node_that_stops_ends_its_watches():
+    async with running() as node, node.watch() as watch:
+        await watch.read()
+        node.feed.end()
+        with pytest.raises(Refusal) as raised:
             await watch.read()
-            node.feed.end()
-            with pytest.raises(Refusal) as raised:
-                await watch.read()
-            assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.UNAVAILABLE, "STOPPING")
-
-    on_a_node(scenario)
+        assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.UNAVAILABLE, "STOPPING")
 
 
-def test_concurrent_replays_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPatch):
+async def test_concurrent_replays_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     """The test counts the work done in one event-loop iteration, rather than timing it."""
     looked_at: list[int] = []
     part = module.Watches._encode
@@ -181,7 +153,7 @@ def test_concurrent_replays_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPa
             looked_at.append(0)
             await asyncio.sleep(0)
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         for number in range(300):
             await node.lock(f"name{number}")
         turns = asyncio.ensure_future(count_turns())
@@ -193,13 +165,11 @@ def test_concurrent_replays_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPa
         assert sum(looked_at) == 30 * 300
         assert max(looked_at) <= 2 * module.EVENTS_PER_START * STARTS_PER_ITERATION
 
-    on_a_node(scenario)
 
-
-def test_encoded_event_contains_only_names_that_the_watcher_may_see():
+async def test_encoded_event_contains_only_names_that_the_watcher_may_see():
     """Watchers with the same view share the encoded events. tests/server/test_access.py tests who may see what."""
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         wants = [pb.Want(name="a"), pb.Want(name="b")]
         await node.lock(wants=wants)
         node.replica.event_buffer.flush()
@@ -213,5 +183,3 @@ def test_encoded_event_contains_only_names_that_the_watcher_may_see():
             for part in (everything, some, again)
         ]
         assert names == [["a", "b"], ["a"], ["a", "b"]]
-
-    on_a_node(scenario)

@@ -93,22 +93,19 @@ def test_a_gap_in_revisions_ends_every_watcher(events):
     assert revisions(feed.watch("", feed.first)) == [event.revision for event in events]
 
 
-def test_idle_watcher_gets_a_new_revision_before_compaction():
-    async def scenario():
-        feed = fed(kept_max=100)
-        quiet = feed.watch("quiet", 0)
-        waiting = asyncio.ensure_future(quiet.next())
+async def test_idle_watcher_gets_a_new_revision_before_compaction():
+    feed = fed(kept_max=100)
+    quiet = feed.watch("quiet", 0)
+    waiting = asyncio.ensure_future(quiet.next())
+    await asyncio.sleep(0)
+    told = 0
+    while not waiting.done():
+        publish(feed, "busy")
         await asyncio.sleep(0)
-        told = 0
-        while not waiting.done():
-            publish(feed, "busy")
-            await asyncio.sleep(0)
-        events, told = await waiting
-        assert events == []
-        assert feed.first <= told + 1, "it can come back from there"
-        assert told > 50, "but not for every event"
-
-    asyncio.run(scenario())
+    events, told = await waiting
+    assert events == []
+    assert feed.first <= told + 1, "it can come back from there"
+    assert told > 50, "but not for every event"
 
 
 def test_watcher_over_the_limit_is_refused_until_another_closes():

@@ -1,7 +1,5 @@
 """Two processes with one node ID are reported as that, and the one at the node's address keeps its connections."""
 
-import asyncio
-
 from lockd.raft.transport import LinkLimits, TcpLink
 from tests.raft.transport.wire import SECRET, Events, addresses_of, joined, links, started
 from tests.support.eventually import async_eventually
@@ -9,44 +7,35 @@ from tests.support.eventually import async_eventually
 SILENCE_S = 0.2
 
 
-def test_a_second_process_is_refused_and_both_sides_report_it():
-    async def scenario():
-        async with links(2, silence_s=SILENCE_S) as nodes:
-            await joined(nodes)
-            (peer, heard), (real, told_real) = nodes[1], nodes[2]
-            twin = TcpLink(2, peer._addresses, SECRET, limits=LinkLimits(), listen=addresses_of(9)[9])
-            async with started(twin, told_twin := Events()):
-                await async_eventually(lambda: ("duplicate", 2) in told_twin.told)
-                assert ("duplicate", 2) in heard.told
-                assert not twin.connected(1)
-                real.send(1, b"still here")
-                await async_eventually(lambda: heard.data(2))
-            assert told_real.told[told_real.told.index(("up", 1)) :] == [("up", 1)]
-
-    asyncio.run(scenario())
+async def test_a_second_process_is_refused_and_both_sides_report_it():
+    async with links(2, silence_s=SILENCE_S) as nodes:
+        await joined(nodes)
+        (peer, heard), (real, told_real) = nodes[1], nodes[2]
+        twin = TcpLink(2, peer._addresses, SECRET, limits=LinkLimits(), listen=addresses_of(9)[9])
+        async with started(twin, told_twin := Events()):
+            await async_eventually(lambda: ("duplicate", 2) in told_twin.told)
+            assert ("duplicate", 2) in heard.told
+            assert not twin.connected(1)
+            real.send(1, b"still here")
+            await async_eventually(lambda: heard.data(2))
+        assert told_real.told[told_real.told.index(("up", 1)) :] == [("up", 1)]
 
 
-def test_a_node_notices_its_own_id_on_the_host_of_another_node():
+async def test_a_node_notices_its_own_id_on_the_host_of_another_node():
     """The host of node 2 was started as node 1 too, so the two dial each other."""
 
-    async def scenario():
-        addresses, events = addresses_of(1, 2), Events()
-        twin = TcpLink(1, addresses, SECRET, listen=addresses[2])
-        async with started(TcpLink(1, addresses, SECRET), Events()), started(twin, events):
-            await async_eventually(lambda: ("duplicate", 1) in events.told)
-
-    asyncio.run(scenario())
+    addresses, events = addresses_of(1, 2), Events()
+    twin = TcpLink(1, addresses, SECRET, listen=addresses[2])
+    async with started(TcpLink(1, addresses, SECRET), Events()), started(twin, events):
+        await async_eventually(lambda: ("duplicate", 1) in events.told)
 
 
-def test_a_process_without_the_secret_is_no_duplicate():
-    async def scenario():
-        addresses, events, told_stranger = addresses_of(1, 2), Events(), Events()
-        stranger = TcpLink(1, addresses, b"another secret")
-        async with (
-            started(TcpLink(1, addresses, SECRET, listen=addresses[2]), events),
-            started(stranger, told_stranger),
-        ):
-            await async_eventually(lambda: ("down", 2) in told_stranger.told)
-        assert ("duplicate", 1) not in events.told + told_stranger.told
-
-    asyncio.run(scenario())
+async def test_a_process_without_the_secret_is_no_duplicate():
+    addresses, events, told_stranger = addresses_of(1, 2), Events(), Events()
+    stranger = TcpLink(1, addresses, b"another secret")
+    async with (
+        started(TcpLink(1, addresses, SECRET, listen=addresses[2]), events),
+        started(stranger, told_stranger),
+    ):
+        await async_eventually(lambda: ("down", 2) in told_stranger.told)
+    assert ("duplicate", 1) not in events.told + told_stranger.told

@@ -1,6 +1,5 @@
 """Tests that the peer port refuses bad handshakes on real sockets, without delivering a frame or disturbing peers."""
 
-import asyncio
 import os
 import pickle
 import struct
@@ -97,117 +96,96 @@ async def unharmed(link: TcpLink, events: Events) -> None:
 
 
 @pytest.mark.parametrize("attack", REFUSED)
-def test_invalid_hello_is_refused_with_the_reason(attack):
+async def test_invalid_hello_is_refused_with_the_reason(attack):
     make, reason = REFUSED[attack]
 
-    async def scenario():
-        async with links(1, members=3) as nodes:
-            raw = await Raw.dial(nodes[1][0])
-            with capture_logs() as lines:
-                raw.write(framed(make(await raw.frame())) + framed(b"smuggled behind it"))
-                answer = await raw.frame()
-            assert answer == peers_pb2.Welcome(refused=reason).SerializeToString()
-            assert await raw.ended() == b""
-            assert [line["reason"] for line in lines if line["event"] == "peer refused"] == [reason]
-            assert "secret between" not in str(lines)
-            await unharmed(*nodes[1])
-
-    asyncio.run(scenario())
+    async with links(1, members=3) as nodes:
+        raw = await Raw.dial(nodes[1][0])
+        with capture_logs() as lines:
+            raw.write(framed(make(await raw.frame())) + framed(b"smuggled behind it"))
+            answer = await raw.frame()
+        assert answer == peers_pb2.Welcome(refused=reason).SerializeToString()
+        assert await raw.ended() == b""
+        assert [line["reason"] for line in lines if line["event"] == "peer refused"] == [reason]
+        assert "secret between" not in str(lines)
+        await unharmed(*nodes[1])
 
 
 @pytest.mark.parametrize("attack", CLOSED)
-def test_garbage_is_closed_without_an_answer(attack):
-    async def scenario():
-        async with links(1, members=3) as nodes:
-            raw = await Raw.dial(nodes[1][0])
-            with capture_logs() as lines:
-                raw.write(CLOSED[attack](await raw.frame()))
-                assert await raw.ended() == b""
-            assert len([line for line in lines if line["event"] == "connection closed"]) == 1
-            await unharmed(*nodes[1])
-
-    asyncio.run(scenario())
+async def test_garbage_is_closed_without_an_answer(attack):
+    async with links(1, members=3) as nodes:
+        raw = await Raw.dial(nodes[1][0])
+        with capture_logs() as lines:
+            raw.write(CLOSED[attack](await raw.frame()))
+            assert await raw.ended() == b""
+        assert len([line for line in lines if line["event"] == "connection closed"]) == 1
+        await unharmed(*nodes[1])
 
 
-def test_a_refusal_is_logged_once_for_each_peer_and_reason():
-    async def scenario():
-        async with links(1, members=3) as nodes:
-            with capture_logs() as lines:
-                for me in (2, 2, 3, 2, 3):
-                    raw = await Raw.dial(nodes[1][0])
-                    raw.write(framed(hello(await raw.frame(), secret=b"guess", me=me)))
-                    await raw.ended()
-            assert [line["peer"] for line in lines if line["event"] == "peer refused"] == [2, 3]
-
-    asyncio.run(scenario())
+async def test_a_refusal_is_logged_once_for_each_peer_and_reason():
+    async with links(1, members=3) as nodes:
+        with capture_logs() as lines:
+            for me in (2, 2, 3, 2, 3):
+                raw = await Raw.dial(nodes[1][0])
+                raw.write(framed(hello(await raw.frame(), secret=b"guess", me=me)))
+                await raw.ended()
+        assert [line["peer"] for line in lines if line["event"] == "peer refused"] == [2, 3]
 
 
-def test_a_replayed_hello_is_refused():
-    async def scenario():
-        async with links(1, members=3) as nodes:
-            raw = await Raw.dial(nodes[1][0])
-            recorded = framed(hello(await raw.frame()))
-            raw.write(recorded)
-            assert peers_pb2.Welcome.FromString(await raw.frame()).refused == ""
-            await raw.close()
-            again = await Raw.dial(nodes[1][0])
-            await again.frame()
-            again.write(recorded + framed(b"replayed"))
-            assert peers_pb2.Welcome.FromString(await again.frame()).refused == "no proof of the secret"
-            await again.ended()
-            await unharmed(*nodes[1])
-
-    asyncio.run(scenario())
+async def test_a_replayed_hello_is_refused():
+    async with links(1, members=3) as nodes:
+        raw = await Raw.dial(nodes[1][0])
+        recorded = framed(hello(await raw.frame()))
+        raw.write(recorded)
+        assert peers_pb2.Welcome.FromString(await raw.frame()).refused == ""
+        await raw.close()
+        again = await Raw.dial(nodes[1][0])
+        await again.frame()
+        again.write(recorded + framed(b"replayed"))
+        assert peers_pb2.Welcome.FromString(await again.frame()).refused == "no proof of the secret"
+        await again.ended()
+        await unharmed(*nodes[1])
 
 
-def test_a_hello_reflected_to_its_sender_is_refused():
+async def test_a_hello_reflected_to_its_sender_is_refused():
     """A dialler without the secret claims to be node 2, and replays node 1's own proof to it."""
 
-    async def scenario():
-        async with raw_listener() as (address, accepted):
-            link, events = TcpLink(1, {**addresses_of(1, 3), 2: address}, SECRET), Events()
-            await link.start(events)
-            victim = await accepted()
+    async with raw_listener() as (address, accepted):
+        link, events = TcpLink(1, {**addresses_of(1, 3), 2: address}, SECRET), Events()
+        await link.start(events)
+        victim = await accepted()
+        attacker = await Raw.dial(link)
+        victim.write(framed(await attacker.frame()))  # node 1's own challenge
+        own_hello = await victim.frame()
+        for reflected in (own_hello, altered(own_hello, from_node=2, to_node=1)):
+            attacker.write(framed(reflected) + framed(b"reflected"))
+            assert peers_pb2.Welcome.FromString(await attacker.frame()).refused
+            await attacker.ended()
             attacker = await Raw.dial(link)
-            victim.write(framed(await attacker.frame()))  # node 1's own challenge
-            own_hello = await victim.frame()
-            for reflected in (own_hello, altered(own_hello, from_node=2, to_node=1)):
-                attacker.write(framed(reflected) + framed(b"reflected"))
-                assert peers_pb2.Welcome.FromString(await attacker.frame()).refused
-                await attacker.ended()
-                attacker = await Raw.dial(link)
-                await attacker.frame()
-            await attacker.close()
-            await unharmed(link, events)
-            await link.stop()
-
-    asyncio.run(scenario())
+            await attacker.frame()
+        await attacker.close()
+        await unharmed(link, events)
+        await link.stop()
 
 
-def test_a_slow_stranger_is_closed_in_time():
-    async def scenario():
-        async with links(1, members=3, handshake_s=0.1) as nodes:
-            silent, slow = await Raw.dial(nodes[1][0]), await Raw.dial(nodes[1][0])
-            asks_nothing = await Raw.authenticated(nodes[1][0], 3, SNAPSHOT)
-            slow.write(b"\0\0")
-            for raw in (silent, slow, asks_nothing):
-                await raw.ended()
-            await unharmed(*nodes[1])
-
-    asyncio.run(scenario())
+async def test_a_slow_stranger_is_closed_in_time():
+    async with links(1, members=3, handshake_s=0.1) as nodes:
+        silent, slow = await Raw.dial(nodes[1][0]), await Raw.dial(nodes[1][0])
+        asks_nothing = await Raw.authenticated(nodes[1][0], 3, SNAPSHOT)
+        slow.write(b"\0\0")
+        for raw in (silent, slow, asks_nothing):
+            await raw.ended()
+        await unharmed(*nodes[1])
 
 
-def test_unauthenticated_connections_are_limited_and_do_not_block_peers():
-    async def scenario():
-        async with links(1, members=3, unauthenticated_max=4, handshake_s=60.0) as nodes:
-            flood = [await Raw.dial(nodes[1][0]) for _ in range(10)]
-            for raw in flood[:6]:
-                await raw.ended()
-            await unharmed(*nodes[1])
-            for raw in flood[6:]:
-                await raw.close()
-
-    asyncio.run(scenario())
+async def test_unauthenticated_connections_are_limited_and_do_not_block_peers():
+    async with links(1, members=3, unauthenticated_max=4, handshake_s=60.0) as nodes:
+        flood = [await Raw.dial(nodes[1][0]) for _ in range(10)]
+        for raw in flood[:6]:
+            await raw.ended()
+        await unharmed(*nodes[1])
+        for raw in flood[6:]:
+            await raw.close()
 
 
 # --- the dialler does not trust whom it dials either
@@ -251,38 +229,32 @@ async def refusal(raw: Raw, challenge: AcceptorHandshake) -> None:
     "impostor",
     [no_proof, reflected_proof, welcome_without_challenge, short_nonce, garbage, other_protocol, refusal],
 )
-def test_an_impostor_that_is_dialled_gets_no_frame(impostor: Callable[[Raw, AcceptorHandshake], Awaitable[None]]):
-    async def scenario():
-        async with raw_listener() as (address, accepted):
-            link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
-            await link.start(events)
-            for _ in range(2):  # and it is dialled again
-                raw = await accepted()
-                await impostor(raw, AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=b"guess"))
-                link.send(2, b"for node 2 only")
-                assert b"for node 2" not in await raw.ended()
-            assert ("up", 2) not in events.told
-            assert ("refused", 2) not in events.told
-            await link.stop()
-
-    asyncio.run(scenario())
-
-
-def test_a_peer_that_answers_on_our_connection_loses_it():
-    async def scenario():
-        async with raw_listener() as (address, accepted):
-            link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
-            await link.start(events)
+async def test_an_impostor_that_is_dialled_gets_no_frame(impostor: Callable[[Raw, AcceptorHandshake], Awaitable[None]]):
+    async with raw_listener() as (address, accepted):
+        link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
+        await link.start(events)
+        for _ in range(2):  # and it is dialled again
             raw = await accepted()
-            await raw.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
-            await async_eventually(lambda: link.connected(2))
-            raw.write(framed(b"uninvited"))
-            await raw.ended()
-            await async_eventually(lambda: events.told == [("up", 2), ("down", 2)])
-            assert events.frames == []
-            await link.stop()
+            await impostor(raw, AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=b"guess"))
+            link.send(2, b"for node 2 only")
+            assert b"for node 2" not in await raw.ended()
+        assert ("up", 2) not in events.told
+        assert ("refused", 2) not in events.told
+        await link.stop()
 
-    asyncio.run(scenario())
+
+async def test_a_peer_that_answers_on_our_connection_loses_it():
+    async with raw_listener() as (address, accepted):
+        link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
+        await link.start(events)
+        raw = await accepted()
+        await raw.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
+        await async_eventually(lambda: link.connected(2))
+        raw.write(framed(b"uninvited"))
+        await raw.ended()
+        await async_eventually(lambda: events.told == [("up", 2), ("down", 2)])
+        assert events.frames == []
+        await link.stop()
 
 
 def test_proofs_cover_each_field_unambiguously():

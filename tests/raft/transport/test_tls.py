@@ -170,29 +170,23 @@ def test_peer_needs_both_a_certificate_and_the_secret(loop, security, authority)
     run_on(loop, scenario())
 
 
-def test_no_session_can_be_resumed(security):
+async def test_no_session_can_be_resumed(security):
     """A resumed session presents no certificate, so it could outlive the CA that was trusted when it began."""
 
-    async def scenario():
-        async with links(1, members=2, security=security) as nodes:
-            raw = await Raw.authenticated(nodes[1][0], 2, tls=security(2).client)
-            assert not raw._writer.get_extra_info("ssl_object").session.has_ticket
-            await raw.close()
-
-    asyncio.run(scenario())
+    async with links(1, members=2, security=security) as nodes:
+        raw = await Raw.authenticated(nodes[1][0], 2, tls=security(2).client)
+        assert not raw._writer.get_extra_info("ssl_object").session.has_ticket
+        await raw.close()
 
 
-def test_tls_below_1_3_is_refused(security, authority):
-    async def scenario():
-        old = security(2).client
-        old.minimum_version = old.maximum_version = ssl.TLSVersion.TLSv1_2
-        async with links(1, members=2, security=security) as nodes:
-            with capture_logs() as lines:
-                with pytest.raises(OSError, match=r"(?i)protocol.version"):
-                    await Raw.dial(nodes[1][0], old)
-                await async_eventually(lambda: "it does not speak TLS 1.3" in reasons(lines, None))
-
-    asyncio.run(scenario())
+async def test_tls_below_1_3_is_refused(security, authority):
+    old = security(2).client
+    old.minimum_version = old.maximum_version = ssl.TLSVersion.TLSv1_2
+    async with links(1, members=2, security=security) as nodes:
+        with capture_logs() as lines:
+            with pytest.raises(OSError, match=r"(?i)protocol.version"):
+                await Raw.dial(nodes[1][0], old)
+            await async_eventually(lambda: "it does not speak TLS 1.3" in reasons(lines, None))
 
 
 @asynccontextmanager

@@ -43,35 +43,29 @@ def test_a_tcp_link_is_a_link():
     assert link
 
 
-def test_three_links_exchange_frames_in_order():
-    async def scenario():
-        async with links(3) as nodes:
-            await joined(nodes)
-            for number in range(300):
-                for me, (link, _) in nodes.items():
-                    for peer in nodes:
-                        link.send(peer, f"{me}:{number}".encode())
-                if number % 50 == 0:
-                    await asyncio.sleep(0)
-            for me, (_, events) in nodes.items():
-                for peer in nodes.keys() - {me}:
-                    await async_eventually(partial(events.has, peer, 300))
-                    assert events.data(peer) == [f"{peer}:{number}".encode() for number in range(300)]
-                assert events.data(me) == []
-
-    asyncio.run(scenario())
+async def test_three_links_exchange_frames_in_order():
+    async with links(3) as nodes:
+        await joined(nodes)
+        for number in range(300):
+            for me, (link, _) in nodes.items():
+                for peer in nodes:
+                    link.send(peer, f"{me}:{number}".encode())
+            if number % 50 == 0:
+                await asyncio.sleep(0)
+        for me, (_, events) in nodes.items():
+            for peer in nodes.keys() - {me}:
+                await async_eventually(partial(events.has, peer, 300))
+                assert events.data(peer) == [f"{peer}:{number}".encode() for number in range(300)]
+            assert events.data(me) == []
 
 
-def test_large_and_empty_frames_arrive_whole():
-    async def scenario():
-        frames = [b"", b"a" * (16 * 1024 * 1024), b"b", b""]
-        async with pair() as ((one, _), (_, seen)):
-            for frame in frames:
-                one.send(2, frame)
-            await async_eventually(lambda: len(seen.frames) == len(frames))
-            assert seen.data(1) == frames
-
-    asyncio.run(scenario())
+async def test_large_and_empty_frames_arrive_whole():
+    frames = [b"", b"a" * (16 * 1024 * 1024), b"b", b""]
+    async with pair() as ((one, _), (_, seen)):
+        for frame in frames:
+            one.send(2, frame)
+        await async_eventually(lambda: len(seen.frames) == len(frames))
+        assert seen.data(1) == frames
 
 
 @given(st.lists(st.binary(max_size=40), max_size=8), st.randoms(use_true_random=False))
@@ -142,91 +136,76 @@ def test_a_frame_leaves_before_its_sender_does_anything_else(loop):
     run_on(loop, scenario())
 
 
-def test_send_queue_over_its_limit_drops_the_connection():
-    async def scenario():
-        recorder = Recorder()
-        connection = await dialled_on(recorder, LinkLimits(frame_bytes_max=10, queue_bytes_max=100))
-        recorder.backlog = 90
-        connection.send(b"0123456789")
-        recorder.backlog = 91
-        connection.send(b"0123456789")
-        assert recorder.writes == [framed(b"0123456789")]
-        assert recorder.aborted
-        connection.connection_lost(None)
-        assert await connection.closed == "more than 100 bytes are waiting to be sent"
-
-    asyncio.run(scenario())
+async def test_send_queue_over_its_limit_drops_the_connection():
+    recorder = Recorder()
+    connection = await dialled_on(recorder, LinkLimits(frame_bytes_max=10, queue_bytes_max=100))
+    recorder.backlog = 90
+    connection.send(b"0123456789")
+    recorder.backlog = 91
+    connection.send(b"0123456789")
+    assert recorder.writes == [framed(b"0123456789")]
+    assert recorder.aborted
+    connection.connection_lost(None)
+    assert await connection.closed == "more than 100 bytes are waiting to be sent"
 
 
-def test_a_peer_that_does_not_read_loses_its_connection():
-    async def scenario():
-        limits = LinkLimits(queue_bytes_max=1024 * 1024, redial_s_min=5, redial_s_max=5)
-        async with raw_listener() as (address, accepted):
-            addresses = {**addresses_of(1), 2: address}
-            link, events = TcpLink(1, addresses, SECRET, limits=limits), Events()
-            await link.start(events)
-            await (await accepted()).welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
-            await async_eventually(lambda: link.connected(2))
-            for _ in range(1000):
-                link.send(2, bytes(64 * 1024))
-                await asyncio.sleep(0)
-                if not link.connected(2):
-                    break
-            await async_eventually(lambda: ("down", 2) in events.told)
-            await link.stop()
-
-    asyncio.run(scenario())
+async def test_a_peer_that_does_not_read_loses_its_connection():
+    limits = LinkLimits(queue_bytes_max=1024 * 1024, redial_s_min=5, redial_s_max=5)
+    async with raw_listener() as (address, accepted):
+        addresses = {**addresses_of(1), 2: address}
+        link, events = TcpLink(1, addresses, SECRET, limits=limits), Events()
+        await link.start(events)
+        await (await accepted()).welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
+        await async_eventually(lambda: link.connected(2))
+        for _ in range(1000):
+            link.send(2, bytes(64 * 1024))
+            await asyncio.sleep(0)
+            if not link.connected(2):
+                break
+        await async_eventually(lambda: ("down", 2) in events.told)
+        await link.stop()
 
 
-def test_a_frame_no_peer_would_accept_is_not_sent():
-    async def scenario():
-        async with pair(frame_bytes_max=100) as ((one, _), (_, seen)):
-            with pytest.raises(ValueError, match="101 bytes, at most 100"):
-                one.send(2, bytes(101))
-            one.send(2, bytes(100))
-            await async_eventually(lambda: seen.data(1) == [bytes(100)])
-
-    asyncio.run(scenario())
+async def test_a_frame_no_peer_would_accept_is_not_sent():
+    async with pair(frame_bytes_max=100) as ((one, _), (_, seen)):
+        with pytest.raises(ValueError, match="101 bytes, at most 100"):
+            one.send(2, bytes(101))
+        one.send(2, bytes(100))
+        await async_eventually(lambda: seen.data(1) == [bytes(100)])
 
 
-def test_an_oversized_frame_closes_its_connection_with_one_line():
-    async def scenario():
-        async with links(1, members=2) as nodes:
-            raw = await Raw.authenticated(nodes[1][0], 2)
-            with capture_logs() as lines:
-                raw.write(framed(b"before") + (16 * 1024 * 1024 + 1).to_bytes(4, "big") + b"x" * 100)
-                await raw.ended()
-            assert nodes[1][1].data(2) == [b"before"]
-            mine = [line for line in lines if line.get("peer") == 2 and line["event"] == "connection closed"]
-            assert [line["reason"] for line in mine] == ["frame of 16777217 bytes, at most 16777216 are accepted"]
-
-    asyncio.run(scenario())
+async def test_an_oversized_frame_closes_its_connection_with_one_line():
+    async with links(1, members=2) as nodes:
+        raw = await Raw.authenticated(nodes[1][0], 2)
+        with capture_logs() as lines:
+            raw.write(framed(b"before") + (16 * 1024 * 1024 + 1).to_bytes(4, "big") + b"x" * 100)
+            await raw.ended()
+        assert nodes[1][1].data(2) == [b"before"]
+        mine = [line for line in lines if line.get("peer") == 2 and line["event"] == "connection closed"]
+        assert [line["reason"] for line in mine] == ["frame of 16777217 bytes, at most 16777216 are accepted"]
 
 
-def test_a_newer_connection_supersedes_the_older():
-    async def scenario():
-        async with links(1, members=3) as nodes:
-            link, events = nodes[1]
-            old = await Raw.authenticated(link, 2)
-            other = await Raw.authenticated(link, 3)
-            old.write(framed(b"old"))
-            await async_eventually(lambda: events.data(2) == [b"old"])
-            new = await Raw.authenticated(link, 2)
-            old.write(framed(b"too late"))
-            await old.ended()
-            new.write(framed(b"new"))
-            other.write(framed(b"undisturbed"))
-            await async_eventually(lambda: len(events.frames) == 3)
-            assert events.data(2) == [b"old", b"new"]
-            first, second = (connection for peer, connection, _ in events.frames if peer == 2)
-            assert second > first
-            await new.close()
-            await other.close()
-
-    asyncio.run(scenario())
+async def test_a_newer_connection_supersedes_the_older():
+    async with links(1, members=3) as nodes:
+        link, events = nodes[1]
+        old = await Raw.authenticated(link, 2)
+        other = await Raw.authenticated(link, 3)
+        old.write(framed(b"old"))
+        await async_eventually(lambda: events.data(2) == [b"old"])
+        new = await Raw.authenticated(link, 2)
+        old.write(framed(b"too late"))
+        await old.ended()
+        new.write(framed(b"new"))
+        other.write(framed(b"undisturbed"))
+        await async_eventually(lambda: len(events.frames) == 3)
+        assert events.data(2) == [b"old", b"new"]
+        first, second = (connection for peer, connection, _ in events.frames if peer == 2)
+        assert second > first
+        await new.close()
+        await other.close()
 
 
-def test_buffered_frames_are_dropped_once_the_connection_ends():
+async def test_buffered_frames_are_dropped_once_the_connection_ends():
     class Ender(Events):
         def on_frame(self, peer: int, connection: int, data: bytes) -> None:
             super().on_frame(peer, connection, data)
@@ -235,40 +214,32 @@ def test_buffered_frames_are_dropped_once_the_connection_ends():
 
     link = TcpLink(1, addresses_of(1, 2), SECRET)
 
-    async def scenario():
-        events = Ender()
-        await link.start(events)
-        raw = await Raw.authenticated(link, 2)
-        raw.write(framed(b"the last") + framed(b"too late"))
-        await raw.ended()
-        assert events.data(2) == [b"the last"]
-        await link.stop()
-
-    asyncio.run(scenario())
+    events = Ender()
+    await link.start(events)
+    raw = await Raw.authenticated(link, 2)
+    raw.write(framed(b"the last") + framed(b"too late"))
+    await raw.ended()
+    assert events.data(2) == [b"the last"]
+    await link.stop()
 
 
-def test_a_peer_that_comes_back_is_joined_again():
-    async def scenario():
-        async with pair() as ((one, told), (two, seen)):
-            one.send(2, b"first")
-            await async_eventually(lambda: seen.data(1) == [b"first"])
-            told.told.clear()
-            await two.stop()
-            await async_eventually(lambda: ("refused", 2) in told.told)
-            assert not one.connected(2)
-            one.send(2, b"into the void")
-            again = Events()
-            reborn = TcpLink(2, two._addresses, SECRET)
-            await reborn.start(again)
-            await async_eventually(lambda: one.connected(2))
-            one.send(2, b"second")
-            await async_eventually(lambda: again.data(1) == [b"second"])
-            await reborn.stop()
-            await async_eventually(
-                lambda: [what for what, _ in told.told if what != "refused"] == ["down", "up", "down"]
-            )
-
-    asyncio.run(scenario())
+async def test_a_peer_that_comes_back_is_joined_again():
+    async with pair() as ((one, told), (two, seen)):
+        one.send(2, b"first")
+        await async_eventually(lambda: seen.data(1) == [b"first"])
+        told.told.clear()
+        await two.stop()
+        await async_eventually(lambda: ("refused", 2) in told.told)
+        assert not one.connected(2)
+        one.send(2, b"into the void")
+        again = Events()
+        reborn = TcpLink(2, two._addresses, SECRET)
+        await reborn.start(again)
+        await async_eventually(lambda: one.connected(2))
+        one.send(2, b"second")
+        await async_eventually(lambda: again.data(1) == [b"second"])
+        await reborn.stop()
+        await async_eventually(lambda: [what for what, _ in told.told if what != "refused"] == ["down", "up", "down"])
 
 
 PEER_PROCESS = """
@@ -282,39 +253,33 @@ asyncio.run(main())
 """
 
 
-def test_killed_peer_is_reported_as_down_and_then_refused(pytestconfig):
-    async def scenario():
-        addresses = addresses_of(1, 2)
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", PEER_PROCESS, repr(addresses), cwd=pytestconfig.rootpath
-        )
-        link, events = TcpLink(1, addresses, SECRET), Events()
-        await link.start(events)
-        try:
-            await async_eventually(lambda: link.connected(2))
-            events.told.clear()
+async def test_killed_peer_is_reported_as_down_and_then_refused(pytestconfig):
+    addresses = addresses_of(1, 2)
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", PEER_PROCESS, repr(addresses), cwd=pytestconfig.rootpath
+    )
+    link, events = TcpLink(1, addresses, SECRET), Events()
+    await link.start(events)
+    try:
+        await async_eventually(lambda: link.connected(2))
+        events.told.clear()
+        process.kill()
+        await async_eventually(lambda: len(events.told) >= 2)
+        assert events.told[:2] == [("down", 2), ("refused", 2)]
+    finally:
+        with suppress(ProcessLookupError):
             process.kill()
-            await async_eventually(lambda: len(events.told) >= 2)
-            assert events.told[:2] == [("down", 2), ("refused", 2)]
-        finally:
-            with suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
-            await link.stop()
-
-    asyncio.run(scenario())
-
-
-def test_peer_that_never_started_is_reported_as_down_once():
-    async def scenario():
-        link, events = TcpLink(1, addresses_of(1, 2), SECRET), Events()
-        await link.start(events)
-        await async_eventually(lambda: events.told.count(("refused", 2)) >= 3)
+        await process.wait()
         await link.stop()
-        assert events.told.count(("down", 2)) == 1
-        assert ("up", 2) not in events.told
 
-    asyncio.run(scenario())
+
+async def test_peer_that_never_started_is_reported_as_down_once():
+    link, events = TcpLink(1, addresses_of(1, 2), SECRET), Events()
+    await link.start(events)
+    await async_eventually(lambda: events.told.count(("refused", 2)) >= 3)
+    await link.stop()
+    assert events.told.count(("down", 2)) == 1
+    assert ("up", 2) not in events.told
 
 
 def test_a_lost_connection_is_redialled_at_once_and_failures_back_off():
@@ -330,51 +295,42 @@ def test_a_lost_connection_is_redialled_at_once_and_failures_back_off():
     assert pause.after_loss(lived_s=1.0) == 0.0
 
 
-def test_sockets_notice_a_peer_that_vanished():
-    async def scenario():
-        async with pair() as ((one, _), (two, _)):
-            dialled = one._diallers[2]._connection
-            assert dialled is not None
-            assert two._acceptor is not None
-            for transport in (dialled._transport, *(accepted._transport for accepted in two._acceptor._authenticated)):
-                sock = transport.get_extra_info("socket")
-                assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-                assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
-                if hasattr(socket, "TCP_USER_TIMEOUT"):
-                    assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 3000
-
-    asyncio.run(scenario())
+async def test_sockets_notice_a_peer_that_vanished():
+    async with pair() as ((one, _), (two, _)):
+        dialled = one._diallers[2]._connection
+        assert dialled is not None
+        assert two._acceptor is not None
+        for transport in (dialled._transport, *(accepted._transport for accepted in two._acceptor._authenticated)):
+            sock = transport.get_extra_info("socket")
+            assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+            if hasattr(socket, "TCP_USER_TIMEOUT"):
+                assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 3000
 
 
-def test_listen_address_can_differ_from_the_advertised_address():
+async def test_listen_address_can_differ_from_the_advertised_address():
     """This is needed for a forwarded port, or for a host name that resolves to loopback on the node itself."""
 
-    async def scenario():
-        told, bound = addresses_of(1, 2), addresses_of(1)[1]
-        one, two = TcpLink(1, told, SECRET, listen=bound), TcpLink(2, told, SECRET)
-        async with started(one, Events()), started(two, Events()):
-            _, writer = await asyncio.open_connection(*bound)
-            writer.close()
-            with pytest.raises(ConnectionRefusedError):
-                await asyncio.open_connection(*told[1])
-            await async_eventually(lambda: one.connected(2))
-        with pytest.raises(OSError, match=f"cannot listen for peers on {bound[0]}:{bound[1]}"):
-            async with started(TcpLink(1, told, SECRET, listen=bound), Events()):
-                await TcpLink(1, told, SECRET, listen=bound).start(Events())
-
-    asyncio.run(scenario())
+    told, bound = addresses_of(1, 2), addresses_of(1)[1]
+    one, two = TcpLink(1, told, SECRET, listen=bound), TcpLink(2, told, SECRET)
+    async with started(one, Events()), started(two, Events()):
+        _, writer = await asyncio.open_connection(*bound)
+        writer.close()
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection(*told[1])
+        await async_eventually(lambda: one.connected(2))
+    with pytest.raises(OSError, match=f"cannot listen for peers on {bound[0]}:{bound[1]}"):
+        async with started(TcpLink(1, told, SECRET, listen=bound), Events()):
+            await TcpLink(1, told, SECRET, listen=bound).start(Events())
 
 
-def test_error_for_a_port_in_use_includes_the_address():
-    async def scenario():
-        with socket.create_server(("127.0.0.1", 0)) as taken:
-            port = taken.getsockname()[1]
-            link = TcpLink(1, {1: ("127.0.0.1", port)}, SECRET)
-            with pytest.raises(OSError, match=rf"127\.0\.0\.1:{port}.*in use"):
-                await link.start(Events())
-            await link.stop()
-
-    asyncio.run(scenario())
+async def test_error_for_a_port_in_use_includes_the_address():
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        link = TcpLink(1, {1: ("127.0.0.1", port)}, SECRET)
+        with pytest.raises(OSError, match=rf"127\.0\.0\.1:{port}.*in use"):
+            await link.start(Events())
+        await link.stop()
 
 
 @pytest.mark.parametrize(
@@ -413,17 +369,14 @@ def test_stop_leaves_nothing_behind():
 
 
 @pytest.mark.slow
-def test_a_connection_that_arrives_as_the_link_stops_is_closed():
-    async def scenario():
-        for _ in range(5):
-            link = TcpLink(1, addresses_of(1), SECRET)
-            await link.start(Events())
-            dialled = [socket.create_connection(link._addresses[1]) for _ in range(3)]
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)  # asyncio has accepted them and not yet made their transports
-            await link.stop()
-            for sock in dialled:
-                sock.close()
-        gc.collect()  # a socket left open would be complained of here
-
-    asyncio.run(scenario())
+async def test_a_connection_that_arrives_as_the_link_stops_is_closed():
+    for _ in range(5):
+        link = TcpLink(1, addresses_of(1), SECRET)
+        await link.start(Events())
+        dialled = [socket.create_connection(link._addresses[1]) for _ in range(3)]
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # asyncio has accepted them and not yet made their transports
+        await link.stop()
+        for sock in dialled:
+            sock.close()
+    gc.collect()  # a socket left open would be complained of here

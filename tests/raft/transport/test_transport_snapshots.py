@@ -16,86 +16,65 @@ from tests.support.eventually import async_eventually
 
 
 @pytest.mark.parametrize("offset", [0, 1, 3 * 1024 * 1024 + 7, 5 * 1024 * 1024])
-def test_a_snapshot_is_fetched_from_any_offset(offset):
-    async def scenario():
-        data = random.Random(5).randbytes(5 * 1024 * 1024)
-        async with pair(body=body_of(data)) as ((one, _), _):
-            assert await exhaust(one.fetch(2, b"sha", offset)) == data[offset:]
-
-    asyncio.run(scenario())
+async def test_a_snapshot_is_fetched_from_any_offset(offset):
+    data = random.Random(5).randbytes(5 * 1024 * 1024)
+    async with pair(body=body_of(data)) as ((one, _), _):
+        assert await exhaust(one.fetch(2, b"sha", offset)) == data[offset:]
 
 
-def test_a_snapshot_that_is_not_there_is_refused():
-    async def scenario():
-        async with pair(body=body_of(b"")) as ((one, _), _):
-            with pytest.raises(LinkError, match="node 2: peer refuses: no such snapshot"):
-                await exhaust(one.fetch(2, b"other", 0))
-
-    asyncio.run(scenario())
+async def test_a_snapshot_that_is_not_there_is_refused():
+    async with pair(body=body_of(b"")) as ((one, _), _):
+        with pytest.raises(LinkError, match="node 2: peer refuses: no such snapshot"):
+            await exhaust(one.fetch(2, b"other", 0))
 
 
-def test_snapshot_fetch_from_an_unreachable_peer_fails():
-    async def scenario():
-        link = TcpLink(1, addresses_of(1, 2), SECRET)
-        await link.start(Events())
-        with pytest.raises(LinkError, match="node 2"):
-            await exhaust(link.fetch(2, b"sha", 0))
-        await link.stop()
-
-    asyncio.run(scenario())
+async def test_snapshot_fetch_from_an_unreachable_peer_fails():
+    link = TcpLink(1, addresses_of(1, 2), SECRET)
+    await link.start(Events())
+    with pytest.raises(LinkError, match="node 2"):
+        await exhaust(link.fetch(2, b"sha", 0))
+    await link.stop()
 
 
-def test_a_fetch_needs_the_secret_too():
-    async def scenario():
-        async with links(1, members=2, body=body_of(b"data")) as nodes:
-            other = TcpLink(2, nodes[1][0]._addresses, b"guess")
-            await other.start(Events())
-            with pytest.raises(LinkError, match="node 1: peer refuses: no proof of the secret"):
-                await exhaust(other.fetch(1, b"sha", 0))
-            await other.stop()
-
-    asyncio.run(scenario())
+async def test_a_fetch_needs_the_secret_too():
+    async with links(1, members=2, body=body_of(b"data")) as nodes:
+        other = TcpLink(2, nodes[1][0]._addresses, b"guess")
+        await other.start(Events())
+        with pytest.raises(LinkError, match="node 1: peer refuses: no proof of the secret"):
+            await exhaust(other.fetch(1, b"sha", 0))
+        await other.stop()
 
 
-def test_a_snapshot_that_breaks_off_raises():
-    async def scenario():
-        async with pair(body=body_of(bytes(20 * CHUNK), fail_at=8 * CHUNK)) as ((one, _), _):
-            with pytest.raises(LinkError, match=r"closed early|reset"):
-                await exhaust(one.fetch(2, b"sha", 0))
-
-    asyncio.run(scenario())
+async def test_a_snapshot_that_breaks_off_raises():
+    async with pair(body=body_of(bytes(20 * CHUNK), fail_at=8 * CHUNK)) as ((one, _), _):
+        with pytest.raises(LinkError, match=r"closed early|reset"):
+            await exhaust(one.fetch(2, b"sha", 0))
 
 
-def test_a_snapshot_that_falls_silent_raises():
+async def test_a_snapshot_that_falls_silent_raises():
     async def silence(offset: int) -> AsyncIterator[bytes]:
         yield b"first"
         await asyncio.Event().wait()
 
-    async def scenario():
-        async with pair(body=lambda sha256, offset: silence(offset), fetch_silence_s=0.1) as ((one, _), _):
-            fetch = one.fetch(2, b"sha", 0)
-            assert await anext(fetch) == b"first"
-            with pytest.raises(LinkError, match="timed out"):
-                await anext(fetch)
-
-    asyncio.run(scenario())
+    async with pair(body=lambda sha256, offset: silence(offset), fetch_silence_s=0.1) as ((one, _), _):
+        fetch = one.fetch(2, b"sha", 0)
+        assert await anext(fetch) == b"first"
+        with pytest.raises(LinkError, match="timed out"):
+            await anext(fetch)
 
 
-def test_two_snapshots_are_served_to_a_peer_at_once_and_their_ends_make_room():
-    async def scenario():
-        async with pair(body=body_of(bytes(200 * CHUNK))) as ((one, _), (two, _)):
-            first, second = one.fetch(2, b"sha", 0), one.fetch(2, b"sha", 0)
-            await anext(first)
-            await anext(second)
-            with pytest.raises(LinkError, match="too many snapshots at once"):
-                await anext(one.fetch(2, b"sha", 0))
-            await first.aclose()
-            await second.aclose()
-            assert two._acceptor is not None
-            await async_eventually(lambda: two._acceptor is not None and two._acceptor.snapshot_count(1) == 0)
-            assert len(await exhaust(one.fetch(2, b"sha", 0))) == 200 * CHUNK
-
-    asyncio.run(scenario())
+async def test_two_snapshots_are_served_to_a_peer_at_once_and_their_ends_make_room():
+    async with pair(body=body_of(bytes(200 * CHUNK))) as ((one, _), (two, _)):
+        first, second = one.fetch(2, b"sha", 0), one.fetch(2, b"sha", 0)
+        await anext(first)
+        await anext(second)
+        with pytest.raises(LinkError, match="too many snapshots at once"):
+            await anext(one.fetch(2, b"sha", 0))
+        await first.aclose()
+        await second.aclose()
+        assert two._acceptor is not None
+        await async_eventually(lambda: two._acceptor is not None and two._acceptor.snapshot_count(1) == 0)
+        assert len(await exhaust(one.fetch(2, b"sha", 0))) == 200 * CHUNK
 
 
 def test_a_slow_fetch_holds_the_server_back():
@@ -121,13 +100,10 @@ def test_a_slow_fetch_holds_the_server_back():
     asyncio.run(scenario())
 
 
-def test_a_second_request_on_a_snapshots_connection_ends_it():
-    async def scenario():
-        async with links(1, members=2, body=body_of(bytes(200 * CHUNK))) as nodes:
-            raw = await Raw.authenticated(nodes[1][0], 2, SNAPSHOT)
-            request = framed(peers_pb2.FetchSnapshot(sha256=b"sha").SerializeToString())
-            raw.write(request + request)
-            await raw.ended()
-            assert nodes[1][1].frames == []
-
-    asyncio.run(scenario())
+async def test_a_second_request_on_a_snapshots_connection_ends_it():
+    async with links(1, members=2, body=body_of(bytes(200 * CHUNK))) as nodes:
+        raw = await Raw.authenticated(nodes[1][0], 2, SNAPSHOT)
+        request = framed(peers_pb2.FetchSnapshot(sha256=b"sha").SerializeToString())
+        raw.write(request + request)
+        await raw.ended()
+        assert nodes[1][1].frames == []

@@ -14,10 +14,9 @@ from lockd.server.reports import memory, steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
-from tests.server.test_history import on_a_node
 from tests.support.eventually import async_eventually
 from tests.support.night import CULPRIT, CULPRIT_HELD_MS, CULPRIT_LOCK, DELAYED, HOUR_MS, MINUTE_MS, Night
-from tests.support.node import Node, Refusal, running_with_http
+from tests.support.node import Node, Refusal, running, running_with_http
 
 
 @cache
@@ -25,36 +24,33 @@ def night() -> Night:
     return Night(2_000, names=20)
 
 
-def test_the_culprit_is_the_first_row_and_is_found_from_a_delayed_job() -> None:
+async def test_the_culprit_is_the_first_row_and_is_found_from_a_delayed_job() -> None:
     made_up = night()
 
-    async def scenario() -> None:
-        async with running_with_http(records=made_up.records()) as (_, http):
+    async with running_with_http(records=made_up.records()) as (_, http):
 
-            async def get(path: str, **params: str) -> Any:
-                return (await http.get(path, params=params)).raise_for_status().json()
+        async def get(path: str, **params: str) -> Any:
+            return (await http.get(path, params=params)).raise_for_status().json()
 
-            report = await get("/v1/report")
-            first, totals = report["holders"][0], report["totals"]
-            assert (first["owner"], first["worst"]["durationMs"]) == (CULPRIT, str(CULPRIT_HELD_MS))
-            assert first["worst"]["beganUnixMs"] == str(made_up.from_unix_ms + made_up.culprit_began_ms)
-            assert report["names"][0]["name"] == CULPRIT_LOCK
-            assert {"db/*/load", "db/orders/*"} <= {row["name"] for row in report["patterns"]}
-            waited_ms = sum((each.granted_ms or each.ended_ms) - each.asked_ms for each in made_up.requests)
-            assert (totals["holds"], totals["waitedMs"], totals["unattributedMs"]) == ("2000", str(waited_ms), "0")
-            assert report["coverage"]["complete"]
+        report = await get("/v1/report")
+        first, totals = report["holders"][0], report["totals"]
+        assert (first["owner"], first["worst"]["durationMs"]) == (CULPRIT, str(CULPRIT_HELD_MS))
+        assert first["worst"]["beganUnixMs"] == str(made_up.from_unix_ms + made_up.culprit_began_ms)
+        assert report["names"][0]["name"] == CULPRIT_LOCK
+        assert {"db/*/load", "db/orders/*"} <= {row["name"] for row in report["patterns"]}
+        waited_ms = sum((each.granted_ms or each.ended_ms) - each.asked_ms for each in made_up.requests)
+        assert (totals["holds"], totals["waitedMs"], totals["unattributedMs"]) == ("2000", str(waited_ms), "0")
+        assert report["coverage"]["complete"]
 
-            (row,) = (await get("/v1/timeline", groupBy="BY_OWNER", ownerContains="INVOICES"))["rows"]
-            wait = row["spans"][0]
-            assert (row["label"], wait["kind"], wait["end"]) == (DELAYED, "SPAN_WAIT", "EVENT_GRANTED")
-            found = await get("/v1/blockers", name=wait["name"], owner=wait["owner"], beganMs=wait["beganMs"])
-            assert [(each["owner"], each["causedWaitMs"]) for each in found["holders"]] == [(CULPRIT, "2340000")]
-
-    asyncio.run(scenario())
+        (row,) = (await get("/v1/timeline", groupBy="BY_OWNER", ownerContains="INVOICES"))["rows"]
+        wait = row["spans"][0]
+        assert (row["label"], wait["kind"], wait["end"]) == (DELAYED, "SPAN_WAIT", "EVENT_GRANTED")
+        found = await get("/v1/blockers", name=wait["name"], owner=wait["owner"], beganMs=wait["beganMs"])
+        assert [(each["owner"], each["causedWaitMs"]) for each in found["holders"]] == [(CULPRIT, "2340000")]
 
 
-def test_report_agrees_with_the_responses_to_real_calls() -> None:
-    async def scenario(node: Node) -> None:
+async def test_report_agrees_with_the_responses_to_real_calls() -> None:
+    async with running() as node:
         ann = await node.lock("db/a", owner="ann", reason="load")
         assert (await node.lock("db/a", owner="eve", wait_ms=20)).outcome == pb.TIMED_OUT
         waiting = asyncio.ensure_future(node.lock("db/a", owner="bob", wait_ms=60_000))
@@ -76,11 +72,10 @@ def test_report_agrees_with_the_responses_to_real_calls() -> None:
         assert report.coverage.until_unix_ms - report.coverage.from_unix_ms == DAY_MS
         assert report.coverage.staleness.applied_index
 
-    on_a_node(scenario)
 
+async def test_the_timeline_filters_pages_and_resolves_merged_spans_on_zooming_in() -> None:
+    async with running(records=night().records()) as node:
 
-def test_the_timeline_filters_pages_and_resolves_merged_spans_on_zooming_in() -> None:
-    async def scenario(node: Node) -> None:
         async def labels(**fields: Any) -> list[str]:
             return [row.label for row in (await node.call("Timeline", **fields)).rows]
 
@@ -98,11 +93,10 @@ def test_the_timeline_filters_pages_and_resolves_merged_spans_on_zooming_in() ->
         assert (zoomed.merged_spans, zoomed.rows[0].holds) == (0, group.count)
         assert json.loads(to_json(whole)) == json.loads(await to_json_in_steps(whole))
 
-    on_a_node(scenario, records=night().records())
 
+async def test_the_owner_filter_of_the_timeline_is_exact() -> None:
+    async with running() as node:
 
-def test_the_owner_filter_of_the_timeline_is_exact() -> None:
-    async def scenario(node: Node) -> None:
         async def labels(**fields: Any) -> list[str]:
             return sorted(row.label for row in (await node.call("Timeline", **fields)).rows)
 
@@ -116,31 +110,27 @@ def test_the_owner_filter_of_the_timeline_is_exact() -> None:
         assert await labels(owner="job") == []
         assert await labels(without_owner=True) == ["d"]
 
-    on_a_node(scenario)
-
 
 @pytest.mark.parametrize("bar_bytes", [timeline.BAR_BYTES, 20])
-def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
+async def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
     monkeypatch: pytest.MonkeyPatch, bar_bytes: int
 ) -> None:
     monkeypatch.setattr(timeline, "BARS_MAX", 400)
     monkeypatch.setattr(timeline, "BAR_BYTES", bar_bytes)
 
-    async def scenario(node: Node) -> None:
+    async with running(records=night().records()) as node:
         rows = (await node.call("Timeline", columns=4_000)).rows
         assert sum(len(row.spans) + len(row.merged) for row in rows) <= 400
         assert sum(span.ByteSize() for row in rows for span in row.spans) <= 400 * bar_bytes
         assert all(len(row.spans) + sum(each.count for each in row.merged) == row.holds + row.waits for row in rows)
         assert CULPRIT in [span.owner for span in rows[0].spans]
 
-    on_a_node(scenario, records=night().records())
 
-
-def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.daemon.node.IN_MEMORY", Retention(window=200, recent=1, rows_per_name=2, rows=70))
     made_up = Night(600, names=16)
 
-    async def scenario(node: Node) -> None:
+    async with running(records=made_up.records(may_thin=True)) as node:
         await async_eventually(lambda: node.replica.history.head.first > 1)
         report = await node.call("Report")
         coverage = report.coverage
@@ -158,10 +148,8 @@ def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch
         buckets = (await node.call("Activity")).buckets
         assert [each.complete for each in buckets] == [each.from_unix_ms >= since_unix_ms for each in buckets]
 
-    on_a_node(scenario, records=made_up.records(may_thin=True))
 
-
-def test_times_stay_right_after_the_cluster_was_down() -> None:
+async def test_times_stay_right_after_the_cluster_was_down() -> None:
     made_up, records = night(), night().records()
     # The cluster was down for an hour in the middle of the culprit's hold.
     down_ms = made_up.culprit_began_ms + 10 * MINUTE_MS
@@ -169,7 +157,7 @@ def test_times_stay_right_after_the_cluster_was_down() -> None:
     records[stored.number_key(stored.WALL, 0)] = stored.encode_number(made_up.from_unix_ms - HOUR_MS)
     records[stored.number_key(stored.WALL, down_ms)] = stored.encode_number(up_unix_ms)
 
-    async def scenario(node: Node) -> None:
+    async with running(records=records) as node:
         worst = (await node.call("Report")).holders[0].worst
         assert (worst.duration_ms, worst.ended_unix_ms - worst.began_unix_ms) == (40 * MINUTE_MS, 100 * MINUTE_MS)
         for until_unix_ms, held_ms in ((up_unix_ms - MINUTE_MS, 0), (up_unix_ms + MINUTE_MS, MINUTE_MS)):
@@ -178,11 +166,9 @@ def test_times_stay_right_after_the_cluster_was_down() -> None:
             buckets = (await node.call("Activity", prefix=CULPRIT_LOCK, **period)).buckets
             assert {bucket.held for bucket in buckets} == {1}
 
-    on_a_node(scenario, records=records)
 
-
-def test_a_caller_sees_only_its_prefixes() -> None:
-    async def scenario(node: Node) -> None:
+async def test_a_caller_sees_only_its_prefixes() -> None:
+    async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="secret", owner="spy")
         wants = [pb.Want(name="secret"), pb.Want(name="ci/x")]
         assert (await ask(node, ADMIN, "Lock", wants=wants, owner="both", wait_ms=5)).outcome == pb.TIMED_OUT
@@ -203,18 +189,14 @@ def test_a_caller_sees_only_its_prefixes() -> None:
             with pytest.raises(Refusal, match="UNAUTHENTICATED"):
                 await ask(node, "w" * 40, call, **{field: "ci/x"})
 
-    on_a_node(scenario, auth=AUTH)
 
-
-def test_a_name_above_the_callers_prefix_reveals_nothing_unless_it_is_a_tree() -> None:
-    async def scenario(node: Node) -> None:
+async def test_a_name_above_the_callers_prefix_reveals_nothing_unless_it_is_a_tree() -> None:
+    async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="ci", owner="spy")
         await ask(node, ADMIN, "Lock", name="ci", owner="late", wait_ms=5)
         (wait,) = (await ask(node, READER, "Report")).timeouts
         assert (await ask(node, CI, "Report")).totals == pb.ReportTotals()
         assert not (await ask(node, CI, "Blockers", name="ci", owner="late", began_ms=wait.began_ms)).HasField("wait")
-
-    on_a_node(scenario, auth=AUTH)
 
 
 BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
@@ -243,20 +225,18 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
-def test_bad_input_is_refused_with_its_field_and_limit() -> None:
-    async def scenario(node: Node) -> None:
+async def test_bad_input_is_refused_with_its_field_and_limit() -> None:
+    async with running() as node:
         for call, fields, message in BAD_INPUT:
             with pytest.raises(Refusal, match="INVALID_ARGUMENT") as refusal:
                 await node.call(call, **fields)
             assert message in refusal.value.message
 
-    on_a_node(scenario)
 
-
-def test_extreme_but_valid_periods_get_answers() -> None:
+async def test_extreme_but_valid_periods_get_answers() -> None:
     periods = [{"from_unix_ms": 1}, {"until_unix_ms": 1}, {"until_unix_ms": 2**64 - 1}, {"duration_ms": 1}]
 
-    async def scenario(node: Node) -> None:
+    async with running() as node:
         await node.lock("a")
         for period, holds in zip(periods, (1, 0, 1, 1), strict=True):
             assert (await node.call("Report", **period)).totals.holds == holds
@@ -265,38 +245,36 @@ def test_extreme_but_valid_periods_get_answers() -> None:
         for began_ms in (0, 2**64 - 1):
             assert not (await node.call("Blockers", name="a", began_ms=began_ms)).HasField("wait")
 
-    on_a_node(scenario)
-
 
 @pytest.mark.parametrize(
     ("limit", "message"), [("memory.MEMORY_MAX_BYTES", "MiB of memory"), ("steps.CPU_MAX_S", "s of CPU time")]
 )
-def test_a_report_that_exceeds_a_limit_is_refused(monkeypatch: pytest.MonkeyPatch, limit: str, message: str) -> None:
-    async def scenario(node: Node) -> None:
+async def test_a_report_that_exceeds_a_limit_is_refused(
+    monkeypatch: pytest.MonkeyPatch, limit: str, message: str
+) -> None:
+    async with running(records=night().records()) as node:
         with monkeypatch.context() as patch, pytest.raises(Refusal, match=f"{message}; use a longer prefix"):
             patch.setattr(steps, "STEP_S", 0)
             patch.setattr(f"lockd.server.reports.{limit}", 0)
             await node.call("Report")
         assert (await node.call("Report")).totals.holds == 2_000
 
-    on_a_node(scenario, records=night().records())
 
-
-def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_repeats(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     made_up, retention = Night(2_000, names=2_000), Retention()
     made_up.number_owners()
     most_rows = retention.rows + (retention.recent + 1) * retention.window // 2
     monkeypatch.setattr(memory, "MEMORY_MAX_BYTES", memory.MEMORY_MAX_BYTES * 2_000 // most_rows)
 
-    async def scenario(node: Node) -> None:
+    async with running(records=made_up.records()) as node:
         assert (await node.call("Report")).totals.holds == 2_000
         assert (await node.call("Timeline")).total_rows > 1_900
         assert (await node.call("Timeline", group_by=pb.BY_OWNER)).total_rows > 1_900
 
-    on_a_node(scenario, records=made_up.records())
 
-
-def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
+async def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     running: list[Any] = []
@@ -314,7 +292,7 @@ def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_p
         except Refusal:
             return False
 
-    async def scenario(node: Node) -> None:
+    async with running(records=night().records()) as node:
         calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX)]
         (refused,), waiting = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
         assert "LIMIT_REACHED: reports: this caller has 8 of 9, and the rest is reserved" in str(refused.exception())
@@ -325,5 +303,3 @@ def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_p
             call.cancel()
         assert await async_eventually(partial(is_answered, node))
         await async_eventually(lambda: not running[0].holds)  # Its spans are freed in the background.
-
-    on_a_node(scenario, records=night().records())
