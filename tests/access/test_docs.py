@@ -11,7 +11,7 @@ from lockd.config import Auth, DeclaredToken, RoleName
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from scripts.manual import DOCS
-from tests.server.test_access import bearer, hashed
+from tests.server.credentials import bearer, hashed
 from tests.support.node import Node, running
 
 ROLES: tuple[RoleName, ...] = ("read", "lock", "admin")

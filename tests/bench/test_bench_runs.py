@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.bench.output import printed, rows
 from tests.conventions.sources import ROOT
 
 pytestmark = pytest.mark.slow
@@ -20,20 +21,6 @@ TITLES = [
     "LevelDB, one synced write",
     "lockd's store, one write",
 ]
-
-
-def printed(program: str, *options: str) -> str:
-    run = subprocess.run(
-        [sys.executable, str(ROOT / "bench" / program), *options], capture_output=True, text=True, timeout=100
-    )
-    assert run.returncode == 0, run.stdout + run.stderr
-    return run.stdout
-
-
-def rows(text: str) -> dict[str, list[str]]:
-    """Returns the cells of each row of a table, by the text of its first cell."""
-    lines = [[cell.strip() for cell in line.strip("|").split("|")] for line in text.splitlines() if "|" in line]
-    return {first: rest for first, *rest in lines}
 
 
 def test_one_lock_benchmark_prints_its_table(tmp_path):

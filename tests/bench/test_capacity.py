@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.bench.test_bench_runs import printed, rows
+from tests.bench.output import printed, rows
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")]
 

@@ -12,9 +12,9 @@ from lockd.diagnosis.health import StatusResult, health
 from lockd.machine.versions import IDENTITY
 from lockd_client import Problem
 from lockd_client.proto import lockd_pb2 as pb
+from tests.cli.backups import Node
 from tests.cli.command import run
-from tests.cli.test_backup_safety import Node
-from tests.cli.test_doctor import WELL
+from tests.cli.statuses import WELL
 from tests.client.fake_node import FakeNode
 from tests.support.ports import free_port
 

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from lockd.cli import main
-from lockd.cli.completion.shells import SCRIPTS, VARIABLE
+from lockd.cli.completion.shells import SCRIPTS
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import FOLDERS, NOWHERE, run
+from tests.cli.completing import answered
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 
@@ -24,12 +25,6 @@ def held(node: FakeNode) -> FakeNode:
     for token, (name, owner) in enumerate({"a b": "ann@web1:7", URI: "bob", "plain": "ann@web2:8"}.items(), 1):
         node.holds[name] = lockd_pb2.Holder(name=name, token=token, owner=owner)
     return node
-
-
-def answered(node: FakeNode | str, *words: str) -> list[str]:
-    """Returns the candidates that zsh would get, without their descriptions."""
-    env = {VARIABLE: "lockd-zsh_complete", "COMP_WORDS": "\n".join(("lockd", *words))}
-    return [line.partition("\t")[0] for line in run(node, env=env).stdout.splitlines() if line]
 
 
 @pytest.mark.parametrize(

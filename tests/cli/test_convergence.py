@@ -5,7 +5,7 @@ from dataclasses import replace
 from lockd.cli.diagnosis.convergence import Convergence
 from lockd.diagnosis.health import StatusResult
 from lockd_client import Member
-from tests.cli.test_doctor import PLACES, WELL
+from tests.cli.statuses import PLACES, WELL
 
 
 def lacks(*statuses: object) -> list[str]:

@@ -2,21 +2,21 @@
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 
 from lockd.cli import exits, main
 from lockd.workflows.jobs import Level
 from tests.cli.command import NOWHERE, Process
+from tests.cli.handovers import WHO, environment, run
 from tests.client.fake_node import FakeNode
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, started
 
 MOUSE = "mus_musculus_core_100_39"
-WHO = ("--contact", "ann@example.org", "--comment", "new genes")
 
 
 @pytest.fixture
@@ -25,17 +25,6 @@ def service(tmp_path: Path) -> Iterator[Service]:
         samples.sqlite(tmp_path / f"{name}.db")
     with started(tmp_path) as found:
         yield found
-
-
-def environment(service: Service) -> dict[str, str]:
-    return {"LOCKD_HANDOVER": f"127.0.0.1:{service.server.grpc_port}"}
-
-
-def run(service: Service, *arguments: str, input: str | None = None, env: Mapping[str, str] | None = None) -> Result:
-    runner = CliRunner(env={**environment(service), **(env or {})})
-    result = runner.invoke(main, ["handover", *arguments], input=input)
-    assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
-    return result
 
 
 def submit(service: Service, folder: Path, name: str = samples.CORE) -> str:

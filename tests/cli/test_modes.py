@@ -17,7 +17,7 @@ from lockd.cli.output.locks import describe_slots
 from lockd.testing import InProcessLockd
 from lockd_client import Lock, LockdClient, LockdError
 from tests.cli.command import run
-from tests.cli.test_completion import answered
+from tests.cli.completing import answered
 from tests.support.eventually import TIMEOUT_S, eventually
 
 

@@ -1,6 +1,5 @@
 """Tests `lockd run`: exit codes, signals, the terminal, and what happens to the command when the lock is lost."""
 
-import os
 import re
 import signal
 import subprocess
@@ -8,19 +7,17 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-import psutil
 import pytest
 
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2
-from tests.cli.command import FOLDERS, NOWHERE, Process, Started, run
+from tests.cli.command import NOWHERE, Process, Started, run
+from tests.cli.running import ENDLESS, is_alive, on_a_terminal, quoted, shell
 from tests.cli.stacks import MAIN
-from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 
 STAMP = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
-ENDLESS = "while :; do sleep 0.05; done"
 
 
 def ended(node: FakeNode, *arguments: str, stdin: str = "", env: dict[str, str] | None = None) -> tuple[int, str, str]:
@@ -39,10 +36,6 @@ def starts(node: FakeNode, script: str, *options: str, trap: str = "") -> Proces
         assert process.line().strip().isdigit()
         ends.pop_all()
     return process
-
-
-def is_alive(pid: int) -> bool:
-    return psutil.pid_exists(pid) and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
 
 
 # ---- how it ends
@@ -261,11 +254,6 @@ def test_loss_detected_after_the_command_ends_exits_75(node: FakeNode) -> None:
 # ---- the terminal
 
 
-def on_a_terminal(node: FakeNode, *command: str) -> Terminal:
-    env = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": os.environ["PATH"], "PS1": "$ "}
-    return Terminal(command, env | {"LC_ALL": "C.UTF-8", "TERM": "dumb", "HISTFILE": ""})
-
-
 def lockd_run(script: str) -> tuple[str, ...]:
     return (sys.executable, "-c", MAIN, "run", "a", "--", "sh", "-c", script)
 
@@ -284,15 +272,6 @@ def test_ctrl_c_ends_the_command(node: FakeNode) -> None:
         terminal.type("\x03")
         assert terminal.ends_with() == 130
     eventually(lambda: not node.holds)
-
-
-def shell(node: FakeNode) -> Terminal:
-    """Starts an interactive shell with job control."""
-    return on_a_terminal(node, "bash", "--norc", "--noprofile", "--noediting", "-i")
-
-
-def quoted(command: tuple[str, ...]) -> str:
-    return " ".join(f"'{word}'" for word in command)
 
 
 def test_ctrl_z_suspends_the_command_and_fg_resumes_it(node: FakeNode) -> None:

@@ -8,7 +8,6 @@ import os
 import queue
 import signal
 import subprocess
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,38 +16,29 @@ import psutil
 import pytest
 
 from lockd_client import LockdClient
-from lockd_client.proto import lockd_pb2
 from tests.cli.command import Started
-from tests.cli.stacks import MAIN
-from tests.cli.test_run import ENDLESS, is_alive, on_a_terminal, quoted, shell
+from tests.cli.running import (
+    ENDLESS,
+    NOBODY,
+    as_root,
+    is_alive,
+    lockd_run,
+    of_another_user,
+    on_a_terminal,
+    quoted,
+    redirected,
+    renews_from_now_on,
+    run_of,
+    shell,
+)
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
-
-NOBODY = 65534
-
-
-def lockd_run(script: str, *options: str) -> tuple[str, ...]:
-    return run_of(("sh", "-c", script), *options)
-
-
-def run_of(command: tuple[str, ...], *options: str, code: str = MAIN) -> tuple[str, ...]:
-    return (sys.executable, "-c", code, "run", "a", *options, "--", *command)
-
-
-def redirected(command: tuple[str, ...], how: str, first: str = "") -> tuple[str, ...]:
-    """Returns a command that runs `command` through a shell, which applies a redirection and then execs it."""
-    return ("sh", "-c", f'{first}exec "$@" {how}', "sh", *command)
 
 
 def is_watchdog(process: psutil.Process) -> bool:
     with suppress(psutil.NoSuchProcess):
         return process.name().startswith("watchdog")
     return True
-
-
-def renews_from_now_on(node: FakeNode) -> bool:
-    before = len(node.calls(lockd_pb2.RenewRequest))
-    return eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before)
 
 
 # ---- a terminal that hangs up
@@ -190,15 +180,6 @@ def test_command_in_its_own_session_keeps_its_exit_code(node: FakeNode, tmp_path
 
 
 # ---- a command that may not be ended, or that was stopped
-
-
-def of_another_user(script: str) -> tuple[str, ...]:
-    """Returns a `lockd run` command that runs a script as another user, and lacks the right to signal it."""
-    becomes = ("setpriv", f"--reuid={NOBODY}", "--clear-groups", "sh", "-c", script)
-    return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", "3"))
-
-
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="root alone becomes another user")
 
 
 @pytest.mark.external

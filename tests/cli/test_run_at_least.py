@@ -9,7 +9,7 @@ import pytest
 from lockd.testing import InProcessLockd
 from lockd_client import Holder, LockdClient
 from tests.cli.command import Process
-from tests.cli.test_run import ENDLESS
+from tests.cli.running import ENDLESS
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S
 

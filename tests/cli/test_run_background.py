@@ -9,8 +9,7 @@ import psutil
 import pytest
 
 from tests.cli.command import Started
-from tests.cli.test_run import on_a_terminal
-from tests.cli.test_run_adverse_conditions import lockd_run, renews_from_now_on, run_of
+from tests.cli.running import lockd_run, on_a_terminal, renews_from_now_on, run_of
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.processes import has_ended

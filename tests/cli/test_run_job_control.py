@@ -11,16 +11,17 @@ from tempfile import TemporaryDirectory
 import psutil
 import pytest
 
-from tests.cli.terminal import Terminal
-from tests.cli.test_run import quoted, shell
-from tests.cli.test_run_adverse_conditions import (
+from tests.cli.running import (
     as_root,
     lockd_run,
     of_another_user,
+    quoted,
     redirected,
     renews_from_now_on,
     run_of,
+    shell,
 )
+from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually, sleep_in_real_time
 from tests.support.processes import has_ended

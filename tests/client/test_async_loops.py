@@ -14,7 +14,7 @@ from lockd_client._async import watchdog
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.client.test_fork import run
+from tests.client.programs import run
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually, stretched
 
 

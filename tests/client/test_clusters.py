@@ -15,8 +15,8 @@ from lockd_client._core.operation import Answer, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
+from tests.client.engine_bench import GRANTED, Bench
 from tests.client.fake_node import FakeNode
-from tests.client.test_engine import GRANTED, Bench
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 

@@ -13,7 +13,7 @@ from lockd_client._core.operation import Answer, LinkState
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client._rpc import calls, channels
 from lockd_client.proto import lockd_pb2
-from tests.client.test_engine import Bench
+from tests.client.engine_bench import Bench
 
 UNAUTHENTICATED = 16
 

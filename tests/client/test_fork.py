@@ -1,32 +1,18 @@
 """Tests clients in processes that fork."""
 
-import subprocess
-import sys
-import textwrap
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-import lockd_client
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-
-PATH = {"PYTHONPATH": str(Path(lockd_client.__file__).parents[1]), "LOCKD_ENDPOINTS": ""}
+from tests.client.programs import run
 
 
 @pytest.fixture
 def node() -> Iterator[FakeNode]:
     with FakeNode() as node:
         yield node
-
-
-def run(script: str, node: FakeNode) -> str:
-    env = PATH | {"LOCKD_ENDPOINTS": node.endpoint}
-    program = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(script)]
-    done = subprocess.run(program, env=env, capture_output=True, text=True, timeout=20)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def test_parent_and_child_can_both_use_a_client_after_a_fork(node: FakeNode) -> None:

@@ -9,12 +9,9 @@ import pytest
 
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
+from tests.client.programs import PATCH
 from tests.support.eventually import TIMEOUT_S
 
-PATCH = {
-    "gevent": "from gevent import monkey; monkey.patch_all()\nfrom gevent import spawn, sleep",
-    "eventlet": "import eventlet; eventlet.monkey_patch()\nfrom eventlet import spawn, sleep",
-}
 PROGRAM = """
 import os, sys, threading
 {first}

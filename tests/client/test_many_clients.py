@@ -29,8 +29,8 @@ from lockd_client._core.wanted import NameWatch, WantedMonitor
 from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.values import State
+from tests.client.engine_bench import QUEUED, WANTS
 from tests.client.secured import TOKEN
-from tests.client.test_engine import QUEUED, WANTS
 
 VOTERS = ("a:1", "b:1", "c:1")
 LEARNER = "d:1"

@@ -248,7 +248,7 @@ def test_token_is_not_sent_to_a_remote_leader_in_clear_text() -> None:
 
 
 def test_tls_client_works_in_parent_and_child_after_a_fork(node: FakeNode, authority: CertificateAuthority) -> None:
-    from tests.client.test_fork import run
+    from tests.client.programs import run
 
     out = run(
         f"""

@@ -3,7 +3,7 @@
 from lockd_client._core.links import UnaryCall
 from lockd_client._core.operation import CONNECT_S
 from lockd_client._core.retry import Failure
-from tests.client.test_engine import Bench
+from tests.client.engine_bench import Bench
 
 
 def time_out(bench: Bench) -> list[UnaryCall]:

@@ -8,7 +8,7 @@ import pytest
 from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import BACKUPS, cluster_for, wire_to
-from tests.compatibility.test_data import (
+from tests.compatibility.data_checks import (
     leases_go_on,
     modes_still_work,
     queues_move_on,

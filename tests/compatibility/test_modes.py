@@ -21,7 +21,7 @@ from tests.compatibility.data import wire_to
 from tests.compatibility.released import as_released
 from tests.compatibility.running import PROGRAM_TIMEOUT_S, environment, node, run
 from tests.compatibility.wire import Wire
-from tests.server.test_modes import FIRST_USES
+from tests.server.modes import FIRST_USES
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 

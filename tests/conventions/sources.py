@@ -1,6 +1,7 @@
 """The Python files that are ours: neither generated nor of a virtual environment."""
 
 import ast
+import re
 from functools import cache
 from pathlib import Path
 
@@ -33,3 +34,9 @@ def tree(path: Path) -> ast.Module:
 
 def place(path: Path, line: int) -> str:
     return f"{path.relative_to(ROOT)}:{line}"
+
+
+PAGES = sorted(
+    [*ROOT.glob("*.md"), ROOT / "pyclient" / "README.md", ROOT / "bench" / "README.md", *(ROOT / "docs").rglob("*.md")]
+)
+FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)

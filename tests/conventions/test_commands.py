@@ -8,8 +8,7 @@ import click
 import pytest
 
 from lockd.cli import main
-from tests.conventions.sources import ROOT
-from tests.conventions.test_links import FENCED, PAGES
+from tests.conventions.sources import FENCED, PAGES, ROOT
 
 PROMPT = re.compile(r"^(?:\$ |[\d*/,-]+(?: +[\d*/,-]+){4} +)?(?:\S*/)?lockd (?=[a-z-])")
 """What may stand before the command in a line: a shell's prompt or a crontab's time, and a folder."""

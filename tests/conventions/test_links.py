@@ -7,12 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conventions.sources import ROOT
+from tests.conventions.sources import FENCED, PAGES, ROOT
 
-PAGES = sorted(
-    [*ROOT.glob("*.md"), ROOT / "pyclient" / "README.md", ROOT / "bench" / "README.md", *(ROOT / "docs").rglob("*.md")]
-)
-FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\]\(([^()\s]+)\)")
 SOURCE = re.compile(r"`((?:lockd|pyclient|tests|bench|scripts)/[\w/]+\.py)\b")
 HEADING = re.compile(r"^#+ +(.+?)$", re.MULTILINE)

@@ -1,6 +1,7 @@
 """Rules that every source file keeps. The figures are ratchets: they may be lowered."""
 
 import ast
+import re
 from pathlib import Path
 
 from tests.conventions.sources import ROOT, all_files, place, product_files, python_files, tree
@@ -39,6 +40,16 @@ def is_sleep(call: ast.Call, path: Path) -> bool:
     # sleep(0) gives other tasks a turn: it waits for nothing.
     only_a_turn = name == "asyncio.sleep" and [ast.unparse(each) for each in call.args] == ["0"]
     return name in ("time.sleep", "asyncio.sleep", "sleep") and not only_a_turn
+
+
+def test_nothing_imports_from_a_test_module():
+    imports = [
+        place(path, node.lineno)
+        for path in python_files("tests")
+        for node in ast.walk(tree(path))
+        if isinstance(node, ast.ImportFrom) and re.match(r"tests\b.*\.test_", node.module or "")
+    ]
+    assert imports == [], "move the shared code to a support module or a fixture"
 
 
 def test_no_error_is_swallowed():

@@ -6,7 +6,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.gateway.test_go import said
+from tests.gateway.compat import said
 from tests.gateway.web import serving
 
 DB = "mysql://server:3306/mydb"

@@ -1,23 +1,15 @@
 """Tests the Go lockd's REST API with the requests that its existing clients send."""
 
 import asyncio
-from typing import Any
 
-import httpx
 import pytest
 
 from lockd_client.proto import lockapi_pb2
+from tests.gateway.compat import said
 from tests.gateway.web import serving
 
 CONFLICT = (409, {"error": "Lock conflict"})
 NOT_FOUND = (404, {"error": "Not Found"})
-
-
-async def said(http: httpx.AsyncClient, verb: str, path: str, **options: Any) -> tuple[int, Any]:
-    """Sends a request with `path` exactly as given, and returns the status and the JSON body."""
-    url = httpx.URL(str(http.base_url)).copy_with(raw_path=path.encode())
-    answer = await http.request(verb, url, **options)
-    return answer.status_code, answer.json()
 
 
 async def test_lock_and_unlock_accept_the_name_in_the_path() -> None:

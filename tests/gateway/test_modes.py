@@ -7,9 +7,8 @@ from typing import Any
 
 import httpx
 
-from tests.gateway.test_go import said
-from tests.gateway.test_terraform import info
-from tests.server.test_modes_access import AUTH, OPS, TEAM
+from tests.gateway.compat import info, said
+from tests.server.modes import AUTH, OPS, TEAM
 from tests.support.metrics import metrics, until
 from tests.support.node import running_with_http
 

@@ -1,8 +1,6 @@
 """Tests the OpenAPI document and the page that displays it."""
 
 import re
-from collections.abc import Iterator
-from typing import Any
 
 from starlette.routing import Route
 
@@ -10,6 +8,7 @@ from lockd.gateway import compat
 from lockd.gateway.openapi.document import document
 from lockd.gateway.openapi.lockd_v1 import API
 from lockd.gateway.routes import ROUTES
+from tests.gateway.openapi import references
 from tests.gateway.web import serving
 
 UNNAMED = {"HEAD", "LOCK", "UNLOCK"}
@@ -33,16 +32,6 @@ def test_every_openapi_reference_resolves() -> None:
         for part in reference.removeprefix("#/").split("/"):
             found = found[part]
         assert found
-
-
-def references(part: Any) -> Iterator[str]:
-    if isinstance(part, dict):
-        if isinstance(part.get("$ref"), str):
-            yield part["$ref"]
-        part = list(part.values())
-    if isinstance(part, list):
-        for each in part:
-            yield from references(each)
 
 
 def test_operations_have_summaries_and_fields_have_descriptions() -> None:

@@ -7,23 +7,10 @@ from typing import Any, Literal
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from tests.gateway.test_go import said
+from tests.gateway.compat import info, said
 from tests.gateway.web import serving
 
 STATE = "/terraform/prod/network"
-
-
-def info(id: str, who: str = "ann@web1") -> dict[str, str]:
-    """Returns lock info in the form that Terraform 1.11 sends."""
-    return {
-        "ID": id,
-        "Operation": "OperationTypeApply",
-        "Info": "",
-        "Who": who,
-        "Version": "1.11.4",
-        "Created": "2026-12-18T02:59:04.000172499Z",
-        "Path": "",
-    }
 
 
 @pytest.mark.parametrize(("lock", "unlock"), [("LOCK", "UNLOCK"), ("POST", "DELETE")])

@@ -1,11 +1,7 @@
 """Tests that values survive encoding, and that arbitrary bytes either decode or raise CodecError."""
 
-from contextlib import suppress
-from enum import Enum
 from functools import cache
-from itertools import count
-from types import UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import get_args
 
 import pytest
 from hypothesis import example, given, settings
@@ -17,8 +13,18 @@ from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
+from tests.machine.strategies import (
+    COMMANDS,
+    commands,
+    damaged,
+    fields_of,
+    filled,
+    read,
+    uint32s,
+    uint64s,
+    values,
+)
 
-COMMANDS = get_args(c.Command)
 VALUES = get_args(t.Value)
 _IN_ORDER = (
     (t.Scalars, t.Quota, t.Lease, t.Hold, t.Waiter, t.Delay),
@@ -27,61 +33,8 @@ _IN_ORDER = (
 TABLE_OF = dict(zip((kind for kinds in _IN_ORDER for kind in kinds), t.TABLES, strict=True))
 CALL = c.CallId(1, 7, 1)
 
-uint32s = st.integers(0, 2**32 - 1)
-uint64s = st.integers(0, 2**64 - 1)
-texts = st.text(max_size=20)
-blobs = st.binary(max_size=40)
-
 
 # -- values of every type, generated from the types of their fields
-
-NARROWER = {
-    "node": uint32s,
-    "part": uint32s,
-    "version": uint32s,
-    "limit": uint32s,
-    "take": uint32s,
-    "size": uint32s,
-    "wait_ms": st.integers(-(2**63), 2**63 - 1),
-}
-PLAIN: dict[object, st.SearchStrategy[Any]] = {int: uint64s, str: texts, bytes: blobs, bool: st.booleans()}
-
-
-def has_fields(hint: object) -> bool:
-    return hasattr(hint, "__struct_fields__") or hasattr(hint, "_fields")
-
-
-def fields_of(value_type: Any) -> dict[str, Any]:
-    """Returns the types of the fields of a Struct or a named tuple."""
-    hints = get_type_hints(value_type)
-    names = value_type._fields if hasattr(value_type, "_fields") else value_type.__struct_fields__
-    return {name: hints[name] for name in names}
-
-
-@cache
-def values(hint: Any, name: str = "") -> st.SearchStrategy[Any]:
-    """Returns a Hypothesis strategy for values of this type in a field of this name."""
-    if name in NARROWER:
-        return NARROWER[name]
-    if name in ("held", "slots") and hint == tuple[int, ...]:
-        return st.lists(uint32s, max_size=3).map(tuple)
-    if name == "outcome":
-        return st.sampled_from(t.RECORDED)
-    if hint in PLAIN:
-        return PLAIN[hint]
-    if has_fields(hint):
-        return st.builds(hint, **{field: values(of, field) for field, of in fields_of(hint).items()})
-    if isinstance(hint, UnionType):
-        return st.one_of(*[st.none() if part is type(None) else values(part) for part in get_args(hint)])
-    if get_origin(hint) is tuple:
-        first, *rest = get_args(hint)
-        if rest == [...]:
-            return st.lists(values(first), max_size=3).map(tuple)
-        return st.tuples(values(first), *map(values, rest))
-    return st.sampled_from(hint)
-
-
-commands = st.one_of(*map(values, COMMANDS))
 
 
 def key_of(value: t.Value) -> object:
@@ -111,27 +64,6 @@ def change_to(value: t.Value) -> t.Change:
 
 
 changes = st.one_of(*map(values, VALUES)).map(change_to)
-
-
-def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
-    """Builds a value in which no field has its default, and all numbers and strings differ."""
-    numbers = numbers or count(1)
-    if name == "outcome":
-        return t.RECORDED[-1]
-    if hint is bool:
-        return True
-    if hint in PLAIN:
-        number = next(numbers)
-        return {int: number, str: f"text {number}", bytes: b"blob %d" % number}[hint]
-    if has_fields(hint):
-        return hint(**{field: filled(of, field, numbers) for field, of in fields_of(hint).items()})
-    if isinstance(hint, UnionType):
-        return filled(next(part for part in get_args(hint) if part is not type(None)), "", numbers)
-    if get_origin(hint) is tuple:
-        parts = get_args(hint)
-        return tuple(filled(part, "", numbers) for part in (parts[:1] * 2 if parts[-1] is ... else parts))
-    assert issubclass(hint, Enum)
-    return c.Mode.SHARED if hint is c.Mode else list(hint)[-1]  # packed.txt was written with SHARED
 
 
 # -- round trips
@@ -259,12 +191,6 @@ def test_call_id_with_the_largest_incarnation_round_trips():
 # -- arbitrary bytes
 
 
-def read(decode, data):
-    """Decodes the bytes. Any exception other than CodecError fails the test."""
-    with suppress(CodecError):
-        decode(data)
-
-
 def read_record(key: bytes, value: bytes) -> None:
     read(lambda data: list(codec.decode_records(iter([data]))), (key, value))
 
@@ -282,22 +208,6 @@ def test_arbitrary_bytes_decode_or_raise_codec_error(data):
 @given(prefixes | st.binary(max_size=4), garbage, garbage)
 def test_garbled_record_decodes_or_raises_codec_error(prefix, key, value):
     read_record(prefix + key, value)
-
-
-@st.composite
-def damaged(draw, data):
-    """Generates an encoding that is truncated, or has bytes changed or inserted."""
-    data = bytearray(data)
-    for _ in range(draw(st.integers(1, 3))):
-        at = draw(st.integers(0, len(data)))
-        match draw(st.sampled_from(["cut", "change", "put"])):
-            case "cut":
-                del data[at:]
-            case "change" if at < len(data):
-                data[at] = draw(st.integers(0, 255))
-            case _:
-                data[at:at] = draw(st.binary(max_size=9))
-    return bytes(data)
 
 
 @pytest.mark.slow

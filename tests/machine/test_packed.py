@@ -12,7 +12,7 @@ from lockd.raft import codec
 from lockd.raft.errors import CodecError
 from lockd.raft.leader import build_batch
 from lockd.raft.proposals import Proposal
-from tests.machine.test_codec import COMMANDS, commands, damaged, filled, read
+from tests.machine.strategies import COMMANDS, commands, damaged, filled, read
 
 SAVED = Path(__file__).with_name("packed.txt")
 """The file has one line for each kind of command: its name, and an encoded command in which no field has

@@ -8,7 +8,7 @@ from lockd.raft.errors import NoLeader
 from lockd.raft.safeguards import digests
 from lockd.raft.safeguards.problems import ProblemKind
 from tests.raft.cluster import Cluster, Member
-from tests.raft.test_identity import attach, problems, started
+from tests.raft.safeguards import attach, problems, started
 
 
 def compared(cluster: Cluster, after: int = 0) -> int:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pysyncobj.config import SERIALIZER_STATE
 from pysyncobj.journal import FileJournal, MemoryJournal, ResizableFile
 
 from lockd.machine.apply import apply
@@ -35,6 +34,7 @@ from tests.raft.rig import (
     refuse_call,
     snapshot_chunk,
 )
+from tests.raft.snapshots import send_snapshot, snapshot_hooks
 
 # PySyncObj does not close the file that it reads its term and vote from.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
@@ -125,24 +125,6 @@ def test_02_a_damaged_entry_is_read_by_the_plain_library_and_refused_by_ours(clo
 
 
 # -- 5: snapshots are installed unsafely
-
-
-def snapshot_hooks(prev: Any, last: Any) -> dict[str, Any]:
-    def load(file: str) -> Any:
-        if last is None:
-            raise SystemExit("damaged")
-        return last, prev, set()
-
-    return {
-        "serializer": lambda file, data: None,
-        "deserializer": load,
-        "serializeChecker": lambda: SERIALIZER_STATE.NOT_SERIALIZING,
-    }
-
-
-def send_snapshot(plain: Plain, peer: int, term: int, *, chunks: tuple[bytes, ...] = (b"",)) -> None:
-    for place, chunk in enumerate((*chunks, b"")):
-        plain.receives(peer, snapshot_chunk(term, 1, (chunk, place == 0, place == len(chunks))))
 
 
 def test_05_a_damaged_snapshot_makes_an_empty_leader_of_the_plain_library(clock: ManualClock, tmp_path: Path):

@@ -22,7 +22,7 @@ from lockd.raft.peer_messages import Content, Envelope, Propose
 from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member, Proposal
 from tests.raft.rig import ManualClock, Ours, Plain, acknowledgement, append, entries, entry, vote
-from tests.raft.test_faults_of_disks import send_snapshot, snapshot_hooks
+from tests.raft.snapshots import send_snapshot, snapshot_hooks
 
 # -- 11: what is raised while an entry is applied
 

@@ -5,8 +5,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from lockd.machine import commands as c
-from lockd.machine.outcomes import Granted, MemberChanged
+from lockd.machine.outcomes import Granted
 from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
@@ -14,60 +13,13 @@ from lockd.raft.membership.members import REPLACED_AFTER_S
 from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member
+from tests.raft.membership import ask, grown, restart, start, voters, waiting
 from tests.raft.rig import ManualClock, Ours, vote
 from tests.simulation.mutants_of_members import storage_ids_are_ignored
 
 
-def ask(cluster: Cluster, part: int, node: int, through: Member | None = None) -> str:
-    """Requests a change, retrying temporary refusals. Returns the reason for a refusal, or an empty string."""
-    while True:
-        proposal = (through or cluster.leader).propose(lambda call: c.ChangeMember(call=call, part=part, node=node))
-        cluster.until(lambda done=proposal: done.outcome is not None)  # type: ignore[misc]
-        assert isinstance(proposal.outcome, MemberChanged)
-        if not proposal.outcome.is_passing:
-            return proposal.outcome.refused
-        cluster.run(0.05)
-
-
-def voters(cluster: Cluster) -> list[int]:
-    return sorted(cluster.leader.replica.members.config.voters)
-
-
-def waiting(cluster: Cluster) -> list[int]:
-    return cluster.leader.replica.members.waiting
-
-
 def is_removed(member: Member) -> bool:
     return isinstance(member.failure, Removed)
-
-
-def start(cluster: Cluster, *nodes: int) -> None:
-    """Starts new nodes whose cluster.yml names every node."""
-    for node in nodes:
-        cluster.members[node] = Member(cluster, node)
-    for node in nodes:
-        cluster.members[node].boot()
-
-
-def restart(member: Member) -> None:
-    """Restarts a node with a cluster.yml that names every node."""
-    member.kill()
-    member.boot()
-
-
-def grown(size: int = 3) -> Cluster:
-    """Returns a cluster of this size whose log lists its members."""
-    cluster = Cluster(1)
-    cluster.do(range(3))
-    start(cluster, *range(2, size + 1))
-    restart(cluster.members[1])
-    cluster.until(lambda: waiting(cluster) == list(range(2, size + 1)))
-    for node in range(2, size + 1):
-        assert ask(cluster, LEARNER, node) == ""
-    cluster.until(
-        lambda: voters(cluster) == list(range(1, size + 1)) and not cluster.leader.replica.members.is_unsettled
-    )
-    return cluster
 
 
 def standing_by(cluster: Cluster) -> Member:

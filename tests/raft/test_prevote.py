@@ -4,7 +4,7 @@ import pytest
 
 from lockd.raft.replica import DEAD_LEADER_STAGGER_S
 from tests.raft.cluster import Cluster
-from tests.raft.test_identity import BEFORE, started
+from tests.raft.safeguards import BEFORE, started
 
 
 def terms(cluster: Cluster) -> set[int]:

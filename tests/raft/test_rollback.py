@@ -8,8 +8,8 @@ from lockd.raft.peer_messages import Envelope, Origin, PeerStatus, encode
 from lockd.raft.safeguards.problems import ProblemKind
 from lockd.raft.safeguards.rollback import RollbackDetector
 from tests.raft.cluster import Cluster, Member
-from tests.raft.test_identity import BEFORE, attach, problems, started, upgrade
-from tests.raft.test_members import grown
+from tests.raft.membership import grown
+from tests.raft.safeguards import BEFORE, attach, problems, started, upgrade
 
 
 def is_told(member: Member) -> bool:

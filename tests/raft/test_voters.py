@@ -6,8 +6,8 @@ from lockd.machine.outcomes import Granted
 from lockd.machine.tables import REMOVED
 from lockd.raft.errors import RaftError, VotersDropped
 from tests.raft.cluster import Cluster, Member
-from tests.raft.test_identity import started
-from tests.raft.test_members import ask, grown
+from tests.raft.membership import ask, grown
+from tests.raft.safeguards import started
 
 
 def restart_with(member: Member, *file: int) -> None:

@@ -1,7 +1,6 @@
 """Tests access tokens over gRPC: which calls each token may make, and what happens when it is revoked."""
 
 import asyncio
-import hashlib
 from functools import partial
 from typing import Any
 
@@ -10,39 +9,11 @@ import pytest
 
 from lockd.access.caller import Caller
 from lockd.config import Auth, DeclaredToken
-from lockd_client.proto import lockapi_pb2, lockd_pb2_grpc
+from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
+from tests.server.credentials import ADMIN, AUTH, CI, READER, ask, bearer, create, hashed
 from tests.support.eventually import async_eventually
 from tests.support.node import Node, Refusal, StreamClient, running
-
-ADMIN, CI, READER = "a" * 40, "c" * 40, "r" * 40
-
-
-def hashed(secret: str) -> bytes:
-    return hashlib.sha256(secret.encode()).digest()
-
-
-AUTH = Auth(
-    tokens=(
-        DeclaredToken(name="ops", role="admin", sha256=hashed(ADMIN)),
-        DeclaredToken(name="ci", role="lock", prefixes=("ci/",), sha256=hashed(CI)),
-        DeclaredToken(name="dashboard", role="read", sha256=hashed(READER)),
-    )
-)
-
-
-def bearer(secret: str) -> tuple[tuple[str, str], ...]:
-    return (("authorization", f"Bearer {secret}"),)
-
-
-async def ask(node: Node, secret: str, method: str, **fields: Any) -> Any:
-    """Makes a call with an access token and returns the response. Raises Refusal if the call fails."""
-    access = lockd_pb2_grpc.AccessServiceStub(node.channel)
-    stub = next(each for each in (node.locks, access, node.cluster) if hasattr(each, method))
-    try:
-        return await getattr(stub, method)(getattr(pb, f"{method}Request")(**fields), metadata=bearer(secret))
-    except grpc.aio.AioRpcError as error:
-        raise Refusal(error) from error
 
 
 async def test_a_node_without_a_leader_does_not_judge_tokens_that_it_does_not_know():
@@ -219,12 +190,6 @@ async def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
 
 
 # -- tokens of the log
-
-
-async def create(node: Node, secret: str, **fields: Any) -> int:
-    asked = {"name": "new", "role": pb.LOCK, "secret_sha256": hashed(secret), **fields}
-    id: int = (await ask(node, ADMIN, "CreateToken", **asked)).token_id
-    return id
 
 
 async def test_a_token_is_made_used_shown_and_revoked():

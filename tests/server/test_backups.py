@@ -18,7 +18,7 @@ from lockd.persistence.memory import MemoryStore
 from lockd.raft.codec import MODES_MARKER, STATE, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, CI, READER, bearer, hashed
+from tests.server.credentials import ADMIN, CI, READER, bearer, hashed
 from tests.support.eventually import async_eventually
 from tests.support.node import Node, Refusal, running
 

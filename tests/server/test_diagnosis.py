@@ -12,7 +12,7 @@ from lockd.server.services import diagnosis
 from lockd.server.services.status import ClusterService
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, AUTH, CI, bearer
+from tests.server.credentials import ADMIN, AUTH, CI, bearer
 from tests.support.node import Node, running
 
 GIB = 1024**3

@@ -6,7 +6,7 @@ import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.server.test_access import ADMIN, AUTH, READER, bearer
+from tests.server.credentials import ADMIN, AUTH, READER, bearer
 from tests.support.node import Node, Refusal, StreamClient, running
 
 

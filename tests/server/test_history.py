@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
+from tests.server.credentials import ADMIN, AUTH, CI, READER, ask
 from tests.support.node import Refusal, running
 
 

@@ -8,22 +8,14 @@ import pytest
 
 from lockd.machine.versions import IDENTITY, MODES
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_quotas import ask, refused
+from tests.server.calls import ask, refused
+from tests.server.modes import FIRST_USES, TTL_MS, events
 from tests.support.eventually import async_eventually
-from tests.support.node import StreamClient, running
-
-TTL_MS = 600_000
+from tests.support.node import running
 
 
 def request_id(id: bytes) -> pb.RequestId:
     return pb.RequestId(id=id, not_after_ms=240_000)
-
-
-async def events(watch: StreamClient, count: int) -> list[pb.Event]:
-    found: list[pb.Event] = []
-    while len(found) < count:
-        found += (await watch.read()).events
-    return found
 
 
 # -- semaphores
@@ -257,15 +249,6 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("SetSize", {}, "name is empty"),
     ("SetSize", {"name": "a", "size": 4097}, "size is 4097; the limit is 4096"),
     ("ListSizes", {"limit": 1001}, "limit is 1001; the limit is 1000"),
-]
-
-FIRST_USES: list[tuple[str, dict[str, Any]]] = [
-    ("Lock", {"name": "b", "mode": pb.SLOTS, "slots": 2}),
-    ("Lock", {"wants": [{"name": "b"}, {"name": "c", "mode": pb.SHARED_TREE}]}),
-    ("Convert", {"token": 1, "wants": [{"name": "b"}]}),
-    ("TakeOver", {"token": 1, "ttl_ms": TTL_MS}),
-    ("Ask", {"token": 1}),
-    ("SetSize", {"name": "b", "size": 1}),
 ]
 
 

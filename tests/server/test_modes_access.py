@@ -9,24 +9,14 @@ from structlog.testing import capture_logs
 from lockd.access.admission import Answer, Pending
 from lockd.access.caller import Caller
 from lockd.access.idless_calls import generate_request
-from lockd.config import Auth, DeclaredToken
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import bearer, hashed
-from tests.server.test_modes import TTL_MS, events
-from tests.server.test_quotas import ask, refused
+from tests.server.calls import ask, refused
+from tests.server.credentials import bearer
+from tests.server.modes import AUTH, LEAD, OPS, TEAM, TTL_MS, events
 from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import Node, StreamClient, running
-
-OPS, TEAM, LEAD = "o" * 40, "t" * 40, "l" * 40
-AUTH = Auth(
-    tokens=(
-        DeclaredToken(name="ops", role="admin", sha256=hashed(OPS)),
-        DeclaredToken(name="team", role="lock", prefixes=("db/team/",), sha256=hashed(TEAM)),
-        DeclaredToken(name="lead", role="admin", prefixes=("db/team/",), sha256=hashed(LEAD)),
-    )
-)
 
 
 async def token_of(node: Node, method: str, secret: str, **fields: Any) -> int:

@@ -1,17 +1,14 @@
 """Tests ListAwaited and ListSessions, which give operators an overview."""
 
-import asyncio
 import hashlib
-from typing import Any
 
 import pytest
 
 from lockd.config import Auth, DeclaredToken
 from lockd.server.services import overview
 from tests.gateway.web import serving
-from tests.support.node import Node, Refusal, running
-
-WAIT_MS = 60_000
+from tests.server.calls import WAIT_MS, waiting
+from tests.support.node import Refusal, running
 
 
 def secret_of(name: str) -> str:
@@ -22,13 +19,6 @@ def token(name: str, *prefixes: str) -> DeclaredToken:
     return DeclaredToken(
         name=name, role="lock", prefixes=prefixes, sha256=hashlib.sha256(secret_of(name).encode()).digest()
     )
-
-
-async def waiting(node: Node, name: str, count: int, **fields: Any) -> "asyncio.Task[Any]":
-    """Starts a request that waits for a lock, and returns once the queue has the expected length."""
-    task = asyncio.ensure_future(node.lock(name, wait_ms=WAIT_MS, **fields))
-    await node.waiters(name, count)
-    return task
 
 
 async def test_the_longest_wait_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from lockd.machine.commands import RegistryKind, Role
 from lockd.machine.tables import Link
 from lockd.server.services import paging, registry, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import CI, ask, bearer, hashed
+from tests.server.credentials import CI, ask, bearer, hashed
 from tests.support.node import Node, running
 
 LARGE = {"note": "ü" * 30_000}

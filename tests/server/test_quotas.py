@@ -2,32 +2,14 @@
 
 from typing import Any
 
-import grpc
 import pytest
 
 from lockd.machine.versions import MEMBERS
 from lockd_client.proto import lockd_pb2 as pb
-from lockd_client.proto import lockd_pb2_grpc
-from tests.server.test_access import ADMIN, AUTH, CI, READER, bearer
+from tests.server.calls import ask, refused
+from tests.server.credentials import ADMIN, AUTH, CI, READER
 from tests.support.eventually import async_eventually
-from tests.support.node import Node, Refusal, running
-
-
-async def ask(node: Node, method: str, secret: str = "", **fields: Any) -> Any:
-    """Makes a call, optionally with an access token, and returns the response. Raises Refusal if the call fails."""
-    quotas = lockd_pb2_grpc.QuotaServiceStub(node.channel)
-    stub = next(each for each in (quotas, node.locks, node.cluster) if hasattr(each, method))
-    metadata = bearer(secret) if secret else ()
-    try:
-        return await getattr(stub, method)(getattr(pb, f"{method}Request")(**fields), metadata=metadata)
-    except grpc.aio.AioRpcError as error:
-        raise Refusal(error) from error
-
-
-async def refused(node: Node, method: str, secret: str = "", **fields: Any) -> Refusal:
-    with pytest.raises(Refusal) as refusal:
-        await ask(node, method, secret, **fields)
-    return refusal.value
+from tests.support.node import running
 
 
 async def test_quota_error_states_prefix_limit_usage_and_remedy():

@@ -7,7 +7,7 @@ import pytest
 
 from lockd.config import Auth
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, AUTH, CI, ask, create
+from tests.server.credentials import ADMIN, AUTH, CI, ask, create
 from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import Node, Refusal, running
 

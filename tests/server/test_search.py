@@ -8,8 +8,8 @@ import pytest
 
 from lockd.server.services import search
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, AUTH, CI, bearer
-from tests.server.test_overview import waiting
+from tests.server.calls import waiting
+from tests.server.credentials import ADMIN, AUTH, CI, bearer
 from tests.support.node import Node, Refusal, running
 
 OWNERS = {

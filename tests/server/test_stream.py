@@ -160,18 +160,22 @@ async def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
 
 
 async def test_errors_of_the_machine_have_their_codes():
-    async with running() as node:
-        async with node.stream(pb.Operation(id=1, keep_alive=pb.KeepAliveRequest(session_id=99))) as talk:
-            code, reason, _ = error(await talk.result())
-            assert (code, reason) == (grpc.StatusCode.FAILED_PRECONDITION.value[0], "SESSION_ENDED")
+    async with (
+        running() as node,
+        node.stream(pb.Operation(id=1, keep_alive=pb.KeepAliveRequest(session_id=99))) as talk,
+    ):
+        code, reason, _ = error(await talk.result())
+        assert (code, reason) == (grpc.StatusCode.FAILED_PRECONDITION.value[0], "SESSION_ENDED")
 
 
 async def test_timeout_ms_bounds_the_work():
-    async with running(leads=False) as node:
-        async with node.stream(lock(1, "a", timeout_ms=50), is_locked(2, "a", timeout_ms=50)) as talk:
-            results = await talk.results(2)
-            assert [error(results[id])[1] for id in (1, 2)] == ["NO_LEADER", "NO_LEADER"]
-            assert talk.leader_address == ""
+    async with (
+        running(leads=False) as node,
+        node.stream(lock(1, "a", timeout_ms=50), is_locked(2, "a", timeout_ms=50)) as talk,
+    ):
+        results = await talk.results(2)
+        assert [error(results[id])[1] for id in (1, 2)] == ["NO_LEADER", "NO_LEADER"]
+        assert talk.leader_address == ""
 
 
 async def test_timeout_ms_does_not_bound_the_wait():

@@ -3,7 +3,7 @@
 import pytest
 
 from lockd.machine.members import Configuration
-from tests.server.test_access import ADMIN, AUTH, CI, ask
+from tests.server.credentials import ADMIN, AUTH, CI, ask
 from tests.support.node import Refusal, running
 
 

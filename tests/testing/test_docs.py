@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.support.examples import examples
-from tests.testing.test_plugin import SETTINGS
+from tests.testing.project import SETTINGS
 
 pytestmark = pytest.mark.slow
 

@@ -4,15 +4,11 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.testing.project import SETTINGS
+
 pytestmark = pytest.mark.slow
 
 pytest_plugins = ["pytester"]
-
-SETTINGS = """
-[pytest]
-addopts = -p no:cacheprovider
-filterwarnings = error
-"""
 
 
 @pytest.fixture

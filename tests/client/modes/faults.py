@@ -84,3 +84,7 @@ def renew_now(lock) -> None:
         lease = lock._holding.lease
         lease.next_renewal = now()
         engine.leases.keep(lease)
+
+
+def held(server, name):
+    return [(holder.token, holder.mode) for holder in server.holders(name)]

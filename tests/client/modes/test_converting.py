@@ -15,10 +15,7 @@ from lockd_client import (
     UpgradeRefused,
 )
 from lockd_client._core.lock_items import common_items
-
-
-def held(server, name):
-    return [(holder.token, holder.mode) for holder in server.holders(name)]
+from tests.client.modes.faults import held
 
 
 @pytest.mark.parametrize("lease", ["own", "none", "session", "reentrant"])

@@ -10,7 +10,7 @@ import pytest
 from lockd_client import LockLost, PermissionDenied
 from lockd_client._core import wanted
 from tests.client.modes.faults import Faults
-from tests.client.test_greenlets import PATCH
+from tests.client.programs import PATCH
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 

@@ -14,8 +14,7 @@ from lockd_client import (
     Slots,
 )
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
-from tests.client.modes.faults import Faults, renew_now
-from tests.client.modes.test_converting import held
+from tests.client.modes.faults import Faults, held, renew_now
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 pytestmark = pytest.mark.slow

@@ -13,7 +13,7 @@ from lockd.raft.history.pruning import Retention
 from lockd.server.reports import memory, steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
+from tests.server.credentials import ADMIN, AUTH, CI, READER, ask
 from tests.support.eventually import async_eventually
 from tests.support.night import CULPRIT, CULPRIT_HELD_MS, CULPRIT_LOCK, DELAYED, HOUR_MS, MINUTE_MS, Night
 from tests.support.node import Node, Refusal, running, running_with_http

@@ -11,7 +11,7 @@ from lockd.workflows.event import Rejected, Settings
 from lockd.workflows.event.client import post
 from lockd.workflows.steps import TryAgain
 from tests.support.certificates import CertificateAuthority
-from tests.workflows.serving.test_callers import secret
+from tests.workflows.serving.credentials import secret
 
 
 def test_an_event_is_sent_with_the_configured_ca_and_token(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from sqlalchemy import Connection, text
 
-from lockd.workflows.databases import Address
+from lockd.workflows.databases import Address, connected
 
 CORE = "homo_sapiens_core_100_38"
 
@@ -49,3 +49,12 @@ def genes(address: Address) -> int:
 def execute(path: Path, statement: str) -> None:
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute(statement)
+
+
+def make(address: Address, genes: int) -> Address:
+    with connected(address.location, write=True) as connection:
+        connection.execute(text(f"DROP DATABASE IF EXISTS {address.name}"))
+        connection.execute(text(f"CREATE DATABASE {address.name}"))
+    with connected(address, write=True) as connection:
+        fill(connection, genes=genes)
+    return address

@@ -12,10 +12,9 @@ from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
 from tests.workflows.databases.making import make_empty
 from tests.workflows.handover import samples
-from tests.workflows.handover.samples import CORE
+from tests.workflows.handover.samples import CORE, make
 from tests.workflows.handover.site import Site
 from tests.workflows.handover.small_run import SmallRun
-from tests.workflows.handover.test_ensembl import make
 
 OLD, NEW = "mus_musculus_core_100_38", "mus_musculus_core_100_39"
 

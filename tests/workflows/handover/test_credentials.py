@@ -14,8 +14,8 @@ from lockd.workflows.settings import LockdSettings
 from lockd.workflows.steps import Failed
 from tests.support.certificates import CertificateAuthority
 from tests.support.node import running_with_http
+from tests.workflows.serving.credentials import secret, token
 from tests.workflows.serving.service import serving
-from tests.workflows.serving.test_callers import secret, token
 
 CHALLENGE = 'Bearer realm="lockd"'
 

@@ -12,20 +12,11 @@ from lockd.workflows.databases import Address, connected, metadata
 from lockd.workflows.handover import Settings, build_workflow, check
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.steps import Failed, Stopped, TryAgain
-from tests.workflows.handover import samples
 from tests.workflows.handover.ensembl import Ensembl, Job, serving
+from tests.workflows.handover.samples import make
 from tests.workflows.handover.small_run import SmallRun
 
 SOURCE, TARGET, FORMER = "homo_sapiens_core_100_38", "staged_core_100_38", "homo_sapiens_core_100_36"
-
-
-def make(address: Address, genes: int) -> Address:
-    with connected(address.location, write=True) as connection:
-        connection.execute(text(f"DROP DATABASE IF EXISTS {address.name}"))
-        connection.execute(text(f"CREATE DATABASE {address.name}"))
-    with connected(address, write=True) as connection:
-        samples.fill(connection, genes=genes)
-    return address
 
 
 def genes(address: Address) -> int:

@@ -7,25 +7,12 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.jobs import Job, Jobs, State, Submission, UnknownJob, WorkerPool
+from lockd.workflows.jobs import Jobs, State, Submission, UnknownJob
 from lockd.workflows.steps import Failed, Run, Step, Stopped, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
-
-Serve = Callable[..., WorkerPool]
-
-
-def ended(jobs: Jobs, id: str) -> Job:
-    return eventually(lambda: job if (job := jobs.get("handover", id)).state.is_final else None)  # type: ignore[return-value]  # eventually() never returns None
-
-
-def is_at(jobs: Jobs, id: str, state: State) -> Job:
-    return eventually(lambda: job if (job := jobs.get("handover", id)).state is state else None)  # type: ignore[return-value]  # eventually() never returns None
-
-
-def messages(jobs: Jobs, id: str) -> list[str]:
-    return [report.message for report in jobs.reports("handover", id)]
+from tests.workflows.jobs.progress import Serve, ended, is_at, messages
 
 
 def test_steps_run_in_order_and_recall_stored_values(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:

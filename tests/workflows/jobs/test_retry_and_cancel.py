@@ -11,7 +11,7 @@ from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost
 from lockd.workflows.steps import Failed, Run, Step, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.eventually import eventually
-from tests.workflows.jobs.test_pool import Serve, ended, is_at, messages
+from tests.workflows.jobs.progress import Serve, ended, is_at, messages
 
 KIND = "handover"
 

@@ -7,7 +7,7 @@ import pytest
 from lockd.workflows.jobs import Jobs, State, Submission, trace
 from lockd.workflows.steps import Failed, Run
 from lockd_client import LockdClient
-from tests.workflows.jobs.test_pool import Serve, ended, is_at
+from tests.workflows.jobs.progress import Serve, ended, is_at
 
 STEPS = ("first", "second", "third")
 

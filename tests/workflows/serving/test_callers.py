@@ -1,17 +1,15 @@
 """Tests that a workflow service accepts the access tokens of lockd, and enforces their roles and prefixes."""
 
 import asyncio
-import hashlib
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import grpc
-import httpx
 import pytest
 
-from lockd.config import Auth, DeclaredToken, RoleName
+from lockd.config import Auth, DeclaredToken
 from lockd.gateway.openapi.document import Api, document
 from lockd.gateway.openapi.schemas import schema
 from lockd.workflows.serving import rest_events, rest_handovers
@@ -26,16 +24,8 @@ from tests.support.cluster import Cluster
 from tests.support.node import running, running_with_http
 from tests.support.ports import free_port
 from tests.workflows.handover import samples
+from tests.workflows.serving.credentials import call, secret, token
 from tests.workflows.serving.service import Service, serving
-
-
-def secret(name: str) -> str:
-    return f"{name:x<40}"
-
-
-def token(name: str, role: RoleName, *prefixes: str) -> DeclaredToken:
-    digest = hashlib.sha256(secret(name).encode()).digest()
-    return DeclaredToken(name=name, role=role, prefixes=prefixes, sha256=digest)
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
@@ -49,11 +39,6 @@ async def with_tokens(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Ser
         lockd = LockdSettings(endpoints=(f"127.0.0.1:{node.port}",))
         async with serving(folder, callers=TokenAuth(lockd), lockd=lockd) as service:
             yield service
-
-
-async def call(service: Service, verb: str, path: str, name: str = "", **more: Any) -> httpx.Response:
-    headers = {"authorization": f"Bearer {secret(name)}"} if name else {}
-    return await service.http.request(verb, path, headers=headers, **more)
 
 
 def test_lockd_roles_decide_who_can_read_submit_and_delete(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from lockd.workflows.settings import LockdSettings
 from tests.support.node import running_with_http
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.event.hives import Hive
+from tests.workflows.serving.credentials import call, token
 from tests.workflows.serving.service import serving
-from tests.workflows.serving.test_callers import call, token
 
 TOKENS = (
     token("boss", "admin"),

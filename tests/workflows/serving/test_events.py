@@ -13,7 +13,7 @@ from lockd.workflows.serving.events import counts
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.serving.rest_events import API
 from lockd_client.proto import event_pb2 as pb
-from tests.gateway.test_openapi import references
+from tests.gateway.openapi import references
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.event.hives import Hive
 from tests.workflows.serving.service import Service, serving

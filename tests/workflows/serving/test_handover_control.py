@@ -18,7 +18,7 @@ from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
 from lockd_client.handover import Conflict, HandoverClient
-from tests.cli.test_handover import WHO, run
+from tests.cli.handovers import WHO, run
 from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, started

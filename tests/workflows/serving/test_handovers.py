@@ -15,7 +15,7 @@ from lockd.workflows.serving import paging
 from lockd.workflows.serving.rest_handovers import API
 from lockd_client.proto import handover_pb2 as pb
 from lockd_client.proto.handover_pb2_grpc import HandoverServiceStub
-from tests.gateway.test_openapi import references
+from tests.gateway.openapi import references
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 

@@ -9,7 +9,7 @@ import pytest
 from lockd.workflows.event import Events
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.settings import LockdSettings
-from tests.gateway.test_schemathesis import ask_much
+from tests.gateway.openapi import run_schemathesis
 from tests.support.node import running
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.serving.service import serving
@@ -21,7 +21,7 @@ async def fuzz(folder: Path, **options: Any) -> None:
     async with running() as node:  # It answers GET /v1/diagnosis.
         lockd = LockdSettings(endpoints=(f"127.0.0.1:{node.port}",))
         async with serving(folder, lockd=lockd, **options) as service:
-            await ask_much(str(service.http.base_url))
+            await run_schemathesis(str(service.http.base_url))
 
 
 def test_the_handover_service_answers_as_its_description_says(tmp_path: Path) -> None:

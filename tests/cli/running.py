@@ -1,0 +1,64 @@
+"""Starts and observes `lockd run` and its commands."""
+
+import os
+import sys
+
+import psutil
+import pytest
+
+from lockd_client.proto import lockd_pb2
+from tests.cli.command import FOLDERS
+from tests.cli.stacks import MAIN
+from tests.cli.terminal import Terminal
+from tests.client.fake_node import FakeNode
+from tests.support.eventually import eventually
+
+ENDLESS = "while :; do sleep 0.05; done"
+
+
+def is_alive(pid: int) -> bool:
+    return psutil.pid_exists(pid) and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+
+
+def on_a_terminal(node: FakeNode, *command: str) -> Terminal:
+    env = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": os.environ["PATH"], "PS1": "$ "}
+    return Terminal(command, env | {"LC_ALL": "C.UTF-8", "TERM": "dumb", "HISTFILE": ""})
+
+
+def shell(node: FakeNode) -> Terminal:
+    """Starts an interactive shell with job control."""
+    return on_a_terminal(node, "bash", "--norc", "--noprofile", "--noediting", "-i")
+
+
+def quoted(command: tuple[str, ...]) -> str:
+    return " ".join(f"'{word}'" for word in command)
+
+
+NOBODY = 65534
+
+
+def lockd_run(script: str, *options: str) -> tuple[str, ...]:
+    return run_of(("sh", "-c", script), *options)
+
+
+def run_of(command: tuple[str, ...], *options: str, code: str = MAIN) -> tuple[str, ...]:
+    return (sys.executable, "-c", code, "run", "a", *options, "--", *command)
+
+
+def redirected(command: tuple[str, ...], how: str, first: str = "") -> tuple[str, ...]:
+    """Returns a command that runs `command` through a shell, which applies a redirection and then execs it."""
+    return ("sh", "-c", f'{first}exec "$@" {how}', "sh", *command)
+
+
+def renews_from_now_on(node: FakeNode) -> bool:
+    before = len(node.calls(lockd_pb2.RenewRequest))
+    return eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before)
+
+
+def of_another_user(script: str) -> tuple[str, ...]:
+    """Returns a `lockd run` command that runs a script as another user, and lacks the right to signal it."""
+    becomes = ("setpriv", f"--reuid={NOBODY}", "--clear-groups", "sh", "-c", script)
+    return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", "3"))
+
+
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="root alone becomes another user")

@@ -1,0 +1,25 @@
+"""Runs programs that use the client in a separate interpreter."""
+
+import subprocess
+import sys
+import textwrap
+from pathlib import Path
+
+import lockd_client
+from tests.client.fake_node import FakeNode
+
+PATH = {"PYTHONPATH": str(Path(lockd_client.__file__).parents[1]), "LOCKD_ENDPOINTS": ""}
+
+
+def run(script: str, node: FakeNode) -> str:
+    env = PATH | {"LOCKD_ENDPOINTS": node.endpoint}
+    program = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(script)]
+    done = subprocess.run(program, env=env, capture_output=True, text=True, timeout=20)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+PATCH = {
+    "gevent": "from gevent import monkey; monkey.patch_all()\nfrom gevent import spawn, sleep",
+    "eventlet": "import eventlet; eventlet.monkey_patch()\nfrom eventlet import spawn, sleep",
+}

@@ -1,0 +1,7 @@
+"""Configures pytest for a user's project that the tests generate."""
+
+SETTINGS = """
+[pytest]
+addopts = -p no:cacheprovider
+filterwarnings = error
+"""
