@@ -1,4 +1,4 @@
-"""Runs the examples of docs/cli.md on a terminal, and compares their output with the page."""
+"""Runs the examples of the command line's pages on a terminal, and compares their output with the page."""
 
 import os
 import re
@@ -33,14 +33,17 @@ def settled(text: str) -> str:
     return text.strip()
 
 
-def commands() -> list[tuple[str, str]]:
+def commands(page: str) -> list[tuple[str, str]]:
     """Returns each example command with its expected output, in page order, because each may depend on earlier ones."""
-    lines = "".join(BLOCK.findall((DOCS / "cli.md").read_text()))
+    lines = "".join(BLOCK.findall((DOCS / page).read_text()))
     return [(each.partition("\n")[0], each.partition("\n")[2]) for each in re.split(r"^\$ ", lines, flags=re.M)[1:]]
 
 
 @pytest.mark.slow
-def test_documented_commands_print_the_documented_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("page", ["cli.md", "lockd-run.md"])
+def test_documented_commands_print_the_documented_output(
+    page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     lockd = tmp_path / "bin" / "lockd"
     lockd.parent.mkdir()
     lockd.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{MAIN}' \"$@\"\n")
@@ -55,7 +58,7 @@ def test_documented_commands_print_the_documented_output(tmp_path: Path, monkeyp
             "LOGNAME": "ann",
             "COLUMNS": "120",
         }
-        for command, shown in commands():
+        for command, shown in commands(page):
             with Terminal(["bash", "-c", command], env) as terminal:
                 terminal.ends_with()
             text = terminal.text.replace("\r\n", "\n").replace(f"ann@{socket.gethostname()}", "ann@web1")
