@@ -5,7 +5,6 @@ navigation, and the links in the first column of its tables are the pages.
 """
 
 import re
-import sys
 from pathlib import Path
 from posixpath import join, normpath
 from typing import TYPE_CHECKING
@@ -36,19 +35,9 @@ include_patterns = [
 ]
 exclude_patterns = [".*", "build", "dist", "**/node_modules"]
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser"]
 myst_heading_anchors = 4
 highlight_language = "text"  # of a block that names none
-
-# The Python reference, docs/python-api.md.
-autodoc_member_order = "bysource"
-autodoc_typehints = "description"
-autodoc_typehints_description_target = "documented_params"
-autoclass_content = "both"
-napoleon_use_ivar = True
-default_role = "py:obj"  # `name` in a docstring is code, and a link if the reference has that name
-add_module_names = False
-toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_static_path = ["style.css"]
@@ -85,15 +74,7 @@ def add_front_door(app: "Sphinx", error: Exception | None) -> None:
         (Path(app.outdir) / "index.html").write_text(page)
 
 
-def hide_internal_constructors(_app: "Sphinx", what: str, name: str, *_: object) -> tuple[str, None] | None:
-    """Omits the constructor's signature from classes that users receive instead of creating them."""
-    is_created_by_users = name.endswith(("LockdClient", "RequestId"))
-    return ("", None) if what in ("class", "exception") and not is_created_by_users else None
-
-
 def setup(app: "Sphinx") -> None:
-    sys.path.insert(0, str(ROOT / "pyclient"))
-    app.connect("autodoc-process-signature", hide_internal_constructors)
     app.add_lexer("crontab", TextLexer)
     app.add_lexer("haproxy", TextLexer)
     app.connect("source-read", add_navigation)

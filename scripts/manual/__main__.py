@@ -3,9 +3,9 @@
 import argparse
 import sys
 
-from scripts.manual import ROOT, commands, protocols, roles, settings
+from scripts.manual import ROOT, commands, protocols, python_api, roles, settings
 
-GENERATORS = (commands, protocols, roles, settings)
+GENERATORS = (commands, protocols, python_api, roles, settings)
 
 
 def main() -> None:

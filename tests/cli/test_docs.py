@@ -79,8 +79,8 @@ def test_every_field_is_documented(heading: str, emitted: set[str]) -> None:
 def test_the_python_reference_has_every_field_of_an_object(name: str) -> None:
     kind = getattr(lockd_client, name)
     assert f"`{name}`" in TEXT
-    assert f"autoclass:: lockd_client.{name}\n" in DOCS.with_name("python-api.md").read_text()
-    assert names(kind) <= set(re.findall(r"^ +(\w+):", kind.__doc__, re.MULTILINE))
+    section = DOCS.with_name("python-api.md").read_text().partition(f"### {name}\n")[2].partition("\n#")[0]
+    assert names(kind) <= set(re.findall(r"^- \*\*(\w+)\*\* .*: ", section, re.MULTILINE))
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ def explained(documented: object, heading: str) -> set[str]:
 
 
 def test_the_reference_lists_every_public_name_once() -> None:
-    listed = re.findall(r"^\.\. auto\w+:: lockd_client\.(\w+)$", (ROOT / "docs" / "python-api.md").read_text(), re.M)
+    listed = re.findall(r"^### (\w+)$", (ROOT / "docs" / "python-api.md").read_text(), re.M)
     assert sorted(listed) == sorted(lockd_client.__all__)
 
 

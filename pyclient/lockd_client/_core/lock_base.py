@@ -165,6 +165,7 @@ class _Session:
 
     @property
     def id(self) -> int:
+        """The ID of the session, as it appears in `Holder.session_id`."""
         return self.hold.id
 
     def remaining(self) -> float:
