@@ -4,7 +4,8 @@ A line never contains a secret. An access token from cluster.yml is identified o
 broken hold is also published as a lock event.
 """
 
-from collections import Counter
+from collections import Counter, deque
+from time import monotonic
 
 import structlog
 
@@ -19,6 +20,8 @@ from lockd.rate_limited_log import RateLimitedLog
 log = structlog.get_logger("lockd.audit")
 
 _DENIED = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
+
+RECENT_MINUTES = 5
 
 
 def log_command(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity: str, credential: str) -> None:
@@ -45,13 +48,24 @@ class Refusals:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
         """The number of refusals, by the name of the limit that was reached, or else by reason."""
+        self._minutes: deque[tuple[float, Counter[str]]] = deque(maxlen=RECENT_MINUTES)
         self._log = RateLimitedLog(log)
+
+    @property
+    def recent(self) -> Counter[str]:
+        """The part of `counts` that is from the last RECENT_MINUTES minutes, including the current one."""
+        too_old = monotonic() // 60 - RECENT_MINUTES
+        return sum((counts for minute, counts in self._minutes if minute > too_old), Counter())
 
     def record(self, refused: Refused, peer: str, identity: str = "") -> None:
         """Counts one refusal, and logs it if access was denied. `peer` is the caller's address and port in gRPC's
         format.
         """
-        self.counts[refused.limit or refused.reason.name] += 1
+        cause, minute = refused.limit or refused.reason.name, monotonic() // 60
+        if not self._minutes or self._minutes[-1][0] != minute:
+            self._minutes.append((minute, Counter()))
+        self.counts[cause] += 1
+        self._minutes[-1][1][cause] += 1
         if refused.reason in _DENIED:
             host = peer.rpartition(":")[0]
             fields = {"reason": refused.reason.name, "identity": identity, "peer": host}

@@ -30,6 +30,9 @@ NO_CONTACT = "has no contact with"
 FIXED_LIMITS = frozenset(("backups", "history_readers", "reports", "searches"))
 """These limits on concurrent calls have no setting in cluster.yml."""
 
+REPEATED_REFUSALS = 3
+"""A limit that has refused fewer recent calls than this is not a problem of the cluster."""
+
 CLOCKS_APART_S = 2.0
 LAG_ENTRIES = 1_000
 SLOW_WRITE_S, LONG_WRITE_S = 0.05, 1.0
@@ -245,14 +248,14 @@ def disks(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Find
 
 def limits(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Finding]:
     for status in statuses:
-        for limit, count in sorted(status.refused.items()):
-            if not limit.isupper():
+        for limit, count in sorted(status.recently_refused.items()):
+            if count >= REPEATED_REFUSALS and not limit.isupper():
                 advice = f"If it needs more, raise limits.{escaped(limit)} in cluster.yml."
                 if limit in FIXED_LIMITS:
                     advice = "The limit cannot be raised, so it must make fewer of these calls at a time."
                 yield Finding(
                     "limits",
-                    f"node {status.node_id} refused {counted(count, 'call')} since it started, because of "
+                    f"node {status.node_id} refused {counted(count, 'call')} in the last 5 minutes, because of "
                     f"{escaped(limit)}",
                     f"Find the client that hit the limit. {advice}",
                 )

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Iterable
 from statistics import median
+from time import monotonic
 
 from lockd.metrics.histogram import Histogram
 from lockd.raft.event_buffer import Write
@@ -14,6 +15,9 @@ BYTES = (64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576)
 LATEST = 256
 """The durations of this many recent writes are kept individually, for the status report."""
 
+LATEST_S = 300
+"""Older writes are left out of the status, or one slow write would mark an idle node as slow indefinitely."""
+
 
 class WriteMetrics:
     """Keeps histograms of write durations and of log entry sizes."""
@@ -21,19 +25,20 @@ class WriteMetrics:
     def __init__(self) -> None:
         self.durations = Histogram(SECONDS)
         self.entries = Histogram(BYTES)
-        self._latest: deque[float] = deque(maxlen=LATEST)
+        self._latest: deque[tuple[float, float]] = deque(maxlen=LATEST)
 
     @property
     def latest(self) -> tuple[float, float]:
         """The median and the maximum duration of the most recent writes, in seconds."""
-        if not self._latest:
-            return 0.0, 0.0
-        return median(self._latest), max(self._latest)
+        since = monotonic() - LATEST_S
+        durations = [took_s for at, took_s in self._latest if at > since] or [0.0]
+        return median(durations), max(durations)
 
     def record(self, writes: Iterable[Write]) -> None:
+        now = monotonic()
         for took_s, records in writes:
             self.durations.observe(took_s)
-            self._latest.append(took_s)
+            self._latest.append((now, took_s))
             for key, value in records.items():
                 if value is not None and key.startswith(LOG):
                     self.entries.observe(len(value))

@@ -649,6 +649,7 @@ class Status:
         cluster_id: The ID of the node's cluster, as 16 hex digits. It is empty if the node has none yet.
         restored_from: The IDs of the clusters from whose backups this one descends, newest first.
         problems: What this node has noticed and an operator has to correct.
+        recently_refused: The part of `refused` that is from the last five minutes.
     """
 
     node_id: int
@@ -689,6 +690,7 @@ class Status:
     cluster_id: str = ""
     restored_from: tuple[str, ...] = ()
     problems: tuple[Problem, ...] = ()
+    recently_refused: Mapping[str, int] = field(default_factory=dict, hash=False)
 
 
 class Role(StrEnum):

@@ -47,7 +47,7 @@ def test_doctor_reports_nodes_waiting_to_be_added():
         ({"disk_free": GIB // 2}, "disks: node 2 has 512 MiB of 100 GiB free for its data"),
         ({"write_time": 0.2}, "disks: writes on node 2 take 200 ms"),
         ({"write_time_max": 4.0}, "disks: writes on node 2 take 2 ms, up to 4000 ms"),
-        ({"refused": {"waiters_per_name_max": 3, "NO_LEADER": 7}}, "limits: node 2 refused 3 calls since it started"),
+        ({"recently_refused": {"waiters_per_name_max": 3, "NO_LEADER": 7}}, "limits: node 2 refused 3 calls"),
         ({"state_bytes": 90}, "limits: node 2 uses 90 bytes of 100 bytes"),
         ({"peers": WELL[1].peers[:1]}, "files: node 1 has the members 1, 2, 3 and node 2 has the members 1, 2"),
         (

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lockd.cli.commands.history import moment
+from lockd.cli.periods import moment
 from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
 from tests.support.cluster import running

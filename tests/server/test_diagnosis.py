@@ -94,7 +94,7 @@ def test_a_delayed_message_is_not_taken_for_a_wrong_clock() -> None:
 @pytest.mark.usefixtures("connected")
 def test_a_restricted_caller_gets_no_totals_of_a_peer() -> None:
     async def scenario(node: Node) -> None:
-        hear(node, held_locks=7, refused={"waiters_per_name_max": 3})
+        hear(node, held_locks=7, recently_refused={"waiters_per_name_max": 3})
         assert "waiters_per_name_max" in await problems(node)
         assert [(await diagnose(node, secret)).nodes[1].held_locks for secret in (CI, ADMIN)] == [0, 7]
         assert "waiters_per_name_max" not in str(await diagnose(node, CI))
@@ -120,7 +120,7 @@ def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_only_a_limit_with_a_setting_is_advised_to_be_raised() -> None:
-    status = status_of(pb.StatusResponse(node_id=1, refused={"reports": 1, "searches": 1, "streams_max": 1}))
+    status = status_of(pb.StatusResponse(node_id=1, recently_refused={"reports": 3, "searches": 3, "streams_max": 3}))
     reports, searches, streams = (finding.do for finding in limits([status]))
     assert reports == searches
     assert "cannot be raised" in reports

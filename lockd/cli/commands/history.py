@@ -2,7 +2,6 @@
 
 import math
 import sys
-import time
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
 
@@ -21,7 +20,8 @@ from lockd.cli.output.hints import SHORTENED, note_wildcard, with_options
 from lockd.cli.output.locks import SHARED, as_json, describe_asker, describe_mode
 from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration, local_time
-from lockd.cli.params import NAME, NumberType, parse_units
+from lockd.cli.params import NAME
+from lockd.cli.periods import PointInTime
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -30,48 +30,6 @@ if TYPE_CHECKING:
 _HEADINGS = ("NAME", "START", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON", "ASKED BY")
 _FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON", "ASKED BY")
 _SPARE = ("IDENTITY", "REASON", "ASKED BY", "MODE")
-
-_TIMES = ("%H:%M", "%H:%M:%S")
-_DATES = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
-
-
-class PointInTime(NumberType):
-    """Parses the argument of --at or --since into a Unix time."""
-
-    name = "moment"
-
-    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, float):
-            return value
-        found = moment(value, time.time())
-        if found is None:
-            what = "use a duration before now (90m, 2h, 3d), a time of day (03:00), or a date (2026-12-31 03:00)"
-            exits.fail(f"{escaped(value)!r} is not a valid time: {what}", exits.DATA)
-        return found
-
-
-def moment(text: str, now: float) -> float | None:
-    """Parses a duration before `now`, a time of day or a date into a Unix time. Returns None for other text.
-
-    Times are local, and a time of day means its most recent occurrence.
-    """
-    if (ago := parse_units(text)) is not None:
-        return max(1.0, now - ago)  # The protocol has no times before 1970, and 0 would mean "no limit".
-    for form in (*_TIMES, *_DATES):
-        try:
-            then = time.strptime(text, form)
-        except ValueError:
-            continue
-        if form in _DATES:
-            return _local(then[:3], then)
-        today = time.localtime(now)
-        passed = _local(today[:3], then)
-        return passed if passed <= now else _local((today[0], today[1], today[2] - 1), then)
-    return None
-
-
-def _local(day: tuple[int, ...], then: time.struct_time) -> float:
-    return time.mktime((day[0], day[1], day[2], then.tm_hour, then.tm_min, then.tm_sec, 0, 0, -1))
 
 
 @click.command("history", short_help="Show who held a lock, when, and how each hold ended.")

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.commands.history import PointInTime
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import visible_prefixes_with_note
 from lockd.cli.options import cluster_options_without_timeout, output_option, timeout_option
@@ -20,6 +19,7 @@ from lockd.cli.output.locks import as_json
 from lockd.cli.output.tables import INDENT
 from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration, local_time, shell_word, timestamp, wrapped
+from lockd.cli.periods import period
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ TIMEOUT_S = 30.0
 
 @click.command("report", short_help="Show which locks were waited for, and who was in the way.")
 @click.argument("prefix", default="")
-@click.option("--since", type=PointInTime(), metavar="WHEN", help="Start of the period. Default: 24h before its end.")
-@click.option("--until", type=PointInTime(), metavar="WHEN", help="End of the period. Default: now.")
+@click.option("--since", metavar="WHEN", help="Start of the period. Default: 24h before its end.")
+@click.option("--until", metavar="WHEN", help="End of the period. Default: now.")
 @click.option(
     "-n",
     "--top",
@@ -47,7 +47,7 @@ TIMEOUT_S = 30.0
 @timeout_option(TIMEOUT_S)
 @cluster_options_without_timeout
 def report_command(
-    prefix: str, since: float | None, until: float | None, limit: int, output: str, cluster: Cluster, timeout: float
+    prefix: str, since: str | None, until: str | None, limit: int, output: str, cluster: Cluster, timeout: float
 ) -> None:
     """Report on contention for the locks whose names begin with PREFIX, or for all locks.
 
@@ -55,7 +55,8 @@ def report_command(
     longest, the waits that timed out, and the holds that expired or were broken. Waiting times are summed over all
     waiters, so they can exceed the length of the period.
 
-    WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00").
+    WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00"). Two
+    times of day select the period that began most recently, even if it is not over yet.
 
     \b
     Examples:
@@ -63,12 +64,14 @@ def report_command(
       lockd report db/ --since 22:00 --until 06:00
       lockd report --since 7d -o json
     """
-    if since is not None and since >= (time.time() if until is None else until):
-        end = "now" if until is None else f"--until ({local_time(until)})"
-        exits.fail(f"--since ({local_time(since)}) must be earlier than {end}", exits.USAGE)
+    now = time.time()
+    start, end = period(since, until, now)
+    if start is not None and start >= min(now, end or now):
+        later = f"--until ({local_time(end)})" if end and end < now else "now"
+        exits.fail(f"--since ({local_time(start)}) must be earlier than {later}", exits.USAGE)
     with connected(cluster, timeout) as client:
         visible_prefixes_with_note(client, prefix)
-        report = client.report(prefix, since=since or 0, until=math.inf if until is None else until, limit=limit)
+        report = client.report(prefix, since=start or 0, until=math.inf if end is None else end, limit=limit)
     if output == "json":
         click.echo(as_json(asdict(report)))
         return

@@ -17,7 +17,7 @@ from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
 from lockd_client.proto import lockd_pb2 as pb
 
-TOTALS: Final = ("held_locks", "request_records", "waiters", "sessions", "state_bytes", "refused")
+TOTALS: Final = ("held_locks", "request_records", "waiters", "sessions", "state_bytes", "refused", "recently_refused")
 """These fields of a status are hidden from callers that are restricted to prefixes."""
 
 
@@ -148,4 +148,5 @@ class ClusterService:
             "sessions": state.sessions_count,
             "state_bytes": state.bytes,
             "refused": self._refusals.counts,
+            "recently_refused": self._refusals.recent,
         }

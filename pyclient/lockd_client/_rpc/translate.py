@@ -233,6 +233,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         sessions=message.sessions,
         revision=message.revision,
         refused=dict(message.refused),
+        recently_refused=dict(message.recently_refused),
         identity=message.identity,
         prefixes=tuple(message.prefixes),
         state_bytes=message.state_bytes,

@@ -55,6 +55,17 @@ class EventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EVENT_DELAY_ENDED: _ClassVar[EventKind]
     EVENT_ASKED: _ClassVar[EventKind]
 
+class GapReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    GAP_UNSPECIFIED: _ClassVar[GapReason]
+    GAP_EXPIRED: _ClassVar[GapReason]
+    GAP_MISSING: _ClassVar[GapReason]
+    GAP_DROPPED: _ClassVar[GapReason]
+    GAP_NO_CONTACT: _ClassVar[GapReason]
+    GAP_REFUSALS: _ClassVar[GapReason]
+    GAP_ROUTINE: _ClassVar[GapReason]
+    GAP_TOO_MANY: _ClassVar[GapReason]
+
 class SpanKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     SPAN_UNSPECIFIED: _ClassVar[SpanKind]
@@ -132,6 +143,14 @@ EVENT_WAITING: EventKind
 EVENT_LEFT: EventKind
 EVENT_DELAY_ENDED: EventKind
 EVENT_ASKED: EventKind
+GAP_UNSPECIFIED: GapReason
+GAP_EXPIRED: GapReason
+GAP_MISSING: GapReason
+GAP_DROPPED: GapReason
+GAP_NO_CONTACT: GapReason
+GAP_REFUSALS: GapReason
+GAP_ROUTINE: GapReason
+GAP_TOO_MANY: GapReason
 SPAN_UNSPECIFIED: SpanKind
 SPAN_HOLD: SpanKind
 SPAN_WAIT: SpanKind
@@ -893,7 +912,7 @@ class ReportRequest(_message.Message):
     def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class ReportResponse(_message.Message):
-    __slots__ = ("coverage", "totals", "names", "patterns", "holders", "timeouts", "expiries", "breaks")
+    __slots__ = ("coverage", "totals", "names", "patterns", "holders", "timeouts", "expiries", "breaks", "refusals")
     COVERAGE_FIELD_NUMBER: _ClassVar[int]
     TOTALS_FIELD_NUMBER: _ClassVar[int]
     NAMES_FIELD_NUMBER: _ClassVar[int]
@@ -902,6 +921,7 @@ class ReportResponse(_message.Message):
     TIMEOUTS_FIELD_NUMBER: _ClassVar[int]
     EXPIRIES_FIELD_NUMBER: _ClassVar[int]
     BREAKS_FIELD_NUMBER: _ClassVar[int]
+    REFUSALS_FIELD_NUMBER: _ClassVar[int]
     coverage: Coverage
     totals: ReportTotals
     names: _containers.RepeatedCompositeFieldContainer[Contention]
@@ -910,26 +930,75 @@ class ReportResponse(_message.Message):
     timeouts: _containers.RepeatedCompositeFieldContainer[Span]
     expiries: _containers.RepeatedCompositeFieldContainer[Span]
     breaks: _containers.RepeatedCompositeFieldContainer[Span]
-    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., totals: _Optional[_Union[ReportTotals, _Mapping]] = ..., names: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., patterns: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., holders: _Optional[_Iterable[_Union[BlockingOwner, _Mapping]]] = ..., timeouts: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., expiries: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., breaks: _Optional[_Iterable[_Union[Span, _Mapping]]] = ...) -> None: ...
+    refusals: _containers.RepeatedCompositeFieldContainer[Refusals]
+    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., totals: _Optional[_Union[ReportTotals, _Mapping]] = ..., names: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., patterns: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., holders: _Optional[_Iterable[_Union[BlockingOwner, _Mapping]]] = ..., timeouts: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., expiries: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., breaks: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., refusals: _Optional[_Iterable[_Union[Refusals, _Mapping]]] = ...) -> None: ...
 
 class Coverage(_message.Message):
-    __slots__ = ("from_unix_ms", "until_unix_ms", "complete", "complete_since_unix_ms", "kept_since_unix_ms", "staleness")
+    __slots__ = ("from_unix_ms", "until_unix_ms", "complete", "complete_since_unix_ms", "kept_since_unix_ms", "staleness", "gaps", "outages", "total_outages")
     FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     KEPT_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    GAPS_FIELD_NUMBER: _ClassVar[int]
+    OUTAGES_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_OUTAGES_FIELD_NUMBER: _ClassVar[int]
     from_unix_ms: int
     until_unix_ms: int
     complete: bool
     complete_since_unix_ms: int
     kept_since_unix_ms: int
     staleness: Staleness
-    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: bool = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
+    gaps: _containers.RepeatedCompositeFieldContainer[HistoryGap]
+    outages: _containers.RepeatedCompositeFieldContainer[Outage]
+    total_outages: int
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: bool = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., gaps: _Optional[_Iterable[_Union[HistoryGap, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., total_outages: _Optional[int] = ...) -> None: ...
+
+class HistoryGap(_message.Message):
+    __slots__ = ("from_unix_ms", "until_unix_ms", "reason")
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    from_unix_ms: int
+    until_unix_ms: int
+    reason: GapReason
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., reason: _Optional[_Union[GapReason, str]] = ...) -> None: ...
+
+class Outage(_message.Message):
+    __slots__ = ("from_unix_ms", "until_unix_ms", "certain", "ongoing")
+    FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    CERTAIN_FIELD_NUMBER: _ClassVar[int]
+    ONGOING_FIELD_NUMBER: _ClassVar[int]
+    from_unix_ms: int
+    until_unix_ms: int
+    certain: bool
+    ongoing: bool
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., certain: bool = ..., ongoing: bool = ...) -> None: ...
+
+class Refusals(_message.Message):
+    __slots__ = ("name", "tree", "attempts", "first_unix_ms", "last_unix_ms", "first_owner", "holder", "holds")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_OWNER_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    tree: bool
+    attempts: int
+    first_unix_ms: int
+    last_unix_ms: int
+    first_owner: str
+    holder: Span
+    holds: int
+    def __init__(self, name: _Optional[str] = ..., tree: bool = ..., attempts: _Optional[int] = ..., first_unix_ms: _Optional[int] = ..., last_unix_ms: _Optional[int] = ..., first_owner: _Optional[str] = ..., holder: _Optional[_Union[Span, _Mapping]] = ..., holds: _Optional[int] = ...) -> None: ...
 
 class ReportTotals(_message.Message):
-    __slots__ = ("holds", "held_ms", "waits", "waited_ms", "unattributed_ms", "timeouts", "expiries", "breaks", "contended_names", "blocking_owners")
+    __slots__ = ("holds", "held_ms", "waits", "waited_ms", "unattributed_ms", "timeouts", "expiries", "breaks", "contended_names", "blocking_owners", "refused", "refusal_groups", "outage_wait_ms")
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     HELD_MS_FIELD_NUMBER: _ClassVar[int]
     WAITS_FIELD_NUMBER: _ClassVar[int]
@@ -940,6 +1009,9 @@ class ReportTotals(_message.Message):
     BREAKS_FIELD_NUMBER: _ClassVar[int]
     CONTENDED_NAMES_FIELD_NUMBER: _ClassVar[int]
     BLOCKING_OWNERS_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    OUTAGE_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     holds: int
     held_ms: int
     waits: int
@@ -950,7 +1022,10 @@ class ReportTotals(_message.Message):
     breaks: int
     contended_names: int
     blocking_owners: int
-    def __init__(self, holds: _Optional[int] = ..., held_ms: _Optional[int] = ..., waits: _Optional[int] = ..., waited_ms: _Optional[int] = ..., unattributed_ms: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., contended_names: _Optional[int] = ..., blocking_owners: _Optional[int] = ...) -> None: ...
+    refused: int
+    refusal_groups: int
+    outage_wait_ms: int
+    def __init__(self, holds: _Optional[int] = ..., held_ms: _Optional[int] = ..., waits: _Optional[int] = ..., waited_ms: _Optional[int] = ..., unattributed_ms: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., contended_names: _Optional[int] = ..., blocking_owners: _Optional[int] = ..., refused: _Optional[int] = ..., refusal_groups: _Optional[int] = ..., outage_wait_ms: _Optional[int] = ...) -> None: ...
 
 class Contention(_message.Message):
     __slots__ = ("name", "waited_ms", "waits", "longest_wait_ms", "timeouts", "names", "tree")
@@ -983,7 +1058,7 @@ class BlockingOwner(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ..., holds: _Optional[int] = ..., worst: _Optional[_Union[Span, _Mapping]] = ...) -> None: ...
 
 class Span(_message.Message):
-    __slots__ = ("kind", "name", "mode", "tree", "other_names", "owner", "identity", "reason", "token", "began_ms", "began_unix_ms", "ended_unix_ms", "duration_ms", "end", "why", "by", "caused_wait_ms")
+    __slots__ = ("kind", "name", "mode", "tree", "other_names", "owner", "identity", "reason", "token", "began_ms", "began_unix_ms", "ended_unix_ms", "duration_ms", "end", "why", "by", "caused_wait_ms", "outage_ms", "refused")
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
@@ -1001,6 +1076,8 @@ class Span(_message.Message):
     WHY_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     CAUSED_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    OUTAGE_MS_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
     kind: SpanKind
     name: str
     mode: Mode
@@ -1018,7 +1095,9 @@ class Span(_message.Message):
     why: str
     by: str
     caused_wait_ms: int
-    def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., tree: bool = ..., other_names: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ...) -> None: ...
+    outage_ms: int
+    refused: int
+    def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., tree: bool = ..., other_names: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ..., outage_ms: _Optional[int] = ..., refused: _Optional[int] = ...) -> None: ...
 
 class TimelineRequest(_message.Message):
     __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "group_by", "name", "name_contains", "owner_contains", "limit", "offset", "columns", "owner", "without_owner")
@@ -1051,19 +1130,21 @@ class TimelineRequest(_message.Message):
     def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., group_by: _Optional[_Union[TimelineGrouping, str]] = ..., name: _Optional[str] = ..., name_contains: _Optional[str] = ..., owner_contains: _Optional[str] = ..., limit: _Optional[int] = ..., offset: _Optional[int] = ..., columns: _Optional[int] = ..., owner: _Optional[str] = ..., without_owner: bool = ...) -> None: ...
 
 class TimelineResponse(_message.Message):
-    __slots__ = ("coverage", "rows", "total_rows", "merged_spans")
+    __slots__ = ("coverage", "rows", "total_rows", "merged_spans", "routine")
     COVERAGE_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     TOTAL_ROWS_FIELD_NUMBER: _ClassVar[int]
     MERGED_SPANS_FIELD_NUMBER: _ClassVar[int]
+    ROUTINE_FIELD_NUMBER: _ClassVar[int]
     coverage: Coverage
     rows: _containers.RepeatedCompositeFieldContainer[TimelineRow]
     total_rows: int
     merged_spans: int
-    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[TimelineRow, _Mapping]]] = ..., total_rows: _Optional[int] = ..., merged_spans: _Optional[int] = ...) -> None: ...
+    routine: _containers.RepeatedCompositeFieldContainer[TimelineRow]
+    def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[TimelineRow, _Mapping]]] = ..., total_rows: _Optional[int] = ..., merged_spans: _Optional[int] = ..., routine: _Optional[_Iterable[_Union[TimelineRow, _Mapping]]] = ...) -> None: ...
 
 class TimelineRow(_message.Message):
-    __slots__ = ("label", "holds", "held_ms", "waits", "waited_ms", "spans", "merged")
+    __slots__ = ("label", "holds", "held_ms", "waits", "waited_ms", "spans", "merged", "refused", "refusals")
     LABEL_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     HELD_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1071,6 +1152,8 @@ class TimelineRow(_message.Message):
     WAITED_MS_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
     MERGED_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    REFUSALS_FIELD_NUMBER: _ClassVar[int]
     label: str
     holds: int
     held_ms: int
@@ -1078,7 +1161,9 @@ class TimelineRow(_message.Message):
     waited_ms: int
     spans: _containers.RepeatedCompositeFieldContainer[Span]
     merged: _containers.RepeatedCompositeFieldContainer[MergedSpans]
-    def __init__(self, label: _Optional[str] = ..., holds: _Optional[int] = ..., held_ms: _Optional[int] = ..., waits: _Optional[int] = ..., waited_ms: _Optional[int] = ..., spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., merged: _Optional[_Iterable[_Union[MergedSpans, _Mapping]]] = ...) -> None: ...
+    refused: int
+    refusals: _containers.RepeatedCompositeFieldContainer[Refusals]
+    def __init__(self, label: _Optional[str] = ..., holds: _Optional[int] = ..., held_ms: _Optional[int] = ..., waits: _Optional[int] = ..., waited_ms: _Optional[int] = ..., spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., merged: _Optional[_Iterable[_Union[MergedSpans, _Mapping]]] = ..., refused: _Optional[int] = ..., refusals: _Optional[_Iterable[_Union[Refusals, _Mapping]]] = ...) -> None: ...
 
 class MergedSpans(_message.Message):
     __slots__ = ("kind", "began_unix_ms", "ended_unix_ms", "count", "total_ms", "failures")
@@ -1277,8 +1362,15 @@ class StatusRequest(_message.Message):
     def __init__(self, brief: bool = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems")
+    __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "recently_refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems")
     class RefusedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    class RecentlyRefusedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -1305,6 +1397,7 @@ class StatusResponse(_message.Message):
     SESSIONS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
+    RECENTLY_REFUSED_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     PREFIXES_FIELD_NUMBER: _ClassVar[int]
     STATE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -1344,6 +1437,7 @@ class StatusResponse(_message.Message):
     sessions: int
     revision: int
     refused: _containers.ScalarMap[str, int]
+    recently_refused: _containers.ScalarMap[str, int]
     identity: str
     prefixes: _containers.RepeatedScalarFieldContainer[str]
     state_bytes: int
@@ -1363,7 +1457,7 @@ class StatusResponse(_message.Message):
     cluster_id: str
     restored_from: _containers.RepeatedScalarFieldContainer[str]
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
-    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: bool = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: bool = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("kind", "node_id", "message")
