@@ -14,6 +14,7 @@ from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
 from lockd.raft.leader_term import LeaderTerm, needs_clock_entry
 from lockd.raft.membership.members import Members
+from lockd.raft.pipeline import Pipeline
 from lockd.raft.proposal_queue import BATCH_BYTES, BATCH_WEIGHT, Authorizer, ProposalQueue, decode_forwarded
 from lockd.raft.proposals import Proposal
 from lockd.raft.settings import Settings
@@ -39,8 +40,7 @@ class Leader:
         self._version_gate, self._clock, self._settings, self._authorizer = version_gate, clock, settings, authorizer
         self.active_term: LeaderTerm | None = None
         self.queue = ProposalQueue(authorizer)
-        self.last_appended: tuple[bytes, Entry] = (b"", Batch(epoch=0, stamp_ms=0))
-        """The last batch that this node appended, encoded and decoded, so that applying it needs no decoding."""
+        self.pipeline = Pipeline()
         self.transferees = frozenset[int]()
         """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
         self.is_check_due = False
@@ -58,7 +58,7 @@ class Leader:
         term, active_term = self._journal.term, self.active_term
         if active_term and not (self._engine.is_leader and active_term.term == term):
             log.info("no longer leading", term=active_term.term)
-            self.active_term, self.queue = None, ProposalQueue(self._authorizer)
+            self.active_term, self.queue, self.pipeline = None, ProposalQueue(self._authorizer), Pipeline()
         if self._engine.is_leader and not self.active_term:
             self.active_term = LeaderTerm(term, self._settings.timing.election_max)
             self._members.on_elected()
@@ -71,36 +71,42 @@ class Leader:
             self.queue.put_forwarded(peer, decode_forwarded(commands, peer, state))
 
     def append_batch(self, state: State) -> None:
-        """Appends the commands that arrived during the last replication round as one entry (group commit).
+        """Appends the queued commands as one entry (group commit), if the pipeline has room for it.
 
-        At most one entry is in flight at a time. A leadership transfer or a version upgrade takes precedence.
+        Only callers' commands may follow entries that are still in flight. Whatever the leader decides from its applied
+        state waits until the pipeline is empty. A transfer, a version upgrade or a promotion lets it drain.
         """
         active_term, members, now = self.active_term, self._members, self._clock.monotonic()
         if active_term is None or not active_term.has_begun:
             return
-        stamp_ms, version = active_term.read_clock(now), state.scalars.version
-        if active_term.in_flight > self._journal.applied:
+        stamp_ms, version, pipeline = active_term.read_clock(now), state.scalars.version, self.pipeline
+        is_busy = bool(pipeline.entries)
+        if is_busy and (not self.queue.queues or now < pipeline.opens_at()):
             return
         transferees = self.transferees or (now < members.transfer_until and members.others)
-        if transferees and self._engine.transfer_leadership(transferees):
+        if transferees and (is_busy or self._engine.transfer_leadership(transferees)):
             return
-        is_check_due, self.is_check_due = self.is_check_due, False
-        if is_check_due and (agreed := self._version_gate.agreed(members.followers)) > version:
-            log.info("a newer machine version takes effect", version=agreed)
-            active_term.in_flight = self._engine.append(self._version_entry(active_term.term, agreed, state))
-            return
+        agreed = self._version_gate.agreed(members.followers) if self.is_check_due else version
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
-        change = members.next_change() if is_check_due or members.config.learners else None
+        change = members.next_change() if self.is_check_due or members.config.learners else None
+        if is_busy and (agreed > version or change):
+            return
+        self.is_check_due = False
+        if agreed > version:
+            log.info("a newer machine version takes effect", version=agreed)
+            data = self._version_entry(active_term.term, agreed, state)
+            pipeline.add(self._engine.append(data), data, codec.decode_entry(data), now)
+            return
         has_work = self.queue.queues or change or members.is_unsettled or self.wants_checkpoint
         if not has_work and not needs_clock_entry(state, stamp_ms):
             return
         taken = self._decide_member_changes(change, self.queue.take(BATCH_BYTES, BATCH_WEIGHT))
         wall_ms = int(1000 * self._settings.wall())
-        self.last_appended = build_batch(
+        data, batch = build_batch(
             taken, active_term.term, stamp_ms, wall_ms, version, is_checkpoint=self.wants_checkpoint
         )
         self.wants_checkpoint = False
-        active_term.in_flight = self._engine.append(self.last_appended[0])
+        pipeline.add(self._engine.append(data), data, batch, now)
 
     def _version_entry(self, epoch: int, version: int, state: State) -> bytes:
         """Returns the entry that raises the machine version. From version 5 on it gives the cluster its ID."""

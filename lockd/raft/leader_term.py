@@ -23,8 +23,6 @@ class LeaderTerm:
     term: int
     max_step_s: float
     has_begun: bool = False
-    in_flight: int = 0
-    """The index of the last entry appended in this term, or 0. The next batch waits until it is applied."""
     _reading_ms: float = 0.0
     _read_at: float = 0.0
 

@@ -1,6 +1,7 @@
 """Schedules the iterations of a replica's main loop."""
 
 import asyncio
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -8,6 +9,9 @@ from lockd.clock import Clock
 
 TICK_S = 0.02
 """The interval between full iterations. Elections and heartbeats are late by at most this time."""
+
+TIMER_PRECISION_S = 0.001
+"""The event loop's timers may fire this much too early."""
 
 GATHER_ITERATIONS = 4
 """A busy leader waits this many iterations before it appends the next batch, so that replies leave first and more
@@ -37,6 +41,7 @@ class Ticker:
         self._busy_at = clock.monotonic()
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle
+        self._has_alarm = False
 
     def request_full(self) -> None:
         """Requests a full iteration."""
@@ -48,6 +53,17 @@ class Ticker:
         self.is_requested = True
         if self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)
+
+    def request_at(self, when: float) -> None:
+        """Requests a quick iteration at about this future time, unless such a request is already pending."""
+        now = self._clock.monotonic()
+        if now < when < math.inf and not self._has_alarm:
+            self._has_alarm = True
+            asyncio.get_running_loop().call_later(max(when - now, TIMER_PRECISION_S), self._ring)
+
+    def _ring(self) -> None:
+        self._has_alarm = False
+        self.request_quick()
 
     def begin(self, now: float) -> bool:
         """Records the start of an iteration, and returns whether it must be a full one."""
@@ -84,6 +100,6 @@ class Ticker:
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
         """Requests a full iteration. This runs at least every TICK_S, and also TICK_S after the last quick one."""
         left_s = self._busy_at + TICK_S - self._clock.monotonic()
-        self.is_idle = left_s < TICK_S / 20  # allows for the timer's imprecision
+        self.is_idle = left_s < TIMER_PRECISION_S
         self._timer = loop.call_later(TICK_S if self.is_idle else left_s, self._tick, loop)
         self.request_full()

@@ -37,12 +37,13 @@ class Disk:
         self.snapshot_files = MemorySnapshots()
         self.batches: list[dict[bytes, bytes | None]] = []
         self.held = False
+        self.write_s = WRITE_S
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return MemoryView(self.records).scan(prefix, start)
 
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        await _pass(WRITE_S)
+        await _pass(self.write_s)
         while self.held:
             await _pass(WRITE_S)
         self.batches.append(dict(batch))
@@ -189,6 +190,8 @@ class Cluster:
         """The (source, target) pairs between which all messages are dropped."""
         self.taps: list[Callable[[int, int, Envelope], Content | None]] = []
         """Callbacks that get (source, target, envelope) for each message, and return its content or None to drop it."""
+        self.hop_s: Callable[[int, int], float] = lambda _source, _target: HOP_S
+        """Returns the time that a message takes from one node to another."""
         self._connections = 0
         for id in range(1, size + 1):
             self.members[id] = Member(self, id)
@@ -271,7 +274,7 @@ class Cluster:
             return
         deliver = member.replica.on_frame
         changed = peer_messages.encode(envelope)
-        self.world.later(HOP_S, lambda: process.call(deliver, source, connection, changed))
+        self.world.later(self.hop_s(source, target), lambda: process.call(deliver, source, connection, changed))
 
     def joined(self, member: Member) -> None:
         self._connections += 1

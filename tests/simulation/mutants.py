@@ -24,6 +24,7 @@ from lockd.raft.leader_term import LeaderTerm
 from lockd.raft.membership.catch_up import CatchUp
 from lockd.raft.membership.join import Joiner
 from lockd.raft.peer_messages import Content, Propose, SnapshotManifest
+from lockd.raft.pipeline import Pipeline
 from lockd.raft.replica import Replica
 from lockd.raft.snapshot import LoadedSnapshot
 from tests.simulation.disk import CarelessDisk
@@ -192,6 +193,7 @@ def _library_queue_enabled() -> Off:
     with (
         patch("lockd.raft.engine.adapter.SyncObjConf", waiting),
         patch.object(Engine, "append", queued),
+        patch.object(Pipeline, "add", lambda *_: None),  # a queued entry has no index yet
         patch.object(Engine, "_send", forwarding),
         patch.object(Replica, "_to_content", wrapped),
         patch.object(Leader, "receive_forwarded", taking),

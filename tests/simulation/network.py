@@ -39,6 +39,8 @@ class Network:
         self.late_s = 2.0
         self.late_kind = ""
         """The kind of peer message of which half are delayed, or an empty string for none."""
+        self.distance_s = 0.0
+        """The time that every message between two nodes takes in addition."""
         self._connections = 0
         self._stalled: dict[tuple[int, int], Stalled] = {}
 
@@ -59,7 +61,7 @@ class Network:
         is_late_kind = bool(self.late_kind and data) and kind_of(data) == self.late_kind
         for _ in range(2 if self._rng.random() < self.repeats else 1):
             if self.passes(source, target):
-                self._world.later(self.delay(is_late_kind=is_late_kind), deliver)
+                self._world.later(self.delay(is_late_kind=is_late_kind) + (self.distance_s if data else 0.0), deliver)
 
     def next_connection(self) -> int:
         self._connections += 1

@@ -8,13 +8,14 @@ import logging
 import sys
 import traceback
 from collections import Counter
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import permutations, repeat
 from multiprocessing import get_context
 from random import Random
+from unittest.mock import patch
 
 import click
 import structlog
@@ -23,6 +24,7 @@ from lockd.machine.commands import Acquire, BeginEpoch
 from lockd.machine.versions import IDENTITY
 from lockd.raft import codec
 from lockd.raft.journal import NO_OP
+from lockd.raft.pipeline import Pipeline
 from tests.simulation.client import Operator, SimClient
 from tests.simulation.mistakes import Mistakes
 from tests.simulation.modes_client import ModesClient, SizeOperator
@@ -34,6 +36,7 @@ from tests.simulation.node import SimNode
 from tests.simulation.quota_operator import QuotaOperator
 from tests.simulation.referee import Referee, Violation
 from tests.simulation.reference import Reference, tiny_limits
+from tests.simulation.steering import STEERING
 from tests.simulation.world import Process, World
 
 SETTLE_S = 16.0
@@ -68,6 +71,11 @@ class FaultMix:
     """The share of leaders that suffer a fault just after their election, before they commit anything."""
     between_faults_s: float
     faults: tuple[str, ...]
+    distance_s: float
+    always_pipelines: bool
+    """Whether leaders keep several entries in flight even if the round trip is too short to make that worthwhile."""
+    member_faults: tuple[str, ...] = ()
+    """The multi-step faults of members.py to choose from. By default these are all."""
 
     @classmethod
     def drawn(cls, rng: Random) -> "FaultMix":
@@ -83,6 +91,8 @@ class FaultMix:
             deadly_writes=rng.choice((0.0, 0.0, 0.005)),
             between_faults_s=rng.choice((0.2, 0.7, 2.0)),
             faults=tuple(sorted(rng.sample(FAULTS, rng.randint(2, len(FAULTS))))),
+            distance_s=rng.choice((0.0, 0.0, 0.01, 0.03)),
+            always_pipelines=rng.random() < 0.5,
         )
 
 
@@ -103,6 +113,7 @@ class Simulation:
         self.rng = self.world.rng
         self.fault_mix = FaultMix.drawn(self.rng)
         self.network = Network(self.world)
+        self.network.distance_s = self.fault_mix.distance_s
         self._degrade_network()
         self.referee = Referee(self.world)
         members = frozenset(range(1, nodes + 1))
@@ -459,13 +470,23 @@ class Result:
     failure: str = ""
 
 
-def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
+@contextlib.contextmanager
+def mutated(mutants: Mutants, name: str, *, is_control: bool) -> Iterator[None]:
+    """Applies a mutant, if one is named, and steers the faults towards it. A control run gets only the steering."""
+    drawn = FaultMix.drawn
+    with (
+        mutants[name][0]() if name and not is_control else contextlib.nullcontext(),
+        patch.object(FaultMix, "drawn", lambda rng: replace(drawn(rng), **STEERING.get(name, {}))),
+    ):
+        yield
+
+
+def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
     """Runs one seed, with the defence that `mutant` names disabled.
 
     Operators' mistakes take time from the other faults, so they are left out when searching for any other mutant.
     """
-    off = {**MUTANTS, **HARMLESS}[mutant][0]() if mutant else contextlib.nullcontext()
-    with off:
+    with mutated({**MUTANTS, **HARMLESS}, mutant, is_control=is_control):
         if mutant in MODES:
             return run_simulation(Simulation, seed, nodes, uses_modes=True)
         if mutant and mutant not in MISTAKES:
@@ -481,8 +502,9 @@ def run_simulation(
     simulation.uses_modes = uses_modes
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
+    gap = (lambda _: 0.0) if simulation.fault_mix.always_pipelines else Pipeline._gap_s
     try:
-        with tiny_limits(seed):
+        with tiny_limits(seed), patch.object(Pipeline, "_gap_s", gap):
             return Result(seed, simulation.run())
     except Exception as error:
         where = f"seed {seed}, {nodes} nodes, at {simulation.world.now:.3f} s: {type(error).__name__}: {error}"
@@ -497,7 +519,7 @@ def silence() -> None:
     structlog.configure(processors=[], wrapper_class=structlog.make_filtering_bound_logger(50))
 
 
-Simulate = Callable[[int, int, str], Result]
+Simulate = Callable[..., Result]
 """Runs one simulation, given the seed, the number of nodes and the name of a mutant."""
 
 
@@ -518,6 +540,7 @@ def many(
 def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulate: Simulate) -> bool:
     """Switches off each defence, and prints the first seed that notices. Returns whether all were noticed."""
     click.echo(f"{'mutant':<26}{'nodes':<7}{'seed':<7}what the simulator saw")
+    silence()
     found = True
     for name, (_, nodes) in mutants.items():
         if only not in ("", name):
@@ -528,6 +551,9 @@ def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulat
         found &= caught is not None
         seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
         click.echo(f"{name:<26}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
+        if caught and (failure := simulate(caught.seed, nodes, name, is_control=True).failure):
+            click.echo(f"VIOLATION without the mutant: {failure}")
+            found = False
     return found
 
 

@@ -26,3 +26,4 @@ def test_members_change_during_faults(nodes: int) -> None:
         assert not result.failure
         totals += result.counts
     assert min(totals[what] for what in ("let in", "removal", "removed", "granted")) > 3
+    assert totals["entries with 2+ in flight"] > 100

@@ -19,6 +19,8 @@ def test_no_seed_breaks_a_promise() -> None:
     # A simulation in which nothing happens finds nothing.
     happened = ("granted", "released", "expired", "epochs", "crash", "lose_disk", "restart", "stall", "depose_leader")
     assert min(totals[what] for what in happened) > 20
+    assert totals["entries with 2+ in flight"] > totals["entries"] / 10
+    assert totals["entries with 4+ in flight"] > 20
     mistakes = ("foreign directory", "rolled back", "stale file", "one-way link", "diverged", "upgraded")
     assert min(totals[what] for what in mistakes) > 0
     modes = (

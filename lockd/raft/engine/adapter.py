@@ -396,6 +396,8 @@ class Engine:
             self._pre_vote.is_running = False
         if message["type"] == "next_node_idx" and message["success"] and self._ack_index is not None:
             message = {**message, "next_node_idx": self._ack_index + 1}
+        elif message["type"] == "next_node_idx" and not message["success"]:
+            message = filters.skip_conflicts(message, self.journal)
         self.outbox.append((peer, self.journal.term, message))
 
 
@@ -417,6 +419,7 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def __init__(self, engine: Engine, me: _Peer, others: list[_Peer], timing: Timing) -> None:
         self._engine = engine
+        self._rejections = filters.RejectionFilter(timing.heartbeat)
         conf = SyncObjConf(
             autoTick=False,
             appendEntriesUseBatch=False,
@@ -453,6 +456,8 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """
         journal, next_index = self._engine.journal, self._SyncObj__raftNextIndex
         unsent = next_index.get(node, 0)
+        if not response["success"] and self._rejections.is_repeat(node, response, self._engine._clock.monotonic()):
+            response = {**response, "reset": False}
         self._engine.mailbox._onMessageReceived(node, response)
         if not response["reset"] and next_index[node] < unsent:
             next_index[node] = unsent

@@ -45,6 +45,22 @@ class VoteTracker:
         return True
 
 
+@dataclass(slots=True)
+class RejectionFilter:
+    """Recognizes repeated rejections. After a gap, a follower rejects every message that is in transit (fault 20)."""
+
+    interval_s: float
+    latest: dict[int, tuple[int, float]] = field(default_factory=dict)
+
+    def is_repeat(self, peer: int, rejection: Message, now: float) -> bool:
+        """Returns whether the entries that a peer asks for were already resent within the interval."""
+        index, resent_at = self.latest.get(peer, (-1, 0.0))
+        if index == rejection["next_node_idx"] and now - resent_at < self.interval_s:
+            return True
+        self.latest[peer] = rejection["next_node_idx"], now
+        return False
+
+
 class FilteredAppend(Struct, frozen=True):
     """Holds an AppendEntries message that is safe to pass to PySyncObj."""
 
@@ -106,6 +122,15 @@ def _must_be_uncommitted(index: int, commit: int) -> None:
             "either this node's store or the leader's is not what it acknowledged. Stop, compare the stores, "
             "and let the node that is wrong rejoin with an empty data directory."
         )
+
+
+def skip_conflicts(rejection: Message, journal: Journal) -> Message:
+    """Makes a follower whose log conflicts with the leader's ask for everything after its commit index.
+
+    PySyncObj goes back by one entry per round trip, and gets all later entries again each time (fault 20).
+    """
+    is_conflict = rejection["next_node_idx"] <= journal.last
+    return {**rejection, "next_node_idx": journal.commit + 1} if is_conflict else rejection
 
 
 def without_position(message: Message, journal: Journal) -> Message:

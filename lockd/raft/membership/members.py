@@ -5,6 +5,8 @@ lists no members, and nodes vote by their node IDs alone. Each rule below preven
 
 - A change takes effect when it is applied, and carries the number of earlier changes (machine/members.py). Otherwise
   two changes could overlap.
+- A leader appends nothing after a change until it has applied it (pipeline.py). Otherwise the old voters could commit
+  later entries, and a node could store those entries without knowing that the change is committed.
 - Votes and acknowledgements count only from the listed storage ID. Otherwise a node that lost its data could vote twice
   or help a deposed leader.
 - A leader discards a node's acknowledgements when another storage ID appears under its node ID. Otherwise it could
