@@ -65,7 +65,8 @@ run: $(STAMP)  ## start three nodes on loopback; Ctrl-C stops them, their state 
 
 # ---- check
 
-PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+PYTEST_MODULE = -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+PYTEST = $(BIN)/python $(PYTEST_MODULE)
 
 .PHONY: test
 test: $(STAMP)  ## run the quick tests, which need only Python; ARGS go to pytest: make test ARGS='-k raft -x'
@@ -82,6 +83,12 @@ test-bench: $(STAMP)  ## check that every benchmark still runs, at a tiny size; 
 .PHONY: test-all
 test-all: $(STAMP)  ## run all tests
 	@$(PYTEST) $(ARGS)
+
+.PHONY: coverage
+coverage: $(STAMP)  ## list the lines that the quick tests miss, also in build/coverage/index.html; ARGS="-m ''" runs all tests
+	@rm -rf build/coverage
+	@$(BIN)/coverage run $(PYTEST_MODULE) -m 'not (slow or external)' $(ARGS); status=$$?; \
+		$(BIN)/coverage combine -q && $(BIN)/coverage html -q -d build/coverage && $(BIN)/coverage report && exit $$status
 
 .PHONY: floor
 floor:  ## test both packages with the oldest Python and dependencies; ARGS: --sample, --only NAME, or for pytest
