@@ -1,8 +1,8 @@
 """Applies membership changes to the replicated table of members, one voter at a time.
 
 A member is a node ID together with a storage ID (the field `disk`), which identifies the node's data directory. A
-change takes effect when its entry is applied, so every configuration in use is a committed one. The leader appends an
-entry only after the previous one has been applied, so two changes never overlap. Until the first change creates the
+change takes effect when its entry is applied, so every configuration in use is a committed one. The leader appends
+nothing after a change until it has applied it, so two changes never overlap. Until the first change creates the
 table, the node IDs in cluster.yml are the voters.
 """
 
