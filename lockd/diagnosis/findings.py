@@ -150,7 +150,8 @@ def links(statuses: Statuses) -> Iterator[Finding]:
                 yield Finding(
                     "links",
                     f"node {status.node_id} cannot reach node {peer.node_id}, although both are up",
-                    "Open the peer port (2082 by default) between their hosts. Both nodes log the reason.",
+                    "Check that the peer port (2082 by default) is open between their hosts, and that they have the "
+                    "same peer secret and TLS settings. Both nodes log the reason.",
                 )
             elif peer.connected and 0 < peer.match_index < status.commit_index - LAG_ENTRIES:
                 yield Finding(

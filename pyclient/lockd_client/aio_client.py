@@ -101,8 +101,8 @@ class AsyncLockdClient(_Queries, _Administration, _Picklable):
             port: The port of a host that is given without one. The default is 2080.
             endpoints: The addresses of the nodes, each as `host`, `host:port` or `[ipv6]:port`, in a list or
                 separated by commas. The default is `127.0.0.1:2080`.
-            timeout: The time limit for one call in seconds, including retries. A call that waits for a lock fails only
-                if no node responds for this long.
+            timeout: The time limit for one call in seconds, including retries. It does not limit the wait for a lock:
+                a request that is in the queue keeps waiting, even through an outage.
             token: The access token.
             token_file: A file that contains the access token.
             cacert: A file with the trusted CA certificates (PEM). It enables TLS.

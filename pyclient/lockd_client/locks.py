@@ -130,7 +130,7 @@ class Lock(_Lock):
         Args:
             blocking: Wait for the lock. If False, return immediately.
             timeout: How many seconds to wait; the call can take 2.5 seconds longer if no node responds. With -1, wait
-                indefinitely, as long as some node responds within the client's timeout.
+                indefinitely, provided that a node queues the request within the client's timeout.
 
         Raises:
             DeadlockError: Waiting would cause a deadlock.
