@@ -8,6 +8,7 @@ pages are directly under /ui/: a link is `cluster` or `files/look.css`, and the 
 """
 
 from collections.abc import Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -78,7 +79,7 @@ LOCKD = Console(
 
 def routes(console: Console) -> list[BaseRoute]:
     folders = [console.directory, _HERE] if console.directory else [_HERE]
-    pages = _render_pages(console, [folder / "templates" for folder in folders])
+    pages = _render_pages(console, tuple(folder / "templates" for folder in folders))
 
     async def page(request: Request) -> Response:
         return HTMLResponse(pages[request.url.path], headers={"content-security-policy": POLICY})
@@ -95,7 +96,8 @@ async def landing(_request: Request) -> Response:
     return RedirectResponse(HOME.removeprefix("/"))
 
 
-def _render_pages(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:
+@cache  # Compiling the templates would otherwise take most of the time that lockd.testing needs to start a node.
+def _render_pages(console: Console, folders: tuple[Path, ...]) -> Mapping[str, str]:
     """Renders every page once, and returns the HTML by URL path."""
     templates = jinja2.Environment(
         loader=jinja2.FileSystemLoader(folders),
