@@ -3,18 +3,20 @@
 In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
 """
 
+import asyncio
 import gc
 import os
 import signal
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.compatibility.released import NoHistory, unpack_code
-from tests.support import tiers
+from tests.support import client_time, tiers
 
 # Hypothesis's time limits would only measure the computer and its load.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -97,6 +99,7 @@ def pytest_configure(config: pytest.Config) -> None:
     state = tempfile.TemporaryDirectory(prefix="lockd-state-")  # Commands store the cluster IDs that they have seen.
     config.add_cleanup(state.cleanup)
     os.environ["XDG_STATE_HOME"] = state.name
+    config.pluginmanager.register(client_time, "client-time")
     config.pluginmanager.register(tiers, "tiers")
     if os.environ.get("CI") == "true":
         config.pluginmanager.register(SkipGuard(), "skip-guard")
@@ -118,7 +121,18 @@ def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     return code
 
 
+class GrpcTolerantLoop(asyncio.SelectorEventLoop):
+    """An event loop that ignores errors in gRPC's poller, for which anyio would fail the current test.
+
+    All loops share that poller. It raises when it finds an event for an earlier test's loop, which is closed.
+    """
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if "PollerCompletionQueue._handle_events" not in context["message"]:
+            super().call_exception_handler(context)
+
+
 @pytest.fixture
-def anyio_backend() -> str:
+def anyio_backend() -> tuple[str, dict[str, Any]]:
     """Runs the `async def` tests on asyncio alone."""
-    return "asyncio"
+    return "asyncio", {"loop_factory": GrpcTolerantLoop}

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from lockd_client.distributed_lock import (
     DistributedLock,
@@ -99,10 +100,11 @@ class Doing:
         )
 
     def end_in_a_fork(self) -> int:
-        """Returns the exit code of a forked child that exits normally."""
+        """Returns the exit code of a forked child that exits normally, or 1 if it waits for its parent's threads."""
         child = os.fork()
         if not child:
-            atexit._run_exitfuncs()
+            with mock.patch("threading.Condition.wait", side_effect=lambda *_: os._exit(1)):
+                atexit._run_exitfuncs()
             os._exit(0)
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 

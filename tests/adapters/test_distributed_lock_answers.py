@@ -9,7 +9,7 @@ import redis
 from lockd_client.distributed_lock import get_lock, get_locking_client, update_config
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.proxy import Proxy
 
 TTL_S = 60  # longer than any test waits, so a free lock was released and did not expire
@@ -75,7 +75,7 @@ def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Proxy,
 
 
 def test_timed_out_redis_release_completes_once_redis_responds(one_redis: Peer, tmp_path: Path) -> None:
-    config = {"host": one_redis.host, "port": one_redis.port, "ttl": TTL_S, "socket_timeout": stretched(0.1)}
+    config = {"host": one_redis.host, "port": one_redis.port, "ttl": TTL_S, "socket_timeout": 1}
     update_config([{"type": "redis", "config": config}])
     lock = get_lock(tmp_path / "x")
     lock.acquire()

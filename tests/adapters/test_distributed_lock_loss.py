@@ -17,7 +17,7 @@ from lockd_client.distributed_lock import get_lock, get_locking_client, update_c
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import TTL_S
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 @pytest.fixture(autouse=True)
@@ -78,13 +78,13 @@ def test_a_redis_that_comes_back_empty_has_lost_the_locks(one_redis: Peer, tmp_p
 
 
 def test_lock_survives_a_redis_pause_shorter_than_the_ttl(one_redis: Peer, tmp_path: Path) -> None:
-    use_redis(one_redis, ttl=3, socket_timeout=stretched(0.1))
+    use_redis(one_redis, ttl=9, socket_timeout=0.5)
     client = redis.Redis(port=one_redis.port)
     lock = get_lock(tmp_path / "x")
     with lock:
-        eventually(lambda: int(client.pttl(lock.name)) < 2500)
-        client.execute_command("CLIENT", "PAUSE", 900, "ALL")  # past the first renewal
-        eventually(lambda: int(client.pttl(lock.name)) > 2700)
+        eventually(lambda: int(client.pttl(lock.name)) < 6500)
+        client.execute_command("CLIENT", "PAUSE", 1500, "ALL")  # past the first renewal
+        eventually(lambda: int(client.pttl(lock.name)) > 7000)
     client.close()
 
 

@@ -15,8 +15,9 @@ from lockd_client._ensembl import resources
 from lockd_client._rpc import registry
 from lockd_client.ensembl import Client, LockException, Resource, ResourceLock, ResourceLocker
 from tests.client.fake_node import Fail, FakeNode
+from tests.support.client_time import ClientClock
 from tests.support.cluster import running
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually
 
 ANN, BOB = "ann@ebi.example", "ProteinFeaturePipeline"
 DB = "mysql://user@server:3306/homo_sapiens_core_100_38"
@@ -358,15 +359,15 @@ def test_invalid_names_create_no_client_or_resource(locker: ResourceLocker) -> N
     assert locker.get_resources() == []
 
 
-def test_lock_is_released_after_an_unknown_outcome() -> None:
-    with FakeNode() as node, ResourceLocker(f"lockd://127.0.0.1:{node.port}?timeout={stretched(0.4)}") as locker:
+def test_lock_is_released_after_an_unknown_outcome(client_clock: ClientClock) -> None:
+    with FakeNode() as node, ResourceLocker(f"lockd://127.0.0.1:{node.port}?timeout={0.4}") as locker:
         assert locker.get_locks() == []
         node.after.extend([Fail(grpc.StatusCode.UNAVAILABLE)] * 200)
-        with pytest.raises(OutcomeUnknown):
+        with client_clock.running(after=lambda: node.holds), pytest.raises(OutcomeUnknown):
             locker.lock(ANN, DB, "write")
         assert node.state.last_token == 1
         node.after.clear()
-        eventually(lambda: not node.holds)
+        client_clock.advance_until(lambda: not node.holds)
 
 
 @pytest.mark.slow

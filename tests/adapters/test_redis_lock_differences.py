@@ -17,7 +17,7 @@ from lockd_client import LockdClient, errors, redis_lock
 from lockd_client.redis_lock import Lock
 from tests.adapters.redis_sides import SHORT_TTL_S, OverLockd, OverRedis, check_not_held, in_another_thread
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
@@ -125,7 +125,7 @@ def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Lock, "renewed_ttl", SHORT_TTL_S)
-    with running(tmp_path, 1) as cluster, cluster.client(timeout=stretched(0.5)) as client:
+    with running(tmp_path, 1) as cluster, cluster.client(timeout=2) as client:
         lock = Lock(client, "a")
         assert lock.acquire()
         cluster.kill(1)
@@ -143,7 +143,7 @@ def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
 @pytest.mark.slow
 @pytest.mark.parametrize("timeout", [30, None])
 def test_a_release_that_fails_keeps_the_token_and_can_be_called_again(tmp_path: Path, timeout: float | None) -> None:
-    with running(tmp_path, 1) as cluster, cluster.client(timeout=stretched(0.5)) as client:
+    with running(tmp_path, 1) as cluster, cluster.client(timeout=2) as client:
         lock, other = Lock(client, "a", timeout=timeout), Lock(client, "b", timeout=timeout)
         assert lock.acquire()
         assert Lock(client, "b", timeout=30).acquire(token="carried here")

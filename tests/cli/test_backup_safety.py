@@ -21,7 +21,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.backups import SAMPLE, Node, with_head
 from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail
-from tests.support.eventually import TIMEOUT_S, stretched
+from tests.support.eventually import TIMEOUT_S
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_a_healthy_nodes_refusal_is_not_hidden_by_an_incomplete_backup(node: Nod
 def test_a_node_that_hangs_is_passed_over(node: Node, file: Path, steps: str):
     getattr(node, steps).append(node.hang)
     with Node(2) as good:
-        result = backup([node, good], file, "--timeout", str(stretched(0.5)))
+        result = backup([node, good], file, "--timeout", "3")
     assert (result.exit_code, file.read_bytes()) == (0, good.backup)
 
 
@@ -109,7 +109,7 @@ def test_a_node_that_hangs_is_passed_over(node: Node, file: Path, steps: str):
 @pytest.mark.parametrize(("steps", "code"), [("before_status", 69), ("before", 69), ("after", 70)])
 def test_the_timeout_ends_every_wait_and_the_previous_file_stays(node: Node, file: Path, steps: str, code: int):
     getattr(node, steps).append(node.hang)
-    result = backup([node], file, "--timeout", str(stretched(0.3)))
+    result = backup([node], file, "--timeout", "2" if steps == "after" else "0.3")
     assert (result.exit_code, contents(file.parent)) == (code, [b"yesterday"])
     assert "no answer" in result.stderr
 

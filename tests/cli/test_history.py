@@ -89,13 +89,14 @@ def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
             return (await client.history("db/main")).entries[1:]
 
     with LockdClient(endpoints=[endpoint]) as client:
+        asked_at = time.time()
         found = client.history("db/main")
         assert asyncio.run(read()) == found.entries[1:]
         assert [entry.end for entry in found.entries] == [None, EventKind.BROKEN, EventKind.LEFT]
         assert found.entries[2].lasted >= 0.1
         held = found.entries[0]
         assert held.began is not None
-        assert abs(held.began + held.lasted - time.time()) < 5, "the cluster's clock stands while nothing happens"
+        assert asked_at - 5 < held.began + held.lasted < time.time() + 5  # An idle cluster's clock lags.
         assert len(client.history(prefix="db/", limit=2).entries) == 2
         assert not client.history(prefix="db/", limit=2).is_whole
         for asked in ({"limit": 0}, {"name": "a", "prefix": "b"}, {"name": "\ud800"}):

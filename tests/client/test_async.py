@@ -12,7 +12,8 @@ from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
-from tests.support.eventually import async_eventually, stretched
+from tests.support.client_time import ClientClock
+from tests.support.eventually import async_eventually
 
 BROKE_OFF = Fail(grpc.StatusCode.UNAVAILABLE)
 
@@ -196,16 +197,17 @@ def test_watch_resumes_at_the_next_revision_after_a_disconnect(run: Callable[[Bo
     run(body)
 
 
-def test_an_unknown_outcome_is_cancelled_in_the_background() -> None:
+def test_an_unknown_outcome_is_cancelled_in_the_background(client_clock: ClientClock) -> None:
     async def main() -> None:
         with FakeNode() as node:
-            async with AsyncLockdClient(port=node.port, timeout=stretched(0.4)) as client:
+            async with AsyncLockdClient(port=node.port, timeout=0.4) as client:
                 await client.is_locked("a")
                 node.after.extend([BROKE_OFF] * 200)
-                with pytest.raises(OutcomeUnknown):
+                with client_clock.running(after=lambda: node.holds), pytest.raises(OutcomeUnknown):
                     await client.lock("a").acquire(blocking=False)
                 node.after.clear()
-                await async_eventually(lambda: not node.holds)
+                with client_clock.running():
+                    await async_eventually(lambda: not node.holds)
 
     asyncio.run(main())
 

@@ -15,7 +15,8 @@ from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
-from tests.support.eventually import TIMEOUT_S, async_eventually, eventually, stretched
+from tests.support.client_time import LONG_TTL_S, ClientClock
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 
 @pytest.fixture
@@ -40,14 +41,16 @@ def renewals(node: FakeNode) -> int:
     return len(node.calls(lockd_pb2.RenewRequest))
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_client_on_one_responsive_loop_never_moves_to_threads(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watchdog, "BLOCKED_S", stretched(watchdog.BLOCKED_S))
+    monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0)
+    monkeypatch.setattr(watchdog, "BLOCKED_S", 1.0)
 
     async def main() -> None:
-        async with client.lock("a", ttl=stretched(0.6)):
-            await async_eventually(lambda: renewals(node) >= 2)
+        async with client.lock("a", ttl=LONG_TTL_S):
+            await async_eventually(lambda: renewals(node) >= 12)
         assert client._transport.threads is None
 
     asyncio.run(main())
@@ -71,23 +74,23 @@ def test_the_clients_of_one_loop_share_a_watchdog_thread(node: FakeNode) -> None
 
 
 @pytest.mark.slow
-def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode) -> None:
+def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode, client_clock: ClientClock) -> None:
     """The first lease is not due, the second is due but has an hour left, and the third is about to expire."""
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
             clients = [AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S) for _ in range(3)]
-            for number, (client, ttl) in enumerate(zip(clients, (3600, 3600, stretched(2)), strict=True)):
+            for number, (client, ttl) in enumerate(zip(clients, (3600, 3600, 2), strict=True)):
                 await stack.enter_async_context(client)
                 lock = await stack.enter_async_context(client.lock(f"a{number}", ttl=ttl))
                 if number == 1:
                     with client._transport.locked_engine() as engine:
                         assert lock._holding.lease is not None
-                        lock._holding.lease.next_renewal = now() + stretched(0.5)
+                        lock._holding.lease.next_renewal = now() + 0.5
                         engine.leases.keep(lock._holding.lease)
-            eventually(lambda: clients[2]._transport.threads)
+            client_clock.advance_until(lambda: clients[2]._transport.threads)
             assert [client._transport.threads for client in clients[:2]] == [None, None]
-            eventually(lambda: clients[1]._transport.threads)  # after PATIENCE_MAX_S
+            client_clock.advance_until(lambda: clients[1]._transport.threads)  # after PATIENCE_MAX_S
             assert clients[0]._transport.threads is None
             lock.check()
 
@@ -96,13 +99,13 @@ def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode) 
 
 @pytest.mark.slow
 def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
-    node: FakeNode, client: AsyncLockdClient
+    node: FakeNode, client: AsyncLockdClient, client_clock: ClientClock
 ) -> None:
     async def main() -> None:
         other = AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S)
-        async with other, other.lock("other", ttl=3600), client.lock("a", ttl=stretched(2)) as lock:
+        async with other, other.lock("other", ttl=3600), client.lock("a", ttl=2) as lock:
             with other._transport.locked_engine():
-                eventually(lambda: renewals(node) >= 2 or lock.lost.is_set())
+                client_clock.advance_until(lambda: renewals(node) >= 2 or lock.lost.is_set())
             lock.check()
 
     asyncio.run(main())
@@ -110,12 +113,10 @@ def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
 
 @pytest.mark.slow
 def test_a_loop_that_is_busy_with_other_clients_does_not_count_as_blocked(
-    client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
+    client: AsyncLockdClient, client_clock: ClientClock
 ) -> None:
-    monkeypatch.setattr(watchdog, "BLOCKED_S", stretched(watchdog.BLOCKED_S))
-
     async def main() -> None:
-        lock = client.lock("a", ttl=stretched(1))
+        lock = client.lock("a", ttl=1)
         await lock.acquire()
         watch = client._transport._watch
         assert watch is not None
@@ -124,7 +125,7 @@ def test_a_loop_that_is_busy_with_other_clients_does_not_count_as_blocked(
             watch.watchdog.note_activity()
             return not lock.owned
 
-        eventually(serve_another_client)  # This is one iteration of the loop, which outlasts the lease.
+        client_clock.advance_until(serve_another_client)  # This iteration of the loop outlasts the lease.
         assert client._transport.threads is None
 
     asyncio.run(main())
@@ -142,8 +143,12 @@ def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClie
     eventually(lambda: open_streams(node) == 1)
 
 
-def test_a_lock_is_renewed_between_loops(node: FakeNode, client: AsyncLockdClient) -> None:
-    lock = client.lock("a", ttl=stretched(0.9))
+@pytest.mark.usefixtures("frequent_renewals")
+def test_a_lock_is_renewed_between_loops(
+    node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0)
+    lock = client.lock("a", ttl=LONG_TTL_S)
     assert asyncio.run(lock.acquire())
     eventually(lambda: renewals(node) >= 2)
     asyncio.run(lock.release())
@@ -210,13 +215,13 @@ def test_a_waiter_on_the_first_loop_survives_the_arrival_of_a_second(node: FakeN
 @pytest.mark.slow
 @pytest.mark.parametrize("in_session", [False, True])
 def test_renewals_continue_while_the_loop_is_blocked(
-    node: FakeNode, client: AsyncLockdClient, in_session: bool
+    node: FakeNode, client: AsyncLockdClient, in_session: bool, client_clock: ClientClock
 ) -> None:
     kind = lockd_pb2.KeepAliveRequest if in_session else lockd_pb2.RenewRequest
 
     async def main() -> None:
-        async with client.lock("a", ttl=stretched(2), reentrant=in_session) as lock:
-            eventually(lambda: len(node.calls(kind)) >= 4 or lock.lost.is_set())  # longer than the TTL
+        async with client.lock("a", ttl=2, reentrant=in_session) as lock:
+            client_clock.advance_until(lambda: len(node.calls(kind)) >= 4 or lock.lost.is_set())  # longer than the TTL
             lock.check()
 
     asyncio.run(main())
@@ -226,29 +231,30 @@ def test_renewals_continue_while_the_loop_is_blocked(
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
 def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(
-    node: FakeNode, client: AsyncLockdClient, streams: bool
+    node: FakeNode, client: AsyncLockdClient, streams: bool, client_clock: ClientClock
 ) -> None:
     node.streams = streams
 
     async def main() -> None:
-        async with client.lock("a", ttl=stretched(2)) as lock:
+        async with client.lock("a", ttl=2) as lock:
             node.before.append(node.hang)
+            client_clock.advance(0.7)
             await async_eventually(lambda: not node.before)
-            eventually(lambda: renewals(node) >= 4 or lock.lost.is_set())
+            client_clock.advance_until(lambda: renewals(node) >= 4 or lock.lost.is_set())
             lock.check()
 
     asyncio.run(main())
 
 
 @pytest.mark.slow
-def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient) -> None:
+def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient, client_clock: ClientClock) -> None:
     async def main() -> None:
-        lock, called_on = client.lock("a", ttl=stretched(0.6), progress_within=0.1), []
+        lock, called_on = client.lock("a", ttl=0.6, progress_within=0.1), []
         lock.on_lost(lambda: called_on.append(asyncio.get_running_loop()))
         await lock.acquire()
         waiting = asyncio.create_task(lock.lost.wait())
         await asyncio.sleep(0)
-        eventually(lock.lost.is_set)
+        client_clock.advance_until(lock.lost.is_set)
         await waiting
         assert await async_eventually(lambda: called_on) == [asyncio.get_running_loop()]
         with pytest.raises(LockLost):
@@ -257,22 +263,23 @@ def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient) ->
     asyncio.run(main(), debug=True)
 
 
-def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdClient) -> None:
-    lock, called = client.lock("a", ttl=stretched(0.3), auto_renew=False), threading.Event()
+def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdClient, client_clock: ClientClock) -> None:
+    lock, called = client.lock("a", ttl=0.3, auto_renew=False), threading.Event()
     lock.on_lost(called.set)
     asyncio.run(lock.acquire())
-    assert called.wait(TIMEOUT_S)
+    client_clock.advance_until(called.is_set)
     assert asyncio.run(lock.lost.wait())
 
 
-def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient) -> None:
-    lock, called = client.lock("a", ttl=stretched(0.3), auto_renew=False), threading.Event()
+def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient, client_clock: ClientClock) -> None:
+    lock, called = client.lock("a", ttl=0.3, auto_renew=False), threading.Event()
 
     async def set_up() -> None:
         lock.on_lost(called.set)
 
     async def main() -> None:
         await lock.acquire()
+        client_clock.advance(0.3)
         await async_eventually(called.is_set)
 
     with closing(asyncio.new_event_loop()) as stopped:
@@ -313,14 +320,17 @@ def test_a_task_on_a_closed_loop_stops_waiting_and_holding(node: FakeNode) -> No
     assert out.split() == ["False"]
 
 
-def test_a_worker_thread_can_report_progress(node: FakeNode, client: AsyncLockdClient) -> None:
+def test_a_worker_thread_can_report_progress(
+    node: FakeNode, client: AsyncLockdClient, client_clock: ClientClock
+) -> None:
     async def main() -> None:
-        async with client.lock("a", ttl=stretched(0.9), progress_within=0.1) as lock:
+        async with client.lock("a", ttl=0.9, progress_within=0.1) as lock:
 
             def is_renewed() -> bool:
                 lock.progress()
                 return renewals(node) >= 1
 
+            client_clock.advance(0.4)
             await async_eventually(lambda: lock._holding.lease and lock._holding.lease.is_stalled)
             await asyncio.to_thread(eventually, is_renewed, TIMEOUT_S)
 

@@ -4,8 +4,8 @@ import gc
 import pickle
 import socket
 import threading
-import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
@@ -26,7 +26,8 @@ from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
-from tests.support.eventually import eventually, stretched
+from tests.support.client_time import ClientClock
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -122,14 +123,17 @@ def test_the_node_that_answered_last_is_asked_first(nodes: list[FakeNode], clien
 
 
 def test_a_node_that_hangs_costs_one_attempt(
-    nodes: list[FakeNode], client: LockdClient, monkeypatch: pytest.MonkeyPatch
+    nodes: list[FakeNode], client: LockdClient, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
     monkeypatch.setattr("lockd_client._core.retry.ATTEMPT_S", 0.3)
     client.is_locked("a")  # connected, and the clock is known
     nodes[0].before.append(nodes[0].hang)
-    started = time.monotonic()
-    assert client.try_lock("a", ttl=0)
-    assert 0.3 <= time.monotonic() - started < 5
+    with ThreadPoolExecutor(1) as pool:
+        call = pool.submit(client.try_lock, "a", ttl=0)
+        eventually(lambda: lock_requests(nodes[0]))
+        client_clock.advance_until(lambda: lock_requests(*nodes[1:]))
+        assert call.result(TIMEOUT_S)
+    assert len(lock_requests(nodes[0])) == 1
     assert_same_request(*lock_requests(*nodes))
 
 
@@ -163,9 +167,15 @@ def test_repeated_too_old_rejections_raise_request_too_old(nodes: list[FakeNode]
         client.try_lock("a", ttl=0)
 
 
-def test_call_raises_unavailable_if_no_node_is_reachable(closed_port: int) -> None:
+def is_backing_off(client: LockdClient) -> bool:
+    """Returns whether a connection has failed, after which the client pauses before it connects again."""
+    return client._transport._engine.links.picker.not_before > 0
+
+
+def test_call_raises_unavailable_if_no_node_is_reachable(closed_port: int, client_clock: ClientClock) -> None:
     with (
-        LockdClient(port=closed_port, timeout=stretched(0.3)) as client,
+        LockdClient(port=closed_port, timeout=0.3) as client,
+        client_clock.running(after=lambda: is_backing_off(client)),
         pytest.raises(Unavailable, match=f"Tried 127.0.0.1:{closed_port}. Last error: .*refused") as raised,
     ):
         client.try_lock("a", ttl=0)
@@ -176,29 +186,31 @@ def test_call_raises_unavailable_if_no_node_is_reachable(closed_port: int) -> No
 
 
 @pytest.mark.slow
-def test_writes_raise_unavailable_without_a_leader(nodes: list[FakeNode]) -> None:
-    with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=stretched(0.5)) as client:
+def test_writes_raise_unavailable_without_a_leader(nodes: list[FakeNode], client_clock: ClientClock) -> None:
+    with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=0.5) as client:
         client.is_locked("a")
         for node in nodes:
             node.before.extend([NO_LEADER] * 100)
         for call in (lambda: client.try_lock("a", ttl=0), lambda: client.Lock("a"), lambda: client.renew(1, 5)):
-            raised = unavailable(call)
+            with client_clock.running():
+                raised = unavailable(call)
             assert raised.reason == "NO_LEADER"
             assert set(raised.endpoints) == {node.endpoint for node in nodes}
     assert len(lock_requests(*nodes)) > 2
 
 
 @pytest.mark.parametrize("step", [BROKE_OFF, LOST, Fail(grpc.StatusCode.INTERNAL)], ids=lambda step: step.code.name)
-def test_an_unknown_outcome_carries_the_request(nodes: list[FakeNode], step: Fail) -> None:
-    with LockdClient(endpoints=[nodes[0].endpoint], timeout=stretched(0.4)) as client:
+def test_an_unknown_outcome_carries_the_request(nodes: list[FakeNode], step: Fail, client_clock: ClientClock) -> None:
+    with LockdClient(endpoints=[nodes[0].endpoint], timeout=0.4) as client:
         client.is_locked("a")
         nodes[0].after.extend([step] * 100)
-        with pytest.raises(OutcomeUnknown) as raised:
+        with client_clock.running(after=lambda: nodes[0].holds), pytest.raises(OutcomeUnknown) as raised:
             client.try_lock("a", ttl=30)
         nodes[0].after.clear()
         request = raised.value.request
         assert request is not None
         assert raised.value.reason == "OUTCOME_UNKNOWN"
+        client_clock.advance(2)  # past the backoff
         answer = client.try_lock("a", ttl=30, request=request)
     assert answer
     sent = lock_requests(nodes[0])
@@ -235,22 +247,24 @@ def test_a_call_without_an_id_is_sent_again_where_a_node_refused_it(nodes: list[
 
 
 @pytest.mark.parametrize("step", [BROKE_OFF, Fail(UNAVAILABLE, "NO_ANSWER")], ids=lambda step: step.reason)
-def test_a_renewal_whose_outcome_is_unknown_carries_no_request(nodes: list[FakeNode], step: Fail) -> None:
-    with LockdClient(port=nodes[0].port, timeout=stretched(0.3)) as client:
+def test_a_renewal_whose_outcome_is_unknown_carries_no_request(
+    nodes: list[FakeNode], step: Fail, client_clock: ClientClock
+) -> None:
+    with LockdClient(port=nodes[0].port, timeout=0.3) as client:
         client.is_locked("a")
         nodes[0].after.extend([step] * 100)
-        with pytest.raises(OutcomeUnknown) as raised:
+        with client_clock.running(after=lambda: len(nodes[0].after) < 100), pytest.raises(OutcomeUnknown) as raised:
             client.renew(1, 5)
     assert raised.value.request is None
 
 
-def test_failed_read_never_raises_outcome_unknown(nodes: list[FakeNode]) -> None:
-    with LockdClient(port=nodes[0].port, timeout=stretched(0.3)) as client:
+def test_failed_read_never_raises_outcome_unknown(nodes: list[FakeNode], client_clock: ClientClock) -> None:
+    with LockdClient(port=nodes[0].port, timeout=0.3) as client:
         nodes[0].before.extend([BROKE_OFF] * 100)
-        with pytest.raises(Unavailable):
+        with client_clock.running(after=lambda: len(nodes[0].before) < 100), pytest.raises(Unavailable):
             client.is_locked("a")
-        nodes[0].before.clear()
-        nodes[0].before.append(Fail(grpc.StatusCode.INTERNAL))
+    with LockdClient(port=nodes[1].port) as client:
+        nodes[1].before.append(Fail(grpc.StatusCode.INTERNAL))
         with pytest.raises(CallFailed):
             client.is_locked("a")
 
@@ -277,25 +291,26 @@ def test_rejection_raises_the_matching_error_without_failover(
     assert not nodes[1].seen
 
 
-def test_status_of_one_node_asks_that_node_once(nodes: list[FakeNode], client: LockdClient, closed_port: int) -> None:
+def test_status_of_one_node_asks_that_node_once(
+    nodes: list[FakeNode], client: LockdClient, closed_port: int, client_clock: ClientClock
+) -> None:
     assert client.status(nodes[1].endpoint).node_id == 2
-    started = time.monotonic()
-    with pytest.raises(Unavailable):
+    with pytest.raises(Unavailable):  # The clock stands still, so this is no timeout.
         client.status(f"127.0.0.1:{closed_port}")
-    assert time.monotonic() - started < 5
     assert client.status().node_id == 1
 
 
-def test_the_whole_call_ends_by_its_timeout(nodes: list[FakeNode]) -> None:
-    timeout = stretched(0.5)
+def test_the_whole_call_ends_by_its_timeout(nodes: list[FakeNode], client_clock: ClientClock) -> None:
+    timeout = 0.5
     with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=timeout) as client:
         client.is_locked("a")
         for node in nodes:
             node.before.extend([node.hang] * 10)
-        started = time.monotonic()
-        with pytest.raises(OutcomeUnknown):
-            client.try_lock("a", ttl=0)
-        assert time.monotonic() - started < timeout + stretched(1.5)
+        with ThreadPoolExecutor(1) as pool:
+            call = pool.submit(client.try_lock, "a", ttl=0)
+            eventually(lambda: lock_requests(*nodes))
+            client_clock.advance(timeout + 0.01)
+            assert isinstance(call.exception(TIMEOUT_S), OutcomeUnknown)
     assert all(left <= timeout + 0.1 for node in nodes for left in node.attempt_timeouts[1:])
 
 

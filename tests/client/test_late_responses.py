@@ -9,11 +9,10 @@ from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.fake_state import State
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.client_time import LONG_TTL_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
-
-TTL_S = 7.5
 
 
 @pytest.fixture
@@ -38,10 +37,11 @@ def recover(nodes: list[FakeNode]) -> None:
         node.resume()
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_late_responses_extend_the_blocking_clients_lease(nodes: list[FakeNode]) -> None:
     with (
         LockdClient(endpoints=[node.endpoint for node in nodes]) as client,
-        client.lock("a", ttl=stretched(TTL_S)) as lock,
+        client.lock("a", ttl=LONG_TTL_S) as lock,
     ):
         lease = lock._holding.lease
         assert lease is not None
@@ -52,10 +52,11 @@ def test_late_responses_extend_the_blocking_clients_lease(nodes: list[FakeNode])
     assert not nodes[0].holds
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_late_responses_extend_the_asyncio_clients_lease(nodes: list[FakeNode]) -> None:
     async def main() -> None:
         client = AsyncLockdClient(endpoints=[node.endpoint for node in nodes])
-        async with client, client.lock("a", ttl=stretched(TTL_S)) as lock:
+        async with client, client.lock("a", ttl=LONG_TTL_S) as lock:
             lease = lock._holding.lease
             assert lease is not None
             first_deadline = lease.deadline

@@ -22,7 +22,8 @@ from lockd_client import (
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
-from tests.support.eventually import eventually, stretched
+from tests.support.client_time import ClientClock
+from tests.support.eventually import eventually
 
 BROKE_OFF = Fail(grpc.StatusCode.UNAVAILABLE)
 
@@ -256,28 +257,30 @@ def test_withdrawn_request_with_an_explicit_id_fails_without_a_retry(node: FakeN
     assert not node.holds
 
 
-def test_an_outcome_that_stays_unknown_is_cancelled_in_the_background(node: FakeNode) -> None:
-    with LockdClient(port=node.port, timeout=stretched(0.4)) as client:
+def test_an_outcome_that_stays_unknown_is_cancelled_in_the_background(
+    node: FakeNode, client_clock: ClientClock
+) -> None:
+    with LockdClient(port=node.port, timeout=0.4) as client:
         client.is_locked("a")
         node.after.extend([BROKE_OFF] * 200)
-        with pytest.raises(OutcomeUnknown):
+        with client_clock.running(after=lambda: node.holds), pytest.raises(OutcomeUnknown):
             client.lock("a").acquire(blocking=False)
         assert node.state.last_token == 1
         node.after.clear()
-        eventually(lambda: not node.holds)
+        client_clock.advance_until(lambda: not node.holds)
 
 
-def test_release_with_an_unknown_outcome_is_retried_with_the_same_id(node: FakeNode) -> None:
+def test_release_with_an_unknown_outcome_is_retried_with_the_same_id(node: FakeNode, client_clock: ClientClock) -> None:
     """With a new request id, the retry would release a second acquisition of a re-entrant lock."""
-    with LockdClient(port=node.port, timeout=stretched(0.4)) as client:
+    with LockdClient(port=node.port, timeout=0.4) as client:
         lock = client.lock("a", ttl=30)
         lock.acquire()
         node.after.extend([BROKE_OFF] * 200)
-        with pytest.raises(OutcomeUnknown):
+        with client_clock.running(after=lambda: not node.holds), pytest.raises(OutcomeUnknown):
             lock.release()
         before = len(node.calls(lockd_pb2.UnlockRequest))
         node.after.clear()
-        eventually(lambda: len(node.calls(lockd_pb2.UnlockRequest)) > before)
+        client_clock.advance_until(lambda: len(node.calls(lockd_pb2.UnlockRequest)) > before)
         assert len({call.request.sequence for call in node.calls(lockd_pb2.UnlockRequest)}) == 1
 
 

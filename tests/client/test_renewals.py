@@ -11,9 +11,8 @@ from lockd_client import AsyncLockdClient, Lock, LockdClient, State
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import async_eventually, eventually, stretched
-
-TTL_S = 1.5  # long enough that a busy machine does not lose the lock by accident
+from tests.support.client_time import LONG_TTL_S, ClientClock
+from tests.support.eventually import async_eventually, eventually
 
 
 @pytest.fixture
@@ -34,22 +33,24 @@ def kept_alive(node: FakeNode) -> int:
 def goes_on_alone(node: FakeNode) -> None:
     """Checks that nothing else is renewed while another client's lock is renewed several times."""
     before, alive = len(renewed(node)), kept_alive(node)
-    with LockdClient(port=node.port) as client, client.lock("another", ttl=stretched(TTL_S)) as another:
+    with LockdClient(port=node.port) as client, client.lock("another", ttl=LONG_TTL_S) as another:
         eventually(lambda: renewed(node).count(another.token) >= 3)
         assert set(renewed(node)[before:]) == {another.token}
     assert kept_alive(node) == alive
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_lock_that_was_released_is_not_renewed(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
-        with client.lock("a", ttl=stretched(TTL_S)):
+        with client.lock("a", ttl=LONG_TTL_S):
             eventually(lambda: renewed(node))
         goes_on_alone(node)
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_client_that_was_closed_renews_nothing(node: FakeNode) -> None:
     client = LockdClient(port=node.port)
-    lock, session = client.lock("a", ttl=stretched(TTL_S)), client.open_session(ttl=stretched(TTL_S))
+    lock, session = client.lock("a", ttl=LONG_TTL_S), client.open_session(ttl=LONG_TTL_S)
     lock.acquire()
     eventually(lambda: renewed(node) and kept_alive(node))
     client.close()
@@ -58,11 +59,12 @@ def test_a_client_that_was_closed_renews_nothing(node: FakeNode) -> None:
 
 
 def take(client: LockdClient) -> weakref.ref[Lock]:
-    lock = client.lock("a", ttl=stretched(TTL_S))
+    lock = client.lock("a", ttl=LONG_TTL_S)
     lock.acquire()
     return weakref.ref(lock)
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         gone = take(client)
@@ -72,11 +74,13 @@ def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: FakeNode) -> None:
+def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(
+    node: FakeNode, client_clock: ClientClock
+) -> None:
     """It ends no sooner than a lock with its own lease would, and reports a loss. Other locks in the session stay."""
     with LockdClient(port=node.port) as client:
         told: list[State] = []
-        ttl = stretched(TTL_S)
+        ttl = 1.5
         lock, again, other = (client.lock(name, ttl=ttl, reentrant=True) for name in ("a", "a", "b"))
         lock.on_state(told.append)
         assert all(each.acquire() for each in (lock, lock, again, other))
@@ -84,39 +88,42 @@ def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: F
         del lock
         gc.collect()
         assert gone() is None
-        eventually(lambda: State.LOST in told)
+        client_clock.advance_until(lambda: State.LOST in told)
         assert now() - began >= ttl
-        eventually(lambda: node.holds["a"].count == 1)
+        client_clock.advance_until(lambda: node.holds["a"].count == 1)
         assert (again.owned, other.owned) == (True, True)
         again.release()
         assert list(node.holds) == ["b"]
 
 
 @pytest.mark.slow
-def test_a_clients_own_sessions_end_once_it_is_dropped_with_its_locks(node: FakeNode) -> None:
+def test_a_clients_own_sessions_end_once_it_is_dropped_with_its_locks(
+    node: FakeNode, client_clock: ClientClock
+) -> None:
     with LockdClient(port=node.port) as another:
         client = LockdClient(port=node.port)
         transport = client._transport
-        lock = client.lock("a", ttl=stretched(TTL_S), reentrant=True)
+        lock = client.lock("a", ttl=1.5, reentrant=True)
         lock.acquire()
         del client
         gc.collect()
         before = kept_alive(node)
-        eventually(lambda: kept_alive(node) > before + 1)  # for the lock, which is still there
+        client_clock.advance_until(lambda: kept_alive(node) > before + 1)  # for the lock, which is still there
         lock.release()
         del lock
-        eventually(lambda: gc.collect() >= 0 and node.calls(lockd_pb2.CloseSessionRequest))
+        client_clock.advance_until(lambda: gc.collect() >= 0 and node.calls(lockd_pb2.CloseSessionRequest))
         assert not another.is_locked("a")
         transport.close()
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_session_is_not_kept_alive_once_its_object_is_gone(node: FakeNode) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
-            await client.open_session(ttl=stretched(TTL_S))
+            await client.open_session(ttl=LONG_TTL_S)
             gc.collect()
             before = kept_alive(node)
-            async with client.lock("another", ttl=stretched(TTL_S)):
+            async with client.lock("another", ttl=LONG_TTL_S):
                 await async_eventually(lambda: len(renewed(node)) >= 3)
                 assert kept_alive(node) == before
 

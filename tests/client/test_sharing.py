@@ -29,7 +29,8 @@ from lockd_client._sync import transport
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.client_time import LONG_TTL_S, ClientClock
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 @pytest.fixture(params=[True, False], ids=["stream", "unary"])
@@ -106,8 +107,9 @@ def test_reentrant_lock_objects_count_their_acquisitions_separately(node: FakeNo
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("frequent_renewals")
 def test_held_lock_keeps_its_unreferenced_session_alive(node: FakeNode, client: LockdClient) -> None:
-    lock = client.lock("a", session=client.open_session(ttl=stretched(3)))
+    lock = client.lock("a", session=client.open_session(ttl=LONG_TTL_S))
     with lock:
         gc.collect()
         before = len(node.calls(lockd_pb2.KeepAliveRequest))
@@ -182,15 +184,18 @@ def test_a_release_that_was_refused_is_repeated(node: FakeNode, client: LockdCli
     eventually(lambda: not node.holds)
 
 
-def test_failed_session_close_is_retried_in_the_background(node: FakeNode) -> None:
-    with LockdClient(port=node.port, timeout=stretched(0.5)) as client:
+def test_failed_session_close_is_retried_in_the_background(node: FakeNode, client_clock: ClientClock) -> None:
+    with LockdClient(port=node.port, timeout=0.5) as client:
         session = client.open_session(ttl=3600)
         client.lock("a", session=session).acquire()
         node.before.extend([Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")] * 50)
-        with pytest.raises((Unavailable, OutcomeUnknown)):  # The timeout may expire while a retry is in flight.
+        with (
+            client_clock.running(),
+            pytest.raises((Unavailable, OutcomeUnknown)),
+        ):  # The timeout may expire while a retry is in flight.
             session.close()
         node.before.clear()
-        eventually(lambda: not node.holds)
+        client_clock.advance_until(lambda: not node.holds)
 
 
 def test_interrupted_close_still_closes_the_client(

@@ -24,7 +24,7 @@ def test_tests_wait_on_conditions_only():
     sleeps = [
         place(path, node.lineno)
         for path in python_files("tests")
-        if path != MAY_SLEEP
+        if path != MAY_SLEEP and "sleep(" in path.read_text()
         for node in ast.walk(tree(path))
         if isinstance(node, ast.Call) and is_sleep(node, path)
     ]
@@ -43,12 +43,8 @@ def is_sleep(call: ast.Call, path: Path) -> bool:
 
 
 def test_nothing_imports_from_a_test_module():
-    imports = [
-        place(path, node.lineno)
-        for path in python_files("tests")
-        for node in ast.walk(tree(path))
-        if isinstance(node, ast.ImportFrom) and re.match(r"tests\b.*\.test_", node.module or "")
-    ]
+    pattern = re.compile(r"^ *(from|import) tests\S*\.test_", re.MULTILINE)
+    imports = [path for path in python_files("tests") if pattern.search(path.read_text())]
     assert imports == [], "move the shared code to a support module or a fixture"
 
 

@@ -15,7 +15,7 @@ import pytest
 from lockd_client import LockdClient
 from tests.adapters.peers import redis_server
 from tests.frameworks.guides import IS_FULL_SIZE, Project
-from tests.support.eventually import TIMEOUT_S, eventually, stretched
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.workflows.rabbitmq import RabbitMQ
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]
@@ -108,7 +108,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def celery(tmp_path: Path, endpoints: str, broker: str, request: pytest.FixtureRequest) -> Iterator[Processes]:
-    ttl = stretched(2)
+    ttl = 5  # The locks of a killed worker expire in real time.
     faster = {
         "redis://localhost": broker,
         "Task, bind=True": f"Task, lock_ttl={ttl}, lock_retry_delay={2 if IS_FULL_SIZE else 0.5}, bind=True",

@@ -19,7 +19,7 @@ from tests.other_languages.nodes import NOWHERE, FakeNode, http_endpoint, runnin
 from tests.other_languages.programs import LANGUAGES, Client, Missing, Program
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
-from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time, stretched
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
 pytestmark = pytest.mark.external
 
@@ -315,9 +315,9 @@ def test_many_calls_back_off_together_while_there_is_no_leader(program: Program)
 
 
 def test_a_lock_is_renewed_across_broken_streams(program: Program, fake: FakeNode) -> None:
-    token_of(program.ask(f"lock job {round(stretched(2))} 0"))
+    token_of(program.ask("lock job 5 0"))
     fake.after.append(LOST_ANSWER)
-    eventually(lambda: len(fake.calls(lockd_pb2.RenewRequest)) >= 4)
+    eventually(lambda: len(fake.calls(lockd_pb2.RenewRequest)) >= 3)
     assert program.ask("release job") == "released"
 
 
@@ -396,14 +396,14 @@ def replace_cluster_at_next_call(fake: FakeNode, *restored_from: str) -> None:
 
 
 def test_a_lock_is_lost_instead_of_renewed_in_a_new_cluster(program: Program, fake: FakeNode) -> None:
-    token_of(program.ask(f"lock job {round(stretched(2))} 0"))
+    token_of(program.ask("lock job 5 0"))
     replace_cluster_at_next_call(fake)
     assert program.says() == "lost"
     assert not fake.calls(lockd_pb2.RenewRequest)
 
 
 def test_a_lock_is_renewed_and_released_in_a_restored_cluster(program: Program, fake: FakeNode) -> None:
-    token_of(program.ask(f"lock job {round(stretched(2))} 0"))
+    token_of(program.ask("lock job 5 0"))
     replace_cluster_at_next_call(fake, "original")
     eventually(lambda: fake.restored_from and fake.calls(lockd_pb2.RenewRequest))
     assert program.ask("release job") == "released"

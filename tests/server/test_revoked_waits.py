@@ -14,6 +14,12 @@ from tests.support.node import Node, Refusal, running
 OLD, NEW = "o" * 40, "n" * 40
 
 
+@pytest.fixture(autouse=True)
+def long_reconnect_grace(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keeps an abandoned waiter in the queue, so that only the revocation can remove it."""
+    monkeypatch.setattr("lockd.raft.withdrawals.RECONNECT_GRACE_S", 3600)
+
+
 async def wait_for(node: Node, name: str, secret: str = OLD, **fields: Any) -> "asyncio.Task[Any]":
     waiting = asyncio.ensure_future(ask(node, secret, "Lock", name=name, wait_ms=-1, **fields))
 
@@ -45,7 +51,7 @@ async def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
         node.streams.end_revoked()
         for waiting in waits:
             await ends(waiting)
-        await async_eventually(lambda: len(node.replica.state.waiters) == 1, 1.5)  # before a client might come back
+        await async_eventually(lambda: len(node.replica.state.waiters) == 1)
         assert not others.done()
         others.cancel()
 
@@ -74,6 +80,6 @@ async def test_removing_a_declared_token_ends_its_waits():
         node.authority.declare(Auth(tokens=(AUTH.tokens[0],)))
         node.streams.end_revoked()
         await ends(waiting)
-        await async_eventually(lambda: not node.replica.state.waiters, 1.5)
+        await async_eventually(lambda: not node.replica.state.waiters)
         await ask(node, ADMIN, "Unlock", token=token)
         assert not node.replica.state.holds

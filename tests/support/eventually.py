@@ -1,12 +1,9 @@
 """Waits for conditions. This is the only module of the tests that sleeps."""
 
 import asyncio
-import contextlib
 import inspect
-import os
 import time
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -15,20 +12,6 @@ TIMEOUT_S = 60.0
 """The timeout of every wait that is expected to end. Only a hang reaches it, even on a busy machine."""
 
 POLL_S = 0.02
-STRETCH_MAX = 8.0  # If something takes longer than this many times its deadline, load is not the reason.
-
-
-def busyness() -> float:
-    """Returns the number of runnable processes per core, limited to the range from 1 to STRETCH_MAX."""
-    runnable = os.getloadavg()[0]  # This is the last minute's average. /proc/loadavg also has the current count.
-    with contextlib.suppress(OSError):
-        runnable = max(runnable, float(Path("/proc/loadavg").read_text().split()[3].split("/")[0]))
-    return min(max(1.0, runnable / (os.cpu_count() or 1)), STRETCH_MAX)
-
-
-def stretched(seconds: float) -> float:
-    """Scales a TTL or timeout that a test must not reach by the current load of the machine."""
-    return seconds * busyness()
 
 
 def missed(condition: Callable[[], object], timeout_s: float, last: object) -> AssertionError:

@@ -1,14 +1,12 @@
 """Tests InProcessLockd with asyncio clients, whose event loop must not be blocked while the clock advances."""
 
 import asyncio
-import time
 
 import pytest
 
 from lockd.testing import InProcessLockd
-from lockd_client import AsyncLockdClient
+from lockd_client import AsyncLockdClient, ClientClosed
 from lockd_client.errors import LockLost
-from tests.support.eventually import TIMEOUT_S
 
 
 def test_a_lock_is_renewed_lost_and_granted_as_time_is_moved(lockd_server, lockd_async_client):
@@ -134,9 +132,10 @@ def test_blocking_server_methods_are_rejected_in_an_event_loop(lockd_server):
 def test_server_works_as_an_async_context_manager():
     async def main() -> None:
         async with InProcessLockd() as lockd:
-            lock = lockd.async_client().lock("a")
-            await lock.acquire()
-            began = time.monotonic()
-        assert time.monotonic() - began < TIMEOUT_S
+            client = lockd.async_client()
+            lock = client.lock("a")
+            assert await lock.acquire()
+        with pytest.raises(ClientClosed):
+            await client.is_locked("a")
 
     asyncio.run(main(), debug=True)

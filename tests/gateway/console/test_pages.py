@@ -8,7 +8,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from lockd_client import LockdClient
 from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, enter, fits, looking, nodes
-from tests.support.eventually import eventually, stretched
+from tests.support.eventually import eventually
 from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED
 
 FIRST_PAGE_BYTES_MAX = 200_000
@@ -32,7 +32,7 @@ def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> 
 
 
 def test_lock_page_shows_the_holder_and_can_break_the_lock(page: Page, client: LockdClient) -> None:
-    held = client.lock("db/main", ttl=stretched(60), owner="ada@host1", reason="backup")
+    held = client.lock("db/main", ttl=600, owner="ada@host1", reason="backup")
     held.acquire()
     page.goto("/ui/lock?name=db%2Fmain")
     expect(page.get_by_text("ada@host1 has held this lock")).to_be_visible()
@@ -55,7 +55,7 @@ def test_lock_list_updates_live(page: Page, client: LockdClient) -> None:
 
 def test_console_shows_unusual_lock_names_as_plain_text(page: Page, client: LockdClient) -> None:
     for name in ODD_NAMES:
-        client.lock(name, ttl=stretched(60), owner=name[:64], reason=name, metadata={name: name}).acquire()
+        client.lock(name, ttl=600, owner=name[:64], reason=name, metadata={name: name}).acquire()
     page.goto("/ui/locks")
     for name in ODD_NAMES:
         page.get_by_role("link", name=name, exact=True).click()

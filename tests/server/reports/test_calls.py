@@ -277,10 +277,10 @@ async def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_rep
 async def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    running: list[Any] = []
+    started: list[Any] = []
 
     def endless(selection: object, _limit: int) -> steps.Steps[None]:
-        running.append(selection)
+        started.append(selection)
         while True:
             yield
 
@@ -296,10 +296,10 @@ async def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_t
         calls = [asyncio.ensure_future(node.call("Report")) for _ in range(CALLS_MAX)]
         (refused,), waiting = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
         assert "LIMIT_REACHED: reports: this caller has 8 of 9, and the rest is reserved" in str(refused.exception())
-        await async_eventually(lambda: running)
+        await async_eventually(lambda: started)
         assert (await node.lock("a")).outcome == pb.GRANTED
-        assert (len(running), len(running[0].holds)) == (1, 2_000)
+        assert (len(started), len(started[0].holds)) == (1, 2_000)
         for call in waiting:
             call.cancel()
         assert await async_eventually(partial(is_answered, node))
-        await async_eventually(lambda: not running[0].holds)  # Its spans are freed in the background.
+        await async_eventually(lambda: not started[0].holds)  # Its spans are freed in the background.

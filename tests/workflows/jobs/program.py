@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 from lockd import logs
-from lockd.workflows.jobs import Database, Jobs
+from lockd.workflows.jobs import Database, Jobs, broker
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Run, Step, Workflow
@@ -45,6 +45,7 @@ def main(role: str, settings: str) -> None:
     logs.configure("info", "json")
     given = json.loads(settings)
     flow = workflow(Path(given.pop("notes")))
+    broker.SEARCH_INTERVAL_S = given.pop("search_interval", broker.SEARCH_INTERVAL_S)
     common = CommonSettings.of(given, Path())
     jobs = Jobs(Database(common.jobs_uri))
     if role == "worker":

@@ -1,7 +1,6 @@
 """Tests that when a worker is killed, another one resumes after the last finished step."""
 
 import signal
-import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -10,7 +9,6 @@ from typing import Any
 import pytest
 
 from lockd.workflows.jobs import Job, Jobs, State, Submission
-from lockd.workflows.jobs.broker import SEARCH_INTERVAL_S
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.worker_main import workers_of_service
@@ -60,10 +58,9 @@ def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
     with Program(tmp_path, "service", settings) as service:
         local_jobs.submit("handover", Submission({"stays": True}, id="a"))
         eventually(lambda: local_jobs.get("handover", "a").memory)
+        assert 0 < max(hold.lease_remaining for hold in client.list()) < FREE_WITHIN_S
         service.end()
-        killed = time.monotonic()
         eventually(lambda: not list(client.list()))
-        assert time.monotonic() - killed < FREE_WITHIN_S
         service.start()
         eventually(lambda: has_succeeded(local_jobs))
         assert service.end(signal.SIGTERM) == 0
@@ -144,18 +141,14 @@ def test_worker_finds_a_job_without_a_broker_message(
 def test_a_message_wakes_a_worker(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ, cluster: Cluster
 ) -> None:
-    """The worker starts the job sooner than polling would find it."""
+    """The worker polls only once an hour, so nothing else can start the jobs."""
     common = CommonSettings.of(settings | {"broker_uri": broker.url}, tmp_path)
     flow = workflow(tmp_path / "notes")
     announcer = workers_of_service(local_jobs, flow, common, Reports(local_jobs.database, common))
     announcer.start()
-    with Program(tmp_path, "worker", settings | {"broker_uri": broker.url}):
-        waited = []
+    with Program(tmp_path, "worker", settings | {"search_interval": 3600, "broker_uri": broker.url}):
         for number in range(4):
             local_jobs.submit("handover", Submission({}, id=f"{number}"))
             eventually(partial(has_succeeded, local_jobs, f"{number}"))
-            job = local_jobs.get("handover", f"{number}")
-            waited.append(job.changed - job.created)
     assert announcer.problem == ""
     assert announcer.stop()
-    assert min(waited) < SEARCH_INTERVAL_S / 3

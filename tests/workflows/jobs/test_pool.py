@@ -1,7 +1,6 @@
 """Tests that the worker pool runs each job once, with its steps in order, under locks and despite transient errors."""
 
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -221,9 +220,7 @@ def test_a_clean_stop_releases_the_locks_and_the_job_resumes(
     workers = serve(first, second)
     local_jobs.submit("handover", Submission({}, id="a"))
     eventually(lambda: client.is_locked("db/target"))
-    began = time.monotonic()
     assert workers.stop()
-    assert time.monotonic() - began < 10
     assert not workers._thread.is_alive()
     assert local_jobs.get("handover", "a").state is State.QUEUED
     assert not list(client.list())

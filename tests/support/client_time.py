@@ -1,0 +1,77 @@
+"""Provides fixtures that keep a stall of the machine from expiring a client's leases and timeouts.
+
+They are for tests against a fake node or real processes. `lockd.testing` has a manual clock of its own.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from lockd_client import clock as lease_clock
+from lockd_client._core import leases
+from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
+
+LONG_TTL_S = 2 * TIMEOUT_S
+"""A TTL that no test reaches."""
+
+
+class ClientClock:
+    """A clock for this process's clients that stands still unless the test moves it.
+
+    Clients still sleep in real time until their next timer, so keep the TTLs and timeouts that should expire short.
+    """
+
+    def __init__(self) -> None:
+        self._stop_at(lease_clock.now())
+
+    def read(self) -> float:
+        return self._read()
+
+    def advance(self, seconds: float) -> None:
+        self._stop_at(self.read() + seconds)
+
+    def advance_until(self, condition: Callable[[], object]) -> None:
+        """Advances in small steps until the condition holds. A stall counts as one step, however long it is."""
+
+        def step() -> object:
+            self.advance(POLL_S)
+            return condition()
+
+        eventually(step)
+
+    @contextmanager
+    def running(self, *, after: Callable[[], object] = lambda: True) -> Iterator[None]:
+        """Follows real time within the block, from the moment at which the condition `after` first holds."""
+        base = self.read()
+        starts: list[float] = []
+
+        def read() -> float:
+            if not starts and after():
+                starts.append(time.monotonic())
+            return base + time.monotonic() - starts[0] if starts else base
+
+        self._read: Callable[[], float] = read
+        try:
+            yield
+        finally:
+            self.advance(0)
+
+    def _stop_at(self, moment: float) -> None:
+        self._read = lambda: moment
+
+
+@pytest.fixture
+def client_clock() -> Iterator[ClientClock]:
+    """Stops the clock of all clients in this process."""
+    clock = ClientClock()
+    lease_clock._use_source(clock)
+    yield clock
+    lease_clock._use_source(None)
+
+
+@pytest.fixture
+def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes clients renew a lease of LONG_TTL_S ten times a second."""
+    monkeypatch.setattr(leases, "RENEWALS_PER_TTL", 10 * LONG_TTL_S)
