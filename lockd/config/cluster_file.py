@@ -9,7 +9,7 @@ from typing import TypeGuard
 
 from lockd.config.fields import Reader
 from lockd.config.security import auth_section, tls_section
-from lockd.config.values import Auth, Compaction, ConfigError, Limits, NodeAddress, Timing, Tls
+from lockd.config.values import Auth, Compaction, ConfigError, HistoryLimits, Limits, NodeAddress, Timing, Tls
 from lockd.pki.names import is_ip
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile
@@ -24,6 +24,7 @@ _NODE_FIELDS = ("id", "host", "port", "http_port", "peer_port", "listen", "peer_
 _TIMING_FIELDS = tuple(each.name for each in fields(Timing))
 _COMPACTION_FIELDS = tuple(f"compact_{each.name}" for each in fields(Compaction))
 _LIMITS_FIELDS = tuple(each.name for each in fields(Limits))
+_HISTORY_FIELDS = tuple(each.name for each in fields(HistoryLimits))
 _FIELDS = (
     "nodes",
     "data_dir",
@@ -34,6 +35,7 @@ _FIELDS = (
     *_TIMING_FIELDS,
     *_COMPACTION_FIELDS,
     "limits",
+    "history",
     "tls",
     "auth",
 )
@@ -56,6 +58,7 @@ class ClusterFile:
     timing: Timing = Timing()
     compaction: Compaction = Compaction()
     limits: Limits = Limits()
+    history: HistoryLimits = HistoryLimits()
     tls: Tls | None = None
     auth: Auth | None = None
 
@@ -135,6 +138,7 @@ class _Reader(Reader):
         derived = {"ttl_min_ms": 2 * timing.election_timeout_max_ms}
         given = top.get("limits")
         limits = self.mapping({} if given is None else given, "limits", _LIMITS_FIELDS)
+        history = self.mapping({} if top.get("history") is None else top["history"], "history", _HISTORY_FIELDS)
         compaction = self.integers(top, _COMPACTION_FIELDS)
         return ClusterFile(
             source=self.source,
@@ -147,6 +151,7 @@ class _Reader(Reader):
             timing=timing,
             compaction=Compaction(**{key.removeprefix("compact_"): value for key, value in compaction.items()}),
             limits=Limits(**(derived | self.integers(limits, _LIMITS_FIELDS, "limits."))),
+            history=HistoryLimits(**self.integers(history, _HISTORY_FIELDS, "history.")),
             tls=tls_section(self, top["tls"]) if "tls" in top else None,
             auth=auth_section(self, top["auth"]) if "auth" in top else None,
         )

@@ -127,6 +127,7 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
         timing=cluster.timing,
         compaction=cluster.compaction,
         limits=cluster.limits,
+        history=cluster.history,
         tls=_tls(cluster, me),
         auth=_auth(cluster),
         peer_listen=split_address(flags.peer_listen, "--peer-listen") if flags.peer_listen else me.peer_listen,

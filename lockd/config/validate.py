@@ -24,6 +24,11 @@ RANGES: dict[str, tuple[int, int]] = {
     "renewal_delay_max_ms": (0, 400),
     "compact_entries": (100, 100_000_000),
     "compact_bytes": (MIB, 1024 * 1024 * MIB),
+    "history.notable_ms": (MINUTE_MS, 366 * DAY_MS),
+    "history.notable_bytes": (64 * 1024, 4096 * MIB),
+    "history.routine_ms": (1000, 366 * DAY_MS),
+    "history.routine_bytes": (64 * 1024, 4096 * MIB),
+    "history.parts": (1, 1000),
     "limits.message_bytes": (16 * 1024, 64 * MIB),
     "limits.metadata_bytes": (0, 64 * 1024),
     "limits.reason_bytes": (0, 64 * 1024),
@@ -183,7 +188,7 @@ def _numbers(config: Config) -> Iterator[tuple[str, int]]:
     for name in RANGES:
         section, _, rest = name.rpartition(".")
         if section:
-            yield name, getattr(config.limits, rest)
+            yield name, getattr(getattr(config, section), rest)
         elif name.startswith("compact_"):
             yield name, getattr(config.compaction, name.removeprefix("compact_"))
         else:

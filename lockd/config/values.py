@@ -75,6 +75,17 @@ class Compaction:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryLimits:
+    """Sets for how long, and in how much space, a node keeps the history of its locks."""
+
+    notable_ms: int = 30 * 24 * 3600 * 1000
+    notable_bytes: int = 256 * 1024 * 1024
+    routine_ms: int = 7 * 24 * 3600 * 1000
+    routine_bytes: int = 32 * 1024 * 1024
+    parts: int = 128
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """Holds the limits that a node enforces on its clients. They must satisfy two conditions:
 
@@ -210,6 +221,7 @@ class Config:
     timing: Timing
     compaction: Compaction
     limits: Limits
+    history: HistoryLimits = HistoryLimits()
     tls: Tls | None = None
     auth: Auth | None = None
     peer_listen: tuple[str, int] | None = None

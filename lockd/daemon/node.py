@@ -14,6 +14,7 @@ import random
 import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
 from pathlib import Path
 
 import structlog
@@ -37,7 +38,7 @@ from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
 from lockd.pki.names import identifies_node
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
-from lockd.raft.history.pruning import IN_MEMORY, Retention
+from lockd.raft.history.retention import IN_MEMORY, Retention
 from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.replica import Replica
 from lockd.raft.settings import Settings, Timing
@@ -438,8 +439,15 @@ def _settings(config: Config) -> Settings:
         renewal_delay=RenewalDelay(timing.renewal_delay_max_ms / 1000, delayed_max),
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
-        history=Retention() if config.data_dir else IN_MEMORY,
+        history=_retention(config),
     )
+
+
+def _retention(config: Config) -> Retention:
+    limits = asdict(config.history)
+    if not config.data_dir:
+        limits = {name: min(limit, getattr(IN_MEMORY, name)) for name, limit in limits.items()}
+    return Retention(**limits)
 
 
 @contextlib.contextmanager

@@ -15,7 +15,6 @@ from lockd.machine.commands import (
     Key,
     QuotaResource,
     Request,
-    Want,
 )
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
@@ -34,6 +33,7 @@ from lockd.machine.outcomes import (
     QuotaSet,
     QuotaUsage,
     Refusal,
+    Refused,
     Released,
     SessionEnded,
     SizeSet,
@@ -42,7 +42,8 @@ from lockd.machine.outcomes import (
     UpgradeRefused,
     Withdrawn,
 )
-from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record
+from lockd.machine.refusals import blockers
+from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted, split_names
 
 
@@ -175,9 +176,10 @@ def record_outcome(
     return outcome
 
 
-def record_conflict(txn: Transaction, request: Request, wants: tuple[Want, ...], *, own: int = 0) -> Outcome:
+def record_conflict(txn: Transaction, request: Request, blocked: Waiter, *, own: int = 0) -> Outcome:
     """Refuses a request that may not wait, and reports what blocks its wants, other than the hold `own`."""
-    names, trees = split_names(wants)
+    txn.refused.append(Refused(blocked, blockers(txn.state, blocked, own)))
+    names, trees = split_names(blocked.wants)
     refusal = HeldByOther(txn.conflict(names, trees, own=own))
     return record_outcome(txn, request, refusal, token=own, names=names, trees=trees)
 

@@ -116,7 +116,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         if not blocking.is_blocked(state.locks, waiter.wants, waiter.slots, horizon):
             return _grant(txn, command, horizon, verdict.passes)
     if not command.wait_ms:
-        return record_conflict(txn, request, command.wants)
+        return record_conflict(txn, request, waiter)
     if state.quotas and (refusal := check_quotas(txn, request, QuotaResource.WAITERS, command.wants)):
         return refusal
     if verdict.cycle:

@@ -436,9 +436,20 @@ class Ended(Struct, frozen=True, gc=False):
     with_session: bool
 
 
+class Refused(Struct, frozen=True, gc=False):
+    """Preserves a request that was blocked and would not wait, for the lock history."""
+
+    request: Waiter
+    blockers: tuple[int, ...]
+    """The fencing tokens of some holds that were in its way."""
+
+
 class Applied(Struct, frozen=True, gc=False):
     """Collects the answers, events and ended holds or waits that one log entry produced."""
 
     answers: tuple[Answer, ...] = ()
     events: tuple[Event, ...] = ()
     ended: tuple[Ended, ...] = ()
+    dequeued: tuple[Waiter, ...] = ()
+    """The waiters that were granted or left their queues."""
+    refused: tuple[Refused, ...] = ()

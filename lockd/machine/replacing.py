@@ -37,7 +37,7 @@ def convert(txn: Transaction, command: Convert) -> Outcome:
     if blocking.is_blocked(state.locks, added.wants, added.slots, own=old.token):
         horizon = wait_graph.examine(txn, added, may_wait=False, converts=old).passes.get(added.key, LATEST)
         if blocking.is_blocked(state.locks, added.wants, added.slots, horizon, old.token):
-            return record_conflict(txn, request, added.wants, own=old.token)
+            return record_conflict(txn, request, added, own=old.token)
     if refusal := check_replacement(txn, request, old, command.wants):
         return refusal
     chosen = blocking.choose_slots(state.locks, added.slots, horizon)

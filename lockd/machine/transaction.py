@@ -38,6 +38,7 @@ from lockd.machine.outcomes import (
     Granted,
     Holder,
     Outcome,
+    Refused,
     TimedOut,
 )
 from lockd.machine.state import State
@@ -66,6 +67,8 @@ class Transaction:
         self.answers: list[Answer] = []
         self._events: list[Event] = []
         self._ended: list[Ended] = []
+        self._dequeued: list[Waiter] = []
+        self.refused: list[Refused] = []
         self.dirty: dict[Want, None] = {}
         """The wants that have stopped blocking since grant_waiters() last ran. It rechecks overlapping waiters."""
         scalars = state.scalars
@@ -94,7 +97,9 @@ class Transaction:
             self.state.set_scalars(revision=self._revision, last_token=self._last_token, last_lease=self.last_lease)
         if self.state.scalars.has_backlog != (self.steps_left <= 0):
             self.state.set_scalars(has_backlog=self.steps_left <= 0)
-        return Applied(tuple(self.answers), tuple(self._events), tuple(self._ended))
+        return Applied(
+            tuple(self.answers), tuple(self._events), tuple(self._ended), tuple(self._dequeued), tuple(self.refused)
+        )
 
     # -- answers, events, records
 
@@ -250,6 +255,7 @@ class Transaction:
     def _dequeue(self, waiter: Waiter, reason: str, **recorded: Any) -> None:
         state = self.state
         state.drop_waiter(waiter)
+        self._dequeued.append(waiter)
         names, trees = split_names(waiter.wants)
         self.expire_record(replace(state.records[waiter.key], **{"names": names, "trees": trees, **recorded}))
         self.dirty.update(dict.fromkeys(waiter.wants))
@@ -343,6 +349,7 @@ class Transaction:
     def _grant_waiter(self, waiter: Waiter) -> None:
         state = self.state
         state.drop_waiter(waiter)
+        self._dequeued.append(waiter)
         hold = self.grant(waiter, waiter.key, waiter.since_ms, waiter.horizon)
         state.put_record(replace(state.records[waiter.key], outcome="Granted", token=hold.token))
         self.answer(waiter.call, granted(state, hold, self.now - waiter.parked_ms), waiter.key)

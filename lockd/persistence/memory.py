@@ -1,6 +1,8 @@
 """Implements the store and the snapshot files in memory, for tests, the simulator and `--persistence memory`."""
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import takewhile
 
 from lockd.persistence.errors import StoreClosed
 from lockd.persistence.snapshot_files import check_name, check_offset, no_such_file
@@ -12,15 +14,20 @@ class MemoryView(View):
 
     def __init__(self, records: Mapping[bytes, bytes]) -> None:
         self._records: dict[bytes, bytes] | None = dict(records)
+        self._keys: list[bytes] = []
+        """The sorted keys, once the view has been scanned."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         check_prefix(prefix)
         if self._records is None:
             raise StoreClosed
-        return _sorted(self._records, prefix, start)
+        records = self._records
+        keys = self._keys = self._keys or sorted(records)
+        following = map(keys.__getitem__, range(bisect_left(keys, max(prefix, start)), len(keys)))
+        return ((key, records[key]) for key in takewhile(lambda key: key.startswith(prefix), following))
 
     def close(self) -> None:
-        self._records = None
+        self._records, self._keys = None, []
 
 
 class MemoryStore(Store):

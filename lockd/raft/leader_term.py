@@ -10,6 +10,9 @@ IDLE_ENTRY_MS = 400
 If the leader dies, the cluster's clock loses up to this much time, and leases end that much later.
 """
 
+UNUSED_ENTRY_MS = 5_000
+"""Without any lease, the leader appends an entry this often, so that the history can tell idleness from an outage."""
+
 
 @dataclass(slots=True)
 class LeaderTerm:
@@ -46,5 +49,5 @@ def needs_clock_entry(state: State, stamp_ms: int) -> bool:
         return True
     next_deadline = state.next_deadline_ms()
     if next_deadline is None:
-        return False
+        return stamp_ms - state.scalars.clock_ms >= UNUSED_ENTRY_MS
     return stamp_ms > next_deadline or stamp_ms - state.scalars.clock_ms >= IDLE_ENTRY_MS

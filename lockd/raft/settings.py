@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
-from lockd.raft.history.pruning import Retention
+from lockd.raft.history.retention import Retention
 from lockd.raft.renewal_delay import RenewalDelay
 
 

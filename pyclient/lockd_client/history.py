@@ -41,6 +41,7 @@ class HistoryEntry:
         replaces: The fencing token of the hold that this one was converted from or took over, or 0.
         replaced_by: The fencing token of the hold that this one was converted or handed over to, or 0.
         asked: The request to release the lock, if anyone made one.
+        refused: How many attempts to acquire a lock without waiting failed because of this hold.
     """
 
     name: str
@@ -65,6 +66,7 @@ class HistoryEntry:
     replaces: int = 0
     replaced_by: int = 0
     asked: Asked | None = None
+    refused: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,7 +126,7 @@ def _lasted(entry: lockd_pb2.HistoryEntry, clock_ms: int) -> float:
     The cluster clock does not advance while the cluster is idle, so for a current hold this also consults the local
     clock.
     """
-    lasted = max(0, (entry.ended_ms or clock_ms) - entry.began_ms) / 1000
+    lasted = max(0, (entry.ended_ms or clock_ms) - entry.began_ms + entry.outage_ms) / 1000
     return (
         lasted if entry.ended_ms or not entry.began_unix_ms else max(lasted, time.time() - entry.began_unix_ms / 1000)
     )
@@ -155,4 +157,5 @@ def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
             replaces=entry.replaces,
             replaced_by=entry.replaced_by,
             asked=translate.asked_in(entry, answer.clock_ms),
+            refused=entry.refused,
         )

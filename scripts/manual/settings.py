@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lockd.config.validate import RANGES
-from lockd.config.values import Compaction, Limits, Timing
+from lockd.config.values import Compaction, HistoryLimits, Limits, Timing
 from scripts.manual import DOCS
 
 _UNITS = ("ms", "bytes", "entries")
@@ -29,6 +29,7 @@ def numbers() -> Iterator[Number]:
     defaults = {
         **{name: getattr(Timing(), name) for name in Timing.__slots__},
         **{f"compact_{name}": getattr(Compaction(), name) for name in Compaction.__slots__},
+        **{f"history.{name}": getattr(HistoryLimits(), name) for name in HistoryLimits.__slots__},
         **{f"limits.{name}": getattr(Limits(), name) for name in Limits.__slots__},
     }
     for name, default in defaults.items():

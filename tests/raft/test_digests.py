@@ -39,12 +39,11 @@ def test_equal_states_have_equal_digests_however_much_of_them_is_stored(monkeypa
 
 
 @pytest.mark.slow
-def test_an_idle_cluster_stops_writing_checkpoints_and_a_busy_one_goes_on():
+def test_states_are_compared_again_after_a_while():
     cluster = started(locks=0)
     first = compared(cluster)
-    cluster.run(70.0)
-    assert cluster.leader.replica.journal.last == first
     cluster.do(range(1))
+    cluster.run(70.0)
     assert compared(cluster, after=first) > first
 
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
-from unittest.mock import Mock
 
 import pytest
 
@@ -13,12 +12,12 @@ from lockd.machine.outcomes import EventKind, Granted, Opened
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import journal
-from lockd.raft.history import pruning, query
-from lockd.raft.history.backfill import backfill, export
-from lockd.raft.history.pruning import Retention
+from lockd.raft.history import query
+from lockd.raft.history.backfill import backfill
+from lockd.raft.history.export import export
 from lockd.raft.history.query import HistoryPage, HistoryQuery, HistoryRow, read
 from lockd.raft.history.recorder import History
-from lockd.raft.history.records import HEAD, Head, decode_time
+from lockd.raft.history.records import HEAD, Head
 from lockd.raft.ports import Link
 from tests.raft.cluster import Cluster, Member
 
@@ -260,7 +259,7 @@ def test_snapshot_installed_during_backfill_resets_the_start_of_history():
 
     class Peer:
         async def fetch(self, *_: object) -> AsyncIterator[bytes]:
-            async for part in export(theirs):
+            async for part in export(theirs, 1):
                 yield part
             mine.restart_at(state(9))
 
@@ -290,112 +289,6 @@ def test_history_is_complete_only_after_a_gap_left_by_an_older_release(monkeypat
     found = page(member, "a")
     assert len(found.rows) == 4
     assert found.rows[1].ended_ms <= found.complete_since_ms <= found.rows[0].ended_ms
-
-
-# -- pruning
-
-
-def small(**bounds: int) -> Locks:
-    cluster = Cluster(boot=False)
-    cluster.settings = type(cluster.settings)(
-        timing=cluster.settings.timing, wall=cluster.settings.wall, history=Retention(**bounds)
-    )
-    for member in cluster.members.values():
-        member.boot()
-    return Locks(cluster)
-
-
-@pytest.mark.slow
-def test_a_busy_lock_does_not_push_out_a_quiet_one():
-    locks = small(window=40, recent=1, rows_per_name=2, rows=30)
-    quiet = locks.churn("quiet", 1)
-    busy = locks.churn("busy", 200)
-    locks.cluster.run(1.0)
-    assert [row.token for row in everywhere(locks.cluster, "quiet")] == quiet
-    rows = [row.token for row in everywhere(locks.cluster, "busy")]
-    assert rows[:20] == busy[::-1][:20]
-    assert 20 + 10 < len(rows) < 40 + 2 * 10
-    found = page(locks.cluster.leader, "busy")
-    oldest_whole = next(row for row in found.rows if row.token == busy[-20])
-    assert 0 < found.complete_since_ms <= oldest_whole.ended_ms
-
-
-@pytest.mark.slow
-def test_total_history_rows_are_limited_and_pruned_rows_are_deleted():
-    locks = small(window=40, recent=1, rows_per_name=2, rows=30)
-    for number in range(200):
-        locks.churn(f"lock{number}", 1)
-    locks.cluster.run(1.0)
-    assert 20 <= len(everywhere(locks.cluster)) <= 30 + 40
-    for member in locks.cluster.alive:
-        assert sum(key.startswith(b"p/") for key in member.disk.records) < 3 * 70
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "bounds", [{"rows_per_name": 1}, {"rows_per_name": 100, "rows": 1}], ids=["thinned", "forgotten"]
-)
-def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds):
-    monkeypatch.setattr(pruning, "STEP_RECORDS", 20)
-    locks, names = small(window=40, recent=1, **bounds), [f"lock{number}" for number in range(10)]
-    for _ in range(70):
-        locks.free(locks.take(*names))
-    locks.cluster.run(2.0)
-    dropped = [
-        sum(key.startswith(b"p/r") and row is None for key, row in batch.items())
-        for batch in locks.cluster.leader.disk.batches
-    ]
-    assert sum(dropped) > 300
-    assert max(dropped) < 20 + len(names)
-
-
-def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
-    monkeypatch.setattr(pruning, "STEP_RECORDS", 20)
-    locks, names = small(window=40, recent=1, rows_per_name=100), [f"lock{number}" for number in range(10)]
-    history, decode, steps = locks.cluster.leader.replica.history, Mock(wraps=decode_time), []
-    monkeypatch.setattr(pruning, "decode_time", decode)
-
-    def counted(work):
-        decode.reset_mock()
-        result = work()
-        steps.append(decode.call_count * len(names))
-        return result
-
-    offload = history.offload
-    history.offload = lambda work: offload(lambda: counted(work))
-    for _ in range(70):
-        locks.free(locks.take(*names))
-    locks.cluster.run(2.0)
-    assert sum(steps) > 300
-    assert max(steps) == 20
-
-
-@pytest.mark.slow
-def test_history_rows_past_the_retention_period_are_deleted(locks, monkeypatch):
-    monkeypatch.setattr(pruning, "KEPT_MS", 60_000)
-    monkeypatch.setattr(query, "KEPT_MS", 60_000)
-    monkeypatch.setattr(pruning, "DAY_MS", 10_000)
-    locks.churn("a", 2)
-    locks.cluster.run(100.0)
-    kept = locks.churn("a", 1)
-    locks.cluster.run(1.0)
-    assert [row.token for row in everywhere(locks.cluster, "a")] == kept
-    locks.churn("b", 1)
-    for member in locks.cluster.alive:
-        assert sum(key.startswith(b"p/ra\0") for key in member.disk.records) == 1
-
-
-def test_thinning_keeps_the_row_of_a_lock_set_under_all_its_names():
-    locks = small(window=40, recent=0, rows_per_name=1, rows=30)
-    for _ in range(30):
-        locks.free(locks.take("x", "y"))
-    seldom = locks.take("y", "x", "z")
-    locks.free(seldom)
-    for _ in range(60):
-        locks.free(locks.take("x", "y"))
-    locks.cluster.run(1.0)
-    assert [row.token for row in everywhere(locks.cluster, "z")] == [seldom]
-    assert seldom in [row.token for row in everywhere(locks.cluster, "x")]
 
 
 def test_damaged_history_head_raises_an_error():

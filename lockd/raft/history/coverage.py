@@ -2,10 +2,34 @@
 
 from bisect import bisect_left, bisect_right
 from itertools import accumulate, pairwise
+from typing import Literal, NamedTuple
 
-from lockd.raft.history.pruning import KEPT_MS
-from lockd.raft.history.records import TIMES, WALL, decode_number, decode_time, number_key, number_of
+from lockd.raft.history.recorder import WALL_DRIFT_MS
+from lockd.raft.history.records import (
+    DROPPED,
+    HOUR_MS,
+    MINUTE_MS,
+    OUTAGES,
+    WALL,
+    Outage,
+    Periods,
+    decode_number,
+    decode_outage,
+    decode_periods,
+    number_key,
+    number_of,
+    part_key,
+)
 from lockd.raft.history.view import HistoryView
+
+
+class Unknown(NamedTuple):
+    """A period on the cluster's clock, including both its ends, in which notable rows may be missing."""
+
+    from_ms: int
+    until_ms: int
+    reason: Literal["expired", "missing", "dropped"]
+    """The rows were too old, this node never had them or an older release pruned them, or they did not fit."""
 
 
 class Calendar:
@@ -35,28 +59,59 @@ class Calendar:
         return max(clock_ms, self._starts[index]) if index else clock_ms
 
 
-def complete_since_ms(view: HistoryView) -> int:
-    """Returns the time on the cluster's clock after which no row is missing, or 0 if the history is complete."""
-    head = view.head
-    since_ms = max(0, head.clock_ms - KEPT_MS)
-    if head.begin > 1:
-        since_ms = max(since_ms, head.begin_ms)
-    revision = max(head.unthinned_from, head.first)
-    if revision > max(1, head.begin):
-        since_ms = max(since_ms, _time_of_first_row(view, revision))
-    return since_ms
+def unknown(view: HistoryView, prefixes: tuple[str, ...], from_ms: int = 0) -> list[Unknown]:
+    """Returns the periods from this time on that are not fully known for these prefixes, in order of their starts."""
+    summary = view.summary
+    found = [Unknown(gap.from_ms, gap.until_ms, "missing") for gap in summary.gaps]
+    if summary.expired_ms:
+        found.append(Unknown(0, summary.expired_ms, "expired"))
+    dropped: Periods = []
+    for name, part in summary.parts_under(prefixes).items():
+        if part.dropped_ms and part.dropped_ms >= from_ms:
+            table = part_key(DROPPED, name)
+            records = view.scan(table, number_key(table, max(0, from_ms) // HOUR_MS))
+            dropped = merged(dropped + [period for _, data in records for period in decode_periods(data)])
+    found += [Unknown(*period, "dropped") for period in dropped]
+    return sorted(each for each in found if each.until_ms >= from_ms)
+
+
+def merged(periods: Periods) -> Periods:
+    """Joins the periods that are less than a minute apart, which limits their number."""
+    joined: Periods = []
+    for from_ms, until_ms in sorted(periods):
+        if joined and from_ms < joined[-1][1] + MINUTE_MS:
+            joined[-1] = joined[-1][0], max(until_ms, joined[-1][1])
+        else:
+            joined.append((from_ms, until_ms))
+    return joined
+
+
+def routine_since_ms(view: HistoryView, prefixes: tuple[str, ...]) -> int:
+    """Returns the time after which no routine row with these prefixes has been replaced by totals, or 0."""
+    return max([part.counted_ms for part in view.summary.parts_under(prefixes).values()], default=0)
+
+
+def complete_since_ms(view: HistoryView, prefixes: tuple[str, ...] = ("",)) -> int:
+    """Returns the time after which no row of any kind with these prefixes is missing, or 0 if none is."""
+    summary = view.summary
+    dropped = [part.dropped_ms for part in summary.parts_under(prefixes).values()]
+    return max(summary.expired_ms, routine_since_ms(view, prefixes), *dropped, *[gap.until_ms for gap in summary.gaps])
 
 
 def kept_since_ms(view: HistoryView) -> int:
-    """Returns the time on the cluster's clock before which all rows are missing, or 0 if at most some were thinned."""
-    head = view.head
-    since_ms = max(0, head.clock_ms - KEPT_MS)
-    if head.begin > 1 or head.first > 1:
-        since_ms = max(since_ms, _time_of_first_row(view, head.first))
-    return min(since_ms, complete_since_ms(view))
+    """Returns the time before which all rows have been deleted for their age, or 0."""
+    return view.summary.expired_ms
 
 
-def _time_of_first_row(view: HistoryView, revision: int) -> int:
-    """Returns when the first row at or after this revision ended, or the present time if there is none."""
-    data = next(view.scan(TIMES, number_key(TIMES, revision)), (b"", b""))[1]
-    return decode_time(data)[0] if data else view.head.clock_ms
+def outages(view: HistoryView) -> list[Outage]:
+    """Returns the outages that have ended, oldest first.
+
+    Older releases recorded none. For their time, every jump between two readings of the wall clock is a possible one.
+    """
+    found = {number_of(key): decode_outage(data) for key, data in view.scan(OUTAGES)}
+    readings = [(number_of(key), decode_number(data)) for key, data in view.scan(WALL)]
+    for (before_ms, before_unix_ms), (clock_ms, unix_ms) in pairwise(readings):
+        lost_ms = (unix_ms - before_unix_ms) - (clock_ms - before_ms)
+        if before_unix_ms and lost_ms > WALL_DRIFT_MS and clock_ms <= view.summary.refusals_since_ms:
+            found.setdefault(clock_ms, Outage(clock_ms, unix_ms - lost_ms, unix_ms, is_certain=False))
+    return [outage for _, outage in sorted(found.items()) if outage.duration_ms]

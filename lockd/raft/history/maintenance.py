@@ -1,14 +1,17 @@
-"""Prunes and backfills the history in the background, one job at a time."""
+"""Backfills, sorts and prunes the history in the background, one job at a time."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
+from math import inf
 
 import structlog
 
 from lockd.raft.errors import CodecError, LinkError
-from lockd.raft.history.backfill import HISTORY_ID, backfill, export
-from lockd.raft.history.pruning import Pruning, Retention
+from lockd.raft.history.backfill import PeerBehind, backfill
+from lockd.raft.history.export import HISTORY_ID, export
+from lockd.raft.history.pruning import Pruning
 from lockd.raft.history.recorder import History
+from lockd.raft.history.sorting import sort
 from lockd.raft.journal import WriteBatch
 from lockd.raft.ports import Link
 
@@ -19,72 +22,82 @@ PAUSE_S = 0.01
 
 BACKFILL_EVERY_S = 5.0
 POLL_EVERY_S = 0.1
+SORT_EVERY_S = 1.0
+
+BACKFILL_PATIENCE_S = 60.0
+"""Sorting waits this long for a gap to be filled, because a hold looks routine while its waiters' rows are missing."""
+
+RETRY_DAMAGED_S = 3600.0
 
 
 class Maintenance:
     """Schedules the history's background jobs, and has the replica write their changes."""
 
-    def __init__(
-        self,
-        history: History,
-        link: Link,
-        retention: Retention,
-        batch: WriteBatch,
-        wake: Callable[[], None],
-    ) -> None:
+    def __init__(self, history: History, link: Link, batch: WriteBatch, wake: Callable[[], None]) -> None:
         self._history, self._link = history, link
         self._batch, self._wake = batch, wake
-        self._pruning = Pruning(history, retention)
+        self._pruning = Pruning(history)
         self._busy = False
-        self._gaps = history.gaps
+        self._restarts = 0
         self._copied_from: set[int] = set()
         """The peers whose history has already been copied."""
-        self._backfill_at = self._poll_at = 0.0
+        self._tried_at: dict[int, float] = {}
+        self._backfill_at = self._poll_at = self._sort_at = self._patient_until = 0.0
 
     def next_job(self, now: float, connected: set[int]) -> Coroutine[None, None, None] | None:
         """Returns a coroutine for the job that is due now, or None."""
         if self._busy or now < self._poll_at:
             return None
-        self._poll_at = now + POLL_EVERY_S
-        if self._pruning.is_due:
-            self._busy = True
-            return self._prune()
-        head = self._history.head
-        if self._history.gaps != self._gaps:
-            self._gaps = self._history.gaps
+        self._poll_at, history = now + POLL_EVERY_S, self._history
+        if history.restarts != self._restarts:
+            self._restarts, self._patient_until = history.restarts, now + BACKFILL_PATIENCE_S
             self._copied_from.clear()
         self._copied_from &= connected
-        if head.begin <= head.first or now < self._backfill_at or not connected - self._copied_from:
+        sources = sorted(connected - self._copied_from)
+        may_fill = history.summary.gaps and (sources or not connected)
+        if may_fill and sources and now >= self._backfill_at:
+            peer = min(sources, key=lambda each: self._tried_at.get(each, -inf))
+            self._tried_at[peer], self._backfill_at = now, now + BACKFILL_EVERY_S
+            job = self._backfill(peer)
+        elif history.has_unsorted and now >= self._sort_at and not (may_fill and now < self._patient_until):
+            self._sort_at = now + SORT_EVERY_S
+            job = sort(history)
+        elif self._pruning.is_due:
+            job = None
+        else:
             return None
-        self._busy, self._backfill_at = True, now + BACKFILL_EVERY_S
-        return self._backfill(min(connected - self._copied_from))
+        self._busy = True
+        return self._run(job)
 
-    def serve(self, sha256: bytes) -> AsyncIterator[bytes] | None:
+    def serve(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
         """Returns the history's chunks if a peer's snapshot request asks for the history, and otherwise None."""
-        return export(self._history) if sha256 == HISTORY_ID else None
+        return export(self._history, offset) if sha256 == HISTORY_ID else None
 
-    async def _prune(self) -> None:
+    async def _run(self, job: AsyncIterator[None] | None) -> None:
+        """Runs a job, and then prunes if that is due, so that other jobs cannot starve pruning."""
         try:
-            async for _ in self._pruning.changes():
-                await self._step()
+            await self._history.write_done.wait()
+            if job:
+                await self._write(job)
+            if self._pruning.is_due:
+                await self._write(self._pruning.changes())
+        except CodecError as error:  # Locks do not depend on the history, so the node carries on.
+            log.error("history not maintained", reason=str(error))
+            self._poll_at += RETRY_DAMAGED_S
         finally:
             self._busy = False
 
-    async def _backfill(self, peer: int) -> None:
+    async def _backfill(self, peer: int) -> AsyncIterator[None]:
         try:
-            async for is_ahead in backfill(self._history, self._link, peer):
-                if not is_ahead:
-                    return
-                await self._step()
+            async for _ in backfill(self._history, self._link, peer):
+                yield
             self._copied_from.add(peer)
-            self._pruning.reset()
-        except (LinkError, CodecError) as error:
+        except (LinkError, CodecError, PeerBehind) as error:
             log.debug("history not fetched", peer=peer, reason=str(error))
-        finally:
-            self._busy = False
 
-    async def _step(self) -> None:
-        self._batch.urgent = True
-        self._wake()
-        await asyncio.sleep(PAUSE_S)
-        await self._history.write_done.wait()  # opening a view during a slow write would block the event loop
+    async def _write(self, changes: AsyncIterator[None]) -> None:
+        async for _ in changes:
+            self._batch.urgent = True
+            self._wake()
+            await asyncio.sleep(PAUSE_S)
+            await self._history.write_done.wait()  # opening a view during a slow write would block the event loop

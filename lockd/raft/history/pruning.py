@@ -1,202 +1,271 @@
-"""Removes old rows from the history.
+"""Keeps the history within its limits.
 
-Revisions are grouped into windows, and the most recent windows are kept complete. An older window is thinned to the
-newest few rows of each lock, so that a busy lock does not push out one that is taken once a day. The oldest thinned
-windows are dropped when they exceed a total number of rows, and no row is kept for longer than KEPT_MS.
-
-The result depends only on the rows and not on when pruning runs, so all nodes keep the same history.
+Routine rows are replaced by totals when they are old, or when their part has more than its share of the space. Notable
+rows that do not fit are dropped by incident (incidents.py), and their periods are recorded as unknown. Everything is
+deleted once it is older than the time for notable rows.
 """
 
-from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from dataclasses import dataclass
+import sys
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
-from itertools import groupby, takewhile
-from typing import TypeVar, cast
+from itertools import chain, takewhile
 
+from lockd.raft.history import jobs, reading
+from lockd.raft.history.coverage import merged
+from lockd.raft.history.incidents import Incidents
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import (
-    SIZES,
-    TIMES,
+    DROPPED,
+    FOREVER,
+    HOUR_MS,
+    LENGTH_CLASSES,
+    MINUTE_MS,
+    OUTAGES,
+    REFUSED,
     WAITS,
     WALL,
-    decode_number,
-    decode_time,
-    encode_number,
-    encode_time,
+    Block,
+    Changes,
+    Periods,
+    Row,
+    decode_periods,
+    encode,
     number_key,
     number_of,
+    part_key,
+    row_key,
 )
+from lockd.raft.history.retention import Retention, fair_share
 from lockd.raft.history.view import HistoryView
 
-KEPT_MS = 30 * 24 * 3_600_000
-DAY_MS = 24 * 3_600_000
-
-STEP_RECORDS = 1_000
-"""The approximate number of records that one write changes, and of rows that one step in the worker examines."""
-
-T = TypeVar("T")
-Changes = dict[bytes, bytes | None]
-
-
-@dataclass(frozen=True, slots=True)
-class Retention:
-    """Sets how much history is retained. All nodes must use the same values."""
-
-    window: int = 50_000
-    """The number of revisions in a window. A hold takes two revisions, and two more if it had to wait."""
-    recent: int = 4
-    """The number of windows that are kept complete, in addition to the current one."""
-    rows_per_name: int = 10
-    """The number of rows per lock that a thinned window keeps."""
-    rows: int = 100_000
-    """The maximum number of rows in all thinned windows together."""
-
-
-IN_MEMORY = Retention(window=2_000, recent=1, rows=2_000)
-"""The smaller retention limits of a node that keeps its data in memory."""
-
-
-@dataclass(frozen=True, slots=True)
-class Thinned:
-    """Holds the changes that thin one window, split into writes."""
-
-    window: int
-    changes: list[Changes]
-    rows: int
-    """The number of rows that remain in the window."""
+ROUTINE_FILL = 0.9
+NOTABLE_FILL = 0.8
+"""Pruning frees space down to these fractions of the limits. Choosing incidents reads all of them, so it is rare."""
 
 
 class Pruning:
-    """Prunes the history whenever a new window or a new day begins."""
+    """Prunes the history when it exceeds a size limit, and otherwise about once an hour."""
 
-    def __init__(self, history: History, retention: Retention) -> None:
-        self._history, self._retention = history, retention
+    def __init__(self, history: History) -> None:
+        self._history, self._retention = history, history.retention
         self._pruned_period = self._period if history.head.revision == 0 else None
 
     @property
     def is_due(self) -> bool:
-        return self._pruned_period != self._period
-
-    def reset(self) -> None:
-        """Makes pruning due again, because a backfill has added old rows."""
-        self._pruned_period = None
+        return self._pruned_period != self._period or self._has_excess_routine or self._has_excess_notable
 
     @property
-    def _period(self) -> tuple[int, int]:
-        head = self._history.head
-        return head.revision // self._retention.window, head.clock_ms // DAY_MS
+    def _period(self) -> int:
+        shortest_ms = min(self._retention.routine_ms, self._retention.notable_ms)
+        return self._history.head.clock_ms // min(HOUR_MS, shortest_ms // 4 + 1)
+
+    @property
+    def _has_excess_routine(self) -> bool:
+        return self._history.summary.routine_bytes > self._retention.routine_bytes
+
+    @property
+    def _has_excess_notable(self) -> bool:
+        return self._history.summary.notable_bytes > self._retention.notable_bytes
 
     async def changes(self) -> AsyncIterator[None]:
-        """Prunes the history, yielding after each step so that the caller can write its changes."""
-        self._pruned_period = self._period
-        history = self._history
-        while thinned := await self._thin_next():
-            for changes in thinned.changes:
-                history.put(changes, history.head)
+        """Prunes the history, and yields after each change so that the caller can write it."""
+        if self._pruned_period != self._period:
+            self._pruned_period = self._period
+            async for _ in self._run(_expire):
                 yield
-            end = thinned.window + 1
-            unthinned_from = end * self._retention.window if thinned.changes else 0
-            head = history.head._replace(thinned=end, unthinned_from=max(history.head.unthinned_from, unthinned_from))
-            history.put({number_key(SIZES, thinned.window): encode_number(thinned.rows)}, head)
-        first, sizes = await self._in_worker(self._first_kept)
-        history.put(sizes, history.head._replace(first=max(first, history.head.first)))
-        while outdated := await self._in_worker(_outdated):
-            history.put(outdated, history.head)
+        async for _ in self._run(_count_routine):
             yield
+        if self._has_excess_notable:
+            async for _ in self._run(self._incidents_job):
+                yield
 
-    async def _in_worker(self, work: Callable[[HistoryView], T]) -> T:
+    async def _run(self, job: Callable[[HistoryView, Retention], jobs.Job]) -> AsyncIterator[None]:
+        await self._history.write_done.wait()  # opening a view during a slow write would block the event loop
         with HistoryView(self._history) as view:
-            return cast(T, await self._history.offload(partial(work, view)))
+            self._history.filing.close_blocks()
+            async for _ in jobs.run(self._history, job(view, self._retention)):
+                yield
 
-    async def _thin_next(self) -> Thinned | None:
-        """Computes the thinning of the next non-empty window that is no longer recent, or returns None.
+    def _incidents_job(self, view: HistoryView, retention: Retention) -> jobs.Job:
+        state = self._history.state
+        current = reading.current(view, list(state.holds.values()), list(state.waiters.values()), FOREVER)
+        return _drop_incidents(view, retention, current)
 
-        The worker runs it in short steps. A write to the store releases the GIL for each record, and could otherwise
-        stall for as long as the worker computes.
-        """
-        with HistoryView(self._history) as view:
-            steps = self._thin(view)
-            while True:
-                found = await self._history.offload(partial(next, steps, None))
-                if found is None or isinstance(found, Thinned):
-                    return found
 
-    def _thin(self, view: HistoryView) -> Iterator[int | Thinned]:
-        """Yields the row count of each step and then the result, or nothing if no window needs thinning."""
-        size, head = self._retention.window, view.head
-        start = next(view.scan(TIMES, number_key(TIMES, head.thinned * size)), None)
-        if start is None or number_of(start[0]) // size >= head.revision // size - self._retention.recent:
-            return
-        window = number_of(start[0]) // size
-        end = number_key(TIMES, (window + 1) * size)
-        times = list(takewhile(lambda item: item[0] < end, view.scan(TIMES, start[0])))
-        seen: Counter[bytes] = Counter()
-        changes: list[Changes] = []
-        left = in_step = 0
-        for key, data in reversed(times):
-            if in_step >= STEP_RECORDS:
-                yield in_step
-                in_step = 0
-            clock_ms, rows = decode_time(data)
-            in_step += len(rows)
-            kept = self._kept(rows, seen)
-            left += len(kept)
-            if len(kept) < len(rows):
-                if not changes or len(changes[-1]) >= STEP_RECORDS:
-                    changes.append({})
-                changes[-1][key] = encode_time(clock_ms, kept) if kept else None
-                changes[-1].update(_deletions(view, sorted({*rows} - {*kept})))
-        yield Thinned(window, changes, left)
+class _Removal:
+    """Collects a job's deletions, and applies them in batches together with their effect on the summary."""
 
-    def _kept(self, rows: list[tuple[int, bytes]], seen: Counter[bytes]) -> list[tuple[int, bytes]]:
-        """Returns the rows of one entry whose locks are still under the per-lock limit. A set is kept or dropped
-        whole.
-        """
-        kept: list[tuple[int, bytes]] = []
-        for _, same in reversed([(event, list(rows)) for event, rows in groupby(rows, lambda row: row[1][-8:])]):
-            names = [key[:-8] for _, key in same]
-            if any(seen[name] < self._retention.rows_per_name for name in names):
-                seen.update(names)
-                kept += reversed(same)
-        return kept[::-1]
+    def __init__(self) -> None:
+        self._clear()
 
-    def _first_kept(self, view: HistoryView) -> tuple[int, Changes]:
-        """Returns the lowest revision that the row limit keeps, and deletions for the sizes of dropped windows."""
-        size, left, first = self._retention.window, self._retention.rows, 1
-        sizes = list(view.scan(SIZES))
-        for key, data in reversed(sizes):
-            left -= decode_number(data)
-            if left < 0:
-                first = (number_of(key) + 1) * size
+    def _clear(self) -> None:
+        self.records: Changes = {}
+        self.notable_bytes = self._revision = 0
+        self._blocks: list[Block] = []
+        self.dropped_ms: Counter[str] = Counter()
+
+    def if_full(self) -> jobs.Change | None:
+        """Returns the change to make if enough has been collected for one write."""
+        return self._apply if len(self.records) >= jobs.STEP_RECORDS else None
+
+    def rest(self) -> jobs.Change | None:
+        return self._apply if self.records or self.notable_bytes else None
+
+    def add_row(self, row: Row) -> None:
+        self.records[row.key] = None
+        if not row.attempts:
+            self.records.update({row_key(name, row.revision): None for name, _ in row.wants})
+        if row.token:
+            self.records[number_key(REFUSED, row.token)] = None
+            if row.was_blocked:
+                self.records[number_key(WAITS, row.token)] = None
+        self.notable_bytes += row.size
+        self._revision = max(self._revision, row.revision)
+
+    def add_block(self, key: bytes, block: Block) -> None:
+        self.records[key] = None
+        self.records.update({row_key(name, brief.revision): None for brief in block.briefs() for name in brief.names})
+        self._blocks.append(block)
+        self._revision = max(self._revision, block.last_revision)
+
+    def _apply(self, history: History) -> None:
+        history.put(self.records)
+        summary = history.summary
+        summary.notable_bytes -= self.notable_bytes
+        summary.pruned_revision = max(summary.pruned_revision, self._revision)
+        for block in self._blocks:
+            part = summary.part(block.part)
+            part.routine_bytes -= block.size
+            part.counted_ms = max(part.counted_ms, block.until_ms)
+            if block.size:
+                part.oldest_ms = block.until_ms
+        for name, ended_ms in self.dropped_ms.items():
+            part = summary.part(name)
+            part.dropped_ms, part.newest_ms = max(part.dropped_ms, ended_ms), max(part.newest_ms, ended_ms)
+        self._clear()
+
+
+# -- routine rows
+
+
+def _count_routine(view: HistoryView, retention: Retention) -> jobs.Job:
+    """Replaces the oldest routine rows of each part by totals, as far as the limits require."""
+    summary, removal, share = view.summary, _Removal(), FOREVER
+    if summary.routine_bytes > retention.routine_bytes:
+        sizes = [part.routine_bytes for part in summary.parts.values()]
+        share = fair_share(sizes, int(ROUTINE_FILL * retention.routine_bytes))
+    oldest_ms = view.head.clock_ms - retention.routine_ms
+    for name, part in summary.parts.items():
+        size, total = part.routine_bytes, None
+        if not size or (size <= share and part.oldest_ms >= oldest_ms):
+            continue
+        for key, block in reading.blocks_of(view, name, part.oldest_ms):
+            if not block.has_rows:
+                total = block
+            elif size <= share and block.until_ms >= oldest_ms:
                 break
-        oldest = next(view.scan(TIMES, number_key(TIMES, first)), None)
-        end = number_of(oldest[0]) // size if oldest else 0
-        return first, {key: None for key, _ in sizes if number_of(key) < end}
+            elif block.size:
+                total = block.added_to(total if total and total.minute_key == block.minute_key else None)
+                removal.add_block(key, block)
+                removal.records[number_key(block.minute_key, 0)] = encode(total)
+                size -= block.size
+            yield removal.if_full()
+    yield removal.rest()
 
 
-def _outdated(view: HistoryView) -> Changes:
-    """Returns the next batch of deletions for rows that are too old. It is empty when none remain."""
-    head = view.head
-    since_ms = head.clock_ms - KEPT_MS
-    deletions: Changes = {}
-    for key, data in view.scan(TIMES):
-        clock_ms, rows = decode_time(data)
-        if len(deletions) >= STEP_RECORDS or (number_of(key) >= head.first and clock_ms >= since_ms):
-            break
-        deletions[key] = None
-        deletions.update(_deletions(view, rows))
-    walls = [key for key, _ in takewhile(lambda item: number_of(item[0]) < since_ms, view.scan(WALL))]
-    deletions.update(dict.fromkeys(walls[:-1]))
-    return deletions
+# -- notable rows
 
 
-def _deletions(view: HistoryView, rows: Sequence[tuple[int, bytes]]) -> Changes:
-    """Returns the deletions for these rows and for the wait records of their fencing tokens."""
-    deletions: Changes = {key: None for _, key in rows}
-    tokens = {token for token, _ in rows if token}
-    if tokens:
-        end = number_key(WAITS, max(tokens))
-        waits = takewhile(lambda item: item[0] <= end, view.scan(WAITS, number_key(WAITS, min(tokens))))
-        deletions.update({key: None for key, _ in waits if number_of(key) in tokens})
-    return deletions
+def _drop_incidents(view: HistoryView, retention: Retention, current: Iterable[Row]) -> jobs.Job:
+    """Reads all notable rows twice: first to choose incidents, and then to delete their rows."""
+    incidents, numbers, parts = Incidents(), array("i"), list[str]()
+    removal = _DroppedRows(view, retention.parts)
+    removal.notable_bytes = view.summary.notable_bytes  # What is left of this after the loop corrects the summary.
+    for row in chain(current, reading.newest_first(view)):
+        number = yield from incidents.add(row)
+        if number == len(parts):
+            parts.append(sys.intern(view.summary.part_of(row.wants[0].name, retention.parts)))
+        if row.end:
+            numbers.append(number)
+            removal.notable_bytes -= row.size
+    kept = yield from incidents.fit(int(NOTABLE_FILL * retention.notable_bytes), parts)
+
+    unread = incidents.sizes
+    collected: defaultdict[int, list[Row]] = defaultdict(list)
+    for number, row in zip(map(incidents.find, numbers), reading.newest_first(view), strict=True):
+        unread[number] -= row.size
+        kept[number] -= row.size
+        if kept[number] < 0:
+            collected[number].append(row)
+            # Unless an incident is large, it is deleted in one write, so that no reader or crash sees a part of it.
+            if not unread[number] or len(collected[number]) * len(row.wants) >= jobs.STEP_RECORDS // 4:
+                removal.drop(collected.pop(number))
+        yield removal.if_full()
+    yield removal.rest()
+
+
+class _DroppedRows(_Removal):
+    """Deletes notable rows before their time, and records the periods that are then unknown."""
+
+    def __init__(self, view: HistoryView, parts_max: int) -> None:
+        super().__init__()
+        self._view, self._parts_max = view, parts_max
+        self._written: dict[bytes, bytes] = {}
+
+    def drop(self, rows: list[Row]) -> None:
+        periods: defaultdict[tuple[str, int], Periods] = defaultdict(list)
+        for row in rows:
+            self.add_row(row)
+            for part in sorted({self._view.summary.part_of(name, self._parts_max) for name, _ in row.wants}):
+                periods[part, row.ended_ms // HOUR_MS].append((row.asked_ms, row.ended_ms))
+                self.dropped_ms[part] = max(self.dropped_ms[part], row.ended_ms)
+        for (part, hour), new in periods.items():
+            key = number_key(part_key(DROPPED, part), hour)
+            before = self._written.get(key) or self._view.get(key)
+            self.records[key] = self._written[key] = encode(merged(new + (decode_periods(before) if before else [])))
+
+
+# -- age
+
+
+def _expire(view: HistoryView, retention: Retention) -> jobs.Job:
+    """Deletes everything that ended before the time for notable rows."""
+    before_ms = max(view.summary.expired_ms, view.head.clock_ms - retention.notable_ms)
+    if not before_ms:
+        return
+    yield partial(_begin_expiry, before_ms)
+    removal = _Removal()
+    for length_class, length_ms in enumerate(LENGTH_CLASSES):
+        for row in reading.of_class(view, length_class, 0, before_ms - 1 - length_ms):
+            removal.add_row(row)
+            yield removal.if_full()
+    for part in view.summary.parts:
+        for key, block in reading.blocks_of(view, part, 0):
+            if block.until_ms // MINUTE_MS >= before_ms // MINUTE_MS:
+                break
+            removal.add_block(key, block)
+            yield removal.if_full()
+        removal.records.update(dict.fromkeys(_keys_below(view, part_key(DROPPED, part), before_ms // HOUR_MS)))
+        yield removal.if_full()
+    removal.records.update(dict.fromkeys(_keys_below(view, OUTAGES, before_ms)))
+    removal.records.update(dict.fromkeys(_keys_below(view, WALL, before_ms)[:-1]))
+    yield removal.rest()
+    yield partial(_forget_parts, before_ms // HOUR_MS * HOUR_MS)
+
+
+def _keys_below(view: HistoryView, table: bytes, number: int) -> list[bytes]:
+    return [key for key, _ in takewhile(lambda record: number_of(record[0]) < number, view.scan(table))]
+
+
+def _begin_expiry(before_ms: int, history: History) -> None:
+    summary = history.summary
+    summary.expired_ms = before_ms
+    summary.gaps = [gap for gap in summary.gaps if gap.until_ms >= before_ms]
+
+
+def _forget_parts(before_ms: int, history: History) -> None:
+    """Makes room for new parts by removing those that have no records left."""
+    summary = history.summary
+    summary.parts = {name: part for name, part in summary.parts.items() if part.newest_ms >= before_ms}

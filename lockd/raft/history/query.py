@@ -3,33 +3,29 @@
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from functools import cached_property
 from heapq import merge
-from itertools import chain, islice
+from itertools import accumulate, chain, islice
 from operator import itemgetter
 from typing import cast
 
-from google.protobuf.message import DecodeError
-
-from lockd.machine.commands import Mode, Slots, Want
+from lockd.machine.commands import Slots, Want
 from lockd.machine.outcomes import EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Asked, Hold
-from lockd.proto import log_pb2 as pb
-from lockd.raft.errors import CodecError
-from lockd.raft.history.coverage import complete_since_ms
-from lockd.raft.history.pruning import KEPT_MS
+from lockd.raft.history.by_name import ENDS, decode_past, wants_of
+from lockd.raft.history.coverage import complete_since_ms, outages
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import (
+    FOREVER,
+    REFUSED,
     ROWS,
-    STORED_ENDS,
-    STORED_MODES,
     WAITS,
     WALL,
     Cursor,
     cursor_of_end,
     cursor_of_hold,
     decode_number,
-    number_key,
     number_of,
 )
 from lockd.raft.history.view import HistoryView
@@ -41,9 +37,6 @@ EXAMINED_MAX = 5_000
 """The maximum number of rows, and of held locks, that one page examines, including those that are filtered out."""
 
 PAGE_BYTES = 512 * 1024
-
-_ENDS = {number: kind for kind, number in STORED_ENDS.items()}
-_MODES = {number: mode for mode, number in STORED_MODES.items()}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,6 +68,11 @@ class HistoryRow:
     reason: str
     began_ms: int
     waited_ms: int = 0
+    """The time that the request waited for its grant, including outages."""
+    outage_ms: int = 0
+    """The time between `began_ms` and the end for which the cluster had no leader."""
+    refused: int = 0
+    """The number of attempts that the hold turned away."""
     ended_ms: int = 0
     end: EventKind | None = None
     """How the hold or wait ended, or None if the lock is still held."""
@@ -184,7 +182,7 @@ class _PageReader:
         return False
 
     def page(self) -> HistoryPage:
-        since_ms = complete_since_ms(self._view)
+        since_ms = complete_since_ms(self._view, (self._query.name or self._query.prefix,))
         return HistoryPage(
             rows=self._rows,
             next=self._next,
@@ -204,7 +202,7 @@ class _PageReader:
 
         A row that is too old is yielded as None, and the remaining rows of its lock are skipped because they are older.
         """
-        query, head = self._query, self._view.head
+        query = self._query
         prefix = ROWS + (query.name.encode() + b"\0" if query.name else query.prefix.encode())
         start: bytes | None = query.after.key + b"\0" if query.after else b""
         while start is not None:
@@ -213,7 +211,7 @@ class _PageReader:
             for key, data in rows:
                 cursor = Cursor.of_key(key)
                 row = self._decoded(cursor, data)
-                is_kept = cursor.revision >= head.first and row.ended_ms >= head.clock_ms - KEPT_MS
+                is_kept = row.ended_ms >= self._view.summary.expired_ms
                 if is_kept and (not row.ended_wall_ms or row.ended_wall_ms >= query.from_wall_ms):
                     yield cursor, row
                 else:
@@ -222,17 +220,13 @@ class _PageReader:
                     break
 
     def _decoded(self, cursor: Cursor, data: bytes) -> HistoryRow:
-        try:
-            stored = pb.Past.FromString(data)
-            if stored.at:
-                stored = pb.Past.FromString(self._view.get(cursor_of_end(stored.at, cursor.revision).key) or b"")
-        except DecodeError as error:
-            raise CodecError(f"a row of the history of {cursor.name!r}: {error}") from error
-        wants = tuple(Want(want.name, _MODES[want.mode]) for want in stored.wants)
+        stored = decode_past(cursor.name, data)
+        if stored.at:
+            stored = decode_past(stored.at, self._view.get(cursor_of_end(stored.at, cursor.revision).key) or b"")
         asked = stored.asked if stored.HasField("asked") else None
         return HistoryRow(
             cursor=cursor,
-            wants=wants or (Want(cursor.name, Mode.EXCLUSIVE),),
+            wants=wants_of(cursor.name, stored),
             token=stored.token,
             owner=stored.owner,
             identity=stored.identity,
@@ -240,7 +234,7 @@ class _PageReader:
             reason=stored.reason,
             began_ms=stored.since_ms,
             ended_ms=stored.ended_ms,
-            end=_ENDS[stored.end],
+            end=ENDS[stored.end],
             why=stored.why,
             by=stored.by,
             by_identity=stored.by_identity,
@@ -253,9 +247,24 @@ class _PageReader:
         )
 
     def _completed(self, row: HistoryRow) -> HistoryRow:
-        since = self._view.get(number_key(WAITS, row.token)) if row.token else None
-        waited_ms = row.began_ms - decode_number(since) if since else 0
-        return replace(row, waited_ms=waited_ms, began_wall_ms=self._wall(row.began_ms))
+        asked_ms = self._view.number(WAITS, row.token, row.began_ms) if row.token else row.began_ms
+        return replace(
+            row,
+            waited_ms=row.began_ms - asked_ms + self._outage_ms(asked_ms, row.began_ms),
+            outage_ms=self._outage_ms(row.began_ms, row.ended_ms if row.end else FOREVER),
+            refused=self._view.number(REFUSED, row.token) if row.token else 0,
+            began_wall_ms=self._wall(row.began_ms),
+        )
+
+    @cached_property
+    def _outages(self) -> tuple[list[int], list[int]]:
+        """The times of the outages, and the total length of the first 0, 1, 2 and so on of them."""
+        certain = [outage for outage in outages(self._view) if outage.is_certain]
+        return [outage.clock_ms for outage in certain], [0, *accumulate(outage.duration_ms for outage in certain)]
+
+    def _outage_ms(self, from_ms: int, until_ms: int) -> int:
+        times, sums = self._outages
+        return sums[bisect_right(times, until_ms)] - sums[bisect_right(times, from_ms)]
 
     def _wall(self, clock_ms: int) -> int:
         if not self._walls:

@@ -1,31 +1,59 @@
 """Defines the keys and values of the history's records. All keys start with HISTORY.
 
-table  key              value
-ROWS   name, 0, number  One hold or wait that has ended. The number is 2^64 - 1 minus the revision of its last event, so
-                        that the newest row sorts first.
-TIMES  revision         The cluster's clock at one entry, and the keys of the rows that the entry added.
-WAITS  fencing token    The time when the wait for this grant began.
-WALL   cluster's clock  The leader's wall clock at that time, or 0 if unknown.
-SIZES  window           The number of rows that remain in a thinned window.
-HEAD                    The range that the history covers (see Head).
+table    key                        value
+ROWS     name, 0, revision*         One hold or wait that has ended, with all its details (by_name.py).
+NOTABLE  length class, end*, ID     A notable Row.
+BLOCKS   part, 0, minute, revision  A Block of routine holds. Revision 0 is the total of those whose rows are gone.
+TIMES    revision                   The clock at one entry, and the keys of its rows that await sorting (sorting.py).
+WAITS    fencing token              The time when the wait for this grant began.
+REFUSED  fencing token              The number of attempts that this hold turned away.
+DROPPED  part, 0, hour              The periods of the notable rows that ended in this hour and did not fit.
+WALL     cluster's clock            The leader's wall clock at that time, or 0 if unknown.
+OUTAGES  cluster's clock            The Outage that ended at that time.
+HEAD                                The last entry that the history includes.
+SUMMARY                             The history's sizes and gaps (summary.py).
+
+A number with a star is inverted, so that the newest record sorts first. Every row in ROWS is listed in one of NOTABLE,
+BLOCKS and TIMES. Releases up to 0.7 use ROWS, TIMES, WAITS, WALL and HEAD, in the same format, and SIZES.
+
+Structs are stored as MessagePack arrays, so a new field must come last and have a default.
 """
 
 import struct
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from hashlib import blake2b
+from typing import NamedTuple, TypeVar
 
-from msgspec.structs import asdict
+from msgspec import DecodeError, Struct, msgpack
 
-from lockd.machine.commands import Mode
-from lockd.machine.outcomes import Ended, EventKind
-from lockd.machine.tables import Hold
+from lockd.machine.commands import Mode, Want
+from lockd.machine.outcomes import EventKind
 from lockd.proto import log_pb2 as pb
+from lockd.raft.errors import CodecError
+
+T = TypeVar("T")
+Changes = dict[bytes, bytes | None]
+Periods = list[tuple[int, int]]
 
 HISTORY = b"p/"
 ROWS, TIMES, WAITS, WALL, SIZES, HEAD = b"p/r", b"p/t", b"p/w", b"p/c", b"p/s", b"p/h"
+NOTABLE, BLOCKS, REFUSED, DROPPED, OUTAGES, SUMMARY = b"p/n", b"p/b", b"p/f", b"p/d", b"p/o", b"p/i"
+
+MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000
+FOREVER = 2**62
+
+LONG_HOLD_MS = 10_000
+"""A hold that lasts this long is notable."""
+
+LENGTH_CLASSES = (2_000, MINUTE_MS, HOUR_MS, FOREVER)
+"""Notable rows are grouped by the first of these lengths that they do not exceed, including their wait. A reader thus
+knows how long after a period the rows that overlap it can have ended.
+"""
 
 _ROW_KEY = ROWS + b"%b\0%b"
 _NUMBER = struct.Struct(">Q")
+_CLASS_AND_END = struct.Struct(">BQ")
 _HEAD = struct.Struct(">9Q")
 _LAST = 2**64 - 1
 _TOKENS = 2**53
@@ -45,8 +73,144 @@ STORED_ENDS = {
 }
 
 
+class Row(Struct, array_like=True, gc=False):
+    """Describes a hold, a wait that ended without a grant, or some refusals. Times are on the cluster's clock."""
+
+    wants: tuple[Want, ...]
+    token: int
+    """The fencing token of a hold, and otherwise 0."""
+    asked_ms: int
+    """The start of the wait for a hold. In all other cases it equals `began_ms`."""
+    began_ms: int
+    ended_ms: int
+    end: EventKind | None
+    """How it ended, or None if it is in progress."""
+    owner: str
+    identity: str
+    reason: str
+    why: str = ""
+    by: str = ""
+    revision: int = 0
+    """The revision of the event that ended it. It is 0 for refusals, which are not events."""
+    size: int = 0
+    """The bytes of all the records that are stored for it."""
+    attempts: int = 0
+    """The number of refusals. They were in the same minute, and had the same wants, identity and blockers.
+
+    The times are those of the first and the last one. The owner and the reason are those of the first.
+    """
+    blockers: tuple[int, ...] = ()
+    """The fencing tokens of the holds that caused the refusals."""
+
+    @property
+    def was_blocked(self) -> bool:
+        """Whether the request waited or was refused."""
+        return not self.token or self.asked_ms < self.began_ms
+
+    @property
+    def is_notable_alone(self) -> bool:
+        """Whether this ended row is notable, even if it was in nobody's way."""
+        return self.was_blocked or self.end is not EventKind.RELEASED or self.ended_ms - self.began_ms >= LONG_HOLD_MS
+
+    @property
+    def id(self) -> bytes:
+        """Identifies the row among those that ended in the same minute."""
+        if self.attempts:
+            return blake2b(encode((self.wants, self.identity, self.blockers)), digest_size=8).digest()
+        return _NUMBER.pack(self.revision)
+
+    @property
+    def key(self) -> bytes:
+        """The row's key in NOTABLE."""
+        return notable_key(bisect_left(LENGTH_CLASSES, self.ended_ms - self.asked_ms), self.ended_ms) + self.id
+
+
+class Brief(Struct, array_like=True, gc=False):
+    """Has the times and the lock names of a routine hold. Its other details are in ROWS."""
+
+    revision: int
+    began_ms: int
+    ended_ms: int
+    names: tuple[str, ...]
+
+
+class Block(Struct, array_like=True, gc=False):
+    """Sums up some routine holds that ended in one minute, and whose names all start with `part`."""
+
+    part: str
+    holds: int
+    held_ms: int
+    from_ms: int
+    until_ms: int
+    last_revision: int
+    size: int = 0
+    """The bytes that count towards the limit on routine rows. Rows that an older release recorded do not."""
+    data: bytes = b""
+
+    @property
+    def has_rows(self) -> bool:
+        return bool(self.data)
+
+    def briefs(self) -> list[Brief]:
+        """Returns the holds, or an empty list if only their total remains."""
+        return _decode_briefs(self.data) if self.data else []
+
+    @property
+    def minute_key(self) -> bytes:
+        """The prefix of the keys of all blocks with the same part and minute."""
+        return number_key(part_key(BLOCKS, self.part), self.until_ms // MINUTE_MS)
+
+    def added_to(self, total: "Block | None") -> "Block":
+        """Returns the total of this block and another, without rows."""
+        both = (self, total) if total else (self,)
+        return Block(
+            self.part,
+            sum(each.holds for each in both),
+            sum(each.held_ms for each in both),
+            min(each.from_ms for each in both),
+            max(each.until_ms for each in both),
+            max(each.last_revision for each in both),
+        )
+
+
+class Outage(Struct, array_like=True, frozen=True):
+    """Describes a period without a working leader, during which the cluster's clock stood still."""
+
+    clock_ms: int
+    """The cluster's clock at the first entry afterwards."""
+    from_unix_ms: int
+    until_unix_ms: int
+    is_certain: bool
+    """False if the cause may instead be that a wall clock was set forward, or that an older release was idle."""
+
+    @property
+    def duration_ms(self) -> int:
+        return self.until_unix_ms - self.from_unix_ms
+
+
+def decoder(kind: type[T]) -> Callable[[bytes], T]:
+    """Returns a function that decodes a stored value of this type, and raises CodecError if it is damaged."""
+    unpack = msgpack.Decoder(kind).decode
+
+    def decode(data: bytes) -> T:
+        try:
+            return unpack(data)
+        except (DecodeError, UnicodeDecodeError) as error:
+            raise CodecError(f"a record of the history is damaged: {error}") from error
+
+    return decode
+
+
+encode = msgpack.encode
+decode_row, decode_block, decode_outage = decoder(Row), decoder(Block), decoder(Outage)
+decode_periods, _decode_briefs = decoder(Periods), decoder(list[Brief])
+
+
 class Head(NamedTuple):
-    """Describes the range of revisions that this node's history covers."""
+    """Describes the end of the history.
+
+    Releases up to 0.7 have no Summary, and learn from `begin` and the last three fields which rows are missing.
+    """
 
     revision: int
     """The revision of the last event in the history."""
@@ -124,59 +288,18 @@ def decode_number(data: bytes) -> int:
     return number
 
 
-def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> list[tuple[int, bytes]]:
-    """Adds to `records` a row for each hold or wait that one entry ended, and returns each row's token and key.
-
-    The row of a set of locks is stored under its first name, with a pointer under each of the others.
-    """
-    keys: list[tuple[int, bytes]] = []
-    stored, previous, exclusive, broken = pb.Past(), None, Mode.EXCLUSIVE, EventKind.BROKEN
-    for ended in all_ended:
-        row, event = ended.row, ended.event
-        name, mode = row.wants[0]
-        # Consecutive rows mostly differ in two numbers only, so the message is reused (bench/README.md, Fast paths).
-        is_plain = len(row.wants) == 1 and mode is exclusive and event.kind is not broken
-        if type(row) is Hold and (row.replaces or row.asked or event.replaced_by):
-            is_plain = False
-        others = row.owner, row.key.caller, row.session, row.reason, event.kind, event.reason, ended.with_session
-        if is_plain and others == previous:
-            stored.token, stored.since_ms = event.token, event.since_ms
-        else:
-            stored, previous = _stored_row(ended), others if is_plain else None
-        key = _ROW_KEY % (name.encode(), _NUMBER.pack(_LAST - event.revision))
-        records[key] = stored.SerializeToString()
-        keys.append((event.token, key))
-        for other, _ in row.wants[1:]:
-            key = cursor_of_end(other, event.revision).key
-            records[key] = pb.Past(at=name).SerializeToString()
-            keys.append((event.token, key))
-    return keys
+def row_key(name: str, revision: int) -> bytes:
+    """Returns the key in ROWS of the row that ended at this revision."""
+    return _ROW_KEY % (name.encode(), _NUMBER.pack(_LAST - revision))
 
 
-def _stored_row(ended: Ended) -> pb.Past:
-    """Builds the stored row for an ended hold or wait."""
-    row, event = ended.row, ended.event
-    stored = pb.Past(
-        token=event.token,
-        since_ms=event.since_ms,
-        owner=row.owner,
-        identity=row.key.caller,
-        session=row.session,
-        reason=row.reason,
-        ended_ms=event.clock_ms,
-        end=STORED_ENDS[event.kind],
-        why="session ended" if ended.with_session else event.reason,
-    )
-    if len(row.wants) > 1 or row.wants[0].mode is not Mode.EXCLUSIVE:
-        stored.wants.extend(pb.Want(name=name, mode=STORED_MODES[mode]) for name, mode in row.wants)
-        stored.slots.extend(pb.Slots(**slots._asdict()) for slots in row.slots)
-    if isinstance(row, Hold):
-        stored.replaces, stored.replaced_by = row.replaces, event.replaced_by
-        if row.asked:
-            stored.asked.CopyFrom(pb.Asked(**asdict(row.asked)))
-    if event.kind is EventKind.BROKEN:
-        stored.by, stored.by_identity, stored.by_credential = event.by, event.by_identity, event.by_credential
-    return stored
+def notable_key(length_class: int, ended_ms: int) -> bytes:
+    """Returns the position in NOTABLE from which the rows of one class ended at or before this time."""
+    return NOTABLE + _CLASS_AND_END.pack(length_class, _LAST - ended_ms)
+
+
+def part_key(table: bytes, part: str) -> bytes:
+    return table + part.encode() + b"\0"
 
 
 def encode_time(clock_ms: int, rows: list[tuple[int, bytes]]) -> bytes:

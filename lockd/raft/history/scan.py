@@ -12,7 +12,6 @@ from lockd.machine.commands import Mode, Want
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
 from lockd.raft.history.columns import Columns
-from lockd.raft.history.pruning import KEPT_MS
 from lockd.raft.history.records import ROWS, STORED_MODES, WAITS, Cursor, cursor_of_end, decode_number, number_of
 from lockd.raft.history.view import HistoryView
 
@@ -50,7 +49,7 @@ class Scan:
 
     def __init__(self, view: HistoryView, from_ms: int, until_ms: int) -> None:
         self._view, self._until_ms = view, until_ms
-        self._oldest_ms = max(from_ms, view.head.clock_ms - KEPT_MS)
+        self._oldest_ms = max(from_ms, view.summary.expired_ms)
         self._oldest_number = cursor_of_end("", view.head.first).key[-8:]
         self._sets_seen: set[int] = set()
         self.waited_since: dict[int, int] = {}

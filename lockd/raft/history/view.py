@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import Self
 
 from lockd.raft.history.recorder import History
+from lockd.raft.history.records import decode_number, number_key
 
 
 class HistoryView:
@@ -17,10 +18,12 @@ class HistoryView:
         self.head = history.head
         self._view = history.store.view()
         self._unwritten = history.unwritten
+        self.summary = history.summary.copy()
+        self.last_unseen_token, self.waited_since = history.last_unseen_token, dict(history.waited_since)
 
     @cached_property
     def _unwritten_keys(self) -> list[bytes]:
-        """The sorted keys of the unwritten records. There may be thousands, and thinning scans once per entry."""
+        """The sorted keys of the unwritten records. There may be thousands."""
         return sorted(self._unwritten)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
@@ -37,6 +40,11 @@ class HistoryView:
             return self._unwritten[key]
         found, data = next(self._view.scan(key), (b"", b""))
         return data if found == key else None
+
+    def number(self, table: bytes, token: int, default: int = 0) -> int:
+        """Returns the number that WAITS or REFUSED has for a fencing token."""
+        data = self.get(number_key(table, token))
+        return decode_number(data) if data else default
 
     def __enter__(self) -> Self:
         return self

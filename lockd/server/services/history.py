@@ -99,6 +99,8 @@ def _entry(row: HistoryRow, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
         began_ms=row.began_ms,
         began_unix_ms=row.began_wall_ms,
         waited_ms=row.waited_ms,
+        refused=row.refused,
+        outage_ms=row.outage_ms,
         ended_ms=row.ended_ms,
         ended_unix_ms=row.ended_wall_ms,
         end=translate.EVENT_KINDS[row.end] if row.end else pb.EVENT_UNSPECIFIED,

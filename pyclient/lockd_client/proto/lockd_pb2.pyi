@@ -846,7 +846,7 @@ class HistoryResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[HistoryEntry, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., complete_since_ms: _Optional[int] = ..., complete_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class HistoryEntry(_message.Message):
-    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked")
+    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked", "refused", "outage_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
@@ -871,6 +871,8 @@ class HistoryEntry(_message.Message):
     REPLACES_FIELD_NUMBER: _ClassVar[int]
     REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
     ASKED_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    OUTAGE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     others: _containers.RepeatedCompositeFieldContainer[Want]
@@ -895,7 +897,9 @@ class HistoryEntry(_message.Message):
     replaces: int
     replaced_by: int
     asked: Asked
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
+    refused: int
+    outage_ms: int
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
     __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "limit")

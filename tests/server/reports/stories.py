@@ -72,7 +72,7 @@ class Story(Machine):
     def apply(self, entry: c.Entry, append_term: int) -> o.Applied:
         applied = super().apply(entry, append_term)
         if self.history:
-            self.history.pending.append((applied, self.state.scalars, EPOCH_UNIX_MS + self.clock_ms))
+            self.history.record(applied, self.state, EPOCH_UNIX_MS + self.clock_ms)
         for answer in applied.answers:
             request = self.requests.get(answer.call)
             if request and isinstance(answer.outcome, o.Granted):

@@ -9,7 +9,7 @@ import pytest
 
 from lockd.gateway.messages import to_json, to_json_in_steps
 from lockd.raft.history import records as stored
-from lockd.raft.history.pruning import Retention
+from lockd.raft.history.retention import Retention
 from lockd.server.reports import memory, steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
 from lockd_client.proto import lockd_pb2 as pb

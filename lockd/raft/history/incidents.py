@@ -1,0 +1,149 @@
+"""Groups rows into incidents, and chooses which incidents to drop.
+
+Two rows belong to one incident if they overlap in time, contend for a lock, and at least one of them waited or was
+refused. An incident therefore has everything that is needed to attribute its waits.
+
+There can be millions of rows, so all that is kept of each is a few numbers in arrays.
+"""
+
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import Generator, Iterator
+from heapq import heappop, heappush
+
+from lockd.machine.commands import Want
+from lockd.machine.outcomes import EventKind
+from lockd.machine.wants import TREE_MODES
+from lockd.raft.history.contention import WantMap
+from lockd.raft.history.records import FOREVER, MINUTE_MS, Row
+from lockd.raft.history.retention import fair_share
+
+FAILED_REQUEST_MS = 10_000
+"""A request that did not get its lock counts as much as this much waiting."""
+
+LOST_HOLD_MS = 60_000
+"""A hold that expired or was broken counts as much as this much waiting."""
+
+HARM_BITS = 10
+"""Harm is compared to this many significant bits, so that incidents can be ordered without one long sort."""
+
+_Group = list[tuple[int, int]]
+"""A heap of the rows with one want, as (negated start, incident)."""
+
+
+def harm_of(row: Row) -> int:
+    """Estimates the harm that a row shows, in milliseconds of waiting."""
+    if row.attempts:
+        return min(MINUTE_MS, row.attempts * FAILED_REQUEST_MS)  # Fast polling is no worse than waiting.
+    if not row.token:
+        return row.ended_ms - row.began_ms + FAILED_REQUEST_MS
+    return row.began_ms - row.asked_ms + LOST_HOLD_MS * (row.end in (EventKind.EXPIRED, EventKind.BROKEN))
+
+
+class Incidents:
+    """Finds the incidents among rows that are added in order of their ends, newest first.
+
+    Incidents are numbered from 0, and merged in a union-find structure. The generators yield where a job may pause.
+    """
+
+    def __init__(self) -> None:
+        self._parents = array("i")
+        self.rows, self.sizes, self._harms = array("i"), array("q"), array("q")
+        self._groups: tuple[WantMap[_Group], ...] = WantMap(), WantMap()
+        """The rows that had begun when the last added row ended: those that were not blocked, and those that were."""
+        self._starts: list[tuple[int, int, bool, tuple[Want, ...]]] = []
+        self._added = 0
+
+    def __len__(self) -> int:
+        return len(self._parents)
+
+    def find(self, incident: int) -> int:
+        """Returns the number that an incident has after all merges so far."""
+        parents = self._parents
+        while parents[incident] != incident:
+            parents[incident] = parents[parents[incident]]
+            incident = parents[incident]
+        return incident
+
+    def add(self, row: Row) -> Generator[None, None, int]:
+        """Adds a row, and returns the number of its incident."""
+        while self._starts and -self._starts[0][0] > row.ended_ms:
+            self._forget(*heappop(self._starts)[2:], row.ended_ms)
+            yield
+        incident, was_blocked = -1, row.was_blocked
+        for want in row.wants:
+            for group in self._contending(want, was_blocked):
+                for _, other in group:
+                    incident = self._merge(incident, self.find(other))
+                    yield
+                group[:] = [(max(group)[0], incident)]
+        if incident < 0:
+            incident = len(self)
+            self._parents.append(incident)
+            for column in self.rows, self.sizes, self._harms:
+                column.append(0)
+        self._count(incident, 1, row.size, harm_of(row) if row.end else FOREVER)
+        groups = self._groups[was_blocked]
+        for want in row.wants:
+            heappush(groups.get(want) or groups.add(want, []), (-row.asked_ms, incident))
+            yield
+        self._added += 1
+        heappush(self._starts, (-row.asked_ms, self._added, was_blocked, row.wants))
+        return incident
+
+    def _contending(self, want: Want, was_blocked: bool) -> Iterator[_Group]:
+        unblocked, blocked = self._groups
+        if was_blocked and want.mode in TREE_MODES and (same := blocked.get(want)):
+            yield same  # It has already been merged with everything beneath the tree.
+            return
+        yield from blocked.contending(want)
+        if was_blocked:
+            yield from unblocked.contending(want)
+
+    def _forget(self, was_blocked: bool, wants: tuple[Want, ...], clock_ms: int) -> None:
+        for want in wants:
+            group = self._groups[was_blocked].get(want)
+            if group and -group[0][0] > clock_ms:
+                heappop(group)
+                if not group:
+                    self._groups[was_blocked].remove(want)
+
+    def _merge(self, one: int, other: int) -> int:
+        if one in (-1, other):
+            return other
+        newer, older = sorted((one, other))
+        self._parents[older] = newer
+        self._count(newer, self.rows[older], self.sizes[older], self._harms[older])
+        self.sizes[older] = 0
+        return newer
+
+    def _count(self, incident: int, rows: int, size: int, harm: int) -> None:
+        self.rows[incident] += rows
+        self.sizes[incident] += size
+        self._harms[incident] = min(FOREVER, self._harms[incident] + harm)
+
+    def fit(self, space: int, parts: list[str]) -> Generator[None, None, "array[int]"]:
+        """Returns how many bytes of each incident to keep so that all fit in `space`. `parts` has the part of each.
+
+        The least harmful go first, and the oldest among equals. A part that is within its fair share of half the space
+        loses nothing. An incident is shortened only if it is still going on, or does not fit even alone.
+        """
+        kept, used = self.sizes[:], Counter[str]()
+        by_harm: defaultdict[int, array[int]] = defaultdict(lambda: array("i"))
+        for incident in reversed(range(len(self))):
+            if kept[incident]:
+                used[parts[incident]] += kept[incident]
+                shift = max(0, self._harms[incident].bit_length() - HARM_BITS)
+                by_harm[self._harms[incident] >> shift << shift].append(incident)
+            yield
+        excess, share = used.total() - space, fair_share(used.values(), space // 2)
+        for harm in sorted(by_harm):
+            for incident in by_harm[harm]:
+                part, size = parts[incident], kept[incident]
+                if excess > 0 and used[part] > share:
+                    dropped = min(size, excess, used[part] - share) if harm == FOREVER or size > space else size
+                    kept[incident] -= dropped
+                    used[part] -= dropped
+                    excess -= dropped
+                yield
+        return kept

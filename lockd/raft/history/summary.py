@@ -1,0 +1,122 @@
+"""Defines the summary of a node's history: its size, the first parts of its lock names, and what it lacks."""
+
+import re
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from lockd.raft.history.records import DAY_MS, FOREVER, Head, decoder, encode
+
+PART_LENGTH_MAX = 64
+
+OLD_RELEASES_KEEP_MS = 30 * DAY_MS
+
+_FIRST_WORD = re.compile(r"[^\W\d_]*")
+
+
+class Gap(NamedTuple):
+    """Rows that ended from revision `first` until just before revision `end`, or at these times, may be missing."""
+
+    first: int
+    end: int
+    from_ms: int
+    until_ms: int
+
+
+class Part(Struct, array_like=True):
+    """Describes the rows whose names have the same first part."""
+
+    routine_bytes: int = 0
+    oldest_ms: int = FOREVER
+    """No routine row that counts towards `routine_bytes` ended in an earlier minute."""
+    newest_ms: int = 0
+    counted_ms: int = 0
+    """All routine rows that ended after this time remain."""
+    dropped_ms: int = 0
+    """All notable rows that ended after this time remain."""
+
+
+class Summary(Struct, array_like=True):
+    """Sums up the history. It is written in every batch that changes the history."""
+
+    revision: int = 0
+    clock_ms: int = 0
+    """These two are copies from the head. If they differ from it, an older release has used the store since."""
+    gaps: list[Gap] = field(default_factory=list)
+    parts: dict[str, Part] = field(default_factory=dict)
+    notable_bytes: int = 0
+    expired_ms: int = 0
+    """Whatever ended before this time has been deleted for its age."""
+    pruned_revision: int = 0
+    """The highest revision of any row that was deleted."""
+    inherited_revision: int = 0
+    """An older release recorded the rows up to this revision. Even the routine ones are kept for the full time."""
+    refusals_since_ms: int = 0
+    """Refusals before this time are unknown, because an older release did not record them."""
+    entry_interval_ms: int = FOREVER
+    """The time after the last entry within which a working leader appends another."""
+
+    def copy(self) -> "Summary":
+        return decode_summary(encode(self))
+
+    @property
+    def routine_bytes(self) -> int:
+        return sum([part.routine_bytes for part in self.parts.values()])
+
+    def part(self, name: str) -> Part:
+        return self.parts.get(name) or self.parts.setdefault(name, Part())
+
+    def part_of(self, name: str, limit: int) -> str:
+        """Returns the part that a lock name belongs to, which is a prefix of it, and adds that part if it is new.
+
+        The part ends with the first slash, or else the first colon. If there is neither or the part does not fit in the
+        limit, it is the name's first word, and as a last resort the empty string. Parts with digits may be IDs, of
+        which there is no end, so they can take only half of the limit.
+        """
+        parts = self.parts
+        part = name[: name.find("/", 1, PART_LENGTH_MAX) + 1 or name.find(":", 1, PART_LENGTH_MAX) + 1]
+        if part and part in parts:
+            return part
+        if not part or len(parts) >= (limit // 2 if any(map(str.isdigit, part)) else limit):
+            word = _FIRST_WORD.match(name, 0, PART_LENGTH_MAX)
+            part = word[0] if word else ""
+            is_hex = not part.strip("abcdefABCDEF")
+            if part not in parts and (is_hex or len(parts) >= limit):
+                part = ""
+        self.part(part)
+        return part
+
+    def parts_under(self, prefixes: tuple[str, ...]) -> dict[str, Part]:
+        """Returns the parts that can have names with one of these prefixes, or tree locks above them."""
+        return {
+            name: part
+            for name, part in sorted(self.parts.items())
+            if name.startswith(prefixes) or any(prefix.startswith(name) for prefix in prefixes)
+        }
+
+    def inherit(self, head: Head, complete_since_ms: int) -> None:
+        """Accounts for what an older release has recorded and pruned since this summary was written."""
+        if (end := first_complete_revision(head)) > self.revision + 1:
+            self.gaps.append(Gap(self.revision + 1, end, self.clock_ms, complete_since_ms))
+        self.expired_ms = max(self.expired_ms, head.clock_ms - OLD_RELEASES_KEEP_MS)
+        self.revision = self.inherited_revision = head.revision
+        self.clock_ms = self.refusals_since_ms = head.clock_ms
+        self.entry_interval_ms = FOREVER
+
+
+decode_summary = decoder(Summary)
+
+
+def first_complete_revision(head: Head) -> int:
+    """Returns the revision from which an older release with this head has every row."""
+    return max(head.begin, head.unthinned_from, head.first)
+
+
+def common_gaps(ours: list[Gap], theirs: list[Gap]) -> list[Gap]:
+    """Returns the gaps that remain when two histories are combined. A gap without revisions can still hide refusals."""
+    overlaps = [
+        Gap(max(a.first, b.first), min(a.end, b.end), max(a.from_ms, b.from_ms), min(a.until_ms, b.until_ms))
+        for a in ours
+        for b in theirs
+    ]
+    return [gap for gap in overlaps if gap.first < gap.end or (gap.first == gap.end and gap.from_ms < gap.until_ms)]
