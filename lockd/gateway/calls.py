@@ -144,13 +144,14 @@ class HttpContext:
 
         The handler may raise Refused, Problem or ClientDisconnected.
         """
+        caller = None
         with suppress(ClientDisconnected), self.calls.trace_context(Headers(scope=scope).items):
             try:
                 with self.calls.count_refusals(HTTP):
                     caller = await self.caller(scope)
                 response = await handler(caller)
             except (Refused, Problem) as error:
-                await self.respond_with_error(error, scope, receive, send, render_error)
+                await self.respond_with_error(error, scope, receive, send, render_error, caller)
             except ClientDisconnected:
                 raise
             except Exception as error:  # noqa: BLE001  # It is logged, and the caller gets a 500.
@@ -165,11 +166,12 @@ class HttpContext:
         receive: Receive,
         send: Send,
         render_error: ErrorRenderer = problems.to_response,
+        caller: Caller | None = None,
     ) -> None:
         """Sends an error response, and records a refusal in the audit log."""
         if isinstance(error, Refused):
             host, port = scope["client"] or ("", 0)
-            self.refusals.record(error, f"http:{host}:{port}")
+            self.refusals.record(error, f"http:{host}:{port}", caller.identity if caller else "")
             if error.reason in THROTTLED:
                 await asyncio.sleep(LIMIT_PAUSE_S)
         await render_error(error)(scope, receive, send)

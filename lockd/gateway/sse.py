@@ -46,6 +46,7 @@ class StreamEndpoint:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         events = _EventStream(send, self._method.output_type)
+        caller = None
         with suppress(ClientDisconnected, TimeoutError):
             try:
                 caller = await self._context.caller(scope)
@@ -65,7 +66,7 @@ class StreamEndpoint:
                 if events.has_started:
                     await events.fail(error)
                 else:
-                    await self._context.respond_with_error(error, scope, receive, send)
+                    await self._context.respond_with_error(error, scope, receive, send, caller=caller)
 
     def _message(self, scope: Scope) -> Message:
         """Builds the request message from the query, the path and Last-Event-ID. Raises Refused or Problem for bad

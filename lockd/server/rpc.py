@@ -13,6 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.rpc import error_details_pb2, status_pb2
 
 from lockd.access.audit import Refusals
+from lockd.access.caller import Caller
 from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
 from lockd.access.limits.scheduler import RENEWAL_METHODS, RENEWALS
 from lockd.access.limits.send_buffers import SendBuffers
@@ -114,6 +115,7 @@ def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -
     is_renewal = method.name in RENEWAL_METHODS
 
     async def answer(request: Any, context: Context) -> Any:
+        caller = None
         try:
             with front_end.calls.trace_context(context.invocation_metadata), front_end.calls.measure(name) as call:
                 caller = await front_end.callers.caller(context, _timeout_s(context))
@@ -123,7 +125,7 @@ def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -
                 found = call.record_response(await implementation(_decoded(request), caller))
             response = found.SerializeToString()
         except Refused as refused:
-            await _refuse(context, refused, front_end)
+            await _refuse(context, refused, caller, front_end)
         except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
             log.exception("a call failed", method=method.full_name)
             await _fail(context, error)
@@ -145,6 +147,7 @@ def _streaming(implementation: Any, method: MethodDescriptor, front_end: FrontEn
     name = label(method.containing_service, method.name)
 
     async def stream(request: Any, context: Context) -> None:
+        caller = None
         try:
             with front_end.calls.measure(name, grpc.aio.InternalError):
                 caller = await front_end.callers.caller(context)
@@ -152,7 +155,7 @@ def _streaming(implementation: Any, method: MethodDescriptor, front_end: FrontEn
                 message = context.read if method.client_streaming else _decoded(request)
                 await implementation(message, caller, context.write)
         except Refused as refused:
-            await _refuse(context, refused, front_end)
+            await _refuse(context, refused, caller, front_end)
         except grpc.aio.InternalError:
             raise  # the connection is closed, and gRPC handles that itself
         except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
@@ -162,8 +165,8 @@ def _streaming(implementation: Any, method: MethodDescriptor, front_end: FrontEn
     return stream
 
 
-async def _refuse(context: Context, refused: Refused, front_end: FrontEnd) -> NoReturn:
-    front_end.refusals.record(refused, context.peer())
+async def _refuse(context: Context, refused: Refused, caller: Caller | None, front_end: FrontEnd) -> NoReturn:
+    front_end.refusals.record(refused, context.peer(), caller.identity if caller else "")
     if refused.reason in THROTTLED:
         await asyncio.sleep(LIMIT_PAUSE_S)
     await _abort(context, refused.reason, str(refused), front_end.leader_address())
