@@ -27,8 +27,8 @@ def uncollected() -> Iterator[None]:
 
 
 def calls() -> set[int]:
-    """Finds gRPC's call objects that are still alive."""
-    return {id(each) for each in gc.get_objects() if isinstance(each, grpc.Call)}
+    """Finds gRPC's call objects that are still alive. isinstance() would evaluate Django's lazy objects."""
+    return {id(each) for each in gc.get_objects() if issubclass(type(each), grpc.Call)}
 
 
 def watches(client: LockdClient) -> None:
@@ -67,7 +67,7 @@ def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
     """Its connection stays open for as long as the call object exists."""
 
     def streams() -> set[int]:
-        return {id(each) for each in gc.get_objects() if isinstance(each, grpc.aio.StreamStreamCall)}
+        return {id(each) for each in gc.get_objects() if issubclass(type(each), grpc.aio.StreamStreamCall)}
 
     async def main() -> None:
         before = streams()

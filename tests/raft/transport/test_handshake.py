@@ -51,7 +51,7 @@ class Bomb:
     """Ends the process if it is ever unpickled."""
 
     def __reduce__(self):
-        return os._exit, (66,)
+        return os.abort, ()
 
 
 def pysyncobj_message(value: object) -> bytes:

@@ -107,7 +107,7 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
     """The daemon runs the garbage collector rarely, so surviving a flood must not depend on it."""
 
     def alive():
-        return sum(isinstance(each, ssl.SSLObject) for each in gc.get_objects())
+        return sum(issubclass(type(each), ssl.SSLObject) for each in gc.get_objects())
 
     async def scenario():
         hello = Client(security(2).client).says()
@@ -127,7 +127,7 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
                     await gets_through(nodes, security)
                     nodes[1][1].frames.clear()
                 await async_eventually(lambda: not door._unauthenticated and not door._authenticated)
-                held = [each for each in gc.get_objects() if isinstance(each, TlsStream) and each._tls is not None]
+                held = [each for each in gc.get_objects() if issubclass(type(each), TlsStream) and each._tls is not None]
                 assert len(held) <= 1  # the one that dials node 2
                 assert alive() - before <= 3  # asyncio's own, of the three that got through
             finally:
