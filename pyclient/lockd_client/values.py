@@ -34,6 +34,8 @@ class Outcome(StrEnum):
     TOO_FEW_SLOTS = "TOO_FEW_SLOTS"
     HOLD_BUSY = "HOLD_BUSY"  # the hold was acquired more than once, so it cannot be converted or handed over
     ASKED = "ASKED"
+    DONE = "DONE"  # a run with the same key has already succeeded
+    ATTEMPTS_EXHAUSTED = "ATTEMPTS_EXHAUSTED"
 
 
 class Mode(StrEnum):

@@ -13,6 +13,7 @@ class Mode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SLOTS: _ClassVar[Mode]
     EXCLUSIVE_TREE: _ClassVar[Mode]
     SHARED_TREE: _ClassVar[Mode]
+    ONCE: _ClassVar[Mode]
 
 class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -31,6 +32,8 @@ class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TOO_FEW_SLOTS: _ClassVar[Outcome]
     HOLD_BUSY: _ClassVar[Outcome]
     ASKED: _ClassVar[Outcome]
+    DONE: _ClassVar[Outcome]
+    ATTEMPTS_EXHAUSTED: _ClassVar[Outcome]
 
 class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -114,6 +117,7 @@ SHARED: Mode
 SLOTS: Mode
 EXCLUSIVE_TREE: Mode
 SHARED_TREE: Mode
+ONCE: Mode
 OUTCOME_UNSPECIFIED: Outcome
 GRANTED: Outcome
 HELD_BY_OTHER: Outcome
@@ -129,6 +133,8 @@ CANCELLED: Outcome
 TOO_FEW_SLOTS: Outcome
 HOLD_BUSY: Outcome
 ASKED: Outcome
+DONE: Outcome
+ATTEMPTS_EXHAUSTED: Outcome
 LINEARIZABLE: Consistency
 STALE: Consistency
 ANY_MODE: ModeFilter
@@ -228,7 +234,7 @@ class Asked(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class Holder(_message.Message):
-    __slots__ = ("name", "token", "owner", "acquired_ms", "ttl_ms", "lease_remaining_ms", "reason", "metadata", "mode", "session_id", "agent", "count", "names", "identity", "tree", "held_slots", "asked", "slots")
+    __slots__ = ("name", "token", "owner", "acquired_ms", "ttl_ms", "lease_remaining_ms", "reason", "metadata", "mode", "session_id", "agent", "count", "names", "identity", "tree", "held_slots", "asked", "slots", "key", "run_attempt")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -254,6 +260,8 @@ class Holder(_message.Message):
     HELD_SLOTS_FIELD_NUMBER: _ClassVar[int]
     ASKED_FIELD_NUMBER: _ClassVar[int]
     SLOTS_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     name: str
     token: int
     owner: str
@@ -272,10 +280,12 @@ class Holder(_message.Message):
     held_slots: _containers.RepeatedScalarFieldContainer[int]
     asked: Asked
     slots: int
-    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ...) -> None: ...
+    key: str
+    run_attempt: int
+    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes")
+    __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes", "key")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -299,6 +309,7 @@ class Waiter(_message.Message):
     SLOTS_FIELD_NUMBER: _ClassVar[int]
     ARRIVAL_FIELD_NUMBER: _ClassVar[int]
     PASSES_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     position: int
@@ -315,7 +326,8 @@ class Waiter(_message.Message):
     slots: int
     arrival: int
     passes: int
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., position: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., arrival: _Optional[int] = ..., passes: _Optional[int] = ...) -> None: ...
+    key: str
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., position: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., arrival: _Optional[int] = ..., passes: _Optional[int] = ..., key: _Optional[str] = ...) -> None: ...
 
 class CycleLink(_message.Message):
     __slots__ = ("owner", "session_id", "agent", "name")
@@ -330,7 +342,7 @@ class CycleLink(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class LockRequest(_message.Message):
-    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent")
+    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -356,6 +368,10 @@ class LockRequest(_message.Message):
     SLOTS_FIELD_NUMBER: _ClassVar[int]
     IN_USE_FIELD_NUMBER: _ClassVar[int]
     GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    KEEP_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     ttl_ms: int
     owner: str
@@ -374,10 +390,14 @@ class LockRequest(_message.Message):
     slots: int
     in_use: bool
     global_agent: bool
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ...) -> None: ...
+    key: str
+    keep_ms: int
+    max_attempts: int
+    period_ms: int
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ...) -> None: ...
 
 class LockResponse(_message.Message):
-    __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted")
+    __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted", "run")
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     ACQUIRED_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -391,6 +411,7 @@ class LockResponse(_message.Message):
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     GRANTED_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
     outcome: Outcome
     acquired: bool
     token: int
@@ -404,7 +425,8 @@ class LockResponse(_message.Message):
     waiters: int
     count: int
     granted: _containers.RepeatedCompositeFieldContainer[Want]
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., acquired: bool = ..., token: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., queue_position: _Optional[int] = ..., cycle: _Optional[_Iterable[_Union[CycleLink, _Mapping]]] = ..., delayed_until_ms: _Optional[int] = ..., waiters: _Optional[int] = ..., count: _Optional[int] = ..., granted: _Optional[_Iterable[_Union[Want, _Mapping]]] = ...) -> None: ...
+    run: Run
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., acquired: bool = ..., token: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., queue_position: _Optional[int] = ..., cycle: _Optional[_Iterable[_Union[CycleLink, _Mapping]]] = ..., delayed_until_ms: _Optional[int] = ..., waiters: _Optional[int] = ..., count: _Optional[int] = ..., granted: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., run: _Optional[_Union[Run, _Mapping]] = ...) -> None: ...
 
 class ConvertRequest(_message.Message):
     __slots__ = ("token", "wants", "request")
@@ -525,8 +547,120 @@ class SemaphoreSize(_message.Message):
     waiters: int
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., held: _Optional[int] = ..., waiters: _Optional[int] = ...) -> None: ...
 
+class Run(_message.Message):
+    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_MS_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    key: str
+    succeeded: bool
+    held: bool
+    attempts: int
+    token: int
+    owner: str
+    identity: str
+    began_unix_ms: int
+    ended_unix_ms: int
+    expires_ms: int
+    keep_ms: int
+    period_ms: int
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: bool = ..., held: bool = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ...) -> None: ...
+
+class ListRunsRequest(_message.Message):
+    __slots__ = ("prefix", "name", "key", "after", "limit")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    name: str
+    key: str
+    after: str
+    limit: int
+    def __init__(self, prefix: _Optional[str] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListRunsResponse(_message.Message):
+    __slots__ = ("runs", "next", "clock_ms")
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    runs: _containers.RepeatedCompositeFieldContainer[Run]
+    next: str
+    clock_ms: int
+    def __init__(self, runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class PeriodicJob(_message.Message):
+    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    LAST_SUCCESS_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    period_ms: int
+    last_attempt: Run
+    last_success: Run
+    overdue_unix_ms: int
+    overdue: bool
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: bool = ...) -> None: ...
+
+class ListPeriodicJobsRequest(_message.Message):
+    __slots__ = ("prefix", "after", "limit")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    prefix: str
+    after: str
+    limit: int
+    def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListPeriodicJobsResponse(_message.Message):
+    __slots__ = ("jobs", "next", "clock_ms")
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedCompositeFieldContainer[PeriodicJob]
+    next: str
+    clock_ms: int
+    def __init__(self, jobs: _Optional[_Iterable[_Union[PeriodicJob, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class ForgetRunRequest(_message.Message):
+    __slots__ = ("name", "key", "job", "request")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    key: str
+    job: bool
+    request: RequestId
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: bool = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class ForgetRunResponse(_message.Message):
+    __slots__ = ("forgotten", "run", "clock_ms")
+    FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    forgotten: bool
+    run: Run
+    clock_ms: int
+    def __init__(self, forgotten: bool = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
 class UnlockRequest(_message.Message):
-    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner")
+    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -535,6 +669,7 @@ class UnlockRequest(_message.Message):
     FORCE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     token: int
     name: str
     request: RequestId
@@ -543,21 +678,24 @@ class UnlockRequest(_message.Message):
     force: bool
     reason: str
     owner: str
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
+    succeeded: bool
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ...) -> None: ...
 
 class UnlockResponse(_message.Message):
-    __slots__ = ("outcome", "released", "holders", "clock_ms", "count")
+    __slots__ = ("outcome", "released", "holders", "clock_ms", "count", "run")
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     RELEASED_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
     outcome: Outcome
     released: bool
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     clock_ms: int
     count: int
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., released: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...
+    run: Run
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., released: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., run: _Optional[_Union[Run, _Mapping]] = ...) -> None: ...
 
 class CancelRequest(_message.Message):
     __slots__ = ("request",)
@@ -1642,20 +1780,22 @@ class RevokeTokenResponse(_message.Message):
     def __init__(self, revoked: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
-    __slots__ = ("prefix", "identity", "holds", "waiters", "sessions", "request")
+    __slots__ = ("prefix", "identity", "holds", "waiters", "sessions", "request", "runs")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     SESSIONS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     identity: str
     holds: int
     waiters: int
     sessions: int
     request: RequestId
-    def __init__(self, prefix: _Optional[str] = ..., identity: _Optional[str] = ..., holds: _Optional[int] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    runs: int
+    def __init__(self, prefix: _Optional[str] = ..., identity: _Optional[str] = ..., holds: _Optional[int] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., runs: _Optional[int] = ...) -> None: ...
 
 class SetQuotaResponse(_message.Message):
     __slots__ = ("quota", "clock_ms")
@@ -1696,18 +1836,20 @@ class RemoveQuotaResponse(_message.Message):
     def __init__(self, removed: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class Quota(_message.Message):
-    __slots__ = ("prefix", "identity", "holds", "waiters", "sessions")
+    __slots__ = ("prefix", "identity", "holds", "waiters", "sessions", "runs")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     identity: str
     holds: QuotaBound
     waiters: QuotaBound
     sessions: QuotaBound
-    def __init__(self, prefix: _Optional[str] = ..., identity: _Optional[str] = ..., holds: _Optional[_Union[QuotaBound, _Mapping]] = ..., waiters: _Optional[_Union[QuotaBound, _Mapping]] = ..., sessions: _Optional[_Union[QuotaBound, _Mapping]] = ...) -> None: ...
+    runs: QuotaBound
+    def __init__(self, prefix: _Optional[str] = ..., identity: _Optional[str] = ..., holds: _Optional[_Union[QuotaBound, _Mapping]] = ..., waiters: _Optional[_Union[QuotaBound, _Mapping]] = ..., sessions: _Optional[_Union[QuotaBound, _Mapping]] = ..., runs: _Optional[_Union[QuotaBound, _Mapping]] = ...) -> None: ...
 
 class QuotaBound(_message.Message):
     __slots__ = ("most", "used")

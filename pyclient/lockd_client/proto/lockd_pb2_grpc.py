@@ -90,6 +90,21 @@ class LockServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.FromString,
                 )
+        self.ListRuns = channel.unary_unary(
+                '/lockd.v1.LockService/ListRuns',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListRunsRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListRunsResponse.FromString,
+                )
+        self.ListPeriodicJobs = channel.unary_unary(
+                '/lockd.v1.LockService/ListPeriodicJobs',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsResponse.FromString,
+                )
+        self.ForgetRun = channel.unary_unary(
+                '/lockd.v1.LockService/ForgetRun',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.FromString,
+                )
         self.OpenSession = channel.unary_unary(
                 '/lockd.v1.LockService/OpenSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
@@ -263,6 +278,28 @@ class LockServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListRuns(self, request, context):
+        """Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListPeriodicJobs(self, request, context):
+        """Lists periodic jobs by lock name, each with its last attempt and its last success.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ForgetRun(self, request, context):
+        """Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+        Requires the identity that made the last attempt, or the admin role for the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def OpenSession(self, request, context):
         """Opens a session. A session is one lease that many holds and waiting requests share.
         """
@@ -423,6 +460,21 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.ListSizes,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.SerializeToString,
+            ),
+            'ListRuns': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRuns,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListRunsRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListRunsResponse.SerializeToString,
+            ),
+            'ListPeriodicJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPeriodicJobs,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsResponse.SerializeToString,
+            ),
+            'ForgetRun': grpc.unary_unary_rpc_method_handler(
+                    servicer.ForgetRun,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.SerializeToString,
             ),
             'OpenSession': grpc.unary_unary_rpc_method_handler(
                     servicer.OpenSession,
@@ -742,6 +794,57 @@ class LockService(object):
         return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListSizes',
             lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListRuns(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListRuns',
+            lockd__client_dot_proto_dot_lockd__pb2.ListRunsRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ListRunsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListPeriodicJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListPeriodicJobs',
+            lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ForgetRun(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ForgetRun',
+            lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
