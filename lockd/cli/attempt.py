@@ -20,7 +20,7 @@ from lockd.cli.wants import HOLDERS_MAX, MODE_PARAMETERS, Want, describe_too_few
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import CycleLink, Holder, Lock, LockdClient, LockInfo
+    from lockd_client import CycleLink, Holder, Lock, LockdClient, LockInfo, RunRecord
 
 _DEADLOCK_ADVICE = (
     "Pass all names to one `lockd run`, or nest them in the same order everywhere.\n"
@@ -55,10 +55,20 @@ class Attempt:
 
     `token` is 0 until the attempt succeeds. After a failure, `blockers` holds the locks that were not free, or None if
     they could not be fetched. `deadlock` has the lines that explain why the wait was refused, if it was.
+
+    `once` has the arguments for a run record, if any. `record` is that record if it kept the lock from being granted.
     """
 
-    def __init__(self, wants: tuple[Want, ...], ticket: int | None, ttl: float, wait: float) -> None:
-        self.wants, self.ticket, self.ttl = wants, ticket, ttl
+    def __init__(
+        self,
+        wants: tuple[Want, ...],
+        ticket: int | None,
+        ttl: float,
+        wait: float,
+        once: Mapping[str, Any] | None = None,
+    ) -> None:
+        self.wants, self.ticket, self.ttl, self.once = wants, ticket, ttl, once
+        self.record: RunRecord | None = None
         self.wait = 0.0 if ticket else wait
         self.token = 0
         self.remaining = 0.0
@@ -74,11 +84,13 @@ class Attempt:
         """Creates the lock object for `acquire()`. The options are those of the client's `lock_all()`."""
         if self.ticket:
             return client.take_over(self.ticket, self.ttl, name=next(iter(self.names), None), **options)
+        if self.once:
+            return client.run_lock(self.names[0], ttl=self.ttl, **self.once, **options)
         return client.lock_all([want.for_client() for want in self.wants], self.ttl, **options)
 
     def acquire(self, client: "LockdClient", lock: "Lock") -> None:
         """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
-        from lockd_client import DeadlockError, LockdError, LockLost, TooFewSlots
+        from lockd_client import AlreadyDone, AttemptsExhausted, DeadlockError, LockdError, LockLost, TooFewSlots
 
         timeout = -1 if self.wait in (0, math.inf) else self.wait
         lock._holding.wants.is_patient = self.wait == math.inf and is_given("wait")
@@ -88,6 +100,9 @@ class Attempt:
                 acquired = lock.acquire(blocking=self.wait > 0, timeout=timeout)
         except DeadlockError as error:
             self.deadlock = _describe_cycle(error.cycle)
+            return
+        except (AlreadyDone, AttemptsExhausted) as error:
+            self.record = error.record
             return
         except TooFewSlots:
             exits.fail(describe_too_few_slots(client, self.wants), exits.DATA)

@@ -171,6 +171,15 @@ class Wait(Duration):
         return super().convert(value, param, ctx)
 
 
+class Period(Duration):
+    """Parses the period of a scheduled job, which is a duration or `1w`. The client checks that it divides a day."""
+
+    name = "period"
+
+    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        return super().convert("7d" if value == "1w" else value, param, ctx)
+
+
 NAME = Name()
 PREFIX = Prefix()
 TEXT = Text()
@@ -179,5 +188,6 @@ SLOT_OF = SlotOf()
 SIGNAL = Signal()
 SIZE = click.IntRange(1, SIZE_MAX)
 DURATION = Duration()
+PERIOD = Period()
 WAIT = Wait()
 TOKEN = Token(min=1, max=TOKEN_MAX)

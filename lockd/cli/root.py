@@ -30,6 +30,7 @@ COMMANDS = {
     "list": "commands.queries",
     "info": "commands.queries",
     "explain": "commands.explain",
+    "runs": "commands.runs",
     "history": "commands.history",
     "report": "commands.report",
     "watch": "commands.watch",

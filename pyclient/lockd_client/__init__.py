@@ -17,11 +17,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from lockd_client._core.current_run import current_run
     from lockd_client.aio_client import AsyncLockdClient
     from lockd_client.aio_locks import AsyncLock, AsyncSession
     from lockd_client.client import LockdClient
     from lockd_client.clock import now
     from lockd_client.errors import (
+        AlreadyDone,
+        AttemptsExhausted,
         CallFailed,
         ClientClosed,
         ClusterMismatch,
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
         PermissionDenied,
         RequestTooOld,
         SessionLost,
+        SuccessNotRecorded,
         TooFewSlots,
         Unauthenticated,
         Unavailable,
@@ -48,6 +52,7 @@ if TYPE_CHECKING:
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
     from lockd_client.reports import BlockingOwner, Contention, Report, ReportTotals, Span
+    from lockd_client.runs import PeriodicJob, RunRecord
     from lockd_client.values import (
         AccessToken,
         Asked,
@@ -85,10 +90,12 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AccessToken",
+    "AlreadyDone",
     "Asked",
     "AsyncLock",
     "AsyncLockdClient",
     "AsyncSession",
+    "AttemptsExhausted",
     "BlockingOwner",
     "CallFailed",
     "ClientClosed",
@@ -124,6 +131,7 @@ __all__ = [
     "OutcomeUnknown",
     "Passing",
     "Peer",
+    "PeriodicJob",
     "PermissionDenied",
     "Problem",
     "Quota",
@@ -134,6 +142,7 @@ __all__ = [
     "RequestId",
     "RequestTooOld",
     "Role",
+    "RunRecord",
     "SemaphoreSize",
     "Session",
     "SessionLost",
@@ -141,6 +150,7 @@ __all__ = [
     "Span",
     "State",
     "Status",
+    "SuccessNotRecorded",
     "TokenCheck",
     "TooFewSlots",
     "Tree",
@@ -151,6 +161,7 @@ __all__ = [
     "UpgradeRefused",
     "Waiter",
     "WaitingHolder",
+    "current_run",
     "now",
 ]
 
@@ -164,10 +175,13 @@ _ELSEWHERE = {
     "HistoryEntry": "history",
     "Lock": "locks",
     "LockdClient": "client",
+    "PeriodicJob": "runs",
     "Report": "reports",
     "ReportTotals": "reports",
+    "RunRecord": "runs",
     "Session": "locks",
     "Span": "reports",
+    "current_run": "_core.current_run",
     "now": "clock",
 }
 """The module of each public name that is not defined in `values` or `errors`."""

@@ -1,6 +1,5 @@
 """Defines the client for asyncio, which is the entry point for all calls to a cluster."""
 
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial, wraps
@@ -11,6 +10,7 @@ from typing import ParamSpec, TypeVar
 from lockd_client import aio_locks
 from lockd_client._async.admin import _Administration
 from lockd_client._async.queries import _Queries
+from lockd_client._async.runs import _Runs
 from lockd_client._async.transport import AioTransport
 from lockd_client._compat import Self, Unpack
 from lockd_client._config.credentials import Credentials
@@ -25,11 +25,9 @@ from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_f
 from lockd_client._core.options import (
     ElectionOptions,
     LockOptions,
-    RunOnceOptions,
     check_decorated,
     checked_result,
     name_of,
-    run_once_ttl,
 )
 from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import ManagedSessions
@@ -37,7 +35,7 @@ from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.arguments import check_type, seconds
 from lockd_client._runtime.agents import TaskAgents, independent_label
 from lockd_client.clock import now
-from lockd_client.errors import Compacted, InvalidArgument, LockTimeout
+from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
     Asked,
     Holder,
@@ -57,7 +55,7 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-class AsyncLockdClient(_Queries, _Administration, _Picklable):
+class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     """The client for asyncio, which connects to a lockd cluster.
 
     The client connects on its first call. It moves to the leader while it is busy, fails over between nodes, and does
@@ -361,7 +359,7 @@ class AsyncLockdClient(_Queries, _Administration, _Picklable):
 
         Acquiring it never waits, and raises `LockLost` if the ticket has been used, has expired, or is the token of a
         lock in use. If the outcome is unknown, the client cancels the request in the background, and releases the lock
-        if it was taken over.
+        if it was taken over. A `run_lock()` keeps its key and attempt, and this object records its success.
 
         Args:
             ticket: The result of a lock's `detach()`.
@@ -424,53 +422,6 @@ class AsyncLockdClient(_Queries, _Administration, _Picklable):
                     return checked_result(function, await function(*arguments, **keywords), is_async=True)
 
             return locked
-
-        return decorate
-
-    def run_once(
-        self,
-        name: str | Callable[..., str],
-        *,
-        at_least: float | timedelta,
-        ttl: float | timedelta | None = None,
-        **options: Unpack[RunOnceOptions],
-    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T | None]]]:
-        """Return a decorator for a function that is scheduled on several hosts, and should run on only one of them.
-
-        The decorated function returns None without running if the lock is held, which means that another call is
-        running or started less than `at_least` ago. A call that raises an exception counts as a run too.
-
-        Args:
-            name: The name of the lock, or a function that computes it from the arguments of the call.
-            at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
-                than the differences between the hosts' schedules, and shorter than the interval between runs.
-            ttl: How many seconds the lock lasts without renewal. The default is `at_least`, but from 10 to 30.
-            **options: `owner`, `reason`, `metadata` or `lock_delay`, as for `lock()`.
-
-        Raises:
-            InvalidArgument: An argument is invalid, or the function would run after the lock is released.
-        """
-        lease = run_once_ttl(seconds(at_least, "at_least")) if ttl is None else ttl
-        new_lock = partial(self.lock, ttl=lease, wait=0, at_least=at_least, **options)
-        new_lock("" if callable(name) else name)
-
-        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[None, None, T | None]]:
-            check_decorated(function, is_async=True, decorator="run_once")
-
-            @wraps(function)
-            async def once(*arguments: P.args, **keywords: P.kwargs) -> T | None:
-                has_started = False
-                try:
-                    async with new_lock(name_of(name, arguments, keywords)):
-                        has_started = True
-                        return checked_result(function, await function(*arguments, **keywords), is_async=True)
-                except LockTimeout as held:
-                    if has_started:
-                        raise
-                    logging.getLogger("lockd_client").info("Skipping a scheduled call: %s", held)
-                    return None
-
-            return once
 
         return decorate
 

@@ -133,20 +133,24 @@ class AsyncLock(_Lock):
             self._unlock_mutex(again)
         return acquired
 
-    async def release(self) -> None:
+    async def release(self, *, succeeded: bool = False) -> None:
         """Release the lock.
 
         The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
         background.
 
+        Args:
+            succeeded: Record that the work of a `run_lock()` has succeeded. Other locks ignore this.
+
         Raises:
             NotOwned: This object does not hold the lock.
             LockLost: The lock was lost before it was released.
+            SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
         if not self._holding.is_taken:
             raise NotOwned
         try:
-            await self._transport.run(self._holding.release())
+            await self._transport.run(self._holding.release_succeeded() if succeeded else self._holding.release())
         finally:
             self._unlock_mutex(self._holding.count > 0)
 
@@ -160,7 +164,7 @@ class AsyncLock(_Lock):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         try:
-            await self.release()
+            await (self.release() if self._holding.run is None else self.release(succeeded=error is None))
         except LockdError as failure:
             if error is None:
                 raise

@@ -2,7 +2,6 @@
 
 """Defines the blocking client, which is the entry point for all calls to a cluster."""
 
-import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial, wraps
@@ -24,11 +23,9 @@ from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_f
 from lockd_client._core.options import (
     ElectionOptions,
     LockOptions,
-    RunOnceOptions,
     check_decorated,
     checked_result,
     name_of,
-    run_once_ttl,
 )
 from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import ManagedSessions
@@ -37,9 +34,10 @@ from lockd_client._rpc.arguments import check_type, seconds
 from lockd_client._runtime.agents import ThreadAgents, independent_label
 from lockd_client._sync.admin import _Administration
 from lockd_client._sync.queries import _Queries
+from lockd_client._sync.runs import _Runs
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
-from lockd_client.errors import Compacted, InvalidArgument, LockTimeout
+from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
     Asked,
     Holder,
@@ -59,7 +57,7 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-class LockdClient(_Queries, _Administration, _Picklable):
+class LockdClient(_Runs, _Queries, _Administration, _Picklable):
     """The blocking client, which connects to a lockd cluster.
 
     The client connects on its first call. It moves to the leader while it is busy, fails over between nodes, and does
@@ -363,7 +361,7 @@ class LockdClient(_Queries, _Administration, _Picklable):
 
         Acquiring it never waits, and raises `LockLost` if the ticket has been used, has expired, or is the token of a
         lock in use. If the outcome is unknown, the client cancels the request in the background, and releases the lock
-        if it was taken over.
+        if it was taken over. A `run_lock()` keeps its key and attempt, and this object records its success.
 
         Args:
             ticket: The result of a lock's `detach()`.
@@ -426,53 +424,6 @@ class LockdClient(_Queries, _Administration, _Picklable):
                     return checked_result(function, function(*arguments, **keywords), is_async=False)
 
             return locked
-
-        return decorate
-
-    def run_once(
-        self,
-        name: str | Callable[..., str],
-        *,
-        at_least: float | timedelta,
-        ttl: float | timedelta | None = None,
-        **options: Unpack[RunOnceOptions],
-    ) -> Callable[[Callable[P, T]], Callable[P, T | None]]:
-        """Return a decorator for a function that is scheduled on several hosts, and should run on only one of them.
-
-        The decorated function returns None without running if the lock is held, which means that another call is
-        running or started less than `at_least` ago. A call that raises an exception counts as a run too.
-
-        Args:
-            name: The name of the lock, or a function that computes it from the arguments of the call.
-            at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
-                than the differences between the hosts' schedules, and shorter than the interval between runs.
-            ttl: How many seconds the lock lasts without renewal. The default is `at_least`, but from 10 to 30.
-            **options: `owner`, `reason`, `metadata` or `lock_delay`, as for `lock()`.
-
-        Raises:
-            InvalidArgument: An argument is invalid, or the function would run after the lock is released.
-        """
-        lease = run_once_ttl(seconds(at_least, "at_least")) if ttl is None else ttl
-        new_lock = partial(self.lock, ttl=lease, wait=0, at_least=at_least, **options)
-        new_lock("" if callable(name) else name)
-
-        def decorate(function: Callable[P, T]) -> Callable[P, T | None]:
-            check_decorated(function, is_async=False, decorator="run_once")
-
-            @wraps(function)
-            def once(*arguments: P.args, **keywords: P.kwargs) -> T | None:
-                has_started = False
-                try:
-                    with new_lock(name_of(name, arguments, keywords)):
-                        has_started = True
-                        return checked_result(function, function(*arguments, **keywords), is_async=False)
-                except LockTimeout as held:
-                    if has_started:
-                        raise
-                    logging.getLogger("lockd_client").info("Skipping a scheduled call: %s", held)
-                    return None
-
-            return once
 
         return decorate
 

@@ -66,6 +66,7 @@ class _LeaseClock:
 
 _SYSTEM = _LeaseClock()
 _CLOCK: Source = _SYSTEM
+_unix_offset = 0.0  # The Unix time at which a test's clock would read 0.
 process.after_fork(_SYSTEM.new_lock)  # another thread may have held the lock at the fork
 
 
@@ -77,6 +78,11 @@ def now() -> float:
     """
     process.notice_fork()  # Every check of a lease reads the clock, so a child never counts on its parent's lease.
     return _CLOCK.read()
+
+
+def unix_time() -> float:
+    """Returns the time of day that decides which period a job is in. It follows a test's clock, if there is one."""
+    return time.time() if _CLOCK is _SYSTEM else _unix_offset + _CLOCK.read()
 
 
 def ensure_native_lock() -> None:
@@ -93,9 +99,11 @@ def _use_source(source: Source | None) -> None:
 
     With None, it returns to the system clocks, and continues from the current value.
     """
-    global _CLOCK
+    global _CLOCK, _unix_offset
     if source is None:
         _SYSTEM.resume_from(_CLOCK.read())
+    else:
+        _unix_offset = time.time() - source.read()
     _CLOCK = _SYSTEM if source is None else source
 
 

@@ -6,6 +6,7 @@ The first paragraph of each class's docstring is also the start of its message, 
 from collections.abc import Sequence
 from typing import ClassVar
 
+from lockd_client.runs import RunRecord
 from lockd_client.values import CycleLink, Holder, RequestId
 
 
@@ -297,9 +298,57 @@ class TooFewSlots(LockdError):
 
 
 class HoldBusy(LockdError):
-    """The lock cannot be converted or handed over now, and nothing was changed."""
+    """The lock cannot be converted or handed over now, and nothing was changed.
+
+    If `forget_run()` finds the work running, `reason` is `RUNNING`.
+    """
 
     default_reason = "HOLD_BUSY"
+
+    def _opening(self) -> str:
+        return "The work is running, so its record was kept." if self.reason == "RUNNING" else super()._opening()
+
+
+class AlreadyDone(LockdError):
+    """The work has already succeeded, so the lock was not acquired.
+
+    Attributes:
+        record: The run record, which says who did the work and when.
+    """
+
+    default_reason = "DONE"
+    record: RunRecord
+
+
+class AttemptsExhausted(LockdError):
+    """The work has failed too often, so the lock was not acquired. To try again, allow more attempts, or remove the
+    record with forget_run() or `lockd runs forget`.
+
+    Attributes:
+        record: The run record, which has the number of attempts.
+    """
+
+    default_reason = "ATTEMPTS_EXHAUSTED"
+    record: RunRecord
+
+
+class SuccessNotRecorded(LockdError):
+    """The work succeeded, but its success was not recorded, so it may run again.
+
+    The error's `__cause__` says why, and is `LockLost` if the lock was lost first.
+    """
+
+    default_reason = "NOT_RECORDED"
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the success may be recorded after all. The client keeps trying, so check `run_record()` later."""
+        return self.reason == OutcomeUnknown.default_reason
+
+    def _opening(self) -> str:
+        if self.is_unknown:
+            return "The work succeeded, but it is not known whether its success was recorded, so it may run again."
+        return super()._opening()
 
 
 class Compacted(LockdError):

@@ -146,20 +146,24 @@ class Lock(_Lock):
             self._roll_back(before)
             raise
 
-    def release(self) -> None:
+    def release(self, *, succeeded: bool = False) -> None:
         """Release the lock.
 
         The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
         background.
 
+        Args:
+            succeeded: Record that the work of a `run_lock()` has succeeded. Other locks ignore this.
+
         Raises:
             NotOwned: This object does not hold the lock.
             LockLost: The lock was lost before it was released.
+            SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
         with defer_signals:
             self._mutex.check_not_reentered()
             try:
-                self._transport.run(self._holding.release())
+                self._transport.run(self._holding.release_succeeded() if succeeded else self._holding.release())
             except NotOwned:
                 raise
             except BaseException:
@@ -184,7 +188,10 @@ class Lock(_Lock):
     ) -> None:
         with defer_signals:
             try:
-                self.release()
+                if self._holding.run is None:
+                    self.release()
+                else:
+                    self.release(succeeded=error is None)
             except LockdError as failure:
                 if error is None:
                     raise

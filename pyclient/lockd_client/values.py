@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from lockd_client._compat import StrEnum
 from lockd_client.clock import now
+from lockd_client.runs import RunRecord
 
 NO_DEADLINE = math.inf
 """The deadline of a lock that is held until it is released."""
@@ -319,6 +320,7 @@ class Explanation:
         slots: The number of slots that the current holders and waiters can use, or 0 if the lock is not a semaphore.
         beneath: The holders of other names that keep a tree lock over this name waiting. `chain` includes their waits.
         passing: The waiters that go ahead of earlier ones.
+        runs: The latest run records of the lock, newest first, up to 5.
     """
 
     lock: LockInfo
@@ -327,6 +329,7 @@ class Explanation:
     slots: int = 0
     beneath: tuple[Holder, ...] = ()
     passing: tuple[Passing, ...] = ()
+    runs: tuple[RunRecord, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -584,6 +587,7 @@ class Quota:
         holds: The limit on holds, or None.
         waiters: The limit on waiters, or None.
         sessions: The limit on sessions, or None.
+        runs: The limit on run records, or None.
     """
 
     prefix: str = ""
@@ -591,6 +595,7 @@ class Quota:
     holds: QuotaBound | None = None
     waiters: QuotaBound | None = None
     sessions: QuotaBound | None = None
+    runs: QuotaBound | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -37,6 +37,7 @@ def test_quota_is_listed_and_enforced(endpoint: str) -> None:
         "holds": {"most": 1, "used": 1},
         "waiters": {"most": 5, "used": 0},
         "sessions": None,
+        "runs": None,
     }
     refused = run(endpoint, "lock", "ci/b")
     assert refused.exit_code == 69
@@ -72,7 +73,7 @@ def test_removed_quota_is_not_enforced(endpoint: str) -> None:
     [
         (("set", "--holds", "1"), "pass either --prefix or --identity"),
         (("set", "--prefix", "a", "--identity", "b", "--holds", "1"), "pass either --prefix or --identity"),
-        (("set", "--prefix", "a"), "pass --holds, --waiters or --sessions"),
+        (("set", "--prefix", "a"), "pass --holds, --waiters, --sessions or --runs"),
         (("set", "--prefix", "a", "--sessions", "1"), "--sessions requires --identity"),
         (("remove",), "pass either --prefix or --identity"),
     ],

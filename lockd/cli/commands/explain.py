@@ -22,6 +22,7 @@ from lockd.cli.output.locks import (
     is_free,
     is_freeze,
 )
+from lockd.cli.output.runs import describe_attempt
 from lockd.cli.output.tables import mode_of
 from lockd.cli.output.terminal import print_stderr, print_wrapped
 from lockd.cli.output.text import duration
@@ -43,7 +44,7 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
 
     The output lists the holders with their leases and reasons, and the waiters. If a holder is itself waiting for
     another lock, that lock is explained too. The output also has the usage of a semaphore, the tree locks that cover
-    NAME, the holders that such a tree lock is waiting for, and who has asked for the lock.
+    NAME, the holders that such a tree lock is waiting for, who has asked for the lock, and its latest run records.
 
     \b
     Example:
@@ -60,12 +61,16 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
         ]
         content = {"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole, "slots": found.slots}
         passing = [asdict(each) for each in found.passing]
-        click.echo(as_json(content | {"beneath": all_json(found.beneath), "passing": passing}))
-    elif is_free(found.lock):
+        runs = [asdict(each) for each in found.runs]
+        click.echo(as_json(content | {"beneath": all_json(found.beneath), "passing": passing, "runs": runs}))
+        return
+    if is_free(found.lock):
         usage = describe_usage(found.lock)
         print_stderr(f"{escaped(name)} is free: it has no holder and no waiters{f' ({usage})' if usage else ''}")
     else:
         print_wrapped(*_lines(found))
+    if found.runs:
+        print_wrapped("", "Its latest runs:", *(f"  {escaped(run.key)}: {describe_attempt(run)}" for run in found.runs))
 
 
 def _lines(found: "Explanation") -> list[str]:

@@ -24,8 +24,8 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Quota
 
-_HEADINGS = ("PREFIX", "IDENTITY", "HOLDS", "WAITERS", "SESSIONS")
-_LIMIT_FIELDS = ("holds", "waiters", "sessions")
+_HEADINGS = ("PREFIX", "IDENTITY", "HOLDS", "WAITERS", "SESSIONS", "RUNS")
+_LIMIT_FIELDS = ("holds", "waiters", "sessions", "runs")
 """These fields of a `Quota` hold its limits."""
 
 _LIMIT = click.IntRange(min=0, max=2**32 - 1)
@@ -40,7 +40,7 @@ def _selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.group("quota", cls=OrderedGroup, short_help="Manage quotas.")
 def quota_command() -> None:
-    """Manage quotas, which limit the holds and waiters under a prefix or of one identity.
+    """Manage quotas, which limit the holds, waiters and run records under a prefix or of one identity.
 
     A quota applies to the whole cluster and takes effect immediately. Requests that exceed it are refused, but existing
     holds are kept. Changing quotas requires an unrestricted admin token.
@@ -58,6 +58,7 @@ def quota_command() -> None:
 @click.option("--holds", type=_LIMIT, metavar="N", help="Maximum number of held locks. 0 allows no new ones.")
 @click.option("--waiters", type=_LIMIT, metavar="N", help="Maximum number of waiters.")
 @click.option("--sessions", type=_LIMIT, metavar="N", help="Maximum number of open sessions. Requires --identity.")
+@click.option("--runs", type=_LIMIT, metavar="N", help="Maximum number of run records (`lockd runs`).")
 @cluster_options
 def set_command(
     prefix: str,
@@ -65,6 +66,7 @@ def set_command(
     holds: int | None,
     waiters: int | None,
     sessions: int | None,
+    runs: int | None,
     cluster: Cluster,
     timeout: float,
 ) -> None:
@@ -83,13 +85,15 @@ def set_command(
       lockd quota set --identity ci-runner --sessions 50
     """
     _check_selector(prefix, identity)
-    if holds is waiters is sessions is None:
-        raise click.UsageError("pass --holds, --waiters or --sessions")
+    if holds is waiters is sessions is runs is None:
+        raise click.UsageError("pass --holds, --waiters, --sessions or --runs")
     if prefix and sessions is not None:
         raise click.UsageError("--sessions requires --identity, because sessions do not belong to a prefix")
     note_wildcard(prefix)
     with connected(cluster, timeout) as client, _requiring_quota_support():
-        quota = client.set_quota(prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions)
+        quota = client.set_quota(
+            prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions, runs=runs
+        )
     for line in _exceeded_limits(quota):
         print_stderr(line)
 
@@ -140,7 +144,7 @@ def _requiring_quota_support() -> Iterator[None]:
         yield
     except CallFailed as error:
         if error.reason == "OLDER_NODES":
-            why = error.last_error.partition("OLDER_NODES: ")[2]
+            why = error.last_error.rpartition("OLDER_NODES: ")[2]
         elif error.reason == "UNIMPLEMENTED":
             why = f"{error.endpoints[-1]} runs a version of lockd without quotas; upgrade all nodes first"
         else:

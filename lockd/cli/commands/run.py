@@ -21,6 +21,7 @@ from lockd.cli.options import (
     lock_delay_option,
 )
 from lockd.cli.output import hints
+from lockd.cli.output.runs import describe_attempt, describe_work, forget_line
 from lockd.cli.output.terminal import log_time, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
@@ -29,6 +30,7 @@ from lockd.cli.run.loss_reason import describe_loss
 from lockd.cli.run.minimum_hold import MinimumHold
 from lockd.cli.run.nesting import Nesting
 from lockd.cli.run.notices import Notices
+from lockd.cli.run.once import not_recorded_message, once_options, pop_once_options
 from lockd.cli.run.signals import Recipients, Signals
 from lockd.cli.run.supervisor import Supervisor, Termination
 from lockd.cli.wants import mode_options
@@ -71,6 +73,7 @@ class _WithCommand(click.Command):
 
 @click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, type=NAME)
+@once_options
 @mode_options
 @take_over_option
 @click.option(
@@ -90,7 +93,7 @@ class _WithCommand(click.Command):
     metavar="CODE",
     help="Exit code if the lock is not acquired. Default: 1.",
 )
-@click.option("-q", "--quiet", is_flag=True, help="Print nothing if the lock is not acquired.")
+@click.option("-q", "--quiet", is_flag=True, help="Print nothing if the lock is not acquired or the work is done.")
 @click.option(
     "--at-least",
     type=DURATION,
@@ -171,11 +174,16 @@ def run_command(
     If the lock cannot be renewed, COMMAND and its children get SIGTERM, and then SIGKILL before anyone else can acquire
     the lock. The exit code is then 75.
 
+    With --once or --every, lockd records that COMMAND exited with 0, and other callers then skip it. If it fails, the
+    next caller runs it. COMMAND gets the key in LOCKD_RUN_KEY and the number of its attempt in LOCKD_ATTEMPT. It must
+    be safe to repeat, because a host can die just before its success is recorded.
+
     \b
     Examples:
       lockd run nightly-report -- make report
       lockd run --wait 5m db/main -- pg_dump main -f main.sql
-      lockd run --at-least 50 cron/mail -- send-mail
+      lockd run cron/backup --every 1d -- make-backup
+      lockd run index/GRCh38 --once v110 --attempts 3 -- build-index
       lockd run gpu --slots 8 --take 2 -- sh -c 'train --gpus $LOCKD_SLOTS'
       lockd run db/target --slot-of copy=4 -- rsync -a dump/ db2:dump/
       lockd run reindex --when-wanted TERM -- reindex
@@ -186,6 +194,7 @@ def run_command(
     if not command:
         assert isinstance(ctx.command, _WithCommand)
         raise click.UsageError(ctx.command.missing_dashes_message(ctx))
+    once = pop_once_options(names, modes)
     wants = wanted_locks(names, ticket, modes)
     arguments = hints.arguments_of(ctx)
     if no_wait and not math.isinf(wait):
@@ -202,7 +211,7 @@ def run_command(
     child = Child(command)
     signals = Signals(child, forward_to)
     nesting = Nesting(independent=independent, may_keep_hold=at_least > 0)
-    attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait)
+    attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait, once)
     try:
         with signals, connected(cluster, timeout) as client:
             lock = attempt.new_lock(
@@ -218,15 +227,15 @@ def run_command(
             try:
                 if attempt.wait and nesting.has_other_agents_around:
                     attempt.check_enclosing_runs(client, nesting.outer_holders)
-                if not attempt.deadlock:
+                if attempt.deadlock and once:  # Work that is done needs no lock, so ask without waiting.
+                    attempt.wait = 0.0
+                if not attempt.deadlock or once:
                     with _explaining_timeout(attempt.names, timeout, quiet=quiet):
                         attempt.acquire(client, lock)
                 warn_if_cluster_changed(client)
                 if not attempt.token:
                     nesting.holds_nothing = True
-                    if quiet and not attempt.deadlock:
-                        return conflict_code
-                    exits.fail(attempt.refusal(), conflict_code)
+                    return _skip(attempt, lock, what, conflict_code, quiet=quiet)
                 minimum.begin(ttl)
                 lock.on_lost(signals.wake)
                 notices.listen(signals.wake)
@@ -243,12 +252,36 @@ def run_command(
             child.abandon()
 
 
+def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quiet: bool) -> int:
+    """Reports why the command does not run, and returns the exit code or exits with it."""
+    from lockd_client._core.periodic_hold import PeriodicState
+
+    record = attempt.record
+    if record and record.succeeded:
+        if not quiet:
+            print_stderr(f"lockd: {describe_work(record)} is already done: {describe_attempt(record)}")
+        return 0
+    if record:
+        exits.fail(
+            f"{what} was not run, because {describe_work(record)} has no attempts left: {describe_attempt(record)}\n"
+            f"To try again, raise --attempts or forget the record: {forget_line(record)}",
+            exits.ANSWER_IS_NO,
+        )
+    if attempt.deadlock or not quiet:
+        period = lock._holding.missed_period if isinstance(lock._holding, PeriodicState) else ""
+        ended = f"{what} was not run, because the period {period} ended during the wait\n" if period else ""
+        exits.fail(ended + attempt.refusal(), conflict_code)
+    return conflict_code
+
+
 def _environment(lock: "Lock") -> dict[str, str]:
     """Returns the variables that tell the command what it holds. Each lock or semaphore has one line."""
     names, held = [name for name, _ in lock.names], lock.held_slots
     variables = {"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)}
     if held:  # Otherwise the command inherits the slots of an enclosing run.
         variables["LOCKD_SLOTS"] = "\n".join(",".join(map(str, held[name])) for name in names if name in held)
+    if lock.key:
+        variables |= {"LOCKD_RUN_KEY": lock.key, "LOCKD_ATTEMPT": str(lock.attempt)}
     return variables
 
 
@@ -295,6 +328,22 @@ def _explaining_timeout(names: tuple[str, ...], timeout: float, *, quiet: bool) 
         timer.cancel()
 
 
+def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
+    """Releases a lock that has a run record, and exits with 75 unless the command's success is now recorded."""
+    from lockd.diagnosis.health import shorten_grpc_error
+    from lockd_client import LockLost, SuccessNotRecorded
+
+    lock = supervisor.lock
+    (name, _), token = lock.names[0], lock.token
+    try:
+        lock.release(succeeded=True)
+    except SuccessNotRecorded as error:
+        is_lost = isinstance(error.__cause__, LockLost)
+        why = describe_loss(client, [name], token) if is_lost else escaped(shorten_grpc_error(error.last_error))
+        message = not_recorded_message(supervisor.what, name, why, is_unknown=error.is_unknown)
+        exits.fail(f"{log_time()}: {message}", exits.TEMPFAIL)
+
+
 def _finish(
     client: "LockdClient",
     supervisor: Supervisor,
@@ -312,6 +361,13 @@ def _finish(
     names, token = [name for name, _ in lock.names], lock.token
     if termination is None:
         supervisor.warn_about_daemons()
+        if lock.key and code == 0:
+            # A ticket can have both a key and --at-least, and only a release records the success.
+            minimum.may_expire = False
+            minimum.leave_or_wait()
+            _record_success(client, supervisor)
+            nesting.holds_nothing = True
+            return code
     was_held = False  # Whether the lock was still held when the command exited.
     try:
         if termination is None and minimum.left() > 0:

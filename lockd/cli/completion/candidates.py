@@ -15,6 +15,7 @@ from click.shell_completion import CompletionItem
 from lockd.cli.connect import Cluster
 from lockd.cli.filters import visible_prefixes
 from lockd.cli.output.locks import describe_holder, is_freeze
+from lockd.cli.output.runs import describe_attempt
 from lockd.cli.output.text import counted, duration
 from lockd.escape import escaped
 
@@ -28,6 +29,8 @@ T = TypeVar("T")
 TIMEOUT_S = 1.0
 """The timeout for fetching candidates is short, because the user is waiting after pressing Tab."""
 CANDIDATES_MAX = 200
+RECORDS_MAX = 5000
+"""Completion reads at most this many run records."""
 _SIGNALS = ("TERM", "INT", "HUP", "QUIT", "USR1", "USR2", "KILL")
 
 
@@ -59,6 +62,26 @@ def semaphores(ctx: click.Context, _param: click.Parameter, incomplete: str) -> 
     sizes = _query(ctx, lambda client: [s for p in visible_prefixes(client, incomplete) for s in client.list_sizes(p)])
     found |= {each.name: f"{each.held} of {counted(each.size, 'slot')} held" for each in sizes[:CANDIDATES_MAX]}
     return [CompletionItem(name, help=help) for name, help in sorted(found.items())]
+
+
+def run_names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Completes the names that have run records or are periodic jobs."""
+
+    def query(client: "LockdClient") -> list[str]:
+        found = set[str]()
+        for prefix in visible_prefixes(client, incomplete):
+            found.update(record.name for record in islice(client.runs(prefix), RECORDS_MAX))
+            found.update(job.name for job in client.periodic_jobs(prefix))
+        return sorted(found)
+
+    return [CompletionItem(name) for name in _query(ctx, query)[:CANDIDATES_MAX]]
+
+
+def run_keys(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Completes the keys of the lock that the command line names, and describes each by its last attempt."""
+    records = _query(ctx, lambda client: list(islice(client.runs(name=ctx.params["name"]), RECORDS_MAX)))
+    matching = [record for record in records if record.key.startswith(incomplete)]
+    return [CompletionItem(record.key, help=describe_attempt(record)) for record in matching[:CANDIDATES_MAX]]
 
 
 def freezes(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":

@@ -45,7 +45,7 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
 
         return acquire(self._caller())
 
-    def release(self) -> Coroutine[Any, Any, None]:
+    def release(self, *, succeeded: bool = False) -> Coroutine[Any, Any, None]:
         return self._give_back(self._caller(), None, None)
 
     async def __aenter__(self) -> AsyncLock:  # type: ignore[override]  # Each block gets its own acquisition's object.

@@ -9,9 +9,10 @@ from typing import Any
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.lock_items import HeldSlots, Items, kept_slots, pair_of, want_message
-from lockd_client._core.lock_state import Grant, LockState, detailed_grant, lock_answer, refusal_error
+from lockd_client._core.lock_state import Grant, detailed_grant, lock_answer, refusal_error
 from lockd_client._core.replacement import Replacement, Settlement, settlement_of
 from lockd_client._core.retry import Repeat
+from lockd_client._core.run_state import RecordingLockState
 from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds, wrong_type
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
@@ -36,13 +37,15 @@ def checked_ticket(ticket: int) -> int:
     return ticket
 
 
-class ChangeableLockState(LockState):
+class ChangeableLockState(RecordingLockState):
     """The state of a lock object whose hold can be converted or handed over."""
 
     def convert(self, change: Callable[[Items], Items]) -> Flow[bool]:
         """Converts the hold to `change(items)`. Returns False, with the hold unchanged, if another is in the way."""
 
         def prepare() -> tuple[lockd_pb2.ConvertRequest, Items]:
+            if self.run:
+                raise InvalidArgument("a lock with a run record cannot be converted")
             target = change(self.items)
             if self.wants.reentrant and not _differ_only_in_mode(self.items, target):
                 raise InvalidArgument("a re-entrant lock can only be upgraded or downgraded")

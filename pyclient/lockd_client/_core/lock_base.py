@@ -57,6 +57,18 @@ class _Lock:
         return dict(self._holding.slots)
 
     @property
+    def key(self) -> str:
+        """The key of the hold's run record. It is empty if nothing is held, or if this is not a `run_lock()`."""
+        run = self._holding.run
+        return run.key if run else ""
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt at the work, or 0 without a `key`. Above 1, the work may be half finished."""
+        run = self._holding.run
+        return run.attempts if run else 0
+
+    @property
     def asked(self) -> Asked | None:
         """The first request to release this hold, or None. Reading it starts the same watch as `wanted`."""
         return self._monitor().asked

@@ -29,9 +29,10 @@ from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.patience import Patience
 from lockd_client._core.replacement import Replacement
 from lockd_client._core.retry import WITHDRAWN, Repeat
+from lockd_client._core.run_spec import RunSpec
 from lockd_client._core.session_state import Driver, LeaseOwner, SessionState, renew_if_short
 from lockd_client._core.wanted import WantedMonitor
-from lockd_client._rpc import calls, methods, translate
+from lockd_client._rpc import calls, methods, runs, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, rename, seconds, wrong_type
 from lockd_client._rpc.calls import Call, OnAbandon, default_owner
 from lockd_client._rpc.calls import Flow as Flow
@@ -51,6 +52,7 @@ from lockd_client.errors import (
     UpgradeRefused,
 )
 from lockd_client.proto import lockd_pb2
+from lockd_client.runs import RunRecord
 from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, Slots, State, Tree
 
 TRIES_MAX = 3
@@ -69,6 +71,7 @@ class LockSpec:
 
     has_slots = False
     at_least = 0.0
+    run: RunSpec | None = None
     is_ticket = False
     """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
     is_patient = False
@@ -145,6 +148,8 @@ class LockSpec:
         if session_id:
             message.session_id, message.ttl_ms, message.global_agent = session_id, 0, True
         message.agent, message.in_use = agent, not self.is_ticket
+        if self.run:
+            self.run.write(message)
         if wait:
             message.wait_ms = FOREVER_MS if wait == math.inf else min(milliseconds(wait), WAIT_MS_MAX)
         return message
@@ -207,16 +212,17 @@ class Grant:
     deadline: float
     sent: float
     granted: Sequence[lockd_pb2.Want] = ()  # This is set if the lock object cannot tell what it got from its request.
+    run: RunRecord | None = None
 
 
 def acquire_call(
     wants: LockSpec, session_id: int, agent: str, wait: float, is_block: bool = False
-) -> Call[Grant | LockAnswer]:
-    """Returns the Lock call for a lock object. Its result is a Grant, or a LockAnswer if the lock was not granted."""
+) -> Call[Grant | LockAnswer | RunRecord]:
+    """Returns the Lock call for a lock object. Its result is a Grant, or else says why the lock was not granted."""
     message = wants.message(session_id, agent, wait)
     if is_block and wants.is_ticket:
         message.in_use = True
-    decode = detailed_grant if wants.has_slots else _grant
+    decode = _run_grant if wants.run else detailed_grant if wants.has_slots else _grant
     return Call(methods.LOCK, message, decode, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
 
@@ -227,11 +233,19 @@ def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
 
 
 def detailed_grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
-    """Converts a response that lists the granted locks, as those for slots and for TakeOver do."""
+    """Converts a response that may list the granted locks, as for slots and TakeOver, or have a run record."""
     answer = _grant(message, sent)
     if isinstance(answer, Grant):
         answer.granted = message.granted
+        if message.HasField("run"):
+            answer.run = runs.record_of(message.run, message.clock_ms)
     return answer
+
+
+def _run_grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer | RunRecord:
+    if message.outcome in (lockd_pb2.DONE, lockd_pb2.ATTEMPTS_EXHAUSTED):
+        return runs.record_of(message.run, message.clock_ms)
+    return detailed_grant(message, sent)
 
 
 def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
@@ -274,6 +288,8 @@ class LockState(LeaseOwner):
     """The monitor that follows whether the hold is wanted. It is created when the user first asks."""
     is_detached = False
     """Whether the hold was handed over, and `release()` has not been called since."""
+    run: RunRecord | None = None
+    """The run record of the hold, as it was when the hold was granted."""
     _items: Items | None = None  # What is held, if that is not what `wants` asked for.
     _slots: HeldSlots = NO_SLOTS
 
@@ -379,6 +395,8 @@ class LockState(LeaseOwner):
                 if isinstance(answer, Grant):
                     if (yield from self._adopt_grant(answer, session, patience)):
                         return True
+                elif isinstance(answer, RunRecord):
+                    raise runs.refusal_by(answer)
                 elif not _should_retry(answer, self.wants.items):
                     refusal = answer
                     break
@@ -563,6 +581,8 @@ class LockState(LeaseOwner):
                 self.token, self.count = answer.token, self.count + 1
                 if answer.granted:
                     self._items, self._slots = tuple(map(item_of, answer.granted)), slots_in(answer.granted)
+                if answer.run:
+                    self.run = answer.run
                 if self.lease is not lease:
                     self.lease, self._was_lost, self._first_token = lease, False, answer.token
                     self._unwatch = lease.listen(partial(self.on_lease_state, lease))
@@ -622,6 +642,8 @@ class LockState(LeaseOwner):
         self.lease, self.token, self.count, self._has_ended = None, 0, 0, False
         if self._items is not None or self.replacement is not None or self.is_detached:
             self._items, self._slots, self.replacement, self.is_detached = None, NO_SLOTS, None, False
+        if self.run:
+            self.run = None
         if self.monitor is not None:
             self.monitor.stop()
 

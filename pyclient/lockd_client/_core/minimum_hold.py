@@ -7,6 +7,7 @@ from lockd_client._core.hold_changes import ChangeableLockState, TicketState
 from lockd_client._core.leases import Lease
 from lockd_client._core.lock_items import pair_of
 from lockd_client._core.lock_state import LockSpec
+from lockd_client._core.periodic_hold import PeriodicState
 from lockd_client._rpc import calls
 from lockd_client._rpc.arguments import rename
 from lockd_client._rpc.calls import Flow
@@ -76,4 +77,6 @@ def state_class(wants: LockSpec) -> type[ChangeableLockState]:
     """Returns the class that keeps the state of a lock object with these arguments."""
     if wants.ticket:
         return TicketState
+    if wants.run and wants.run.schedule:
+        return PeriodicState
     return MinimumHoldState if wants.at_least else ChangeableLockState

@@ -5,6 +5,7 @@ from datetime import timedelta
 from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, isgenerator, isgeneratorfunction
 from typing import Any, TypedDict, TypeVar
 
+from lockd_client._rpc.arguments import seconds
 from lockd_client.errors import InvalidArgument
 
 T = TypeVar("T")
@@ -39,15 +40,25 @@ class RunOnceOptions(TypedDict, total=False):
     reason: str
     metadata: dict[str, str] | None
     lock_delay: float | timedelta
+    progress_within: float | timedelta | None
 
 
-def run_once_ttl(at_least: float) -> float:
+def run_once_ttl(at_least: float | timedelta | None) -> float:
     """Returns the default TTL of `run_once()`. As in `lockd run`, a short minimum time lowers it, down to 10 s."""
-    return min(30.0, max(10.0, at_least))
+    return 30.0 if at_least is None else min(30.0, max(10.0, seconds(at_least, "at_least")))
+
+
+def check_once_arguments(at_least: object, **for_records: object) -> None:
+    """Raises InvalidArgument unless `run_once()` got either `at_least` or the arguments for a run record."""
+    given = [name for name, value in for_records.items() if value is not None]
+    if at_least is not None and given:
+        raise InvalidArgument(f"at_least and {given[0]} cannot be combined: use key or every instead of at_least")
+    if at_least is None and not {"key", "every"}.intersection(given):
+        raise InvalidArgument("run_once() requires key, every or at_least")
 
 
 def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
-    """Returns the lock name for one call of a decorated function."""
+    """Returns the lock name or the key for one call of a decorated function."""
     return name(*arguments, **keywords) if callable(name) else name
 
 

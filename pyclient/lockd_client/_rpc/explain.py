@@ -3,9 +3,9 @@
 from collections import deque
 
 from lockd_client._core.retry import Repeat
-from lockd_client._rpc import calls, methods, translate
+from lockd_client._rpc import calls, methods, runs, translate
 from lockd_client._rpc.calls import Call, Flow
-from lockd_client.errors import CallFailed, PermissionDenied
+from lockd_client.errors import CallFailed, PermissionDenied, Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Explanation, Holder, LockInfo, Mode, Passing, Waiter, WaitingHolder
 
@@ -19,12 +19,18 @@ RUN_AGENT_PREFIX = "run/"
 """Nested `lockd run` commands share an agent whose label begins with this, but each has its own owner."""
 TREES_MAX = 8
 """The maximum number of waiting tree locks over one name for which the holders beneath are fetched."""
+RUNS_MAX = 5
+"""The maximum number of run records that are fetched."""
 
 
 def explain(name: str) -> Flow[Explanation]:
     lock = yield calls.get(name, SHOWN_MAX)
     beneath, has_all_beneath = yield from _beneath(lock)
     chain, has_whole_chain = yield from _chain(lock, (*lock.holders, *beneath))
+    try:
+        records, _ = yield from runs.page(name=name, limit=RUNS_MAX)
+    except Unsupported:
+        records = ()
     return Explanation(
         lock=lock,
         chain=chain,
@@ -32,6 +38,7 @@ def explain(name: str) -> Flow[Explanation]:
         slots=usable_slots(lock),
         beneath=beneath,
         passing=_passing(lock),
+        runs=records,
     )
 
 

@@ -41,6 +41,11 @@ TAKE_OVER = Method(f"{_SERVICE}/TakeOver", lockd_pb2.TakeOverRequest, lockd_pb2.
 ASK = Method(f"{_SERVICE}/Ask", lockd_pb2.AskRequest, lockd_pb2.AskResponse, "ask")
 SET_SIZE = Method(f"{_SERVICE}/SetSize", lockd_pb2.SetSizeRequest, lockd_pb2.SetSizeResponse)
 LIST_SIZES = Method(f"{_SERVICE}/ListSizes", lockd_pb2.ListSizesRequest, lockd_pb2.ListSizesResponse)
+LIST_RUNS = Method(f"{_SERVICE}/ListRuns", lockd_pb2.ListRunsRequest, lockd_pb2.ListRunsResponse)
+LIST_JOBS = Method(
+    f"{_SERVICE}/ListPeriodicJobs", lockd_pb2.ListPeriodicJobsRequest, lockd_pb2.ListPeriodicJobsResponse
+)
+FORGET_RUN = Method(f"{_SERVICE}/ForgetRun", lockd_pb2.ForgetRunRequest, lockd_pb2.ForgetRunResponse)
 OPEN_SESSION = Method(
     f"{_SERVICE}/OpenSession", lockd_pb2.OpenSessionRequest, lockd_pb2.OpenSessionResponse, "open_session"
 )

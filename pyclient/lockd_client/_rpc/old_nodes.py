@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 # Older nodes have no reason code for an unknown mode or stream operation. Each has had two wordings.
 _UNKNOWN_TO_NODE = re.compile(
-    r"(mode is [2-4]; it (takes|must be) 0 to 1"
+    r"(mode is [2-5]; it (takes|must be) 0 to [14]"
     r"|operations: \d+ (asks for nothing that this node knows|is of a kind that this node does not support))$"
 )
 

@@ -258,7 +258,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
 
 
 def quota(message: lockd_pb2.Quota) -> Quota:
-    def bound(field: Literal["holds", "waiters", "sessions"]) -> QuotaBound | None:
+    def bound(field: Literal["holds", "waiters", "sessions", "runs"]) -> QuotaBound | None:
         found = getattr(message, field)
         return QuotaBound(most=found.most, used=found.used) if message.HasField(field) else None
 
@@ -268,6 +268,7 @@ def quota(message: lockd_pb2.Quota) -> Quota:
         holds=bound("holds"),
         waiters=bound("waiters"),
         sessions=bound("sessions"),
+        runs=bound("runs"),
     )
 
 

@@ -84,6 +84,7 @@ class _Administration:
         holds: int | None = None,
         waiters: int | None = None,
         sessions: int | None = None,
+        runs: int | None = None,
     ) -> Quota:
         """Set cluster-wide limits for a prefix or an identity, and return the quota with its current use.
 
@@ -96,8 +97,9 @@ class _Administration:
             holds: The maximum number of holds.
             waiters: The maximum number of waiters.
             sessions: The maximum number of sessions, for an identity only.
+            runs: The maximum number of run records.
         """
-        return self._transport.ask(admin.set_quota(prefix, identity, holds, waiters, sessions))
+        return self._transport.run(admin.set_quota(prefix, identity, holds, waiters, sessions, runs))
 
     def list_quotas(self) -> tuple[Quota, ...]:
         """Return the quotas that this caller may see, with their current use. Any role may call this."""

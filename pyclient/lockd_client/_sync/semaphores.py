@@ -37,7 +37,7 @@ class Semaphore(_Semaphore[Lock], Lock):
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         return self._take(acquire_timeout(blocking, timeout), None) is not None
 
-    def release(self) -> None:
+    def release(self, *, succeeded: bool = False) -> None:
         self._give_back(None, None)
 
     def __enter__(self) -> Lock:  # type: ignore[override]  # Each block gets the object of its own acquisition.

@@ -1,0 +1,101 @@
+"""Defines the options of `lockd run` that give the command a run record, and their error messages."""
+
+import re
+from typing import Any
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.imports import import_quickly
+from lockd.cli.options import combined
+from lockd.cli.output.hints import command_line, is_given
+from lockd.cli.params import DURATION, PERIOD, TEXT
+from lockd.cli.wants import MODE_PARAMETERS
+from lockd.escape import escaped
+
+_PARAMETERS = ("once", "every", "timezone", "keep", "attempts")
+_CONFLICTS = {
+    **{each: (f"--{each.replace('_', '-')}", "a run record needs one exclusive lock") for each in MODE_PARAMETERS},
+    "ticket": ("--take-over", "a ticket keeps the key that it was acquired with"),
+    "at_least": ("--at-least", "the run record already keeps other hosts from repeating the job"),
+}
+"""The parameters that cannot be combined with a run record, each with its option and the reason."""
+
+once_options = combined(
+    click.option(
+        "--once",
+        type=TEXT,
+        metavar="KEY",
+        help="Skip COMMAND, and exit with 0, if it has already succeeded for NAME and this key, such as a checksum.",
+    ),
+    click.option(
+        "--every",
+        type=PERIOD,
+        help="Like --once, with the current period as the key. It must divide a day (5m, 6h, 1d) or be a week (7d). "
+        "The wait for the lock ends with the period.",
+    ),
+    click.option(
+        "--timezone",
+        type=TEXT,
+        metavar="ZONE",
+        help="Time zone of periods longer than an hour, such as UTC or Europe/London. Default: this host's.",
+    ),
+    click.option(
+        "--keep",
+        type=DURATION,
+        help="How long to remember the run. Default: 30d for --once, and two periods but at least 1d for --every.",
+    ),
+    click.option(
+        "--attempts",
+        type=int,
+        metavar="N",
+        help="With --once or --every, fail without running COMMAND if it has already failed N times, on any hosts.",
+    ),
+)
+
+
+def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[str, Any] | None:
+    """Removes the values of `once_options`, and returns them as arguments for the client's `run_lock()`.
+
+    It returns None for a plain lock, and exits if the options are invalid.
+    """
+    values = {name: options.pop(name) for name in _PARAMETERS}
+    given = [f"--{name}" for name, value in values.items() if value is not None]
+    if not given:
+        return None
+    _check_combination(names, given)
+    values["key"] = values.pop("once")
+    import_quickly("lockd_client.client")
+    from lockd_client import InvalidArgument
+    from lockd_client._core.run_spec import RunSpec
+
+    try:
+        RunSpec(**values)
+    except InvalidArgument as error:
+        exits.fail(escaped(re.sub("^--key", "the key of --once", f"--{error}")), exits.DATA)
+    return values
+
+
+def _check_combination(names: tuple[str, ...], given: list[str]) -> None:
+    first = given[0]
+    if "--timezone" in given and "--every" not in given:
+        raise click.UsageError("--timezone requires --every")
+    if first not in ("--once", "--every"):
+        raise click.UsageError(f"{first} requires --once or --every")
+    if "--once" in given and "--every" in given:
+        raise click.UsageError("--once and --every cannot be combined: put the key into the name of a periodic job")
+    for parameter, (option, reason) in _CONFLICTS.items():
+        if is_given(parameter):
+            raise click.UsageError(f"{first} and {option} cannot be combined: {reason}")
+    if len(names) > 1:
+        raise click.UsageError(f"{first} takes one NAME, not {len(names)}: a run record needs one exclusive lock")
+
+
+def not_recorded_message(what: str, name: str, why: str, *, is_unknown: bool) -> str:
+    """Returns the message for a command that succeeded, but whose success was not recorded or may not have been."""
+    if not is_unknown:
+        return f"{what} succeeded, but its success was not recorded, so it may run again: {why}"
+    return (
+        f"{what} succeeded, but it is not known whether its success was recorded, so it may run again: {why}\n"
+        f"To find out: {command_line('runs list', name)}"
+    )

@@ -1,0 +1,220 @@
+"""Defines the methods of the client for asyncio that run work once, and that manage its run records."""
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from datetime import timedelta, tzinfo
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+from lockd_client import aio_locks
+from lockd_client._async.transport import AioTransport
+from lockd_client._compat import Unpack
+from lockd_client._core.current_run import running_under
+from lockd_client._core.lock_state import LockSpec
+from lockd_client._core.options import (
+    RunOnceOptions,
+    check_decorated,
+    check_once_arguments,
+    checked_result,
+    name_of,
+    run_once_ttl,
+)
+from lockd_client._core.run_spec import RunSpec
+from lockd_client._rpc import runs
+from lockd_client.errors import AlreadyDone, LockTimeout
+from lockd_client.runs import PeriodicJob, RunRecord
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class _Runs:
+    """A base class of the client that adds the methods for run records. The client provides the attributes."""
+
+    _transport: AioTransport
+    lock: Callable[..., aio_locks.AsyncLock]
+    _lock: Callable[..., aio_locks.AsyncLock]
+
+    def run_once(
+        self,
+        name: str | Callable[..., str],
+        *,
+        key: str | Callable[..., str] | None = None,
+        every: float | timedelta | None = None,
+        timezone: str | tzinfo | None = None,
+        keep: float | timedelta | None = None,
+        attempts: int | None = None,
+        wait: float | timedelta | None = None,
+        at_least: float | timedelta | None = None,
+        ttl: float | timedelta | None = None,
+        **options: Unpack[RunOnceOptions],
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T | None]]]:
+        """Return a decorator for a function that many callers start, and that should succeed only once.
+
+        With `key` or `every`, each call runs in a `run_lock()` block. It waits while another call is running, and
+        returns None without running once one has succeeded. If the function raises, the next caller runs it. Inside
+        the function, `current_run().attempt` is the number of the attempt. A call can raise `LockTimeout` or
+        `AttemptsExhausted` without running, and `SuccessNotRecorded` after it has run.
+
+        With `at_least`, there is no run record. A call returns None if another one is running or started less than
+        that long ago, even if it failed.
+
+        Args:
+            name: The name of the lock, or a function that computes it from the arguments of the call.
+            key: The key that identifies the work, or a function that computes it from the arguments of the call.
+            every: Succeed once in each period of this length, which must divide a day or be a week.
+            timezone: The time zone of periods that are longer than an hour. The default is the system's.
+            keep: How many seconds the record lasts after the last attempt, as for `run_lock()`.
+            attempts: Do not run if this many attempts have failed. By default, there is no limit.
+            wait: How many seconds a call waits for the lock. None waits indefinitely, or until the period ends.
+            at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
+                than the differences between the hosts' schedules, and shorter than the interval between runs.
+            ttl: How many seconds the lock lasts without renewal. The default is 30, or `at_least` if that is shorter,
+                but at least 10.
+            **options: `owner`, `reason`, `metadata`, `lock_delay` or `progress_within`, as for `lock()`.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the function would run after the lock is released.
+        """
+        check_once_arguments(at_least, key=key, every=every, timezone=timezone, keep=keep, attempts=attempts, wait=wait)
+        lease = run_once_ttl(at_least) if ttl is None else ttl
+        skipping = AlreadyDone if at_least is None else LockTimeout
+
+        def new_lock(name: str, key: str | None) -> aio_locks.AsyncLock:
+            if at_least is not None:
+                return self.lock(name, ttl=lease, wait=0, at_least=at_least, **options)
+            return self.run_lock(
+                name, key, every=every, timezone=timezone, keep=keep, attempts=attempts, ttl=lease, wait=wait, **options
+            )
+
+        new_lock("name" if callable(name) else name, "key" if callable(key) else key)  # Report bad arguments now.
+
+        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[None, None, T | None]]:
+            check_decorated(function, is_async=True, decorator="run_once")
+
+            @wraps(function)
+            async def once(*arguments: P.args, **keywords: P.kwargs) -> T | None:
+                own_key = None if key is None else name_of(key, arguments, keywords)
+                lock, has_started = new_lock(name_of(name, arguments, keywords), own_key), False
+                try:
+                    async with lock:
+                        has_started = True
+                        with running_under(lock):
+                            return checked_result(function, await function(*arguments, **keywords), is_async=True)
+                except skipping as reason:
+                    if has_started:
+                        raise
+                    logging.getLogger("lockd_client").info("Skipping a call: %s", reason)
+                    return None
+
+            return once
+
+        return decorate
+
+    def run_lock(
+        self,
+        name: str,
+        key: str | None = None,
+        *,
+        every: float | timedelta | None = None,
+        timezone: str | tzinfo | None = None,
+        keep: float | timedelta | None = None,
+        attempts: int | None = None,
+        ttl: float | timedelta = 30,
+        wait: float | timedelta | None = None,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float | timedelta = 0,
+        progress_within: float | timedelta | None = None,
+        independent: bool = False,
+    ) -> aio_locks.AsyncLock:
+        """Create an exclusive lock object for work that should succeed only once. `run_once()` is built on this.
+
+        Acquiring it raises `AlreadyDone` if the work has succeeded, `AttemptsExhausted` if it has failed too often, and
+        `Unsupported` if the cluster is too old. Success is recorded by `release(succeeded=True)`, or when the block
+        ends without an exception. A process can die just before that, so the work must be safe to repeat.
+
+        Args:
+            name: The name of the lock. Runs of one name never overlap, whatever their keys.
+            key: What identifies the work, such as a checksum. It is 1 to 256 bytes of UTF-8 without control characters.
+            every: Instead of `key`, use the period in which the wait for the lock begins, by this host's clock. The
+                wait ends with that period. Its length must divide a day or be a week, which starts on Monday.
+            timezone: The time zone of periods that are longer than an hour, such as `Europe/London`. The default is the
+                system's. Shorter periods are counted in UTC.
+            keep: How many seconds the record lasts after the last attempt. The default is 30 days for `key`. For
+                `every`, it is two periods, but at least a day.
+            attempts: Do not acquire the lock if this many attempts have failed. By default, there is no limit.
+            ttl: How many seconds the lock lasts without renewal.
+            wait: How many seconds `async with` waits. None waits indefinitely.
+            owner: A label for the holder, which is stored in the record.
+            reason: Why the lock is held.
+            metadata: Strings to store with the hold.
+            lock_delay: How many seconds others must wait after the hold expires or is broken.
+            progress_within: Stop renewing if `progress()` is not called for this many seconds.
+            independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
+
+        Raises:
+            InvalidArgument: An argument is invalid.
+        """
+        wants = LockSpec(
+            names=((name, False),), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
+        )
+        wants.run = RunSpec(key, every=every, timezone=timezone, keep=keep, attempts=attempts)
+        return self._lock(wants, wait, True, progress_within, None, independent)
+
+    async def runs(self, prefix: str = "", *, name: str = "") -> AsyncIterator[RunRecord]:
+        """Yield the run records, sorted by name and then newest first. They are fetched in pages as you iterate.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            name: Include only this lock, instead of a prefix.
+        """
+        after = ""
+        while True:
+            records, after = await self._transport.run(runs.page(prefix=prefix, name=name, after=after))
+            for record in records:
+                yield record
+            if not after:
+                return
+
+    async def run_record(self, name: str, key: str) -> RunRecord | None:
+        """Return one run record, or None if the work was never started or its record has expired.
+
+        Args:
+            name: The name of the lock.
+            key: The key of the work.
+        """
+        return await self._transport.run(runs.get(name, key))
+
+    async def forget_run(self, name: str, key: str) -> bool:
+        """Remove a run record so that the work can run again, and return whether there was one.
+
+        Only an admin or the identity that ran the work may do this.
+
+        Args:
+            name: The name of the lock.
+            key: The key of the work.
+
+        Raises:
+            HoldBusy: The work is running now.
+        """
+        return await self._transport.run(runs.forget_run(name, key))
+
+    async def periodic_jobs(self, prefix: str = "") -> tuple[PeriodicJob, ...]:
+        """Return the jobs that use `every`, sorted by name, each with its last attempt and its last success.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+        """
+        return await self._transport.run(runs.periodic_jobs(prefix))
+
+    async def forget_job(self, name: str) -> bool:
+        """Stop reporting a retired periodic job as overdue, and return whether there was one. Its records remain.
+
+        The permissions and errors are those of `forget_run()`.
+
+        Args:
+            name: The name of the lock.
+        """
+        return await self._transport.run(runs.forget_job(name))

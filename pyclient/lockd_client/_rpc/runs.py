@@ -1,0 +1,93 @@
+"""Lists and forgets run records and periodic jobs, and converts their messages."""
+
+import time
+
+from lockd_client._core.retry import Repeat
+from lockd_client._core.run_spec import checked_key
+from lockd_client._rpc import methods
+from lockd_client._rpc.arguments import build
+from lockd_client._rpc.calls import PAGE, Call, Flow
+from lockd_client._rpc.old_nodes import if_supported
+from lockd_client.errors import AlreadyDone, AttemptsExhausted, HoldBusy
+from lockd_client.proto import lockd_pb2
+from lockd_client.runs import PeriodicJob, RunRecord
+
+
+def record_of(message: lockd_pb2.Run, clock_ms: int) -> RunRecord:
+    return RunRecord(
+        name=message.name,
+        key=message.key,
+        succeeded=message.succeeded,
+        running=message.held,
+        attempts=message.attempts,
+        token=message.token,
+        owner=message.owner,
+        identity=message.identity,
+        began=message.began_unix_ms / 1000,
+        ended=None if message.held else message.ended_unix_ms / 1000,
+        expires_in=None if message.held else max(0, message.expires_ms - clock_ms) / 1000,
+        every=message.period_ms / 1000,
+    )
+
+
+def refusal_by(record: RunRecord) -> AlreadyDone | AttemptsExhausted:
+    """Returns the error for a request that was not granted because of its run record."""
+    kind, verb = (AlreadyDone, "succeeded") if record.succeeded else (AttemptsExhausted, "began")
+    when = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(record.ended if record.succeeded else record.began))
+    error = kind(
+        f"Attempt {record.attempts} of {record.name!r} with key {record.key!r} {verb} at {when} ({record.owner})."
+    )
+    error.record = record
+    return error
+
+
+def page(
+    *, prefix: str = "", name: str = "", key: str = "", after: str = "", limit: int = PAGE
+) -> Flow[tuple[tuple[RunRecord, ...], str]]:
+    """Returns one page of records, and the `after` of the next page, which is empty if there is none."""
+    message = build(lockd_pb2.ListRunsRequest, prefix=prefix, name=name, key=key, after=after, limit=limit)
+    answer = yield from if_supported(Call(methods.LIST_RUNS, message, lambda answer, _: answer, Repeat.READ))
+    return tuple(record_of(run, answer.clock_ms) for run in answer.runs), answer.next
+
+
+def get(name: str, key: str) -> Flow[RunRecord | None]:
+    records, _ = yield from page(name=name, key=checked_key(key))
+    return records[0] if records else None
+
+
+def periodic_jobs(prefix: str) -> Flow[tuple[PeriodicJob, ...]]:
+    found, after = list[PeriodicJob](), ""
+    while True:
+        message = build(lockd_pb2.ListPeriodicJobsRequest, prefix=prefix, after=after, limit=PAGE)
+        answer = yield from if_supported(Call(methods.LIST_JOBS, message, lambda answer, _: answer, Repeat.READ))
+        found += [_job_of(job, answer.clock_ms) for job in answer.jobs]
+        after = answer.next
+        if not after:
+            return tuple(found)
+
+
+def forget_run(name: str, key: str) -> Flow[bool]:
+    return _forget(build(lockd_pb2.ForgetRunRequest, name=name, key=checked_key(key)))
+
+
+def forget_job(name: str) -> Flow[bool]:
+    return _forget(build(lockd_pb2.ForgetRunRequest, name=name, job=True))
+
+
+def _forget(message: lockd_pb2.ForgetRunRequest) -> Flow[bool]:
+    call = Call(methods.FORGET_RUN, message, lambda answer, _: answer, Repeat.SAFE, needs_id=True)
+    answer: lockd_pb2.ForgetRunResponse = yield from if_supported(call)
+    if not answer.forgotten and answer.run.held:
+        raise HoldBusy(f"{answer.run.owner} is running attempt {answer.run.attempts}.", reason="RUNNING")
+    return answer.forgotten
+
+
+def _job_of(message: lockd_pb2.PeriodicJob, clock_ms: int) -> PeriodicJob:
+    return PeriodicJob(
+        name=message.name,
+        every=message.period_ms / 1000,
+        last_attempt=record_of(message.last_attempt, clock_ms),
+        last_success=record_of(message.last_success, clock_ms) if message.HasField("last_success") else None,
+        overdue_at=message.overdue_unix_ms / 1000,
+        overdue=message.overdue,
+    )

@@ -1,0 +1,57 @@
+"""Defines the values that describe work that runs once."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunRecord:
+    """The record of the attempts at one piece of work.
+
+    Attributes:
+        name: The name of the lock.
+        key: The key that identifies the work.
+        succeeded: Whether the last attempt succeeded.
+        running: Whether the last attempt still holds the lock.
+        attempts: The number of attempts, including one that is running.
+        token: The fencing token of the last attempt.
+        owner: The owner label of the last attempt.
+        identity: The authenticated caller of the last attempt. It is empty if authentication is off.
+        began: The Unix time at which the last attempt got the lock.
+        ended: The Unix time at which it ended, or None while it is running.
+        expires_in: The seconds until the record expires, or None while the work is running.
+        every: The period of a periodic job in seconds, or 0.
+    """
+
+    name: str
+    key: str
+    succeeded: bool
+    running: bool
+    attempts: int
+    token: int
+    owner: str
+    identity: str
+    began: float
+    ended: float | None
+    expires_in: float | None
+    every: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PeriodicJob:
+    """A lock that is used with `every`. It stays listed for at least 30 days after its last attempt.
+
+    Attributes:
+        name: The name of the lock.
+        every: Its period in seconds.
+        last_attempt: The run that was attempted most recently.
+        last_success: The run that succeeded most recently, or None.
+        overdue_at: The Unix time at which the job becomes overdue.
+        overdue: Whether that time has passed.
+    """
+
+    name: str
+    every: float
+    last_attempt: RunRecord
+    last_success: RunRecord | None
+    overdue_at: float
+    overdue: bool
