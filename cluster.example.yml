@@ -44,5 +44,9 @@ data_dir: ./lockd-data
 # election_timeout_max_ms: 1000
 # heartbeat_ms: 100
 
+# A leader whose disk stays far slower than the others transfers leadership. To prefer some nodes as the leader, add a
+# priority above 0 to their entries in `nodes`.
+# slow_leader_steps_aside: true
+
 # A node holds back routine renewals for up to this long, so that several share a log entry.
 # renewal_delay_max_ms: 250

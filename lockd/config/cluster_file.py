@@ -20,7 +20,7 @@ PEER_PORT_OFFSET = 2
 PORT_MAX = 65535
 GO_PEER_PORT_OFFSET = 10_000
 
-_NODE_FIELDS = ("id", "host", "port", "http_port", "peer_port", "listen", "peer_listen")
+_NODE_FIELDS = ("id", "host", "port", "http_port", "peer_port", "listen", "peer_listen", "priority")
 _TIMING_FIELDS = tuple(each.name for each in fields(Timing))
 _COMPACTION_FIELDS = tuple(f"compact_{each.name}" for each in fields(Compaction))
 _LIMITS_FIELDS = tuple(each.name for each in fields(Limits))
@@ -33,6 +33,7 @@ _FIELDS = (
     "insecure",
     "http_origins",
     *_TIMING_FIELDS,
+    "slow_leader_steps_aside",
     *_COMPACTION_FIELDS,
     "limits",
     "history",
@@ -56,6 +57,7 @@ class ClusterFile:
     insecure: bool = False
     http_origins: tuple[str, ...] = ()
     timing: Timing = Timing()
+    slow_leader_steps_aside: bool = True
     compaction: Compaction = Compaction()
     limits: Limits = Limits()
     history: HistoryLimits = HistoryLimits()
@@ -149,6 +151,7 @@ class _Reader(Reader):
             insecure=self.boolean(top, "insecure"),
             http_origins=self.strings(top, "http_origins", "a list of origins, as in [https://console.example.org]"),
             timing=timing,
+            slow_leader_steps_aside=self.boolean(top, "slow_leader_steps_aside", default=True),
             compaction=Compaction(**{key.removeprefix("compact_"): value for key, value in compaction.items()}),
             limits=Limits(**(derived | self.integers(limits, _LIMITS_FIELDS, "limits."))),
             history=HistoryLimits(**self.integers(history, _HISTORY_FIELDS, "history.")),
@@ -159,7 +162,7 @@ class _Reader(Reader):
     def node(self, entry: object, index: int) -> NodeAddress:
         prefix = f"nodes[{index}]"
         node = self.mapping(entry, prefix, _NODE_FIELDS)
-        numbers = self.integers(node, ("id", "port", "http_port", "peer_port"), f"{prefix}.")
+        numbers = self.integers(node, ("id", "port", "http_port", "peer_port", "priority"), f"{prefix}.")
         if "id" not in numbers:
             raise self.error(f"{prefix}.id", "is missing; give each node a unique number, starting from 1")
         host = self.string(node, "host", "a host name or an address", f"{prefix}.")
@@ -179,6 +182,7 @@ class _Reader(Reader):
             peer_port=peer_port,
             listen=self.bind_address(node, "listen", port, prefix),
             peer_listen=self.bind_address(node, "peer_listen", peer_port, prefix),
+            priority=numbers.get("priority", 0),
         )
 
     def bind_address(self, node: Mapping[str, object], name: str, port: int, prefix: str) -> tuple[str, int] | None:

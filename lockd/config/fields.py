@@ -41,10 +41,10 @@ class Reader:
             values[name] = number
         return values
 
-    def boolean(self, content: Mapping[str, object], name: str) -> bool:
-        """Returns a boolean field, which defaults to False."""
+    def boolean(self, content: Mapping[str, object], name: str, *, default: bool = False) -> bool:
+        """Returns a boolean field, or the default if it is missing."""
         value = content.get(name)
-        result = False if value is None else as_bool(value)
+        result = default if value is None else as_bool(value)
         if result is None:
             raise self.error(name, f"must be true or false, not {infer_types(value)!r}")
         return result

@@ -125,6 +125,7 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
         persistence=flags.persistence,
         insecure=cluster.insecure or flags.insecure,
         timing=cluster.timing,
+        slow_leader_steps_aside=cluster.slow_leader_steps_aside,
         compaction=cluster.compaction,
         limits=cluster.limits,
         history=cluster.history,

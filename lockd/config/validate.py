@@ -13,6 +13,7 @@ ID_MAX = 2**31
 HEARTBEATS_PER_TIMEOUT = 3
 TTL_TIMEOUTS = 2
 
+PRIORITY_MAX = 1000
 MINUTE_MS = 60_000
 DAY_MS = 24 * 60 * MINUTE_MS
 MIB = 1024 * 1024
@@ -134,6 +135,8 @@ def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
     name = f"nodes: id {node.id}"
     if not 1 <= node.id <= ID_MAX:
         raise ConfigError(name, f"must be between 1 and {ID_MAX}", source)
+    if not 0 <= node.priority <= PRIORITY_MAX:
+        raise ConfigError(f"{name}: priority", f"must be between 0 and {PRIORITY_MAX}, not {node.priority}", source)
     check_host(f"{name}: host", node.host, source)
     if node.host in ("0.0.0.0", "::") and not alone:  # noqa: S104  # refused, not bound
         raise ConfigError(

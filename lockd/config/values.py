@@ -42,6 +42,8 @@ class NodeAddress:
     peer_port: int
     listen: tuple[str, int] | None = None
     peer_listen: tuple[str, int] | None = None
+    priority: int = 0
+    """Leadership moves to the healthy voter with the highest priority."""
 
     @property
     def endpoint(self) -> str:
@@ -234,6 +236,7 @@ class Config:
     """
     http_origins: tuple[str, ...] = ()
     """The origins of other sites whose web pages may call the HTTP API."""
+    slow_leader_steps_aside: bool = True
     peer_secret: bytes = field(default=b"", repr=False)
     """The secret that authenticates peers. It is empty for a single node."""
     warnings: tuple[str, ...] = ()

@@ -22,6 +22,7 @@ import structlog
 from lockd.access.authorization import AccessPolicy
 from lockd.clock import Clock, SystemClock
 from lockd.config import Auth, Config, ConfigError, NodeAddress, address
+from lockd.daemon.cpu_time import cpu_clock
 from lockd.daemon.reload import Reloader, client_cert_status
 from lockd.daemon.services import Services
 from lockd.daemon.systemd import SystemdNotifier
@@ -41,7 +42,7 @@ from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, Voters
 from lockd.raft.history.retention import IN_MEMORY, Retention
 from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.replica import Replica
-from lockd.raft.settings import Settings, Timing
+from lockd.raft.settings import Preferences, Settings, Timing
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.tls import Security, contexts
 from lockd.server.listener import CONNECTIONS, ServerOptions
@@ -103,9 +104,13 @@ async def _serve(config: Config, reload: Callable[[], Config]) -> None:
     """Runs the node. If its store turns out to be rolled back, sets it aside and starts again with an empty one."""
     while True:
         try:
-            with _storage(config) as (store, snapshots), ThreadPoolExecutor(1, "lockd-worker") as worker:
+            with (
+                _storage(config) as (store, snapshots),
+                ThreadPoolExecutor(1, "lockd-worker") as worker,
+                cpu_clock() as cpu,
+            ):
                 gc.disable()
-                node = Node(config, store, snapshots, worker, reload)
+                node = Node(config, store, snapshots, worker, reload, cpu=cpu)
                 gc.freeze()  # The collector need never visit the state that was loaded from disk.
                 gc.set_threshold(*COLLECTOR_THRESHOLDS)
                 gc.enable()
@@ -140,10 +145,12 @@ class Node:
         *,
         clock: Clock | None = None,
         options: ServerOptions = CONNECTIONS,
+        cpu: Callable[[], float] = float,
     ) -> None:
         """Builds the node without starting it. Raises CertificateError if its certificates cannot be used.
 
-        `clock` defaults to the system clock, and `options` are the gRPC options for client connections.
+        `clock` defaults to the system clock, and `options` are the gRPC options for client connections. `cpu` is the
+        clock of cpu_time.py.
         """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
@@ -170,7 +177,7 @@ class Node:
             clock=clock or SystemClock(),
             rng=rng,
             offload=offload,
-            settings=_settings(config),
+            settings=_settings(config, cpu),
             authorizer=self._policy.authorize_proposal,
         )
         self._tls = _server_tls(config, self._reloader.material)
@@ -312,6 +319,7 @@ class Node:
             return
         self.services.allow_origins(config)
         self._reloader.reload(config)
+        self.replica.succession.preferences = _preferences(config)
         if self._has_peers and config.nodes != self._nodes:
             self._update_nodes(config.nodes)
         log.info("cluster.yml reloaded", http_origins=list(config.http_origins))
@@ -426,7 +434,11 @@ def _server_tls(config: Config, material: Material | None) -> ServerTls | None:
     )
 
 
-def _settings(config: Config) -> Settings:
+def _preferences(config: Config) -> Preferences:
+    return Preferences({node.id: node.priority for node in config.nodes}, config.slow_leader_steps_aside)
+
+
+def _settings(config: Config, cpu: Callable[[], float]) -> Settings:
     timing, limits = config.timing, config.limits
     # Delayed renewals count as calls in progress, and must leave room for their caller's other calls.
     delayed_max = min(RenewalDelay().count_max, limits.calls_per_caller_max // 2, limits.stream_operations_max // 2)
@@ -437,6 +449,8 @@ def _settings(config: Config) -> Settings:
             heartbeat=timing.heartbeat_ms / 1000,
         ),
         renewal_delay=RenewalDelay(timing.renewal_delay_max_ms / 1000, delayed_max),
+        preferences=_preferences(config),
+        cpu_clock=cpu,
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
         history=_retention(config),

@@ -155,7 +155,7 @@ class _FileGroup:
             log.error(event, reason=str(error))
 
 
-_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins"})
+_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins", "slow_leader_steps_aside"})
 """The fields of Config that a running node applies. Any other field, including a future one, needs a restart."""
 
 _NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})
@@ -164,6 +164,7 @@ _NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})
 def needs_restart(started: Config, wanted: Config) -> list[str]:
     """Returns the names of the settings that differ between the two configurations and that a reload cannot apply."""
     names = [field.name for field in fields(Config) if field.name not in _RELOADED | _NOT_SETTINGS]
+    wanted = replace(wanted, me=replace(wanted.me, priority=started.me.priority))  # A reload applies the priority.
     changed = [name for name in names if getattr(wanted, name) != getattr(started, name)]
     if len(started.nodes) == 1 != len(wanted.nodes):
         changed.insert(0, "nodes")  # A node that started alone does not listen for peers.

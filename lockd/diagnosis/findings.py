@@ -71,6 +71,7 @@ def diagnose(
     yield from nodes(answers, suggest)
     yield from links(statuses)
     yield from files(statuses)
+    yield from priorities(statuses)
     yield from versions(statuses)
     yield from machine_version(answers)
     yield from disks(statuses, suggest)
@@ -184,6 +185,23 @@ def files(statuses: Statuses) -> Iterator[Finding]:
             yield Finding("files", f"node {id} is {listed}", do)
 
 
+def priorities(statuses: Statuses) -> Iterator[Finding]:
+    """Reports nodes whose own cluster.yml gives them another priority than that of a peer does."""
+    found = {
+        (member.node_id, status.node_id): member.priority
+        for status in statuses
+        for member in status.members
+        if member.address
+    }
+    for (node, by), priority in sorted(found.items()):
+        if (own := found.get((node, node), priority)) != priority:
+            yield Finding(
+                "files",
+                f"node {node} has priority {own} in its own cluster.yml, but {priority} in that of node {by}",
+                "Its own file counts. Put the same cluster.yml on all nodes, and reload them (systemctl reload lockd).",
+            )
+
+
 def _members(status: "Status") -> list[int]:
     """Returns the IDs of the members according to one node. An older node reports only the voters."""
     if status.members:
@@ -238,7 +256,12 @@ def disks(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Find
                 f"node {status.node_id} has {amount(status.disk_free)} of {amount(status.disk_size)} free for its data",
                 "Free up space on the file system of its data directory. The node stops when it is full.",
             )
-        if status.write_time > SLOW_WRITE_S or status.write_time_max > LONG_WRITE_S:
+        if status.slow_disk:
+            do = "Check what else writes to this disk (iostat -x 1), or replace it. Calls through this node are slow."
+            if status.role == "leader":
+                do += f" If it stays the leader, transfer leadership: {suggest('transfer')}"
+            yield Finding("disks", escaped(status.slow_disk), do)
+        elif status.write_time > SLOW_WRITE_S or status.write_time_max > LONG_WRITE_S:
             yield Finding(
                 "disks",
                 f"writes on node {status.node_id} take {_ms(status.write_time)}, up to {_ms(status.write_time_max)}",

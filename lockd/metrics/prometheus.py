@@ -28,6 +28,7 @@ from lockd.metrics.locks import LockMetrics
 from lockd.metrics.writes import WriteMetrics
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.problems import ProblemKind
+from lockd.raft.succession import policy as succession
 
 ROLES = ("follower", "candidate", "leader", "joining")
 
@@ -46,6 +47,11 @@ _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
         "leader_silence_seconds",
         "Time since this node last heard from a leader.",
         lambda replica: replica.news_age_ms / 1000,
+    ),
+    (
+        "slow_disk",
+        "1 while this node's syncs are far slower than those of a quorum of the others.",
+        lambda replica: replica.succession.disk.is_slow,
     ),
     ("term", "The Raft term, which increases with each election.", lambda replica: replica.engine.term),
     ("commit_index", "Index of the last log entry known to be committed.", lambda replica: replica.journal.commit),
@@ -229,6 +235,12 @@ class NodeCollector(Collector):
         yield role
         for name, help, value in _RAFT:
             yield Gauge(f"lockd_raft_{name}", help, value(replica))
+        yield counter(
+            "lockd_raft_automatic_transfers",
+            "Times that this node has given up leadership because of a slow disk or a priority.",
+            ("reason",),
+            (((reason.value,), replica.succession.transfers[reason]) for reason in succession.Reason),
+        )
         sizes = {"": writes.entries}
         yield histogram("lockd_raft_entry_size_bytes", "Size of the log entries written by this node.", "", sizes)
         times = {"": writes.durations}

@@ -138,8 +138,10 @@ class ResponseVote(_message.Message):
     def __init__(self) -> None: ...
 
 class TimeoutNow(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("automatic",)
+    AUTOMATIC_FIELD_NUMBER: _ClassVar[int]
+    automatic: bool
+    def __init__(self, automatic: bool = ...) -> None: ...
 
 class PreVote(_message.Message):
     __slots__ = ("round", "last_index", "last_term")
@@ -158,7 +160,7 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health")
+    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +169,7 @@ class PeerStatus(_message.Message):
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
+    FITNESS_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     heard_life: int
     rolled_back: bool
@@ -175,7 +178,20 @@ class PeerStatus(_message.Message):
     digest: bytes
     voters: _containers.RepeatedScalarFieldContainer[int]
     health: bytes
-    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ...) -> None: ...
+    fitness: Fitness
+    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ...) -> None: ...
+
+class Fitness(_message.Message):
+    __slots__ = ("priority", "sync_us", "slow", "can_lead")
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    SYNC_US_FIELD_NUMBER: _ClassVar[int]
+    SLOW_FIELD_NUMBER: _ClassVar[int]
+    CAN_LEAD_FIELD_NUMBER: _ClassVar[int]
+    priority: int
+    sync_us: int
+    slow: bool
+    can_lead: bool
+    def __init__(self, priority: _Optional[int] = ..., sync_us: _Optional[int] = ..., slow: bool = ..., can_lead: bool = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("proposals",)

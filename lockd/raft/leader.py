@@ -1,5 +1,6 @@
 """Implements the leader's role: it batches queued commands into log entries and timestamps them."""
 
+import math
 import random
 from collections.abc import Sequence
 
@@ -18,6 +19,7 @@ from lockd.raft.pipeline import Pipeline
 from lockd.raft.proposal_queue import BATCH_BYTES, BATCH_WEIGHT, Authorizer, ProposalQueue, decode_forwarded
 from lockd.raft.proposals import Proposal
 from lockd.raft.settings import Settings
+from lockd.raft.succession.planner import Planner
 from lockd.raft.version_gate import VersionGate
 
 log = structlog.get_logger("lockd.raft.leading")
@@ -43,6 +45,9 @@ class Leader:
         self.pipeline = Pipeline()
         self.transferees = frozenset[int]()
         """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
+        self.is_operators_transfer = False
+        self.succession = Planner(members, settings)
+        self._transfer_began_at = math.inf
         self.is_check_due = False
         """Whether to check for a version upgrade or a lost store before the next entry. Each tick sets it."""
         self.wants_checkpoint = False
@@ -62,6 +67,7 @@ class Leader:
         if self._engine.is_leader and not self.active_term:
             self.active_term = LeaderTerm(term, self._settings.timing.election_max)
             self._members.on_elected()
+            self._transfer_began_at = math.inf
             log.info("leading", term=term)
             self._engine.append(codec.encode_begin(term, max(state.scalars.version, versions.FIRST)))
 
@@ -83,8 +89,7 @@ class Leader:
         is_busy = bool(pipeline.entries)
         if is_busy and (not self.queue.queues or now < pipeline.opens_at()):
             return
-        transferees = self.transferees or (now < members.transfer_until and members.others)
-        if transferees and (is_busy or self._engine.transfer_leadership(transferees)):
+        if self._is_transferring(now):
             return
         agreed = self._version_gate.agreed(members.followers) if self.is_check_due else version
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
@@ -107,6 +112,25 @@ class Leader:
         )
         self.wants_checkpoint = False
         pipeline.add(self._engine.append(data), data, batch, now)
+
+    def _is_transferring(self, now: float) -> bool:
+        """Advances a leadership transfer if one is wanted, and returns whether new entries must wait for it.
+
+        At first the leader waits for the best transferees, because a distant one never catches up under load. After the
+        minimum election timeout it serves again, until any transferee has the whole log.
+        """
+        members, succession = self._members, self.succession
+        transferees = self.transferees or (members.others if now < members.transfer_until else succession.transferees)
+        if not transferees:
+            self._transfer_began_at = math.inf
+            return False
+        if self.pipeline.entries:
+            return True
+        self._transfer_began_at = min(self._transfer_began_at, now)
+        is_patient = now - self._transfer_began_at < self._settings.timing.election_min
+        awaited = succession.first_choice(transferees) if is_patient else frozenset()
+        has_asked = self._engine.transfer_leadership(awaited or transferees, by_operator=self.is_operators_transfer)
+        return has_asked or bool(awaited)
 
     def _version_entry(self, epoch: int, version: int, state: State) -> bytes:
         """Returns the entry that raises the machine version. From version 5 on it gives the cluster its ID."""

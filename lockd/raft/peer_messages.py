@@ -11,6 +11,7 @@ from lockd.proto import peers_pb2 as pb
 from lockd.raft.engine.filters import Message
 from lockd.raft.errors import CodecError
 from lockd.raft.journal import NO_OP
+from lockd.raft.succession.policy import Fitness
 
 NUMBER_MAX = 2**62
 """The highest term, index or sequence number accepted from a peer. It leaves room to count on within 64 bits."""
@@ -90,6 +91,7 @@ class PeerStatus:
     voters: frozenset[int] = frozenset()
     health: bytes = b""
     """The sender's encoded status, from which the receiver diagnoses the cluster. Raft does not read it."""
+    fitness: Fitness | None = None
 
 
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
@@ -161,9 +163,15 @@ def encode(envelope: Envelope) -> bytes:
                     digest=status.digest,
                     voters=sorted(status.voters),
                     health=status.health,
+                    fitness=_encode_fitness(status.fitness) if status.fitness else None,
                 )
             )
     return message.SerializeToString()
+
+
+def _encode_fitness(fitness: Fitness) -> pb.Fitness:
+    sync_us = round(fitness.sync_s * 1e6)
+    return pb.Fitness(priority=fitness.priority, sync_us=sync_us, slow=fitness.is_slow, can_lead=fitness.can_lead)
 
 
 def _encode_manifest(manifest: SnapshotManifest) -> pb.Manifest:
@@ -186,8 +194,10 @@ def _encode_raft(message: pb.Envelope, raft: Message) -> None:
             message.request_vote.CopyFrom(
                 pb.RequestVote(last_index=raft["last_log_index"], last_term=raft["last_log_term"])
             )
-        case "response_vote" | "timeout_now" as kind:
-            getattr(message, kind).SetInParent()
+        case "response_vote":
+            message.response_vote.SetInParent()
+        case "timeout_now":
+            message.timeout_now.CopyFrom(pb.TimeoutNow(automatic=raft.get("automatic", False)))
         case "pre_vote":
             message.pre_vote.CopyFrom(
                 pb.PreVote(round=raft["round"], last_index=raft["last_log_index"], last_term=raft["last_log_term"])
@@ -247,6 +257,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 body.digest,
                 frozenset(body.voters),
                 body.health,
+                _decode_fitness(body.fitness) if body.HasField("fitness") else None,
             )
         case "pre_vote":
             return {
@@ -260,8 +271,14 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
         case "request_vote":
             _check_numbers(body.last_index, body.last_term)
             return {"type": kind, "term": term, "last_log_index": body.last_index, "last_log_term": body.last_term}
+        case "timeout_now" if body.automatic:
+            return {"type": kind, "term": term, "automatic": True}
         case _:
             return {"type": kind, "term": term}
+
+
+def _decode_fitness(body: pb.Fitness) -> Fitness:
+    return Fitness(body.priority, body.sync_us / 1e6, body.slow, body.can_lead)
 
 
 def _decode_manifest(term: int, body: pb.Manifest) -> SnapshotManifest:

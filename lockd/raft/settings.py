@@ -1,7 +1,7 @@
 """Defines the tunable settings of a replica."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
@@ -19,11 +19,24 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
+class Preferences:
+    """Holds the settings that decide which node should lead. They can change while the node runs."""
+
+    priorities: Mapping[int, int] = field(default_factory=dict)
+    """The priority of each node in this node's cluster.yml. A node announces its own, and only displays the others."""
+    steps_aside: bool = True
+    """Whether this node gives up leadership while its disk is slow."""
+
+
+@dataclass(frozen=True, slots=True)
 class Settings:
     """Holds the timeouts and limits of a replica."""
 
     timing: Timing = field(default_factory=Timing)
     renewal_delay: RenewalDelay = field(default_factory=RenewalDelay)
+    preferences: Preferences = field(default_factory=Preferences)
+    cpu_clock: Callable[[], float] = float
+    """Returns the seconds spent on or waiting for a CPU, which do not count towards a sync time. By default, 0."""
     compact_entries: int = 10_000
     compact_bytes: int = 64 * 1024 * 1024
     checkpoint_gap_s: float = 10.0

@@ -543,12 +543,16 @@ class Member:
         part: `votes` for a voter, `learns` for a non-voting learner, or `waits` for a node that has not been added.
         address: The node's address, or an empty string if it is not in the responding node's `cluster.yml`.
         connected: Whether the responding node is connected to it.
+        priority: Its priority for leadership in the responding node's `cluster.yml`.
+        slow_disk: Whether it reports that its disk is far slower than those of a quorum of the others.
     """
 
     node_id: int
     part: str
     address: str
     connected: bool
+    priority: int = 0
+    slow_disk: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -656,6 +660,7 @@ class Status:
         cluster_id: The ID of the node's cluster, as 16 hex digits. It is empty if the node has none yet.
         restored_from: The IDs of the clusters from whose backups this one descends, newest first.
         problems: What this node has noticed and an operator has to correct.
+        slow_disk: How much slower the node's disk is than the others. It is empty unless the disk counts as slow.
         recently_refused: The part of `refused` that is from the last five minutes.
     """
 
@@ -697,6 +702,7 @@ class Status:
     cluster_id: str = ""
     restored_from: tuple[str, ...] = ()
     problems: tuple[Problem, ...] = ()
+    slow_disk: str = ""
     recently_refused: Mapping[str, int] = field(default_factory=dict, hash=False)
 
 

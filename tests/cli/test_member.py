@@ -26,7 +26,14 @@ def test_member_list_prints_a_table_or_json(endpoint: str) -> None:
     listed = run(endpoint, "member", "list")
     assert listed.stdout.split() == ["NODE", "ROLE", "ADDRESS", "LINK", "1", "voter", endpoint, "ok"]
     (member,) = json.loads(run(endpoint, "member", "list", "-o", "json").stdout)["members"]
-    assert member == {"node_id": 1, "part": "votes", "address": endpoint, "connected": True}
+    assert member == {
+        "node_id": 1,
+        "part": "votes",
+        "address": endpoint,
+        "connected": True,
+        "priority": 0,
+        "slow_disk": False,
+    }
 
 
 @pytest.mark.parametrize(

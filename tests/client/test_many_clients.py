@@ -57,6 +57,7 @@ class Client:
         self.channels: set[str] = set()
         self.states: list[State] = []
         self.pings = 0
+        self.slow_node = ""
         self._events: list[tuple[float, Callable[[], None]]] = []
 
     @property
@@ -156,7 +157,9 @@ class Client:
         }
         what = str(sent.WhichOneof("what"))
         result = pb.Result(**{"id": sent.id, what: answers[what]})
-        self.engine.received(link, pb.StreamResponse(results=[result], leader_address=self.leader), self.time)
+        is_slow = link.endpoint == self.slow_node
+        response = pb.StreamResponse(results=[result], leader_address=self.leader, slow_disk=is_slow)
+        self.engine.received(link, response, self.time)
 
     def _status(self, node: str) -> pb.StatusResponse:
         members = [
@@ -165,6 +168,7 @@ class Client:
                 address=address,
                 part=pb.LEARNS if address == LEARNER else pb.VOTES,
                 connected=self.response_s[address] != DOWN,
+                slow_disk=address == self.slow_node,
             )
             for number, address in enumerate(NODES, start=1)
         ]
@@ -195,6 +199,17 @@ def test_idle_clients_spread_over_voters_and_learners() -> None:
     assert set(nodes) == set(NODES)
     assert all(20 <= count <= 40 for count in nodes.values()), nodes
     assert all(len(client.engine.links.all) == 1 for client in clients)
+
+
+def test_idle_clients_leave_a_node_with_a_slow_disk_and_stay_away() -> None:
+    clients = [client for client in idle_clients(16) if client.node == "b:1"]
+    assert clients
+    for client in clients:
+        client.slow_node, client.opened = "b:1", []
+        client.run(11)
+        assert client.node != "b:1"
+        client.run(2 * REVIEW_S)
+        assert "b:1" not in [endpoint for _, endpoint in client.opened]
 
 
 def test_an_idle_client_moves_at_most_once_and_keeps_one_connection() -> None:

@@ -330,3 +330,16 @@ def test_only_addresses_of_this_machine_are_local() -> None:
     assert not HostLookups().is_local("192.0.2.77")
     assert not HostLookups().is_local("nothing.invalid")
     assert not HostLookups().is_local("a" * 70 + ".example")
+
+
+def test_leadership_settings_are_read() -> None:
+    config = resolved(LOCAL.replace("2080", "2080, priority: 7") + "slow_leader_steps_aside: false", Flags(id=1))
+    assert [node.priority for node in config.nodes] == [7, 0, 0]
+    assert not config.slow_leader_steps_aside
+    assert resolved(LOCAL, Flags(id=1)).slow_leader_steps_aside
+
+
+@pytest.mark.parametrize("priority", ["-1", "1001", "high", "1.5"])
+def test_invalid_priority_is_refused(priority: str) -> None:
+    with pytest.raises(ConfigError, match=r"priority: must be (between 0 and 1000|a decimal integer)"):
+        resolved(LOCAL.replace("2080", f"2080, priority: {priority}"), Flags(id=1))

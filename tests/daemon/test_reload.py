@@ -90,9 +90,11 @@ def test_reloader_reports_no_expiry_without_tls(config: Config) -> None:
 
 def test_every_setting_is_either_reloaded_or_reported(config: Config) -> None:
     changed: Any = object()
-    names = {field.name for field in fields(Config)} - {"nodes", "tls"}
+    names = {field.name for field in fields(Config)} - {"me", "nodes", "tls"}
     reported = {name for name in names if needs_restart(config, replace(config, **{name: changed})) == [name]}
-    assert names - reported == {"http_origins", "warnings", "source", "http_is_default"}
+    assert names - reported == {"http_origins", "warnings", "source", "http_is_default", "slow_leader_steps_aside"}
+    assert needs_restart(config, replace(config, me=replace(config.me, port=1))) == ["me"]
+    assert needs_restart(config, replace(config, me=replace(config.me, priority=1))) == []
 
 
 def test_a_token_is_revoked_although_another_change_needs_a_restart(config: Config) -> None:

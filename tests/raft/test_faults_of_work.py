@@ -382,7 +382,7 @@ def test_16_leadership_is_transferred_to_an_up_to_date_follower(clock: ManualClo
     ours.receives(3, acknowledgement(ours.end))
     ours.sends()
     assert ours.engine.transfer_leadership(frozenset({2, 3}))
-    assert ours.sends() == [(3, {"type": "timeout_now", "term": 1})]
+    assert ours.sends() == [(3, {"type": "timeout_now", "term": 1, "automatic": True})]
     assert Node(3) in ours.engine._raft.otherNodes
 
 

@@ -139,7 +139,7 @@ def test_transfer_drains_the_pipeline_under_load():
 
 def test_entries_after_a_lost_message_are_resent_once():
     cluster = distant_cluster()
-    leader, follower, sent = cluster.leader, cluster.followers[0], []
+    leader, follower, sent = cluster.leader, cluster.followers[0], list[int]()
 
     def lose_the_first_entry(_source, target, envelope):
         content = envelope.content

@@ -19,6 +19,7 @@ from lockd.machine import commands as c
 from lockd.machine.apply import apply
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
+from lockd.raft.succession.disk_health import DiskHealth
 from lockd.server.services import stream as module
 from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
@@ -341,7 +342,9 @@ def test_message_with_many_operations_yields_to_the_event_loop():
     class Roomy:
         limits, policy = Limits(), AccessPolicy(None, State)
         clock_ms = 0
-        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), leader=1)
+        replica = SimpleNamespace(
+            calls=SimpleNamespace(new_call=None), succession=SimpleNamespace(disk=DiskHealth()), leader=1
+        )
 
         @property
         def caller_limits(self) -> "Roomy":

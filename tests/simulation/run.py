@@ -74,6 +74,8 @@ class FaultMix:
     distance_s: float
     always_pipelines: bool
     """Whether leaders keep several entries in flight even if the round trip is too short to make that worthwhile."""
+    priority_max: int
+    """Each process draws its priority up to this number, so the nodes' files disagree."""
     member_faults: tuple[str, ...] = ()
     """The multi-step faults of members.py to choose from. By default these are all."""
 
@@ -93,12 +95,13 @@ class FaultMix:
             faults=tuple(sorted(rng.sample(FAULTS, rng.randint(2, len(FAULTS))))),
             distance_s=rng.choice((0.0, 0.0, 0.01, 0.03)),
             always_pipelines=rng.random() < 0.5,
+            priority_max=rng.choice((0, 3)),
         )
 
 
 FAULTS = (
     "crash", "crash_leader", "crash_all", "restart", "pause", "pause_leader", "cut", "cut_off_leader", "cut_off",
-    "heal", "slow_disk", "lose_disk",
+    "heal", "slow_disk", "slow_leader", "lose_disk",
     "lose_only_witness", "stall", "depose_leader", "overtake_leader", "client_dies", "client_sleeps",
 )  # fmt: skip
 
@@ -431,6 +434,14 @@ class Simulation:
     def _slow_disk(self) -> None:
         self.rng.choice(self.nodes).disk.slowness = self.rng.choice((1.0, 1.0, 10.0, 60.0))
 
+    def _slow_leader(self) -> None:
+        """Makes the leader's disk the only slow one. Sometimes other faults wait until it is about to step aside."""
+        leader = self._leader()
+        if leader and self.rng.random() < 0.5:
+            self.quiet_until = self.world.now + self.rng.uniform(1.0, 2.5)
+        for node in self.nodes:
+            node.disk.slowness = self.rng.choice((10.0, 30.0)) if node is leader else 1.0
+
     def _client_dies(self) -> None:
         client = self.rng.choice(self.clients)
         if client.process.alive:
@@ -494,6 +505,16 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = 
         return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=not mutant and seed % WITHOUT_MODES > 0)
 
 
+@contextlib.contextmanager
+def _hasty_transfers() -> Iterator[None]:
+    """Shortens the waits before automatic transfers, so that many of them meet other faults."""
+    with (
+        patch.multiple("lockd.raft.succession.policy", TENURE_MIN_S=0.3, WAIT_S=0.3, WAIT_MAX_S=2.0, RECOVERY_S=1.0),
+        patch.multiple("lockd.raft.succession.disk_health", SLOW_FOR_S=0.3, SYNCS_KEPT=3),
+    ):
+        yield
+
+
 def run_simulation(
     kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0, *, uses_modes: bool = False
 ) -> Result:
@@ -502,9 +523,10 @@ def run_simulation(
     simulation.uses_modes = uses_modes
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
+        node.priority_max, node.is_truce = simulation.fault_mix.priority_max, lambda: simulation.is_truce
     gap = (lambda _: 0.0) if simulation.fault_mix.always_pipelines else Pipeline._gap_s
     try:
-        with tiny_limits(seed), patch.object(Pipeline, "_gap_s", gap):
+        with tiny_limits(seed), _hasty_transfers(), patch.object(Pipeline, "_gap_s", gap):
             return Result(seed, simulation.run())
     except Exception as error:
         where = f"seed {seed}, {nodes} nodes, at {simulation.world.now:.3f} s: {type(error).__name__}: {error}"

@@ -21,6 +21,7 @@ def test_no_seed_breaks_a_promise() -> None:
     assert min(totals[what] for what in happened) > 20
     assert totals["entries with 2+ in flight"] > totals["entries"] / 10
     assert totals["entries with 4+ in flight"] > 20
+    assert min(totals["transfers for slow_disk"], totals["transfers for priority"]) > 0
     mistakes = ("foreign directory", "rolled back", "stale file", "one-way link", "diverged", "upgraded")
     assert min(totals[what] for what in mistakes) > 0
     modes = (

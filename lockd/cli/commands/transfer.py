@@ -1,6 +1,7 @@
 """Implements `lockd transfer`, which transfers leadership to another node."""
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -30,7 +31,8 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
     No lock is lost and no call fails, although some calls take a moment longer. You do not need this before stopping a
     node, because a leader transfers leadership when it shuts down.
 
-    If the target is down or lagging, the leader does not change and the exit code is 1.
+    If the target is down or lagging, the leader does not change and the exit code is 1. The new leader ignores the
+    priorities in cluster.yml for ten minutes.
 
     \b
     Example:
@@ -51,7 +53,7 @@ def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
 
     It retries until the deadline `until`, because the leader may change while the request is in flight.
     """
-    from lockd_client import CallFailed, Unavailable
+    from lockd_client import CallFailed, LockdError, Unavailable
     from lockd_client._sync.operator import transfer
 
     before = 0
@@ -59,6 +61,8 @@ def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
         status = client.status()
         before = before or status.leader_id
         if to and status.leader_id == to:
+            with suppress(LockdError):  # The node leads already. This only makes it ignore priorities for a while.
+                transfer(client, status.leader_address, to)
             return before, to
         if not to and before != status.leader_id:
             return before, status.leader_id

@@ -97,6 +97,9 @@ class Engine:
         self._transfer_asked_at, self._transfers = -math.inf, 0
         self._transfer_term = 0
         """The term of the leader that last asked this node to take over from it."""
+        self.appointed_term = 0
+        """The term for which an operator's transfer has chosen this node as the leader, or 0."""
+        self._is_transfer_automatic = True
         self.mailbox = _Mailbox(self)
         self._context = EngineContext(clock, rng, journal)
         with self._context:
@@ -297,6 +300,7 @@ class Engine:
                 return message if self._votes.admits(peer, self.journal.term) else None
             case "timeout_now":
                 self._transfer_term = message["term"]
+                self.appointed_term = 0 if message.get("automatic") else message["term"] + 1
                 return message
             case _:
                 return None
@@ -371,7 +375,7 @@ class Engine:
         message = {"type": "next_node_idx", "next_node_idx": next_index, "reset": True, "success": success}
         self.outbox.append((peer, self.journal.term, message))
 
-    def transfer_leadership(self, transferees: frozenset[int]) -> bool:
+    def transfer_leadership(self, transferees: frozenset[int], *, by_operator: bool = False) -> bool:
         """Asks an up-to-date transferee to campaign now, trying each in turn. Returns False if none is up to date."""
         now = self._clock.monotonic()
         if now - self._transfer_asked_at < TRANSFER_EVERY_S:
@@ -381,6 +385,7 @@ class Engine:
         if not up_to_date:
             return False
         self._transfer_asked_at, self._transfers = now, self._transfers + 1
+        self._is_transfer_automatic = not by_operator
         with self._context:
             self._raft.transferLeadership(_Peer(up_to_date[self._transfers % len(up_to_date)]))
         return True
@@ -398,6 +403,8 @@ class Engine:
             message = {**message, "next_node_idx": self._ack_index + 1}
         elif message["type"] == "next_node_idx" and not message["success"]:
             message = filters.skip_conflicts(message, self.journal)
+        elif message["type"] == "timeout_now":
+            message = {**message, "automatic": self._is_transfer_automatic}
         self.outbox.append((peer, self.journal.term, message))
 
 

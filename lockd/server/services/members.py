@@ -10,7 +10,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import is_in_force
 from lockd.machine.tables import LEARNER, REMOVED
-from lockd.raft.membership.members import Members
+from lockd.raft.replica import Replica
 from lockd.server.services.dispatch import Method
 from lockd.server.services.translate import Fields, RequestContext
 from lockd.server.services.unary import answer
@@ -79,10 +79,11 @@ CHANGE_MEMBER = Method(
 )
 
 
-def list_members(members: Members, connected: set[int], addresses: Mapping[int, str]) -> list[pb.Member]:
+def list_members(replica: Replica, addresses: Mapping[int, str]) -> list[pb.Member]:
     """Returns the members and the nodes that wait to join, by node ID. The list is empty if this node has not joined
     yet.
     """
+    members, succession = replica.members, replica.succession
     if not members.journal.joined:
         return []
     configuration = members.config
@@ -96,7 +97,9 @@ def list_members(members: Members, connected: set[int], addresses: Mapping[int, 
             node_id=node,
             part=role,
             address=addresses.get(node, ""),
-            connected=node == members.me or node in connected,
+            connected=node == members.me or node in replica.connected,
+            priority=succession.preferences.priorities.get(node, 0),
+            slow_disk=node in succession.reports and succession.reports[node].is_slow,
         )
         for node, role in sorted(roles.items())
     ]

@@ -38,6 +38,8 @@ MESSAGE_BYTES_MAX = 1024 * 1024
 UNSENT_BYTES_MAX = 1024 * 1024
 """The node stops reading from a stream while more than this many bytes of its results are waiting to be sent."""
 
+_SLOW_DISK = pb.StreamResponse(slow_disk=True).SerializeToString()
+
 
 Pace = Callable[[], Awaitable[None]]
 """Await this function after telling each client to reconnect, so that they do not all reconnect at once."""
@@ -407,7 +409,7 @@ class _Stream:
         address = self._cluster.addresses.get(self._admission.replica.leader or 0, "")
         if address != self._leader[0]:
             self._leader = (address, pb.StreamResponse(leader_address=address).SerializeToString())
-        return self._leader[1]
+        return self._leader[1] + _SLOW_DISK if self._admission.replica.succession.disk.is_slow else self._leader[1]
 
 
 def _needs_log(method: Method | None, message: Any) -> bool:

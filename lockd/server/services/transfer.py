@@ -42,6 +42,7 @@ class TransferService:
         if not replica.is_leader:
             raise Refused(Reason.NO_LEADER, f"node {replica.me} is not the leader; nothing was done")
         if to == replica.me:
+            replica.keep_leadership()
             return pb.TransferResponse(leader_id=to)
         outcome = "not done"
         try:
@@ -64,7 +65,7 @@ class TransferService:
             lambda: not replica.is_leader or is_ready(), CATCH_UP_S
         ):
             raise Refused(Reason.BUSY, f"node {who} is down or lags behind; node {replica.me} remains the leader")
-        replica.transfer_leadership(transferees)
+        replica.transfer_leadership(transferees, by_operator=True)
         try:
             is_done = await _wait_until(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
         finally:

@@ -231,7 +231,7 @@ class Engine:
         if leader := response.leader_address:
             link.leaderless = 0
             if leader != link.endpoint:
-                self.links.prefer(link, leader, time)
+                self.links.prefer(link, leader, time, is_slow=response.slow_disk)
         if link.state is LinkState.DRAINING:
             self.links.close_if_idle(link)
 

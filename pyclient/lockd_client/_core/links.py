@@ -216,7 +216,7 @@ class Links:
         link.leaderless = 0 if status.leader_id else link.leaderless + 1
         if status.leader_address:
             link.leader_address = status.leader_address if status.leader_id == status.node_id else ""
-            self.prefer(link, status.leader_address, time)
+            self.prefer(link, status.leader_address, time, is_slow=bool(status.slow_disk))
         if link.is_under_review:
             link.is_under_review = False
             self.picker.sort(self.placement.rank)
@@ -233,9 +233,9 @@ class Links:
         self.drop_aside()
         self.actions.append(KeepOnly(link.endpoint))
 
-    def prefer(self, link: Link, leader_address: str, time: float) -> None:
-        """Moves a busy client to the leader, if the current link's node has reported that another node leads."""
-        if leader_address not in (link.endpoint, link.leader_address) and self.placement.is_busy(time):
+    def prefer(self, link: Link, leader_address: str, time: float, *, is_slow: bool) -> None:
+        """Moves to the leader that the current link's node has named, if the client is busy or that node is slow."""
+        if leader_address not in (link.endpoint, link.leader_address) and (is_slow or self.placement.is_busy(time)):
             link.leader_address = ""
             self.placement.follows_leader()
             self._switch(link, leader_address, time)

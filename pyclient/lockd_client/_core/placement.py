@@ -53,5 +53,5 @@ class Placement:
             for member in status.members
             if member.connected and member.address and member.part in (lockd_pb2.VOTES, lockd_pb2.LEARNS)
         ]
-        best = min(working, key=lambda member: self.rank(member.address), default=None)
+        best = min(working, key=lambda member: (member.slow_disk, self.rank(member.address)), default=None)
         return "" if best is None or best.node_id == status.node_id or not status.leader_id else best.address

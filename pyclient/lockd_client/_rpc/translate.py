@@ -251,6 +251,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         quotas=tuple(map(quota, message.quotas)),
         cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),
+        slow_disk=message.slow_disk,
         problems=tuple(
             Problem(kind=problem.kind, node_id=problem.node_id, message=problem.message) for problem in message.problems
         ),
@@ -279,6 +280,8 @@ def _member(message: lockd_pb2.Member) -> Member:
     return Member(
         node_id=message.node_id,
         part=_PARTS.get(message.part, ""),
+        priority=message.priority,
+        slow_disk=message.slow_disk,
         address=message.address,
         connected=message.connected,
     )

@@ -1442,12 +1442,14 @@ class Operation(_message.Message):
     def __init__(self, id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., lock: _Optional[_Union[LockRequest, _Mapping]] = ..., unlock: _Optional[_Union[UnlockRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedRequest, _Mapping]] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., list: _Optional[_Union[ListRequest, _Mapping]] = ..., renew: _Optional[_Union[RenewRequest, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenRequest, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionRequest, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveRequest, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ..., convert: _Optional[_Union[ConvertRequest, _Mapping]] = ..., take_over: _Optional[_Union[TakeOverRequest, _Mapping]] = ..., ask: _Optional[_Union[AskRequest, _Mapping]] = ...) -> None: ...
 
 class StreamResponse(_message.Message):
-    __slots__ = ("results", "leader_address")
+    __slots__ = ("results", "leader_address", "slow_disk")
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    SLOW_DISK_FIELD_NUMBER: _ClassVar[int]
     results: _containers.RepeatedCompositeFieldContainer[Result]
     leader_address: str
-    def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ...) -> None: ...
+    slow_disk: bool
+    def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ..., slow_disk: bool = ...) -> None: ...
 
 class Result(_message.Message):
     __slots__ = ("id", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "error", "convert", "take_over", "ask")
@@ -1504,7 +1506,7 @@ class StatusRequest(_message.Message):
     def __init__(self, brief: bool = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "recently_refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems")
+    __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "recently_refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems", "slow_disk")
     class RefusedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1559,6 +1561,7 @@ class StatusResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FROM_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    SLOW_DISK_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     version: str
     role: str
@@ -1599,7 +1602,8 @@ class StatusResponse(_message.Message):
     cluster_id: str
     restored_from: _containers.RepeatedScalarFieldContainer[str]
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
-    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: bool = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
+    slow_disk: str
+    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: bool = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., slow_disk: _Optional[str] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("kind", "node_id", "message")
@@ -1662,16 +1666,20 @@ class BackupResponse(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., records: _Optional[int] = ..., records_all: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("node_id", "part", "address", "connected")
+    __slots__ = ("node_id", "part", "address", "connected", "priority", "slow_disk")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     PART_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    SLOW_DISK_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     part: Part
     address: str
     connected: bool
-    def __init__(self, node_id: _Optional[int] = ..., part: _Optional[_Union[Part, str]] = ..., address: _Optional[str] = ..., connected: bool = ...) -> None: ...
+    priority: int
+    slow_disk: bool
+    def __init__(self, node_id: _Optional[int] = ..., part: _Optional[_Union[Part, str]] = ..., address: _Optional[str] = ..., connected: bool = ..., priority: _Optional[int] = ..., slow_disk: bool = ...) -> None: ...
 
 class ChangeMemberRequest(_message.Message):
     __slots__ = ("node_id", "change")

@@ -1,0 +1,62 @@
+"""Decides whether a node's disk is slow, by comparing its sync times with those of the other voters."""
+
+from collections import deque
+from collections.abc import Iterable
+
+SYNCS_KEPT = 8
+
+SLOW_RATIO, SLOW_MARGIN_S = 4.0, 0.01
+"""A disk is far slower than another if its syncs take this many times as long, and also this much longer."""
+
+SLOW_FOR_S = 3.0
+"""A disk counts as slow once it has been far slower than the quorum for this long, and for SYNCS_KEPT syncs."""
+
+
+def is_far_slower(sync_s: float, other_s: float) -> bool:
+    return sync_s > max(SLOW_RATIO * other_s, other_s + SLOW_MARGIN_S)
+
+
+def keeps_up(sync_s: float, other_s: float) -> bool:
+    """Returns whether a disk is clearly not slow. The limit is lower, so that a borderline disk keeps its verdict."""
+    return sync_s <= max(SLOW_RATIO / 2 * other_s, other_s + SLOW_MARGIN_S / 2)
+
+
+def quorum_sync_s(syncs_s: Iterable[float], voters: int) -> float | None:
+    """Returns the sync time of the fastest quorum among these disks, or None if they are too few for a quorum."""
+    ranked = sorted(syncs_s)
+    return ranked[voters // 2] if len(ranked) > voters // 2 else None
+
+
+class DiskHealth:
+    """Tracks this node's latest sync times, and the verdict on them."""
+
+    def __init__(self) -> None:
+        self.is_slow = False
+        self._latest: deque[float] = deque(maxlen=SYNCS_KEPT)
+        self._count = 0
+        self._suspected: tuple[float, int] | None = None
+        """The time and the number of syncs at which the disk became far slower than the quorum."""
+
+    def note_sync(self, seconds: float) -> None:
+        self._latest.append(max(0.0, seconds))
+        self._count += 1
+
+    @property
+    def sync_s(self) -> float | None:
+        """The mean of the latest syncs without the longest, or None before the second sync.
+
+        A median would overlook a disk on which every third sync stalls.
+        """
+        usual = sorted(self._latest)[:-1]
+        return sum(usual) / len(usual) if usual else None
+
+    def judge(self, now: float, quorum_s: float | None) -> None:
+        """Updates `is_slow`, given the sync time of a quorum of the other voters if there is one."""
+        sync_s = self.sync_s or 0.0
+        if quorum_s is None or not is_far_slower(sync_s, quorum_s):
+            self._suspected = None
+            self.is_slow &= not keeps_up(sync_s, quorum_s or 0.0)
+            return
+        since, count = self._suspected = self._suspected or (now, self._count)
+        has_lasted = now - since >= SLOW_FOR_S and self._count - count >= SYNCS_KEPT
+        self.is_slow |= has_lasted and is_far_slower(self._latest[-1], quorum_s)

@@ -1,0 +1,51 @@
+"""Tests how a slow disk and priorities reach operators."""
+
+import time
+
+from lockd.daemon.cpu_time import cpu_clock
+from lockd.diagnosis.findings import priorities
+from lockd_client._rpc.translate import status_of
+from lockd_client.proto import lockd_pb2 as pb
+from tests.support.node import running, running_with_http
+
+
+def make_slow(replica):
+    disk = replica.succession.disk
+    for _ in range(8):
+        disk.note_sync(0.2)
+    disk.is_slow = True
+
+
+async def test_slow_disk_appears_in_the_diagnosis_and_in_stream_responses():
+    async with running() as node:
+        make_slow(node.replica)
+        diagnosis = await node.cluster.Diagnose(pb.DiagnoseRequest())
+        assert any(each.what.startswith("node 1 has a slow disk: a sync takes") for each in diagnosis.findings)
+        request = pb.StreamRequest(operations=[pb.Operation(id=1, status=pb.StatusRequest())])
+        assert [response.slow_disk async for response in node.locks.Stream(iter([request]))] == [True]
+
+
+async def test_slow_disk_appears_in_the_metrics():
+    async with running_with_http() as (node, http):
+        make_slow(node.replica)
+        assert "lockd_raft_slow_disk 1.0" in (await http.get("/metrics")).text
+
+
+def test_doctor_reports_priorities_that_differ_between_files():
+    statuses = [
+        status_of(pb.StatusResponse(node_id=node, members=[pb.Member(node_id=1, address="a:1", priority=priority)]))
+        for node, priority in ((1, 5), (2, 5), (3, 0))
+    ]
+    assert [finding.what for finding in priorities(statuses)] == [
+        "node 1 has priority 5 in its own cluster.yml, but 0 in that of node 3"
+    ]
+
+
+def test_cpu_clock_adds_waiting_time_if_the_kernel_reports_it(monkeypatch, tmp_path):
+    monkeypatch.setattr("lockd.daemon.cpu_time.SCHEDULER_STATISTICS", tmp_path / "schedstat")
+    monkeypatch.setattr(time, "process_time", lambda: 2.0)
+    with cpu_clock() as clock:
+        assert clock() == 2.0
+    (tmp_path / "schedstat").write_text("1 3000000000 7\n")
+    with cpu_clock() as clock:
+        assert clock() == 5.0
