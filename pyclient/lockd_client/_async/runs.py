@@ -11,6 +11,7 @@ from lockd_client._async.transport import AioTransport
 from lockd_client._compat import Unpack
 from lockd_client._core.current_run import running_under
 from lockd_client._core.lock_state import LockSpec
+from lockd_client._core.minimum_hold import allowing_retries
 from lockd_client._core.options import (
     RunOnceOptions,
     check_decorated,
@@ -99,7 +100,7 @@ class _Runs:
                 try:
                     async with lock:
                         has_started = True
-                        with running_under(lock):
+                        with running_under(lock), allowing_retries(lock._holding):
                             return checked_result(function, await function(*arguments, **keywords), is_async=True)
                 except skipping as reason:
                     if has_started:

@@ -1,5 +1,8 @@
 """Implements `at_least`, which keeps a lock held for a minimum time even if its work ends sooner."""
 
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from lockd_client._core.engine import Engine
@@ -66,6 +69,17 @@ class MinimumHoldState(ChangeableLockState):
             engine.leases.keep(timer)
         if not (yield calls.check_token(name, token).issued_at(lease.opened)):
             raise LockLost(names)
+
+
+@contextmanager
+def allowing_retries(state: object) -> Iterator[None]:
+    """Waives the minimum time if the block fails in a Celery task, whose retry would be skipped and report success."""
+    try:
+        yield
+    except BaseException:
+        if isinstance(state, MinimumHoldState) and getattr(sys.modules.get("celery"), "current_task", None):
+            state._until = 0.0
+        raise
 
 
 def _unlock(engine: Engine, timer: Lease, _state: State) -> None:

@@ -12,6 +12,7 @@ from lockd_client import locks
 from lockd_client._compat import Unpack
 from lockd_client._core.current_run import running_under
 from lockd_client._core.lock_state import LockSpec
+from lockd_client._core.minimum_hold import allowing_retries
 from lockd_client._core.options import (
     RunOnceOptions,
     check_decorated,
@@ -101,7 +102,7 @@ class _Runs:
                 try:
                     with lock:
                         has_started = True
-                        with running_under(lock):
+                        with running_under(lock), allowing_retries(lock._holding):
                             return checked_result(function, function(*arguments, **keywords), is_async=False)
                 except skipping as reason:
                     if has_started:
