@@ -171,7 +171,7 @@ def denied(authority: AccessPolicy, command):
         ("admin", READING + LOCKING + BREAKING + MANAGING, []),
     ],
 )
-def test_each_role_may_do_what_it_is_for_and_no_more(role, allowed, refused):
+def test_each_role_is_allowed_only_its_own_commands(role, allowed, refused):
     authority = authority_of(declared(role=role))
     assert {denied(authority, command) for command in allowed} == {None}
     assert {denied(authority, command) for command in refused} <= {Reason.PERMISSION_DENIED}
@@ -358,7 +358,7 @@ def test_hidden_resource_or_hold_is_indistinguishable_from_a_missing_one():
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_ones_own_hold_is_freed_after_the_prefixes_were_narrowed(force):
+def test_caller_can_release_its_own_hold_after_its_prefixes_are_narrowed(force):
     machine = Machine()
     token = machine.hold("db/a")
     authority = authority_of(declared(prefixes=("ci/",)), machine=machine)

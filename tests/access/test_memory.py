@@ -65,7 +65,7 @@ def test_release_that_frees_nothing_is_refused_only_far_above_memory_limit(machi
         assert is_refused(far_beyond, command, machine)
 
 
-def test_a_holder_can_hand_over_or_downgrade_within_the_reserve(machine: Machine) -> None:
+def test_hand_over_and_downgrade_are_admitted_at_the_memory_limit(machine: Machine) -> None:
     def convert(*names: str) -> c.Convert:
         wants = tuple(c.Want(name, c.Mode.SHARED) for name in names)
         return c.Convert(call=call(), request=request(free_key()), token=1, wants=wants)
@@ -77,7 +77,7 @@ def test_a_holder_can_hand_over_or_downgrade_within_the_reserve(machine: Machine
     assert is_refused(at_the_bound, convert("a", "more"), machine)
 
 
-def test_a_size_can_be_removed_but_not_added(machine: Machine) -> None:
+def test_semaphore_size_can_be_removed_but_not_added_above_the_memory_limit(machine: Machine) -> None:
     machine.state.put_size(Size("gpu", 4))
     memory = MemoryLimit(1)
     assert not is_refused(memory, c.SetSize(call=call(), request=request(free_key()), name="gpu", size=0), machine)

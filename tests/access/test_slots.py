@@ -42,7 +42,7 @@ def test_single_slot_goes_to_the_first_caller():
         pass
 
 
-def test_sessions_of_connections_are_counted_while_they_live_and_forgotten_after():
+def test_anonymous_usage_counts_only_live_sessions_of_each_connection():
     counts, alive = AnonymousUsage(), set(range(3 * per_caller.CONNECTIONS_MIN))
     for session in range(3):
         counts.opened("a", session, alive)
@@ -55,7 +55,7 @@ def test_sessions_of_connections_are_counted_while_they_live_and_forgotten_after
     assert len(counts._sessions) <= per_caller.CONNECTIONS_MIN + 1
 
 
-def test_requests_of_connections_are_counted_as_long_as_their_records_are_kept(monkeypatch: pytest.MonkeyPatch):
+def test_anonymous_usage_counts_requests_until_their_records_expire(monkeypatch: pytest.MonkeyPatch):
     now = 1000.0
     monkeypatch.setattr(per_caller, "monotonic", lambda: now)
     counts = AnonymousUsage()

@@ -142,9 +142,7 @@ def test_failure_of_the_chosen_server_raises_without_fallback(tmp_path: Path) ->
         assert get_locking_server()["type"] == "redis"
 
 
-def test_update_config_takes_effect_at_the_next_acquire_and_leaves_what_is_held(
-    tmp_path: Path, one_redis: Peer
-) -> None:
+def test_update_config_applies_to_the_next_acquire_and_keeps_held_locks(tmp_path: Path, one_redis: Peer) -> None:
     update_config([redis_at(one_redis.port)])
     before, held = get_locking_client(), get_lock(tmp_path / "held")
     with held:
@@ -251,7 +249,7 @@ def test_rejected_redis_connection_is_closed(tmp_path: Path, one_redis: Peer) ->
 
 
 @pytest.mark.external
-def test_no_thread_is_left_of_a_client_that_was_closed(tmp_path: Path) -> None:
+def test_closed_client_leaks_no_threads(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     with zookeeper_server() as zookeeper, running(tmp_path / "lockd", size=1) as cluster:
         started = set(threading.enumerate())
@@ -282,7 +280,7 @@ GETTERS: list[Callable[[], object]] = [
 
 @pytest.mark.parametrize("value", ["1", "0", ""])
 @pytest.mark.parametrize("getter", GETTERS)
-def test_where_locking_is_blocked_every_getter_raises(
+def test_every_getter_raises_if_the_block_variable_is_set(
     getter: Callable[[], object], value: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     update_config([FILE])
@@ -375,7 +373,7 @@ def test_invalid_client_argument_error_names_the_entry(file: Path, config: dict[
     assert what in str(raised.value)
 
 
-def test_a_file_that_cannot_be_read_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_config_error_names_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, str(tmp_path))
     with pytest.raises(BadLockingConfig, match=f"{tmp_path}: Is a directory"):
         get_lock("/x")
@@ -404,7 +402,7 @@ def test_update_config_copies_its_argument(one_redis: Peer) -> None:
         ("zoo1,zoo2/locks/of:us", "zoo1:2181,zoo2:2181/locks/of:us"),
     ],
 )
-def test_the_port_of_a_zookeeper_entry_is_for_hosts_that_have_none(hosts: str, expected: str) -> None:
+def test_zookeeper_port_is_added_only_to_hosts_without_a_port(hosts: str, expected: str) -> None:
     assert with_port(hosts, 2181) == expected
 
 

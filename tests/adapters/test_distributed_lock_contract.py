@@ -120,7 +120,7 @@ def test_threads_exclude_each_other(backend: Backend) -> None:
     assert counter.read_text() == str(PROCESSES * ROUNDS)
 
 
-def test_threads_that_share_an_object_take_turns_in_the_order_of_their_coming(backend: Backend) -> None:
+def test_threads_that_share_a_lock_object_acquire_in_arrival_order(backend: Backend) -> None:
     lock, order = get_lock(backend.name("shared object")), list[int]()
 
     def work(number: int) -> None:
@@ -134,9 +134,7 @@ def test_threads_that_share_an_object_take_turns_in_the_order_of_their_coming(ba
     assert order == [0, 1, 2]
 
 
-def test_a_held_lock_is_refused_to_others_and_its_release_lets_the_next_one_in(
-    backend: Backend, first: User, second: User
-) -> None:
+def test_held_lock_excludes_other_processes_until_released(backend: Backend, first: User, second: User) -> None:
     name = backend.name("turns")
     assert first.acquire(name) is True
     assert second.acquire(name, timeout=REFUSED_S) is False
@@ -156,7 +154,7 @@ def test_read_locks_are_shared_if_the_backend_supports_sharing(backend: Backend,
 
 
 @pytest.mark.parametrize("kind", ["write", "lock"])
-def test_a_reader_keeps_writers_out_until_it_goes(backend: Backend, first: User, second: User, kind: str) -> None:
+def test_read_lock_excludes_writers_until_released(backend: Backend, first: User, second: User, kind: str) -> None:
     name = backend.name("read")
     assert first.acquire(name, "read") is True
     assert second.acquire(name, kind, timeout=REFUSED_S) is False
@@ -165,7 +163,7 @@ def test_a_reader_keeps_writers_out_until_it_goes(backend: Backend, first: User,
 
 
 @pytest.mark.parametrize("kind", ["write", "lock"])
-def test_a_writer_keeps_readers_out_until_it_goes(backend: Backend, first: User, second: User, kind: str) -> None:
+def test_write_lock_excludes_readers_until_released(backend: Backend, first: User, second: User, kind: str) -> None:
     name = backend.name("written")
     assert first.acquire(name, kind) is True
     assert second.acquire(name, "read", timeout=REFUSED_S) is False
@@ -185,7 +183,7 @@ def test_readers_in_one_process_release_independently(backend: Backend, first: U
 
 
 @pytest.mark.parametrize("kind", ["read", "write"])
-def test_a_holder_that_is_killed_lets_others_in(backend: Backend, first: User, kind: str) -> None:
+def test_lock_can_be_acquired_after_its_holder_is_killed(backend: Backend, first: User, kind: str) -> None:
     name = backend.name("killed")
     with backend.user() as holder:
         assert holder.acquire(name, kind) is True
@@ -244,7 +242,7 @@ def test_with_block_holds_the_lock_and_releases_it_on_an_exception(backend: Back
     assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
-def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(backend: Backend, first: User) -> None:
+def test_forked_child_neither_holds_nor_can_release_its_parents_lock(backend: Backend, first: User) -> None:
     name = backend.name("forked")
     with backend.user() as parent:
         assert parent.acquire(name) is True
@@ -254,7 +252,7 @@ def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(bac
         assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
-def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend: Backend) -> None:
+def test_forked_child_can_acquire_after_its_parent_releases(backend: Backend) -> None:
     """The child then excludes its parent until it releases the lock or exits."""
     name = backend.name("after the fork")
     with backend.user() as parent:
@@ -298,9 +296,7 @@ def test_two_objects_of_one_name_exclude_each_other(backend: Backend) -> None:
     other.release()
 
 
-def test_a_lock_stays_held_as_long_as_its_process_lives_even_if_its_object_is_forgotten(
-    backend: Backend, first: User
-) -> None:
+def test_unreferenced_lock_stays_held_until_its_process_exits(backend: Backend, first: User) -> None:
     name = backend.name("forgotten")
     with backend.user() as holder:
         assert holder.call("acquire_and_forget", name=name) is True
@@ -330,7 +326,7 @@ def test_unusual_paths_are_valid_names_on_every_backend(backend: Backend, first:
         assert first.acquire(f"{name}2", timeout=TIMEOUT_S) is True
 
 
-def test_a_path_object_is_a_name(backend: Backend) -> None:
+def test_lock_name_may_be_a_path_object(backend: Backend) -> None:
     with get_lock(backend.folder / "path") as lock:
         assert lock.name == backend.name("path")
         assert repr(lock) == f"<DistributedLock {lock.name!r} held>"
@@ -352,7 +348,7 @@ def test_get_locking_server_returns_the_entry_in_use(backend: Backend) -> None:
     assert get_locking_server() == backend.entry
 
 
-def test_fencing_tokens_rise_where_the_server_has_them(backend: Backend) -> None:
+def test_fencing_tokens_increase_on_lockd_and_are_zero_on_other_backends(backend: Backend) -> None:
     tokens = []
     for _ in range(3):
         with get_lock(backend.name("fenced")) as lock:

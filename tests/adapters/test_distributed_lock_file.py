@@ -98,7 +98,7 @@ def test_a_holder_may_open_and_close_what_it_has_locked(folder: Path, other: Use
         assert other.acquire(str(path), timeout=REFUSED_S) is False
 
 
-def test_the_directories_of_a_path_are_made(folder: Path, other: User) -> None:
+def test_file_lock_creates_missing_parent_directories(folder: Path, other: User) -> None:
     path = folder / "new" / "newer" / "data"
     with InterProcessLockNoWritePermission(path):
         assert files_in(path.parent) == [".data.lock"]
@@ -163,7 +163,7 @@ def test_missing_path_in_a_read_only_directory_raises_permission_error(folder: P
 @pytest.mark.parametrize(
     ("of_folder", "of_path", "of_lock"), [(0o770, None, 0o660), (0o755, None, 0o644), (0o755, 0o664, 0o664)]
 )
-def test_whoever_may_write_to_a_path_or_its_directory_may_lock_it(
+def test_lock_file_inherits_write_permissions_from_the_path_or_its_directory(
     folder: Path, of_folder: int, of_path: int | None, of_lock: int
 ) -> None:
     folder.chmod(of_folder)
@@ -175,7 +175,7 @@ def test_whoever_may_write_to_a_path_or_its_directory_may_lock_it(
     assert stat.S_IMODE((folder / ".data.lock").stat().st_mode) == of_lock
 
 
-def test_lock_files_may_be_tidied_up_while_nobody_uses_them(folder: Path, other: User) -> None:
+def test_locking_still_works_after_an_unused_lock_file_is_deleted(folder: Path, other: User) -> None:
     path = str(folder / "data")
     assert other.acquire(path) is True
     assert other.release(path) == "released"
@@ -205,7 +205,7 @@ def test_lock_file_deleted_during_acquire_is_recreated_and_locked(
         assert other.acquire(str(path), timeout=REFUSED_S) is False
 
 
-def test_the_content_of_a_file_that_is_there_already_is_left_alone(folder: Path) -> None:
+def test_existing_lock_file_keeps_its_content(folder: Path) -> None:
     (folder / ".data.lock").write_text("kept")
     with InterProcessLockNoWritePermission(folder / "data"):
         pass
@@ -224,7 +224,7 @@ def test_shared_lock_admits_readers_of_any_process_and_excludes_writers(folder: 
         assert other.acquire(path, "read", timeout=0) is False
 
 
-def test_a_lock_whose_object_is_forgotten_stays_held(folder: Path, other: User) -> None:
+def test_unreferenced_file_lock_stays_held(folder: Path, other: User) -> None:
     path = str(folder / "data")
     assert other.call("acquire_file_and_forget", path=path) is True
     assert InterProcessLockNoWritePermission(path).acquire(timeout=REFUSED_S) is False

@@ -35,7 +35,7 @@ def entry(request: pytest.FixtureRequest) -> Iterator[dict[str, Any]]:
         yield {"type": "redis", "config": {"host": peer.host, "port": peer.port, "ttl": TIMEOUT_S * 2}}
 
 
-def test_an_interrupt_at_any_line_leaves_nothing_behind_that_keeps_others_out(
+def test_interrupt_at_any_line_does_not_leak_a_distributed_lock(
     entry: dict[str, Any], handled: list[int], tmp_path: Path
 ) -> None:
     config = tmp_path / "locking.yml"

@@ -52,7 +52,7 @@ def expire(client: KazooClient, peer: Peer) -> None:
     heir.close()
 
 
-def test_a_key_that_was_deleted_in_redis_is_a_lost_lock(one_redis: Peer, tmp_path: Path) -> None:
+def test_deleted_redis_key_raises_lock_lost(one_redis: Peer, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     with pytest.raises(LockLost, match=r"x: it was not renewed for 1\.0 s, or its key was deleted"), lock:
         assert get_locking_client().delete(lock.name) == 1
@@ -69,7 +69,7 @@ def test_release_does_not_delete_another_holders_redis_key(one_redis: Peer, tmp_
     assert get_locking_client().get(lock.name) == b"another's"
 
 
-def test_a_redis_that_comes_back_empty_has_lost_the_locks(one_redis: Peer, tmp_path: Path) -> None:
+def test_redis_restart_without_data_raises_lock_lost(one_redis: Peer, tmp_path: Path) -> None:
     with pytest.raises(LockLost), get_lock(tmp_path / "x"):
         one_redis.kill()
         again = redis_server(one_redis.port)
@@ -88,7 +88,7 @@ def test_lock_survives_a_redis_pause_shorter_than_the_ttl(one_redis: Peer, tmp_p
     client.close()
 
 
-def test_a_renewal_that_fails_is_made_again(one_redis: Peer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_redis_renewal_is_retried(one_redis: Peer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The renewal is retried after redis-py's own retries have run out."""
     failures: list[Exception] = [redis.TimeoutError(), redis.ConnectionError()]
     extend = redis.lock.Lock.extend
@@ -117,14 +117,14 @@ def test_lock_and_redis_py_lock_of_the_same_name_exclude_each_other(one_redis: P
         assert lock.acquire(timeout=0.3) is False
 
 
-def test_without_a_ttl_a_hold_in_redis_lives_half_a_minute_without_renewal(one_redis: Peer, tmp_path: Path) -> None:
+def test_redis_lock_without_a_configured_ttl_gets_the_default_ttl(one_redis: Peer, tmp_path: Path) -> None:
     use_redis(one_redis)
     with get_lock(tmp_path / "x") as lock:
         assert 0 < get_locking_client().pttl(lock.name) <= TTL_S * 1000
 
 
 @pytest.mark.parametrize("kind", ["redis", "zookeeper"])
-def test_the_exception_of_the_body_is_not_masked_by_the_loss(
+def test_lock_lost_does_not_mask_an_exception_from_the_block(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     peer = request.getfixturevalue("one_redis" if kind == "redis" else "zookeeper")
@@ -138,7 +138,7 @@ def test_the_exception_of_the_body_is_not_masked_by_the_loss(
     assert note.startswith("releasing the lock also failed: LockLost: ")
 
 
-def test_a_session_of_zookeeper_that_expired_is_a_lost_lock(zookeeper: Peer, tmp_path: Path) -> None:
+def test_expired_zookeeper_session_raises_lock_lost(zookeeper: Peer, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     with pytest.raises(LockLost, match="x: the session with ZooKeeper had expired"), lock:
         expire(get_locking_client(), zookeeper)
@@ -159,7 +159,7 @@ def test_release_waits_for_a_paused_zookeeper(zookeeper: Peer, tmp_path: Path) -
 
 
 @pytest.mark.external
-def test_an_acquire_that_fails_leaves_the_object_free_to_be_used_again(tmp_path: Path) -> None:
+def test_lock_object_is_reusable_after_a_failed_acquire(tmp_path: Path) -> None:
     with redis_server() as peer:
         use_redis(peer)
         lock = get_lock(tmp_path / "x")

@@ -109,7 +109,7 @@ def test_another_locker_can_unlock_by_id(locker: ResourceLocker, url: str) -> No
     assert locker.get_lock(first.resource_lock_id) is None
 
 
-def test_unlocking_what_is_not_locked_is_a_value_error_and_changes_nothing(locker: ResourceLocker) -> None:
+def test_unlocking_an_unknown_lock_raises_value_error_and_changes_nothing(locker: ResourceLocker) -> None:
     lock, other = locker.lock(ANN, DB, "write"), locker.lock(ANN, "another", "write")
     locker.unlock(lock)
     again = locker.lock(ANN, DB, "write")
@@ -124,7 +124,7 @@ def test_unlocking_what_is_not_locked_is_a_value_error_and_changes_nothing(locke
     assert locker.get_locks() == [other, again]
 
 
-def test_a_lock_has_no_time_limit_and_outlives_whoever_took_it(url: str, client: LockdClient) -> None:
+def test_lock_has_no_ttl_and_outlives_its_locker(url: str, client: LockdClient) -> None:
     with ResourceLocker(url) as locker:
         lock = locker.lock(ANN, DB, "write")
     (holder,) = client.holders(DB)
@@ -231,7 +231,7 @@ def test_invalid_creation_time_in_metadata_is_ignored(
     assert abs(lock.created - datetime.now(UTC).replace(tzinfo=None)) < timedelta(seconds=60)
 
 
-def test_a_set_is_shown_under_each_of_its_names_and_found_under_the_first(
+def test_lock_set_is_listed_under_each_name_and_get_lock_returns_the_first(
     locker: ResourceLocker, client: LockdClient
 ) -> None:
     resource = locker.get_resource("b")
@@ -262,7 +262,7 @@ def test_read_lock_is_refused_while_a_writer_waits(locker: ResourceLocker, clien
 # ---- clients and resources
 
 
-def test_clients_are_made_found_listed_and_deleted(locker: ResourceLocker) -> None:
+def test_clients_can_be_created_fetched_listed_and_deleted(locker: ResourceLocker) -> None:
     ann, bob = locker.get_client(ANN), locker.get_client(BOB)
     assert (ann.name, ann.to_dict()) == (ANN, {"client_id": ann.client_id, "name": ANN})
     assert locker.get_client(ANN) == locker.get_client(ann.client_id) == locker.get_client_by_id(ann.client_id) == ann
@@ -279,7 +279,7 @@ def test_clients_are_made_found_listed_and_deleted(locker: ResourceLocker) -> No
             locker.delete_client(gone)
 
 
-def test_resources_are_made_found_listed_and_deleted(locker: ResourceLocker) -> None:
+def test_resources_can_be_created_fetched_listed_and_deleted(locker: ResourceLocker) -> None:
     first, second = locker.get_resource(DB), locker.get_resource(ANN)
     assert (first.uri, first.to_dict()) == (DB, {"resource_id": first.resource_id, "uri": DB})
     assert locker.get_resource(DB) == locker.get_resource(first.resource_id) == first

@@ -43,7 +43,7 @@ def endpoint(cluster: Cluster) -> str:
         ("lockd://?cert=a.crt&key=a.key", {"cert": "a.crt", "key": "a.key"}),
     ],
 )
-def test_a_url_names_nodes_and_options(url: str, options: dict[str, Any]) -> None:
+def test_url_is_parsed_into_endpoints_and_options(url: str, options: dict[str, Any]) -> None:
     assert options_of(url, "url") == options
 
 
@@ -65,7 +65,7 @@ def test_a_url_names_nodes_and_options(url: str, options: dict[str, Any]) -> Non
         ("http://db1", "url begins with http:// and is not a lockd URL"),
     ],
 )
-def test_a_url_that_cannot_be_used_is_a_value_error(url: str, said: str) -> None:
+def test_invalid_url_raises_value_error_without_its_password(url: str, said: str) -> None:
     with pytest.raises(ValueError, match=said) as error:
         ResourceLocker(url)
     assert "secret" not in str(error.value)
@@ -106,14 +106,14 @@ def test_url_argument_overrides_lock_uri_which_overrides_lockd_endpoints(
 
 
 @pytest.mark.slow
-def test_of_eight_processes_that_race_for_a_write_lock_one_wins_each_round(endpoint: str) -> None:
+def test_exactly_one_racing_process_gets_the_write_lock(endpoint: str) -> None:
     winners = race(f"lockd://{endpoint}", DB, "write", racers=8, rounds=25)
     assert [len(ids) for ids in winners] == [1] * 25
     assert winners == sorted(winners), "and later ones have higher ids"
 
 
 @pytest.mark.slow
-def test_of_processes_that_race_for_read_locks_all_win(endpoint: str) -> None:
+def test_all_racing_processes_get_a_read_lock(endpoint: str) -> None:
     winners = race(f"lockd://{endpoint}", DB, "read", racers=3, rounds=3)
     assert [len(set(ids)) for ids in winners] == [3] * 3
 

@@ -29,7 +29,7 @@ def side(request: pytest.FixtureRequest) -> Side:
     return found
 
 
-def test_a_lock_is_held_inside_and_free_after(side: Side) -> None:
+def test_lock_is_held_inside_its_block_and_released_afterwards(side: Side) -> None:
     lock = side.lock(timeout=30)
     assert (lock.locked(), lock.owned(), lock.local.token) == (False, False, None)
     with lock as itself:
@@ -119,7 +119,7 @@ def test_extend_adds_to_the_remaining_ttl(side: Side) -> None:
         assert lock.extend(0.1) is True  # although the remaining time is below a node's minimum TTL
 
 
-def test_reacquiring_begins_the_timeout_again(side: Side) -> None:
+def test_reacquire_resets_the_ttl(side: Side) -> None:
     with side.lock(timeout=10) as lock:
         lock.extend(5, replace_ttl=True)
         assert lock.reacquire() is True
@@ -135,7 +135,7 @@ def test_an_extended_lock_outlives_its_timeout(side: Side) -> None:
 
 
 @pytest.mark.parametrize("timeout", [None, 0])
-def test_without_a_timeout_there_is_nothing_to_extend(side: Side, timeout: float | None) -> None:
+def test_extend_and_reacquire_raise_for_a_lock_without_a_timeout(side: Side, timeout: float | None) -> None:
     with side.lock(timeout=timeout) as lock:
         assert lock.owned()
         for call in (lock.extend, lambda _: lock.reacquire()):
@@ -171,7 +171,7 @@ def test_generated_token_releases_the_lock_from_another_object(side: Side, timeo
 
 
 @pytest.mark.parametrize("token", [b"another", b"1", b""])
-def test_another_token_releases_nothing(side: Side, token: bytes) -> None:
+def test_wrong_token_does_not_release_the_lock(side: Side, token: bytes) -> None:
     lock, other = side.lock(timeout=30), side.lock(timeout=30)
     with lock:
         other.local.token = token
@@ -242,7 +242,7 @@ def test_unreachable_server_raises_connection_error(side: Side) -> None:
 
 @pytest.mark.parametrize(("theirs", "ours"), [(redis.lock.Lock, Lock), (redis.asyncio.lock.Lock, AsyncLock)])
 @pytest.mark.parametrize("call", ["__init__", "acquire", "release", "extend", "reacquire", "locked", "owned"])
-def test_the_calls_have_the_same_arguments(theirs: type, ours: type, call: str) -> None:
+def test_methods_have_the_same_parameters_as_in_redis_py(theirs: type, ours: type, call: str) -> None:
     """This compares with the newest redis-py. Before 8.2, the asyncio lock's `acquire()` had no `sleep`."""
 
     def arguments(kind: type) -> list[tuple[str, Any]]:
@@ -254,7 +254,7 @@ def test_the_calls_have_the_same_arguments(theirs: type, ours: type, call: str) 
     assert set(arguments(ours)) - set(known) <= {("sleep", None)}
 
 
-def test_the_objects_have_the_same_attributes(original: OverRedis, ours: OverLockd) -> None:
+def test_locks_have_the_same_attributes_as_in_redis_py(original: OverRedis, ours: OverLockd) -> None:
     options = {"timeout": 30, "sleep": 0.5, "blocking": False, "blocking_timeout": 3, "raise_on_release_error": False}
     seen = {name: value for name, value in vars(original.lock(**options)).items() if name not in ("redis", "local")}
     assert seen.items() <= vars(ours.lock(**options)).items()

@@ -89,7 +89,7 @@ async def lose(make: Make, lock: Any) -> None:
 # ---- what both do
 
 
-def test_a_lock_is_held_inside_and_free_after(run: Run) -> None:
+def test_lock_is_held_inside_its_block_and_released_afterwards(run: Run) -> None:
     async def body(make: Make) -> None:
         lock = make(timeout=30)
         await check_not_held(lock, LockError)
@@ -184,7 +184,7 @@ def test_tasks_that_share_an_object_take_turns(run_ours: Run, timeout: float | N
     run_ours(body)
 
 
-def test_a_task_that_is_cancelled_while_it_waits_leaves_the_queue_and_does_not_get_it(run_ours: Run) -> None:
+def test_cancelled_waiter_leaves_the_queue_without_acquiring(run_ours: Run) -> None:
     """The original may read another call's answer after it (seen with redis-py 8.1.0 on a busy machine)."""
 
     async def body(make: Make) -> None:
@@ -208,7 +208,7 @@ def test_a_task_that_is_cancelled_while_it_waits_leaves_the_queue_and_does_not_g
 
 
 @pytest.mark.parametrize("timeout", [30, None])
-def test_a_release_that_is_cancelled_goes_on_and_may_be_called_again(run_ours: Run, timeout: float | None) -> None:
+def test_cancelled_release_completes_and_can_be_called_again(run_ours: Run, timeout: float | None) -> None:
     async def body(make: Make) -> None:
         lock = make(timeout=timeout)
         assert await lock.acquire()
@@ -233,7 +233,7 @@ def test_a_release_that_is_cancelled_goes_on_and_may_be_called_again(run_ours: R
     run_ours(body)
 
 
-def test_a_release_leaves_the_token_of_a_task_that_acquired_it_meanwhile(run_ours: Run) -> None:
+def test_release_does_not_clear_a_token_that_another_task_has_set(run_ours: Run) -> None:
     async def body(make: Make) -> None:
         lock = make(timeout=30)
         assert await lock.acquire()
@@ -246,7 +246,7 @@ def test_a_release_leaves_the_token_of_a_task_that_acquired_it_meanwhile(run_our
     run_ours(body)
 
 
-def test_the_error_of_the_body_is_not_masked_by_the_loss(run_ours: Run) -> None:
+def test_lost_lock_does_not_mask_an_exception_from_the_block(run_ours: Run) -> None:
     async def body(make: Make) -> None:
         with pytest.raises(KeyError) as caught:
             async with make(timeout=30) as lock:

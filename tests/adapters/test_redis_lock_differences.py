@@ -35,7 +35,7 @@ def test_extend_and_reacquire_never_shorten_the_ttl(original: OverRedis, ours: O
     assert 50 < left[Lock] <= 60
 
 
-def test_the_error_of_the_body_is_not_masked_by_the_loss(original: OverRedis, ours: OverLockd) -> None:
+def test_lost_lock_does_not_mask_an_exception_from_the_block(original: OverRedis, ours: OverLockd) -> None:
     with pytest.raises(LockNotOwnedError), original.lock(timeout=30):
         original.lose()
         raise KeyError("of the body")
@@ -76,7 +76,7 @@ def test_waiters_are_served_in_arrival_order(ours: OverLockd) -> None:
     assert order == [0, 1, 2, 3]
 
 
-def test_the_fencing_token_rises_and_is_the_token_unless_one_was_given(ours: OverLockd) -> None:
+def test_fencing_token_increases_and_is_the_default_lock_token(ours: OverLockd) -> None:
     lock = ours.lock(timeout=30)
     with lock:
         first = lock.fencing_token
@@ -243,12 +243,12 @@ def test_replacing_the_lock_method_of_a_redis_client_moves_its_locks_to_lockd(
         assert r.get("report") is None
 
 
-def test_the_client_of_the_original_is_refused(original: OverRedis) -> None:
+def test_lock_rejects_the_original_redis_client(original: OverRedis) -> None:
     with pytest.raises(TypeError, match="Lock takes a LockdClient, not a Redis"):
         original.client.lock("a", lock_class=Lock)
 
 
-def test_the_module_says_which_extra_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_redis_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "redis", None)
     monkeypatch.delitem(sys.modules, redis_lock.__name__)
     with pytest.raises(ImportError, match=r"pip install 'lockd-client\[redis\]'"):

@@ -29,7 +29,7 @@ def handled() -> Iterator[list[int]]:
 
 
 @each_timeout
-def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], timeout: float | None) -> None:
+def test_interrupt_at_any_line_leaks_no_lock_or_waiter(handled: list[int], timeout: float | None) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         for line in itertools.count(1):
             handled.clear()
@@ -64,7 +64,7 @@ def test_lock_object_is_reusable_after_an_interrupted_acquire(handled: list[int]
 
 
 @each_timeout
-def test_an_interrupted_release_either_has_not_begun_or_goes_on(handled: list[int], timeout: float | None) -> None:
+def test_interrupted_release_completes_or_can_be_retried(handled: list[int], timeout: float | None) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = Lock(client, "a", timeout=timeout)
         for line in itertools.count(1):

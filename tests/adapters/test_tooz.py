@@ -86,14 +86,12 @@ def check_passed(result: unittest.TestResult) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", LOCKS)
-def test_passes_the_tests_of_locks_that_come_with_tooz(
-    result_of: Callable[[str], unittest.TestResult], name: str
-) -> None:
+def test_driver_passes_the_upstream_lock_tests(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
     check_passed(result_of(name))
 
 
 @pytest.mark.parametrize("name", ELECTIONS)
-def test_passes_the_tests_of_elections_that_come_with_tooz(
+def test_driver_passes_the_upstream_election_tests(
     result_of: Callable[[str], unittest.TestResult], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     """tooz's tests first create and join the group, which lockd's elections do not need."""
@@ -114,7 +112,7 @@ def test_groups_are_not_implemented(result_of: Callable[[str], unittest.TestResu
     assert reason in ("", "not implemented") or reason.startswith("This test only works with coordinators that have")
 
 
-def test_the_tests_of_tooz_are_those_that_were_meant() -> None:
+def test_upstream_tooz_tests_are_discovered() -> None:
     assert (len(LOCKS) >= 33, len(ELECTIONS) >= 6, len(GROUPS) >= 42) == (True, True, True)
     assert {"test_get_lock", "test_heartbeat_loop", "test_get_shared_lock_locking_same_lock_twice"} <= set(LOCKS)
 
@@ -221,7 +219,7 @@ def test_break_releases_all_shared_holders(coordinator: LockdDriver, client: Loc
 # ---- heartbeats
 
 
-def test_a_heartbeat_renews_what_is_held(url: str, client: LockdClient) -> None:
+def test_heartbeat_renews_a_held_lock(url: str, client: LockdClient) -> None:
     with started(url, lock_timeout=600) as coordinator:
         lock = coordinator.get_lock(b"beat")
         assert not lock.heartbeat()
@@ -306,14 +304,14 @@ def test_lost_leadership_is_reported_and_regained(coordinator: LockdDriver, clie
     assert not coordinator.stand_down_group_leader(b"g")
 
 
-def test_a_group_that_nobody_watches_is_not_led(coordinator: LockdDriver) -> None:
+def test_group_without_election_watchers_has_no_leader(coordinator: LockdDriver) -> None:
     with pytest.raises(coordination.WatchCallbackNotFound):
         coordinator.unwatch_elected_as_leader(b"g", lambda event: None)
     coordinator.run_elect_coordinator()
     assert coordinator.get_leader(b"g").get() is None
 
 
-def test_leading_a_group_is_not_holding_a_lock_of_its_name(coordinator: LockdDriver) -> None:
+def test_group_leadership_does_not_block_a_lock_of_the_same_name(coordinator: LockdDriver) -> None:
     coordinator.watch_elected_as_leader(b"g", lambda event: None)
     coordinator.run_watchers()
     assert coordinator.get_lock(b"g").acquire(blocking=False)
@@ -369,7 +367,7 @@ def test_url_options_set_the_namespace_and_lock_timeout(url: str, client: LockdC
         ("lockd://db1?executor=none", "Unknown executor 'none' provided"),
     ],
 )
-def test_options_that_make_no_sense_are_refused(url: str, message: str) -> None:
+def test_invalid_url_options_are_rejected(url: str, message: str) -> None:
     with pytest.raises(tooz.ToozError) as caught:
         coordination.get_coordinator(url, b"m1")
     assert message in str(caught.value)
@@ -423,7 +421,7 @@ def test_a_lock_needs_a_name(coordinator: LockdDriver) -> None:
         LockdLock(coordinator, b"")
 
 
-def test_the_driver_says_which_extra_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_tooz_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "tooz", None)
     monkeypatch.delitem(sys.modules, tooz_driver.__name__)
     with pytest.raises(ImportError, match=r"pip install 'lockd-client\[tooz\]'"):

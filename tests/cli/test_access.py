@@ -183,7 +183,7 @@ def test_options_win_over_a_cluster_file(guarded: FakeNode, token_file: Path, tm
     assert run(None, "lock", "b", *options).exit_code == 77
 
 
-def test_a_cluster_file_without_a_token_leaves_it_to_the_environment(
+def test_token_comes_from_the_environment_if_the_cluster_file_has_none(
     guarded: FakeNode, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     path = cluster_file(tmp_path, guarded.port, auth=False)
@@ -212,7 +212,7 @@ def test_invalid_cluster_file_exits_78(tmp_path: Path, text: str | None, message
 # ---- who
 
 
-def test_identities_are_shown_where_there_are_any(node: FakeNode) -> None:
+def test_identity_column_is_shown_only_if_a_holder_has_an_identity(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     assert "IDENTITY" not in run(node, "list").stdout + run(node, "info", "a").stdout
     node.holds["a"].identity = "ci"
@@ -269,7 +269,7 @@ def test_token_create_does_not_overwrite_a_file(node: FakeNode, tmp_path: Path) 
     assert node.guard.access.requests == []
 
 
-def test_no_file_is_left_where_no_token_was_made(node: FakeNode, tmp_path: Path) -> None:
+def test_failed_token_create_leaves_no_file(node: FakeNode, tmp_path: Path) -> None:
     node.guard.access.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "needs admin"))
     out = tmp_path / "token"
     refused = run(node, "token", "create", "ci", "--role", "read", "--out", str(out))
@@ -322,7 +322,7 @@ def test_tokens_are_listed(node: FakeNode) -> None:
     }
 
 
-def test_revoking_asks_first(node: FakeNode) -> None:
+def test_token_revoke_asks_for_confirmation(node: FakeNode) -> None:
     run(node, "token", "create", "ci", "--role", "lock")
     refused = run(node, "token", "revoke", "1")
     assert (refused.exit_code, refused.stdout) == (64, "")

@@ -45,7 +45,7 @@ def test_restore_prints_next_steps(data: Path):
     assert "starts serving" not in said.partition("Next steps:")[2]
 
 
-def test_a_directory_in_use_is_refused_and_stays_as_it_is(data: Path):
+def test_restore_refuses_an_existing_data_directory_and_leaves_it_unchanged(data: Path):
     assert restore(data)[0] == 0
     before = {path: path.stat().st_mtime_ns for path in data.rglob("*")}
     code, _, why = restore(data)
@@ -76,7 +76,7 @@ def test_failed_restore_leaves_the_directory_empty(data: Path, monkeypatch: pyte
     assert restore(data)[0] == 0
 
 
-def test_a_damaged_file_is_refused_by_name(data: Path, tmp_path: Path):
+def test_restore_refuses_a_truncated_backup_and_names_the_file(data: Path, tmp_path: Path):
     damaged = tmp_path / "damaged.backup"
     damaged.write_bytes(SAMPLE.read_bytes()[:-200])
     for options in ((), ("--check",)):
@@ -84,7 +84,7 @@ def test_a_damaged_file_is_refused_by_name(data: Path, tmp_path: Path):
         assert (code, "damaged.backup is cut short" in why, data.exists()) == (65, True, False)
 
 
-def test_a_clock_that_lies_behind_the_backup_is_refused(data: Path, monkeypatch: pytest.MonkeyPatch):
+def test_restore_refuses_if_the_clock_is_earlier_than_the_backup(data: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(time, "time", lambda: 1.0)
     code, _, why = restore(data)
     assert (code, "Set the clock first" in why, data.exists()) == (65, True, False)
@@ -98,7 +98,7 @@ def test_restore_can_omit_access_tokens(data: Path):
     store.close()
 
 
-def test_a_backup_that_fails_leaves_the_old_file(node: FakeNode, tmp_path: Path):
+def test_failed_backup_keeps_the_previous_file(node: FakeNode, tmp_path: Path):
     file = tmp_path / "kept"
     file.write_text("of yesterday")
     result = run(None, "backup", str(file))

@@ -98,7 +98,7 @@ def test_a_healthy_nodes_refusal_is_not_hidden_by_an_incomplete_backup(node: Nod
 
 @pytest.mark.slow
 @pytest.mark.parametrize("steps", ["before_status", "before"])
-def test_a_node_that_hangs_is_passed_over(node: Node, file: Path, steps: str):
+def test_backup_skips_a_hung_node(node: Node, file: Path, steps: str):
     getattr(node, steps).append(node.hang)
     with Node(2) as good:
         result = backup([node, good], file, "--timeout", "3")
@@ -175,9 +175,7 @@ def test_a_terminal_is_refused(node: Node):
 
 
 @pytest.mark.parametrize(("name", "why"), [("", "Is a directory"), ("missing/", "No such file"), ("loop", "Too many")])
-def test_a_name_that_leads_to_no_file_is_refused_before_a_node_is_asked(
-    node: Node, tmp_path: Path, name: str, why: str
-):
+def test_invalid_backup_path_is_rejected_before_any_request(node: Node, tmp_path: Path, name: str, why: str):
     (tmp_path / "loop").symlink_to("loop")
     result = backup([node], f"{tmp_path}/{name}")
     assert (result.exit_code, why in result.stderr, node.seen) == (74, True, [])
@@ -246,7 +244,7 @@ class Measured(io.BytesIO):
     [(b"", 100), (b"lockd backup 1\n", 2**21), (with_head()[0], 2**24)],
     ids=["no first line", "no second line", "no last line"],
 )
-def test_a_large_file_that_is_no_backup_is_never_loaded(start: bytes, read_at_most: int):
+def test_large_invalid_backup_is_rejected_without_loading_it_into_memory(start: bytes, read_at_most: int):
     file = Measured(start + bytes(2**23))
     with pytest.raises(BadBackup):
         read_file(file)

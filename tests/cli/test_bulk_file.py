@@ -29,7 +29,7 @@ def read(text: str) -> list[dict[str, str]]:
         '{{"src_uri": "{0}", "comment": "{1}", "tgt_uri": null}},\n{{"srcUri": "{2}",\n "comment": "{3}"}}',
     ],
 )
-def test_each_form_gives_the_same_handovers(template: str) -> None:
+def test_every_bulk_file_format_parses_to_the_same_handovers(template: str) -> None:
     assert read(template.format(*BOTH[0].values(), *BOTH[1].values())) == BOTH
 
 
@@ -65,7 +65,7 @@ def test_comments_are_kept_whole_and_lines_are_counted() -> None:
         pytest.param("[" * 100_000, "nested too deeply", id="deep"),
     ],
 )
-def test_an_unclear_file_is_refused_with_the_cause(text: str, reason: str) -> None:
+def test_malformed_bulk_file_is_rejected_with_the_cause(text: str, reason: str) -> None:
     with pytest.raises(BadLine, match=reason) as error:
         read(text)
     assert "p,w;d" not in str(error.value)

@@ -219,7 +219,7 @@ def test_init_creates_a_ca_in_a_directory(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("arguments", [(), ("own", "--cluster", "cluster.yml")])
-def test_init_takes_a_folder_or_a_cluster(folder: Path, arguments: tuple[str, ...]) -> None:
+def test_init_requires_either_a_directory_or_a_cluster_file(folder: Path, arguments: tuple[str, ...]) -> None:
     assert "pass either --cluster FILE or a directory" in refused(exits.USAGE, "init", *arguments)
 
 

@@ -41,19 +41,19 @@ def test_lock_uses_the_cluster_of_most_endpoints_and_warns(nodes: list[Node]):
 
 
 @pytest.mark.parametrize("command", [("lock", "x"), ("backup", "-")])
-def test_an_even_split_is_refused(nodes: list[Node], command: tuple[str, ...]):
+def test_commands_fail_if_endpoints_split_evenly_between_two_clusters(nodes: list[Node], command: tuple[str, ...]):
     result = run(endpoints(*nodes[:2]), *command)
     assert (result.exit_code, result.stdout) == (69, "")
     assert f"cluster {B} at {nodes[0].endpoint} and to cluster {A} at {nodes[1].endpoint}" in result.stderr
 
 
-def test_backup_leaves_out_a_stray_node(nodes: list[Node]):
+def test_backup_ignores_a_node_of_another_cluster(nodes: list[Node]):
     result = run(endpoints(*nodes), "backup", "-")
     assert (result.exit_code, result.stdout_bytes) == (0, nodes[1].backup)
     assert f"the backup is of cluster {A}" in result.stderr
 
 
-def test_a_run_that_reaches_another_cluster_than_the_last_one_says_so(tmp_path: Path):
+def test_command_warns_if_the_cluster_id_changed_since_the_last_command(tmp_path: Path):
     """Only one of the two nodes is up at a time, so neither run can see both clusters."""
     state = {"XDG_STATE_HOME": str(tmp_path)}
     with FakeNode(port=free_port(), cluster_id=A) as first:
@@ -84,14 +84,14 @@ def test_status_shows_the_ids_and_each_problem_once(nodes: list[Node]):
     assert status["problems"] == [{"kind": "diverged", "node_id": 2, "message": DIVERGED.message}]
 
 
-def test_a_cluster_with_a_stray_node_or_a_problem_is_not_whole(nodes: list[Node]):
+def test_status_wait_fails_on_a_foreign_or_diverged_node(nodes: list[Node]):
     assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 0
     assert run(endpoints(*nodes), "status", "--wait", "0").exit_code == 1
     nodes[1].problems = [DIVERGED]
     assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 1
 
 
-def test_a_cluster_is_not_whole_until_it_has_the_id_that_it_is_about_to_get():
+def test_convergence_waits_for_a_pending_cluster_id():
     alone = replace(WELL[0], peers=(), machine_version=IDENTITY)
     assert Convergence().missing((StatusResult("", alone),)) == ["node 1 does not have the cluster ID yet"]
     assert Convergence().missing((StatusResult("", replace(alone, cluster_id=A)),)) == []

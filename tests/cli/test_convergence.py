@@ -23,7 +23,7 @@ def test_node_waiting_to_be_added_is_distinguished_from_a_joining_node():
     assert lacks(leader, joining) == ["node 2 is waiting to be added: lockd member add 2"]
 
 
-def test_followers_that_do_not_reach_each_other_are_waited_for():
+def test_convergence_waits_until_followers_are_connected_to_each_other():
     """The next step of a rolling restart may stop the leader."""
     leader, follower, *rest = WELL
     peers = tuple(replace(peer, connected=peer.node_id != 3) for peer in follower.peers)

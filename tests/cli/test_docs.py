@@ -103,7 +103,7 @@ def test_help_is_no_wider_than_a_terminal() -> None:
         assert max(map(len, text.splitlines())) <= WIDTH, title
 
 
-def test_every_command_that_answers_has_json() -> None:
+def test_only_the_expected_commands_lack_the_output_option() -> None:
     without = [
         name for name, command in main.commands.items() if "output" not in {each.name for each in command.params}
     ]

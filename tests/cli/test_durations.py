@@ -40,7 +40,7 @@ def test_a_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "m", "5x", "5mm", "5m3", "-5m", "1..5h", "five minutes"])
-def test_other_text_is_not_a_duration(text: str) -> None:
+def test_malformed_duration_is_not_parsed(text: str) -> None:
     assert parse_units(text) is None
 
 
@@ -72,7 +72,7 @@ def test_a_duration_out_of_range_is_quoted_as_it_was_typed(node: FakeNode, optio
     assert (result.exit_code, option in result.stderr, f" {value}" in result.stderr) == (code, True, True)
 
 
-def test_an_option_of_the_child_command_is_not_mistaken_for_ours() -> None:
+def test_duration_error_ignores_the_options_of_the_child_command() -> None:
     result = run(None, "run", "-w", "abc", "job", "--", "wc", "-w")
     assert result.exit_code == 64
     assert result.stderr.startswith("lockd: --wait: 'abc' is not a duration")
@@ -88,5 +88,5 @@ def test_an_option_of_the_child_command_is_not_mistaken_for_ours() -> None:
         ("lock_delay_ms is 90000; the bound is 60000", "at most 60"),
     ],
 )
-def test_the_limits_of_older_and_newer_nodes_are_understood(rejection: str, limits: str) -> None:
+def test_range_errors_from_older_and_newer_nodes_are_explained_in_seconds(rejection: str, limits: str) -> None:
     assert f"allows {limits} seconds" in (explain_range(["a"], rejection) or "")

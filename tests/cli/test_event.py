@@ -91,7 +91,7 @@ def test_duplicate_submit_fails_with_if_running_refuse(service: Service) -> None
     assert (result.exit_code, "nothing was changed" in result.stderr) == (exits.ANSWER_IS_NO, True)
 
 
-def test_following_ends_with_the_last_job(service: Service) -> None:
+def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
     arguments = ("event", "submit", "new_assembly", "homo_sapiens", "--follow")
     with FakeNode() as node, Process(node, *arguments, env=environment(service)) as follows:
         said = {follows.line(), follows.line()}
@@ -102,7 +102,7 @@ def test_following_ends_with_the_last_job(service: Service) -> None:
     assert (code, "2 of 2 jobs did not succeed" in error) == (exits.ANSWER_IS_NO, True)
 
 
-def test_jobs_that_others_made_are_listed_with_their_process(service: Service, hive: Hive) -> None:  # noqa: F811
+def test_foreign_ehive_jobs_are_listed_only_under_their_process(service: Service, hive: Hive) -> None:  # noqa: F811
     id = hive.job("dump_dna", "FAILED")
     hive.execute(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, 'no\nspace', 'WORKER_ERROR')")
     assert f"dump_dna  {id}  " in run(service, "list", "dump_dna").stdout

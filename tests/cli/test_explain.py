@@ -143,7 +143,7 @@ def test_explain_reports_a_lock_delay(cluster: Cluster, client: LockdClient) -> 
     assert "the end of its lock delay" in stdout
 
 
-def test_the_asyncio_client_explains_too(cluster: Cluster) -> None:
+def test_asyncio_explain_returns_the_wait_chain(cluster: Cluster) -> None:
     async def use() -> list[str]:
         endpoints, credentials = cluster.endpoints(), cluster.secured.credentials()
         async with AsyncLockdClient(endpoints=endpoints, **credentials) as another:

@@ -62,7 +62,7 @@ def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service
     assert "s3cret" not in result.output
 
 
-def test_a_file_is_submitted_once_however_often_it_is_given(service: Service, tmp_path: Path) -> None:
+def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_path: Path) -> None:
     lines = [
         "# Friday",
         f"sqlite:///{tmp_path}/{samples.CORE}.db new genes and more",
@@ -104,7 +104,7 @@ def test_a_summary_has_the_last_handover_of_each_database(service: Service, tmp_
     assert [each["token"] for each in found] == [last, mouse]
 
 
-def test_following_prints_each_report_and_ends_with_the_handover(service: Service, tmp_path: Path) -> None:
+def test_follow_prints_each_report_and_exits_when_the_handover_ends(service: Service, tmp_path: Path) -> None:
     token = submit(service, tmp_path)
     service.report(token, Level.INFO, "Datachecks passed")
     with FakeNode() as node, Process(node, "handover", "get", token, "--follow", env=environment(service)) as follows:
@@ -127,7 +127,7 @@ def test_suggestions_keep_the_connection_options(service: Service) -> None:
     assert f"see `lockd handover list {' '.join(options)}`" in run(service, "get", "nothing", *options).stderr
 
 
-def test_the_http_port_is_recognised(service: Service) -> None:
+def test_connecting_to_the_http_port_suggests_the_grpc_port(service: Service) -> None:
     result = run(service, "list", "--service", f"127.0.0.1:{service.server.http_port}", "--timeout", "2")
     assert result.exit_code == exits.UNAVAILABLE
     assert "That is an HTTP port. Clients use the gRPC port (2180 by default)" in result.stderr

@@ -24,7 +24,7 @@ def test_suggestions_keep_the_connection_options(node: FakeNode, arguments: tupl
 
 
 @pytest.mark.parametrize("command", ["list", "info", "explain", "wait", "unlock", "break"])
-def test_a_star_is_explained(node: FakeNode, command: str) -> None:
+def test_wildcard_in_a_name_gets_a_hint_about_prefixes(node: FakeNode, command: str) -> None:
     run(node, "lock", "ci/build")
     note = (
         "the * in 'ci/*' is not a wildcard. The prefix 'ci/' matches all names that begin with it:\n  lockd list ci/\n"
@@ -32,7 +32,7 @@ def test_a_star_is_explained(node: FakeNode, command: str) -> None:
     assert note in run(node, command, "ci/*").stderr
 
 
-def test_a_star_that_is_part_of_a_name_needs_no_note(node: FakeNode) -> None:
+def test_asterisk_in_an_existing_lock_name_gets_no_hint(node: FakeNode) -> None:
     run(node, "lock", "ci/*")
     assert run(node, "list", "ci/*").stderr == ""
 

@@ -150,7 +150,7 @@ def test_unlock_without_read_permission_suggests_the_token_option(node: FakeNode
     assert "lockd unlock a --token TOKEN" in result.stderr
 
 
-def test_unlock_without_a_token_says_what_to_type(node: FakeNode) -> None:
+def test_unlock_without_a_token_suggests_break_for_another_owners_lock(node: FakeNode) -> None:
     run(node, "lock", "it's mine", "--owner", "ann")
     refused = run(node, "unlock", "it's mine")
     assert (refused.exit_code, refused.stdout) == (64, "")
@@ -181,7 +181,7 @@ def test_unlock_without_a_token_prints_a_working_command_for_the_holder(node: Fa
     assert not node.holds
 
 
-def test_break_without_a_token_says_what_to_type(node: FakeNode) -> None:
+def test_break_without_a_token_prints_a_working_command(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     refused = run(node, "break", "a", "--reason", "ann has gone")
     line = refused.stderr.splitlines()[-1]
@@ -199,7 +199,7 @@ def test_unlock_with_a_wrong_token_fails(node: FakeNode) -> None:
 
 
 @pytest.mark.linux
-def test_a_token_that_cannot_be_printed_is_not_lost(node: FakeNode, tmp_path: Path) -> None:
+def test_lock_prints_the_token_on_stderr_if_stdout_is_full(node: FakeNode, tmp_path: Path) -> None:
     with open("/dev/full", "wb") as full, Process(node, "lock", "a", "b", stdout=full) as process:
         code, _, err = process.end()
     lines = err.splitlines()
@@ -211,7 +211,7 @@ def test_a_token_that_cannot_be_printed_is_not_lost(node: FakeNode, tmp_path: Pa
 # ---- break
 
 
-def test_break_shows_the_holder_and_says_why(node: FakeNode) -> None:
+def test_break_shows_the_holder_and_sends_the_reason(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann", "--reason", "tests")
     broken = run(node, "break", "a", "--token", "1", "--reason", "ann has gone", "--owner", "ops", "--yes")
     assert (broken.exit_code, broken.stdout) == (0, "")

@@ -236,7 +236,7 @@ def test_explain_names_the_holders_beneath_a_waiting_tree_and_who_passes_it(cli:
     assert "ann goes ahead of ops, to avoid a deadlock" in cli.ok("explain db/busy")
 
 
-def test_the_first_ask_is_shown_everywhere(cli: Cli) -> None:
+def test_first_release_request_is_shown_by_explain_info_list_and_history(cli: Cli) -> None:
     first, second = cli.ok("lock index --shared --owner ann"), cli.ok("lock index --shared --owner bob")
     asked = cli.ok(f"ask index --token {first} --reason deploy --owner ops")
     assert asked.splitlines()[1:] == ["  asked for 0s ago by ops (deploy)"]

@@ -177,7 +177,7 @@ def test_info_reports_a_free_lock_on_stderr(node: FakeNode) -> None:
 # ---- wait
 
 
-def test_a_lock_that_is_free_is_not_waited_for(node: FakeNode) -> None:
+def test_wait_returns_at_once_for_a_free_lock(node: FakeNode) -> None:
     assert run(node, "wait", "a").exit_code == 0
     assert json.loads(run(node, "wait", "a", "-o", "json").stdout)["is_free"] is True
     assert not node.calls(lockd_pb2.WatchRequest)

@@ -78,8 +78,6 @@ def test_removed_quota_is_not_enforced(endpoint: str) -> None:
         (("remove",), "pass either --prefix or --identity"),
     ],
 )
-def test_a_command_line_that_is_wrong_says_what_is_missing(
-    endpoint: str, arguments: tuple[str, ...], said: str
-) -> None:
+def test_quota_usage_error_names_the_missing_option(endpoint: str, arguments: tuple[str, ...], said: str) -> None:
     result = run(endpoint, "quota", *arguments)
     assert (result.exit_code, said in result.stderr) == (64, True), result.stderr

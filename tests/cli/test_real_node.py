@@ -123,7 +123,7 @@ def test_timed_out_wait_names_the_holder(endpoint: str) -> None:
     ok(endpoint, "unlock", "crane", "--token", token)
 
 
-def test_a_broken_lock_has_its_delay(endpoint: str) -> None:
+def test_lock_delay_blocks_a_lock_after_break(endpoint: str) -> None:
     token = ok(endpoint, "lock", "press", "--lock-delay", "60").strip()
     ok(endpoint, "break", "press", "--token", token, "--reason", "its host is gone", "--yes")
     refused = run(endpoint, "lock", "press")

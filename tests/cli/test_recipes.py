@@ -111,7 +111,7 @@ def unit(heading: str, place: int = 0) -> configparser.ConfigParser:
     return parser
 
 
-def test_a_systemd_timer_runs_it_once_and_both_hosts_succeed(hosts: Hosts) -> None:
+def test_systemd_timer_example_runs_the_job_once_and_succeeds_on_both_hosts(hosts: Hosts) -> None:
     service = unit("systemd timers")["Service"]
     hosts.program("report")
     hosts.finish()
@@ -232,7 +232,7 @@ def test_a_worker_in_python_leads_again_after_a_loss(lockd_server: InProcessLock
 
 
 @pytest.mark.parametrize("script", ci_commands().values(), ids=ci_commands())
-def test_the_shells_of_ci_take_the_commands(script: str) -> None:
+def test_ci_examples_are_valid_shell_syntax(script: str) -> None:
     assert subprocess.run(["sh", "-n", "-c", script], check=False).returncode == 0
 
 

@@ -93,7 +93,7 @@ def test_nonblocking_run_skips_the_command_if_the_lock_is_held(node: FakeNode) -
         assert ended(node, "-w", "0", "-E", "9", "a", "--", "echo", "ran")[:2] == (9, "")
 
 
-def test_where_there_is_no_node_the_command_does_not_run(node: FakeNode) -> None:
+def test_run_skips_the_command_if_no_node_is_reachable(node: FakeNode) -> None:
     code, stdout, stderr = ended(node, "--timeout", "0.3", "a", "--", "echo", "ran", env={"LOCKD_ENDPOINTS": NOWHERE})
     assert (code, stdout) == (69, "")
     assert "no node answered" in stderr
@@ -112,7 +112,7 @@ def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
 # ---- what the command gets
 
 
-def test_the_command_knows_the_lock_and_its_fencing_token(node: FakeNode) -> None:
+def test_command_gets_the_lock_name_and_fencing_token_in_its_environment(node: FakeNode) -> None:
     script = 'echo "$LOCKD_NAME $LOCKD_FENCE $GRPC_VERBOSITY"; cat'
     assert ended(node, "a", "--", "sh", "-c", script, stdin="given") == (0, "a 1 \ngiven", "")
 
@@ -287,7 +287,7 @@ def test_ctrl_z_suspends_the_command_and_fg_resumes_it(node: FakeNode) -> None:
     eventually(lambda: not node.holds)
 
 
-def test_a_command_in_a_pipeline_can_be_typed_to(node: FakeNode) -> None:
+def test_command_in_a_pipeline_can_read_from_the_terminal(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('read x; echo "g"ot $x')) + ' | cat; echo do"ne"\n')
         eventually(lambda: node.holds)

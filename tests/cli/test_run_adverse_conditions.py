@@ -67,7 +67,7 @@ def test_command_that_ignores_sighup_holds_the_lock_until_it_exits(node: FakeNod
     assert not node.holds
 
 
-def test_a_shell_whose_terminal_hangs_up_takes_the_command_with_it(node: FakeNode, tmp_path: Path) -> None:
+def test_hangup_of_the_parent_shell_releases_the_lock_silently(node: FakeNode, tmp_path: Path) -> None:
     said = tmp_path / "said"
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run(f'echo re"ad"y; {ENDLESS}')) + f" 2>{said}\n")
@@ -143,7 +143,7 @@ def test_caller_gets_the_terminal_back_after_the_run(node: FakeNode) -> None:
         assert terminal.ends_with() == 0
 
 
-def test_a_terminal_that_is_another_sessions_can_be_read_from(node: FakeNode) -> None:
+def test_command_can_read_from_the_terminal_of_another_session(node: FakeNode) -> None:
     """As under setsid(1), `lockd run` can neither give the terminal to the command nor take it back."""
     here, there = os.openpty()
     run = lockd_run('[ -t 0 ] && read x && [ "$x" = hello ] && exit 7')
@@ -184,7 +184,7 @@ def test_command_in_its_own_session_keeps_its_exit_code(node: FakeNode, tmp_path
 
 @pytest.mark.external
 @as_root
-def test_a_command_of_another_user_is_waited_for(node: FakeNode) -> None:
+def test_run_holds_the_lock_until_another_users_command_exits(node: FakeNode) -> None:
     with Started(node, *of_another_user("echo $$; read x; exit 6")) as process:
         command = int(process.line())
         assert psutil.Process(command).uids().real == NOBODY
@@ -295,14 +295,12 @@ def signalled_at(event: str, function: str) -> tuple[str, ...]:
     ],
     ids=" ".join,
 )
-def test_a_signal_between_the_grant_and_the_commands_beginning_gives_the_lock_back(
-    node: FakeNode, place: tuple[str, str]
-) -> None:
+def test_signal_between_grant_and_command_start_releases_the_lock(node: FakeNode, place: tuple[str, str]) -> None:
     with Started(node, *signalled_at(*place)) as process:
         ran_nothing(node, process)
 
 
-def test_a_signal_as_the_command_is_about_to_begin_ends_it(node: FakeNode) -> None:
+def test_signal_during_command_startup_terminates_the_command(node: FakeNode) -> None:
     """The signal goes to the command, so the exit code is 128 + N although the command never ran."""
     with Started(node, *signalled_at("call", "_packed")) as process:
         assert process.end() == (128 + signal.SIGTERM, "", "")

@@ -91,7 +91,7 @@ def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNod
         terminal.sees("code 3")
 
 
-def test_a_command_that_ignores_the_signal_is_stopped_too(node: FakeNode, end: Path) -> None:
+def test_ctrl_z_stops_a_command_that_ignores_sigtstp(node: FakeNode, end: Path) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('trap "" TSTP; ' + until(end))) + " | cat\n")
         command, _ = processes(end)
@@ -100,7 +100,7 @@ def test_a_command_that_ignores_the_signal_is_stopped_too(node: FakeNode, end: P
         eventually(lambda: is_stopped(command))
 
 
-def test_a_session_that_the_command_waits_for_is_stopped_too(node: FakeNode, end: Path) -> None:
+def test_ctrl_z_stops_a_child_in_another_session(node: FakeNode, end: Path) -> None:
     """su and sudo run their command this way. It must not keep running while the lock is not renewed."""
     with shell(node) as terminal:
         terminal.type(quoted(run_of(("setsid", "--wait", "sh", "-c", until(end) + '; echo "do"ne'))) + "\n")
@@ -113,7 +113,7 @@ def test_a_session_that_the_command_waits_for_is_stopped_too(node: FakeNode, end
         terminal.sees("done")
 
 
-def test_a_command_that_is_stopped_alone_keeps_its_lock(node: FakeNode, end: Path) -> None:
+def test_lock_is_renewed_while_only_the_command_is_stopped(node: FakeNode, end: Path) -> None:
     """A debugger stops and continues only the command, without involving `lockd run`."""
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run(until(end) + '; echo "do"ne', "--ttl", "6")) + "\n")
@@ -234,7 +234,7 @@ def test_earlier_pipeline_stage_can_read_from_the_terminal(node: FakeNode) -> No
         eventually(lambda: not node.holds)
 
 
-def test_the_command_lends_the_terminal_to_others_of_its_job(node: FakeNode, tmp_path: Path) -> None:
+def test_other_pipeline_stages_can_read_the_terminal_after_the_command_has(node: FakeNode, tmp_path: Path) -> None:
     has_read = tmp_path / "has_read"
     first = f"until [ -e {has_read} ]; do sleep 0.05; done; cat"
     run = lockd_run(f'echo re"ad"y; read x </dev/tty; touch {has_read}; echo "go"t $x; exec sed -u s/^/got-/')
@@ -248,7 +248,7 @@ def test_the_command_lends_the_terminal_to_others_of_its_job(node: FakeNode, tmp
         assert "Stopped" not in terminal.text
 
 
-def test_a_pager_has_the_terminal_after_ctrl_z_too(node: FakeNode, end: Path) -> None:
+def test_pager_can_read_the_terminal_after_ctrl_z_and_fg(node: FakeNode, end: Path) -> None:
     pager = 'sh -c \'echo re"ad"y; read x </dev/tty; echo "go"t $x\''
     with shell(node) as terminal:
         terminal.type(f"{quoted(lockd_run(until(end)))} | {pager}\n")

@@ -31,7 +31,9 @@ def worker(sh: Shell, name: str) -> psutil.Process:
 
 
 @pytest.mark.parametrize("kill", [os.killpg, pytest.param(os.kill, marks=pytest.mark.slow)], ids=["job", "process"])
-def test_everything_but_daemons_is_killed_while_the_lock_is_held(sh: Shell, lockd_client: LockdClient, kill) -> None:
+def test_killing_run_kills_all_descendants_but_daemons_before_the_lock_expires(
+    sh: Shell, lockd_client: LockdClient, kill
+) -> None:
     lines = [f"setsid --fork {WORK} daemon >&- 2>&-", *DESCENDANTS.values(), "wait"]
     (sh.folder / "job").write_text("\n".join(lines))
     process = sh.start("exec lockd run a -- sh job")

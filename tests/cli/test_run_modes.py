@@ -49,7 +49,7 @@ def test_a_ticket_runs_one_command(sh: Shell, lockd_client: LockdClient) -> None
 
 
 @pytest.mark.slow
-def test_each_signal_is_sent_once(sh: Shell, lockd_client: LockdClient) -> None:
+def test_when_wanted_and_when_asked_signals_are_each_sent_once(sh: Shell, lockd_client: LockdClient) -> None:
     (sh.folder / "listener").write_text(LISTENER)
     holder = sh.start("exec lockd run db/ --tree --when-wanted usr1 --when-asked SIGUSR2 -- sh listener")
     eventually((sh.folder / "listening").exists)

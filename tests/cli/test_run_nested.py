@@ -84,9 +84,7 @@ def test_the_hold_of_a_killed_run_is_not_mistaken_for_a_deadlock(sh: Shell, lock
     ],
     ids=["close", "daemon", "independent"],
 )
-def test_a_run_that_nothing_waits_for_may_queue_for_the_same_lock(
-    sh: Shell, lockd_client: LockdClient, script: str
-) -> None:
+def test_detached_nested_run_may_queue_for_the_same_lock(sh: Shell, lockd_client: LockdClient, script: str) -> None:
     process = sh.start(script)
     wait_for_waiter(lockd_client, "a")
     info = lockd_client.get("a")

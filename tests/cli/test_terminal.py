@@ -108,7 +108,7 @@ def test_break_prompts_for_a_reason(endpoint: str) -> None:
     assert run(endpoint, "list", "saw").stdout == ""
 
 
-def test_a_watch_says_the_time_of_day(endpoint: str) -> None:
+def test_watch_shows_the_time_of_each_event_on_a_terminal(endpoint: str) -> None:
     with typed(endpoint, "watch", "drill") as terminal:
         terminal.sees("Watching locks that begin with drill. Times are UTC. Press Ctrl-C to stop.")
         token = run(endpoint, "lock", "drill", "--owner", "ann").stdout.strip()

@@ -123,7 +123,7 @@ def test_prose_is_wrapped_between_words_and_a_command_stays_in_one_piece() -> No
     assert wrapped("東京 東京 東京", 10) == ["東京 東京", "  東京"]
 
 
-def test_the_time_of_day_says_its_zone() -> None:
+def test_formatted_time_includes_the_time_zone() -> None:
     with time_zone("Europe/Berlin"):
         assert re.fullmatch(r"(\d+ \w+ )?\d\d:\d\d CES?T", since(60))
         assert re.fullmatch(r"\d+ \w+ \d\d:\d\d CES?T", since(86400))

@@ -61,7 +61,7 @@ def test_help_command_matches_the_help_option() -> None:
     assert run(None, "help", "lokc").exit_code == 64
 
 
-def test_the_help_of_every_command_can_be_asked_for() -> None:
+def test_help_command_works_for_every_command() -> None:
     for verb in main.commands:
         assert f" {verb} " in run(None, "help", verb).stdout.splitlines()[0]
 

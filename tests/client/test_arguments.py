@@ -90,7 +90,7 @@ def test_the_client_names_an_invalid_argument(client: LockdClient, call: Callabl
         (lambda c: c.elect("a", "x" * 5000).acquire(), r"^value \(stored as metadata\) .*\b4096\b"),
     ],
 )
-def test_a_nodes_limit_is_given_in_the_callers_terms(
+def test_server_limit_error_uses_the_clients_argument_names_and_units(
     client: LockdClient, call: Callable[[Any], object], pattern: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=pattern) as raised:

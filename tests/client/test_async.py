@@ -84,7 +84,7 @@ def test_tasks_acquire_a_lock_in_turn_as_separate_agents(run: Callable[[Body], N
     run(body)
 
 
-def test_a_cancelled_acquire_leaves_nothing_behind(run: Callable[[Body], None]) -> None:
+def test_cancelled_acquire_leaves_the_queue(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a"):
             task = asyncio.create_task(client.lock("a").acquire())
@@ -197,7 +197,7 @@ def test_watch_resumes_at_the_next_revision_after_a_disconnect(run: Callable[[Bo
     run(body)
 
 
-def test_an_unknown_outcome_is_cancelled_in_the_background(client_clock: ClientClock) -> None:
+def test_acquire_with_an_unknown_outcome_is_cancelled_in_the_background(client_clock: ClientClock) -> None:
     async def main() -> None:
         with FakeNode() as node:
             async with AsyncLockdClient(port=node.port, timeout=0.4) as client:

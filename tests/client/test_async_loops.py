@@ -74,7 +74,9 @@ def test_the_clients_of_one_loop_share_a_watchdog_thread(node: FakeNode) -> None
 
 
 @pytest.mark.slow
-def test_only_the_clients_that_cannot_wait_leave_a_blocked_loop(node: FakeNode, client_clock: ClientClock) -> None:
+def test_only_clients_with_due_renewals_move_from_a_blocked_loop_to_threads(
+    node: FakeNode, client_clock: ClientClock
+) -> None:
     """The first lease is not due, the second is due but has an hour left, and the third is about to expire."""
 
     async def main() -> None:
@@ -173,7 +175,7 @@ def test_loops_in_several_threads_take_turns(node: FakeNode, client: AsyncLockdC
     assert not node.holds
 
 
-def test_a_task_that_gives_up_on_a_shared_object_lets_the_next_one_in(client: AsyncLockdClient) -> None:
+def test_cancelled_waiter_on_a_shared_lock_object_does_not_block_the_next(client: AsyncLockdClient) -> None:
     lock = client.lock("a", wait=0)
 
     async def main() -> None:

@@ -73,7 +73,7 @@ def test_refused_lock_unlock_and_renew_results_are_falsy(client: LockdClient) ->
     assert renewal.remaining() == 0.0
 
 
-def test_the_deadline_counts_from_the_sending_less_a_margin(client: LockdClient) -> None:
+def test_lease_deadline_is_the_send_time_plus_ttl_minus_a_margin(client: LockdClient) -> None:
     before = now()
     answer = client.try_lock("a", ttl=30)
     after = now()
@@ -119,7 +119,9 @@ def test_status_reports_role_leader_term_and_peers(node: FakeNode, client: Lockd
     assert [(peer.node_id, peer.connected, peer.match_index) for peer in status.peers] == [(2, True, 9)]
 
 
-def test_every_changing_call_has_an_id_of_its_own_that_the_clock_bounds(node: FakeNode, client: LockdClient) -> None:
+def test_each_write_has_its_own_request_id_that_expires_by_the_cluster_clock(
+    node: FakeNode, client: LockdClient
+) -> None:
     token = client.try_lock("a", ttl=0).token
     node.clock_ms += 5000
     client.is_locked("a")
@@ -203,7 +205,7 @@ OF_THE_CONSOLE = {"ListSessions", "Search", "Diagnose", "Timeline", "Blockers", 
 """This client does not make these calls."""
 
 
-def test_the_methods_are_those_of_the_proto_files() -> None:
+def test_client_method_table_matches_the_proto_files() -> None:
     services = [
         file.services_by_name[name]
         for file, names in (

@@ -133,7 +133,7 @@ def connected(*nodes: pb.StatusResponse | str) -> World:
 
 
 @pytest.mark.parametrize("nodes", [[node(A)], [node(A, up="bc"), node(A), node(A)]])
-def test_a_healthy_cluster_costs_no_extra_call_and_no_time(nodes: list[pb.StatusResponse]):
+def test_identifying_a_healthy_cluster_needs_no_probe_or_delay(nodes: list[pb.StatusResponse]):
     world = connected(*nodes)
     assert (world.probed, world.warnings, world.time, world.engine.clusters.id) == ([], [], 100.0, A)
 
@@ -165,14 +165,14 @@ def test_one_stray_node_among_three_is_reported_and_not_used(place: int, stray: 
     assert warning.endswith(f"uses only cluster {A}")
 
 
-def test_a_node_with_problems_does_not_answer_for_its_peers():
+def test_node_that_reports_problems_cannot_vouch_for_its_peers_cluster_id():
     problem = pb.Problem(kind="foreign_node", node_id=2)
     world = connected(node(B, up="bc", problems=[problem]), node(A), node(A))
     assert (world.engine.clusters.id, world.served[0][0]) == (A, "b:1")
 
 
 @pytest.mark.parametrize("nodes", [[node(A), node(B)], [node(A), node(B), DOWN], [node(A), node(B), node(C)]])
-def test_without_a_majority_no_cluster_is_used_until_the_mistake_is_corrected(nodes: list[Any]):
+def test_calls_raise_cluster_mismatch_until_one_cluster_has_most_endpoints(nodes: list[Any]):
     world = World(*nodes)
     for _ in range(2):
         with pytest.raises(ClusterMismatch, match=f"cluster {A} at a:1 and to cluster {B} at b:1"):
@@ -182,7 +182,7 @@ def test_without_a_majority_no_cluster_is_used_until_the_mistake_is_corrected(no
     assert world.locks_at()
 
 
-def test_a_node_that_knows_that_it_does_not_belong_has_no_vote():
+def test_self_reported_foreign_node_is_ignored_when_choosing_a_cluster():
     misplaced = node(B, leader_id=0, problems=[pb.Problem(kind="foreign_node", node_id=1)])
     world = connected(misplaced, node(A))
     assert (world.engine.clusters.id, f"cluster {B} at a:1" in world.warnings[0]) == (A, True)
@@ -213,7 +213,7 @@ def test_a_client_that_chose_a_stray_node_stops_taking_locks_when_the_others_ret
         pytest.param([old_node(), DOWN, DOWN], id="an old node"),
     ],
 )
-def test_another_cluster_is_not_used_while_ours_may_still_exist(nodes: list[Any]):
+def test_client_does_not_switch_clusters_while_its_own_may_still_exist(nodes: list[Any]):
     world = connected(node(A), node(A), node(A))
     world.served.clear()
     lease = world.hold(token=7)
@@ -238,7 +238,7 @@ def test_a_leader_address_that_leads_to_another_cluster_is_not_followed():
     [[node(B)], [node(B)] * 3, [DOWN, node(B, down="x"), node(B, down="x")], [old_node()] * 3],
     ids=["one", "three", "one of them is down", "an old version"],
 )
-def test_a_new_cluster_at_all_endpoints_gets_nothing_of_the_old_one(nodes: list[Any]):
+def test_old_tokens_and_sessions_are_not_sent_to_a_replacement_cluster(nodes: list[Any]):
     world = connected(*[node(A)] * len(nodes))
     world.served.clear()
     leases = [world.hold(token=7), world.hold(session_id=3)]
@@ -255,7 +255,7 @@ def test_a_new_cluster_at_all_endpoints_gets_nothing_of_the_old_one(nodes: list[
     assert f"instead of cluster {A}" in world.warnings[-1]
 
 
-def test_a_lock_that_was_on_its_way_gets_a_request_id_by_the_new_clusters_clock():
+def test_in_flight_lock_request_gets_an_id_from_the_new_clusters_clock():
     world = connected(node(A, clock_ms=10**9))
     operation = world.lock()
     world.out()
@@ -341,7 +341,7 @@ def test_a_stray_node_with_an_id_is_not_taken_for_the_upgraded_cluster():
     assert f"cluster {B} at b:1" in world.warnings[0]
 
 
-def test_a_client_that_was_there_before_the_id_learns_it():
+def test_client_learns_a_cluster_id_that_is_assigned_after_it_connects():
     world = World(node("", leader_id=0, version_in_force=1))
     operation = world.lock()
     world.step()
@@ -360,7 +360,7 @@ def test_a_node_that_has_no_id_yet_is_not_used_until_it_has_one():
     assert (len(world.served), world.warnings, world.engine.clusters.id) == (1, [], A)
 
 
-def test_a_forked_child_keeps_the_choice():
+def test_forked_child_stays_bound_to_its_parents_cluster():
     world = connected(node(A), node(A))
     world.engine.reset_after_fork()
     world.become(node(B), DOWN)

@@ -50,7 +50,7 @@ def test_keep_alives_and_renewals_are_sent_before_other_queued_calls(bench: Benc
     assert sorted(fields(bench.out())[:2], key=str) == ["keep_alive", "renew"]
 
 
-def test_an_answer_is_counted_from_the_sending_of_its_own_attempt(bench: Bench) -> None:
+def test_response_carries_the_send_time_of_its_own_attempt(bench: Bench) -> None:
     operation = bench.lock()
     bench.open()
     bench.out()
@@ -65,7 +65,7 @@ def test_an_answer_is_counted_from_the_sending_of_its_own_attempt(bench: Bench) 
     assert (sent.lock.request.sequence, sent.lock.attempt) == (1, 2)
 
 
-def test_a_broken_stream_gives_its_calls_to_the_next_node(bench: Bench) -> None:
+def test_calls_on_a_broken_stream_fail_over_to_the_next_node(bench: Bench) -> None:
     bench.lock(wait=math.inf)
     bench.open()
     (first,) = bench.out()
@@ -114,7 +114,7 @@ def test_the_leader_is_preferred_and_the_old_link_drains(bench: Bench) -> None:
     assert [action.link for action in bench.actions(Close)] == [old]
 
 
-def test_a_node_that_leads_is_not_left_for_another_name_of_it(bench: Bench) -> None:
+def test_client_does_not_reconnect_to_the_leader_under_another_address(bench: Bench) -> None:
     bench.be_busy()
     bench.lock()
     bench.open(node_id=1, leader_id=1, leader_address="other-name:1")
@@ -167,7 +167,7 @@ def test_an_attempt_that_the_timeout_cuts_short_does_not_hide_the_previous_error
     assert operation.result.reason == kind.default_reason  # The second node may well have a leader.
 
 
-def test_a_hung_node_is_left_after_one_attempts_time(bench: Bench) -> None:
+def test_client_fails_over_from_a_hung_node_after_the_attempt_timeout(bench: Bench) -> None:
     bench.lock()
     bench.open()
     bench.out()
@@ -175,7 +175,7 @@ def test_a_hung_node_is_left_after_one_attempts_time(bench: Bench) -> None:
     assert bench.link.endpoint == "b:1"
 
 
-def test_a_silent_connection_is_replaced_and_one_that_answers_anything_is_not() -> None:
+def test_connection_is_replaced_after_a_timeout_only_if_it_was_silent() -> None:
     bench = Bench("a:1")
     bench.lock()
     bench.open()
@@ -192,7 +192,7 @@ def test_a_silent_connection_is_replaced_and_one_that_answers_anything_is_not() 
     assert not bench.actions(Replace)
 
 
-def test_a_short_lease_is_renewed_by_another_connection_in_time() -> None:
+def test_short_lease_is_renewed_on_a_new_connection_before_it_expires() -> None:
     bench = Bench("a:1")
     lease = Lease(3, deadline=bench.time + 3, sent=bench.time, token=7)
     bench.engine.leases.keep(lease)
@@ -236,7 +236,7 @@ def test_ping_does_not_time_out_before_it_can_be_sent(bench: Bench) -> None:
     bench.open(link)
 
 
-def test_a_node_that_stays_without_a_leader_is_left_by_waiters(bench: Bench) -> None:
+def test_waiter_fails_over_from_a_node_that_stays_leaderless(bench: Bench) -> None:
     bench.lock(wait=math.inf)
     link = bench.open()
     (sent,) = bench.out()
@@ -272,7 +272,7 @@ def test_idle_client_stops_reconnecting() -> None:
     assert bench.actions(Open) == []
 
 
-def test_an_unknown_outcome_is_cancelled_until_a_node_answers(bench: Bench) -> None:
+def test_cancel_of_an_abandoned_request_is_retried_until_a_node_responds(bench: Bench) -> None:
     operation = bench.lock(on_abandon=OnAbandon.CANCEL)
     bench.open()
     bench.out()
@@ -328,7 +328,7 @@ def test_retry_with_a_given_request_id_uses_the_next_attempt_number(bench: Bench
     assert (sent.lock.request.sequence, sent.lock.request.not_after_ms, sent.lock.attempt) == (9, 5, 4)
 
 
-def test_an_unknown_outcome_that_the_caller_may_ask_for_stays_unanswered(bench: Bench) -> None:
+def test_request_that_the_caller_may_retry_is_not_acknowledged(bench: Bench) -> None:
     operation = bench.lock(on_abandon=OnAbandon.DROP)
     bench.open()
     bench.out()
@@ -353,7 +353,7 @@ def test_calls_fall_back_to_unary_if_streaming_is_unimplemented(bench: Bench) ->
     assert isinstance(bench.done[0].result, Answer)
 
 
-def test_a_unary_wait_that_is_given_up_is_hung_up(bench: Bench) -> None:
+def test_abandoning_a_unary_wait_cancels_its_grpc_call(bench: Bench) -> None:
     operation = bench.lock(wait=math.inf)
     bench.engine.broken(bench.link, Failure(endpoint="a:1", code="UNIMPLEMENTED"), bench.time)
     (question,) = bench.actions(UnaryCall)

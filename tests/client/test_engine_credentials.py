@@ -65,7 +65,7 @@ def test_link_with_a_new_token_takes_over_while_the_old_link_drains(bench: Renew
     assert opened(bench) == []
 
 
-def test_a_newer_token_that_is_refused_leaves_the_old_link_alone(bench: Renewing) -> None:
+def test_old_link_stays_in_use_if_the_new_token_is_rejected(bench: Renewing) -> None:
     bench.submit(calls.is_locked("a"))
     old = bench.open()
     (sent,) = bench.out(old)

@@ -68,16 +68,14 @@ def assert_same_request(first: lockd_pb2.LockRequest, second: lockd_pb2.LockRequ
     assert first == second
 
 
-def test_a_node_that_is_down_is_passed_over(nodes: list[FakeNode], closed_port: int) -> None:
+def test_client_skips_an_unreachable_node(nodes: list[FakeNode], closed_port: int) -> None:
     with LockdClient(endpoints=[f"127.0.0.1:{closed_port}", nodes[0].endpoint]) as client:
         assert client.try_lock("a", ttl=0)
         assert client.Lock("b")
         assert client.status().node_id == 1
 
 
-def test_a_node_that_goes_down_is_passed_over_by_calls_without_an_id(
-    nodes: list[FakeNode], client: LockdClient
-) -> None:
+def test_calls_without_a_request_id_fail_over_from_a_stopped_node(nodes: list[FakeNode], client: LockdClient) -> None:
     assert client.Lock("a")
     nodes[0].stop()
     assert client.Lock("b")
@@ -85,7 +83,7 @@ def test_a_node_that_goes_down_is_passed_over_by_calls_without_an_id(
     assert nodes[1].calls(lockapi_pb2.LockName)
 
 
-def test_a_node_that_comes_back_on_its_port_is_found_again() -> None:
+def test_client_reconnects_to_a_restarted_node() -> None:
     with FakeNode(port=free_port()) as first, LockdClient(port=first.port) as client:
         assert client.Lock("a")
         first.stop()
@@ -122,7 +120,7 @@ def test_the_node_that_answered_last_is_asked_first(nodes: list[FakeNode], clien
     assert len(nodes[1].calls(lockd_pb2.IsLockedRequest)) == 3
 
 
-def test_a_node_that_hangs_costs_one_attempt(
+def test_call_fails_over_from_a_hung_node_after_one_attempt(
     nodes: list[FakeNode], client: LockdClient, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
     monkeypatch.setattr("lockd_client._core.retry.ATTEMPT_S", 0.3)
@@ -137,7 +135,7 @@ def test_a_node_that_hangs_costs_one_attempt(
     assert_same_request(*lock_requests(*nodes))
 
 
-def test_a_clock_from_a_node_that_lags_is_read_again(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_too_old_request_is_retried_with_a_fresh_cluster_clock(nodes: list[FakeNode], client: LockdClient) -> None:
     client.is_locked("a")
     nodes[0].before.append(Fail(grpc.StatusCode.FAILED_PRECONDITION, "TOO_OLD"))
     nodes[0].clock_ms = 9_000_000
@@ -200,7 +198,9 @@ def test_writes_raise_unavailable_without_a_leader(nodes: list[FakeNode], client
 
 
 @pytest.mark.parametrize("step", [BROKE_OFF, LOST, Fail(grpc.StatusCode.INTERNAL)], ids=lambda step: step.code.name)
-def test_an_unknown_outcome_carries_the_request(nodes: list[FakeNode], step: Fail, client_clock: ClientClock) -> None:
+def test_outcome_unknown_carries_the_request_id_for_a_safe_retry(
+    nodes: list[FakeNode], step: Fail, client_clock: ClientClock
+) -> None:
     with LockdClient(endpoints=[nodes[0].endpoint], timeout=0.4) as client:
         client.is_locked("a")
         nodes[0].after.extend([step] * 100)
@@ -219,7 +219,7 @@ def test_an_unknown_outcome_carries_the_request(nodes: list[FakeNode], step: Fai
     assert nodes[0].state.last_token == 1
 
 
-def test_a_refusal_after_an_unknown_attempt_does_not_hide_it(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_rejected_retry_still_raises_outcome_unknown(nodes: list[FakeNode], client: LockdClient) -> None:
     client.is_locked("a")
     nodes[0].after.append(BROKE_OFF)
     nodes[1].before.append(Fail(grpc.StatusCode.RESOURCE_EXHAUSTED, "REQUEST_RECORDS"))
@@ -229,7 +229,7 @@ def test_a_refusal_after_an_unknown_attempt_does_not_hide_it(nodes: list[FakeNod
 
 @pytest.mark.parametrize("step", [BROKE_OFF, LOST], ids=lambda step: step.reason)
 @pytest.mark.parametrize("verb", ["Lock", "Unlock"])
-def test_a_call_without_an_id_is_not_sent_again_once_it_may_have_acted(
+def test_call_without_a_request_id_is_not_retried_after_an_unknown_outcome(
     nodes: list[FakeNode], client: LockdClient, step: Fail, verb: str
 ) -> None:
     client.is_locked("a")
@@ -240,7 +240,9 @@ def test_a_call_without_an_id_is_not_sent_again_once_it_may_have_acted(
     assert not nodes[1].seen
 
 
-def test_a_call_without_an_id_is_sent_again_where_a_node_refused_it(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_call_without_a_request_id_is_retried_after_a_no_leader_error(
+    nodes: list[FakeNode], client: LockdClient
+) -> None:
     nodes[0].before.append(NO_LEADER)
     assert client.Lock("a")
     assert len(nodes[1].calls(lockapi_pb2.LockName)) == 1

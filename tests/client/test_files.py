@@ -88,6 +88,6 @@ def test_a_wrong_key_is_reported_as_such_without_memfd(tmp_path: Path, monkeypat
 
 @pytest.mark.parametrize("between", ["", "\n", "\n# a comment\n\n"])
 @pytest.mark.parametrize("before", ["", "first: 1\n"])
-def test_a_no_break_space_in_yaml_is_named_however_much_later_the_parser_gives_up(before: str, between: str):
+def test_yaml_error_points_to_a_no_break_space_on_an_earlier_line(before: str, between: str):
     with pytest.raises(BadFile, match="no-break space"):
         strict_yaml.load(f"{before}data_dir:\u00a0data\n{between}last: 2\n")

@@ -61,7 +61,7 @@ def test_signal_handlers_are_restored_after_deferral(handled: list[int]) -> None
     ]
 
 
-def test_each_signal_that_came_is_handled_though_the_first_handler_raises(handled: list[int]) -> None:
+def test_all_deferred_signals_are_handled_even_if_the_first_handler_raises(handled: list[int]) -> None:
     others: list[int] = []
     before = signal.signal(signal.SIGUSR2, lambda number, _frame: others.append(number))
     try:
@@ -74,7 +74,7 @@ def test_each_signal_that_came_is_handled_though_the_first_handler_raises(handle
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGCHLD, signal.SIGTSTP, signal.SIGPROF])
-def test_a_handler_may_call_the_client_wherever_the_signal_came(number: signal.Signals) -> None:
+def test_signal_handler_can_call_the_client_that_it_interrupted(number: signal.Signals) -> None:
     """The handler runs once the client's state is consistent, and gets the interrupted frame, which profilers need."""
     frames: list[FrameType | None] = []
     with FakeNode() as node, LockdClient(port=node.port) as client:
@@ -91,7 +91,7 @@ def test_a_handler_may_call_the_client_wherever_the_signal_came(number: signal.S
         finally:
             signal.signal(number, before)
         assert [frame.f_code.co_name for frame in frames if frame] == [
-            "test_a_handler_may_call_the_client_wherever_the_signal_came"
+            "test_signal_handler_can_call_the_client_that_it_interrupted"
         ]
         assert list(node.holds) == ["by the handler"]
 
@@ -151,7 +151,7 @@ def test_other_threads_do_not_defer_the_main_threads_signals(handled: list[int])
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], reentrant: bool) -> None:
+def test_interrupt_at_any_line_leaks_no_lock_or_waiter(handled: list[int], reentrant: bool) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, reentrant=reentrant)
         for line in itertools.count(1):

@@ -15,7 +15,7 @@ spans = st.floats(0, 86_400)
 
 
 @given(sent=spans, remaining=spans, waited=spans, rate=st.floats(-CLOCK_RATE_BOUND, CLOCK_RATE_BOUND))
-def test_the_deadline_is_never_late_whatever_the_clocks_rates(
+def test_local_deadline_never_exceeds_the_lease_despite_clock_drift(
     sent: float, remaining: float, waited: float, rate: float
 ) -> None:
     """On the cluster clock, the lease lasts at least `waited + remaining` after the request was sent.

@@ -55,7 +55,7 @@ def opened(driver: Driver) -> SessionState:
     return session
 
 
-def test_a_grant_in_a_session_that_is_lost_meanwhile_is_given_back() -> None:
+def test_grant_is_released_if_its_session_is_lost_during_acquire() -> None:
     """The background thread loses the session after its lease was checked, but before the hold is recorded."""
     driver = Driver()
     session = opened(driver)

@@ -17,7 +17,7 @@ def refused(lock: Any) -> LockTimeout:
     return raised.value
 
 
-def test_the_error_names_the_holder_and_survives_pickling(lockd_server: InProcessLockd) -> None:
+def test_lock_timeout_names_the_holder_and_survives_pickling(lockd_server: InProcessLockd) -> None:
     client = lockd_server.client()
     held = client.try_lock("x", ttl=0, owner="ada@host1", reason="backup")
     lockd_server.advance(125)
@@ -45,7 +45,7 @@ def test_a_wait_that_times_out_names_the_holder(lockd_server: InProcessLockd) ->
         assert str(error.result(60)) == "Lock 'x' is held by ada for 2h01m."
 
 
-def test_a_set_names_the_lock_that_is_held(lockd_server: InProcessLockd) -> None:
+def test_timeout_of_a_lock_set_names_the_held_lock(lockd_server: InProcessLockd) -> None:
     client = lockd_server.client()
     for owner in ("ada", "bob"):
         client.try_lock("y", ttl=0, shared=True, owner=owner)
@@ -54,19 +54,19 @@ def test_a_set_names_the_lock_that_is_held(lockd_server: InProcessLockd) -> None
     assert [holder.owner for holder in error.holders] == ["ada", "bob"]
 
 
-def test_a_lock_delay_has_no_holder(lockd_server: InProcessLockd) -> None:
+def test_timeout_during_a_lock_delay_reports_the_delay_and_no_holder(lockd_server: InProcessLockd) -> None:
     client = lockd_server.client()
     client.break_hold(client.try_lock("x", ttl=0, lock_delay=30).token, reason="stuck")
     error = refused(client.lock("x", wait=0))
     assert (str(error), error.holder) == ("Lock 'x' could not be acquired in time: a lock delay ends in 30s.", None)
 
 
-def test_a_lock_object_that_is_in_use_says_so(lockd_server: InProcessLockd) -> None:
+def test_timeout_reports_that_the_lock_object_is_already_in_use(lockd_server: InProcessLockd) -> None:
     with lockd_server.client().lock("x", wait=0) as lock:
         assert str(refused(lock)) == "Lock 'x' could not be acquired in time: this lock object is already in use."
 
 
-def test_the_asyncio_client_names_the_holder(lockd_server: InProcessLockd) -> None:
+def test_asyncio_lock_timeout_names_the_holder(lockd_server: InProcessLockd) -> None:
     client = lockd_server.client()
     held = client.try_lock("x", ttl=0, owner="ada")
 

@@ -119,7 +119,7 @@ def test_non_blocking_acquire_of_a_held_lock_returns_false(node: FakeNode, clien
         lock.acquire(blocking=False, timeout=1)
 
 
-def test_the_same_object_in_the_same_thread_is_a_deadlock(client: LockdClient) -> None:
+def test_reacquiring_a_lock_object_in_the_same_thread_raises_deadlock_error(client: LockdClient) -> None:
     with client.lock("a") as lock:
         assert lock.acquire(blocking=False) is False
         with pytest.raises(DeadlockError) as raised:
@@ -243,7 +243,7 @@ def test_withdrawn_wait_is_retried_with_a_new_request_id(node: FakeNode, client:
         assert (first.request.sequence, second.request.sequence) == (1, 2)
 
 
-def test_a_lock_that_was_withdrawn_on_its_way_is_tried_again(node: FakeNode, client: LockdClient) -> None:
+def test_withdrawn_try_lock_is_retried_with_a_new_request_id(node: FakeNode, client: LockdClient) -> None:
     node.before.append(Fail(grpc.StatusCode.ABORTED, "WITHDRAWN"))
     assert client.try_lock("a", ttl=30).acquired
     first, second = node.calls(lockd_pb2.LockRequest)
@@ -257,7 +257,7 @@ def test_withdrawn_request_with_an_explicit_id_fails_without_a_retry(node: FakeN
     assert not node.holds
 
 
-def test_an_outcome_that_stays_unknown_is_cancelled_in_the_background(
+def test_acquire_with_an_unknown_outcome_is_cancelled_in_the_background(
     node: FakeNode, client_clock: ClientClock
 ) -> None:
     with LockdClient(port=node.port, timeout=0.4) as client:
@@ -284,7 +284,7 @@ def test_release_with_an_unknown_outcome_is_retried_with_the_same_id(node: FakeN
         assert len({call.request.sequence for call in node.calls(lockd_pb2.UnlockRequest)}) == 1
 
 
-def test_an_interrupted_acquire_leaves_nothing_behind(node: FakeNode, client: LockdClient) -> None:
+def test_interrupted_acquire_leaves_the_queue(node: FakeNode, client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
     main = threading.get_ident()
 
@@ -360,7 +360,7 @@ def test_every_thread_has_an_agent_of_its_own(node: FakeNode, client: LockdClien
     assert len({request.agent for request in node.calls(lockd_pb2.LockRequest)}) == 4
 
 
-def test_closing_ends_the_clients_own_sessions_and_leaves_holds(node: FakeNode) -> None:
+def test_client_close_ends_its_own_sessions_and_keeps_other_locks_held(node: FakeNode) -> None:
     client = LockdClient(port=node.port)
     client.lock("a").acquire()
     client.lock("b", reentrant=True).acquire()

@@ -241,7 +241,7 @@ def test_a_client_that_cannot_reach_the_chosen_member_stays_and_keeps_its_lease(
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_client_with_one_endpoint_stays_there(seed: int) -> None:
+def test_client_with_one_endpoint_never_switches_nodes(seed: int) -> None:
     client = Client(seed, endpoints=("b:1",))
     client.hold()
     client.run(100)
@@ -274,7 +274,7 @@ def test_no_move_sends_an_access_token_to_another_host_in_clear_text(seed: int) 
     assert len(client.opened) == 1
 
 
-def test_a_holder_that_follows_whether_its_lock_is_wanted_still_counts_as_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wanted_checks_do_not_move_an_idle_client_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     seed = next(seed for seed, client in enumerate(idle_clients(12)) if client.node == "c:1")
     client, driver = Client(seed), Mock()
     monkeypatch.setattr("lockd_client._core.wanted.now", lambda: client.time)
@@ -324,7 +324,7 @@ def test_a_lease_survives_an_outage_that_ends_before_it_does(left_s: float) -> N
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_caller_does_not_wait_for_the_pause_of_a_renewal(seed: int) -> None:
+def test_call_is_not_delayed_by_the_backoff_of_a_renewal(seed: int) -> None:
     client, _ = in_an_outage(seed)
     client.run(0.11)
     client.response_s = dict.fromkeys(NODES, 0.001)
@@ -375,7 +375,7 @@ def test_a_lease_survives_responses_that_outlast_its_attempts(
         assert list(client.engine.links.all) == [client.engine.links.current]
 
 
-def test_a_late_response_counts_from_its_own_attempt() -> None:
+def test_late_renewal_response_extends_the_lease_from_its_own_send_time() -> None:
     client = Client()
     lease = client.hold()
     client.log_s, first_attempt = 9.0, lease.next_renewal
@@ -404,7 +404,7 @@ def test_a_lease_survives_a_move_from_a_silent_node_to_slow_ones(delay_s: float)
         assert not lease.is_lost
 
 
-def test_a_node_that_only_answers_pings_slowly_is_left() -> None:
+def test_client_fails_over_from_a_partitioned_node_that_answers_pings_slowly() -> None:
     client = Client()
     client.leader = "c:1"
     client.call()
@@ -434,7 +434,7 @@ def test_a_client_keeps_the_connection_to_its_only_node_while_that_answers_pings
     assert (len(client.opened), waiter.attempts, lease.is_lost) == (1, 1, False)
 
 
-def test_calls_that_time_out_do_not_cost_the_renewals_on_their_connection() -> None:
+def test_timed_out_calls_do_not_disrupt_renewals_on_their_connection() -> None:
     for seed in range(5):
         client = Client(seed)
         lease = client.hold()
@@ -480,7 +480,7 @@ def test_caller_that_connected_during_an_election_leaves_a_silent_leader() -> No
     assert client.call() < 1.1
 
 
-def test_probes_pass_over_a_node_that_is_down_too() -> None:
+def test_client_finds_the_new_leader_with_one_node_silent_and_another_down() -> None:
     client = Client()
     client.call()
     client.response_s |= {"a:1": SILENT, "b:1": DOWN}
@@ -507,7 +507,7 @@ def test_a_waiter_leaves_a_silent_leader() -> None:
     assert (client.node, waiter.is_parked, waiter.attempts) == ("b:1", True, 2)
 
 
-def test_a_slow_leader_that_still_leads_is_not_left() -> None:
+def test_client_stays_with_a_slow_node_that_is_still_the_leader() -> None:
     client = Client()
     client.call()
     client.response_s["a:1"] = 2.2
@@ -516,7 +516,7 @@ def test_a_slow_leader_that_still_leads_is_not_left() -> None:
 
 
 @pytest.mark.parametrize("leader", ["a:1", "c:1"])
-def test_a_node_that_answers_pings_is_not_left_while_the_log_is_slow(leader: str) -> None:
+def test_client_stays_with_a_responsive_node_while_commits_are_slow(leader: str) -> None:
     client = Client()
     client.leader = leader
     client.call()

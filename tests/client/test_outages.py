@@ -116,7 +116,7 @@ def test_wait_ends_on_time_although_it_was_queued_late(lockd_server, lockd_clien
     assert lockd_server.waiters("a") == ()
 
 
-def test_wait_in_the_callers_session_ends_when_that_is_lost(lockd_server, lockd_client, holder, in_thread):
+def test_wait_raises_session_lost_when_its_session_expires_in_an_outage(lockd_server, lockd_client, holder, in_thread):
     with lockd_client.open_session(ttl=20) as session:
         waits = in_thread(lockd_client.lock("a", session=session).acquire, timeout=HOUR)
         partition_once_queued(lockd_server, lockd_client)

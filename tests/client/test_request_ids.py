@@ -37,7 +37,7 @@ def test_acknowledgements_are_limited_and_cover_no_unanswered_request(answered: 
     assert covered(requests) <= answered
 
 
-def test_ids_count_from_one_and_outlive_the_clock_by_four_minutes() -> None:
+def test_request_ids_start_at_one_and_expire_after_a_fixed_period() -> None:
     requests = RequestIds(lambda size: b"c" * size)
     first, second = requests.new(1000), requests.new(2000)
     assert (first.client, first.sequence, first.not_after_ms) == (b"c" * 16, 1, 1000 + NOT_AFTER_MS)

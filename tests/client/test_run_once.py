@@ -61,7 +61,7 @@ def test_an_early_release_reports_a_broken_lock(lockd_client: LockdClient) -> No
         lockd_client.break_hold(lock.token, reason="test")
 
 
-def test_a_minimum_that_the_cluster_rejects_is_named_and_leaves_nothing_held(
+def test_at_least_above_the_cluster_limit_raises_and_holds_no_lock(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     with pytest.raises(InvalidArgument, match="^at_least .*86400 s"):
@@ -97,7 +97,7 @@ def test_one_host_runs_each_scheduled_call(lockd_server: InProcessLockd) -> None
     assert [host("a") for host in reversed(hosts)] == ["a", None]
 
 
-def test_a_failure_is_raised_and_counts_as_a_run(lockd_client: LockdClient) -> None:
+def test_run_once_propagates_an_exception_and_skips_the_next_call(lockd_client: LockdClient) -> None:
     @lockd_client.run_once("report", at_least=50)
     def report() -> None:
         raise LockTimeout("another lock")

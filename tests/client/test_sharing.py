@@ -314,7 +314,7 @@ def test_signal_handler_gets_the_mutex_before_the_wait_it_interrupted() -> None:
 
 
 @pytest.mark.parametrize("gets", [True, False])
-def test_a_handler_of_a_signal_may_use_the_lock_that_the_main_thread_waits_for(
+def test_signal_handler_can_use_the_lock_that_the_main_thread_waits_for(
     node: FakeNode, client: LockdClient, gets: bool
 ) -> None:
     """Whatever the handler gets, the interrupted call keeps the object's mutex until it releases the lock."""

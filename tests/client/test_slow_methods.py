@@ -11,7 +11,7 @@ from lockd_client._rpc import calls
 
 
 @pytest.mark.parametrize(("endpoints", "seconds"), [(1, 30), (3, 15)])
-def test_an_attempt_gets_all_the_time_or_half_if_there_are_other_nodes(endpoints: int, seconds: float) -> None:
+def test_report_attempt_gets_the_full_timeout_or_half_with_several_endpoints(endpoints: int, seconds: float) -> None:
     report = Operation(reports.report("", 0, math.inf, 10), lambda _: None, 0, 30)
     other = Operation(calls.check_token("a", 1), lambda _: None, 0, 30)
     assert (report.unary_timeout(0, endpoints), other.unary_timeout(0, endpoints)) == (seconds, ATTEMPT_S)

@@ -85,7 +85,7 @@ def test_an_internal_error_of_the_node_is_still_raised(healthy: FakeNode) -> Non
         first_event_blocking([healthy.endpoint])
 
 
-def test_silence_is_expected_of_a_node_that_sends_no_progress_messages() -> None:
+def test_watch_has_no_silence_limit_if_the_node_sends_no_progress_messages() -> None:
     watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
     assert watch.silence_limit() == watch_cursor.SILENCE_S
     watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
@@ -94,7 +94,7 @@ def test_silence_is_expected_of_a_node_that_sends_no_progress_messages() -> None
     assert watch.silence_limit() == watch_cursor.SILENCE_S
 
 
-def test_silence_does_not_use_up_the_timeout() -> None:
+def test_time_on_a_silent_node_does_not_count_towards_the_watch_timeout() -> None:
     watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
     watch.timed_out("a:1", 5)
     assert watch.picker.endpoint == "b:1"

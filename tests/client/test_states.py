@@ -114,7 +114,7 @@ def test_lock_is_renewed_while_progress_is_reported(node: FakeNode, client: Lock
         lock.progress()
 
 
-def test_a_report_that_comes_late_is_still_followed_by_a_renewal(node: FakeNode, client: LockdClient) -> None:
+def test_late_progress_report_resumes_renewals_of_a_suspended_lock(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=4, progress_within=0.1) as lock:
         eventually(lambda: lock.state is State.SUSPENDED)
         lock.progress()

@@ -118,7 +118,7 @@ def test_certificate_from_an_untrusted_ca_is_rejected(node: FakeNode, tmp_path: 
         assert "nothing was changed" in str(error)
 
 
-def test_a_certificate_that_has_expired(authority: CertificateAuthority) -> None:
+def test_expired_server_certificate_is_reported_as_expired(authority: CertificateAuthority) -> None:
     short = authority.node(2, days=1e-9)
     with FakeNode(guard=Guard(tls=short)) as node:
         for error in failing(node, cacert=authority.ca):

@@ -55,7 +55,7 @@ def test_a_superseded_release_has_the_protocols_of_its_successor(commit: str, su
         ("f: str", "f: bytes", "m.C.f may now be bytes"),
     ],
 )
-def test_a_changed_python_name_is_seen(released: str, today: str, sentence: str):
+def test_breaking_python_api_change_is_detected(released: str, today: str, sentence: str):
     old, new = (f"# module m\nclass C(ValueError):\n    {line}\n" for line in (released, today))
     assert list(python_api.broken(old, old)) == []
     assert any(found.startswith(sentence) for found in python_api.broken(old, new))
@@ -63,7 +63,7 @@ def test_a_changed_python_name_is_seen(released: str, today: str, sentence: str)
     assert list(python_api.broken(old, "")) == ["m is gone: programs that import it fail"]
 
 
-def test_accepting_more_kinds_of_items_breaks_nobody():
+def test_wider_item_type_of_a_parameter_is_compatible():
     old, new = (f"# module m\ndef f(a: Iterable[{items}]): ...\n" for items in ("str", "str | tuple[str, bool]"))
     assert list(python_api.broken(old, new)) == []
 
@@ -85,7 +85,7 @@ def test_wider_parameters_and_narrower_return_types_are_compatible():
         ("log.proto", "uint64 stamp_ms = 2;", "uint64 stamp_ms = 20;", 'field "2" with name "stamp_ms"'),
     ],
 )
-def test_a_changed_protocol_is_seen(file: str, was: str, now: str, sentence: str, tmp_path: Path):
+def test_breaking_protobuf_change_is_detected(file: str, was: str, now: str, sentence: str, tmp_path: Path):
     protocols.image(ROOT, tmp_path / "today.binpb")
     changed = tmp_path / "proto"
     shutil.copytree(ROOT / "lockd" / "proto", changed, ignore=shutil.ignore_patterns("*.py*"))
@@ -97,7 +97,7 @@ def test_a_changed_protocol_is_seen(file: str, was: str, now: str, sentence: str
     assert any(each.startswith(file) and sentence in each for each in found), found
 
 
-def test_a_changed_command_is_seen(monkeypatch: pytest.MonkeyPatch):
+def test_breaking_command_line_change_is_detected(monkeypatch: pytest.MonkeyPatch):
     today = command_line.described()
     assert list(command_line.broken(today, today)) == []
     lock = main.commands["lock"]
@@ -117,7 +117,7 @@ def test_a_changed_command_is_seen(monkeypatch: pytest.MonkeyPatch):
     ]
 
 
-def test_a_changed_value_or_exit_code_is_seen():
+def test_removed_option_value_or_exit_code_is_detected():
     today = command_line.described()
     released: Any = copy.deepcopy(today)
     released["exit_codes"].append(99)
@@ -128,7 +128,7 @@ def test_a_changed_value_or_exit_code_is_seen():
     ]
 
 
-def test_a_changed_setting_is_seen():
+def test_changed_or_removed_setting_is_detected():
     released = {"least.yml": {"timing.heartbeat_ms": "100", "limits.gone": "1"}}
     today = {"least.yml": {"timing.heartbeat_ms": "200", "limits.new": "1"}}
     assert [each.split(":")[1] for each in settings.broken(released, today)] == [
@@ -137,7 +137,7 @@ def test_a_changed_setting_is_seen():
     ]
 
 
-def test_a_changed_distribution_is_seen():
+def test_breaking_package_metadata_change_is_detected():
     today = distributions.described(ROOT)
     assert list(distributions.broken(today, today)) == []
     changed = copy.deepcopy({**today})

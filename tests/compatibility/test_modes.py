@@ -46,7 +46,7 @@ def use_every_feature(wire: Wire) -> int:
     return int(freeze.token)
 
 
-def test_released_programs_work_beside_the_features_and_wait_for_a_freeze(
+def test_released_programs_work_beside_new_lock_modes_and_wait_for_a_freeze(
     tmp_path: Path, code_of: Callable[[str], Path]
 ):
     code = code_of(RELEASE)
@@ -98,7 +98,7 @@ def test_released_programs_work_beside_the_features_and_wait_for_a_freeze(
             run(RELEASE, "commands", cluster, as_released(code))
 
 
-def test_the_features_wait_until_the_last_released_node_is_upgraded(tmp_path: Path, code_of: Callable[[str], Path]):
+def test_new_lock_modes_are_refused_until_the_last_node_is_upgraded(tmp_path: Path, code_of: Callable[[str], Path]):
     code, released = code_of(RELEASE), {3}
     with Cluster(tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
         cluster.start()

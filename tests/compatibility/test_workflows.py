@@ -28,7 +28,7 @@ STAGED_GENES = {"homo_sapiens": 5, "mus_musculus": 4, "bos_taurus": 6}
 
 @pytest.mark.parametrize("kind", JOB_DATABASES)
 @pytest.mark.parametrize("commit", COMMITS)
-def test_every_stored_job_and_report_is_there(commit: str, kind: str, tmp_path: Path):
+def test_jobs_and_reports_stored_by_a_release_are_read_completely(commit: str, kind: str, tmp_path: Path):
     Recorded(commit).unpack(Site(tmp_path, free_port()))
     file = tmp_path / JOB_DATABASES[kind]
     stored = rows(file, "SELECT * FROM lockd_jobs ORDER BY number DESC")
@@ -59,7 +59,7 @@ def test_every_stored_job_and_report_is_there(commit: str, kind: str, tmp_path: 
 
 @pytest.mark.external
 @pytest.mark.parametrize("commit", COMMITS)
-def test_unfinished_jobs_are_finished_and_finished_ones_stay(commit: str, tmp_path: Path):
+def test_upgrade_completes_unfinished_jobs_and_keeps_finished_ones(commit: str, tmp_path: Path):
     smtp_port = free_port()
     with workflows.new_site(tmp_path) as site, Cluster(site.folder, 1) as cluster, Mailbox(smtp_port) as mailbox:
         answered = Recorded(commit).unpack(site)

@@ -64,11 +64,11 @@ def test_values_are_parsed_without_yaml_type_guessing() -> None:
 @pytest.mark.parametrize(
     "value", ['"s3cret', "[s3cret]", "*s3cret", "!s3cret x", "{s3cret: 1}", "s3cret: 1", "%s3cret"]
 )
-def test_no_refusal_shows_the_secret(value: str) -> None:
+def test_config_errors_do_not_reveal_the_peer_secret(value: str) -> None:
     assert "s3cret" not in refusal(f"{NODES}peer_secret: {value}")
 
 
-def test_the_example_is_valid() -> None:
+def test_example_cluster_file_is_valid() -> None:
     text = (ROOT / "cluster.example.yml").read_text()
     config = resolve(parse(text, "cluster.example.yml"), Flags(id=2), {"HOME": "/home/me"}, lambda host: False)
     assert [node.port for node in config.nodes] == [2080, 2090, 2100]

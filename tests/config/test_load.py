@@ -28,7 +28,7 @@ def resolved(text: str, flags: Flags, environ: dict[str, str] | None = None, her
     return resolve(parse(text, "/etc/lockd/cluster.yml"), flags, HOME | (environ or {}), lambda host: host in here)
 
 
-def test_no_arguments_is_one_durable_node_on_loopback() -> None:
+def test_default_config_is_one_durable_node_on_loopback() -> None:
     config = load(Flags(), HOME)
     assert (config.me.id, config.me.endpoint, config.nodes) == (1, "127.0.0.1:2080", (config.me,))
     assert (config.listen_host, config.listen_port) == ("127.0.0.1", 2080)
@@ -60,7 +60,7 @@ def test_non_loopback_listen_address_requires_insecure_and_warns(host: str) -> N
     assert warning.startswith(f"insecure: no TLS on {listen}")
 
 
-def test_peers_beyond_loopback_need_insecure_and_a_secret() -> None:
+def test_non_loopback_peers_without_tls_require_insecure_and_a_peer_secret() -> None:
     with pytest.raises(ConfigError, match="10.0.0.1:2082, 10.0.0.2:2082, 10.0.0.3:2082 is not a loopback address"):
         resolved(THREE, Flags(id=1))
     with pytest.raises(ConfigError, match="peer_secret_file: is missing; .*node 1 is at 10.0.0.1"):
@@ -140,7 +140,7 @@ def test_memory_persistence_requires_a_single_node() -> None:
         resolved(OPEN, Flags(id=1, persistence="memory"))
 
 
-def test_an_even_number_of_nodes_is_warned_of() -> None:
+def test_even_number_of_nodes_causes_a_warning() -> None:
     (warning,) = resolved("nodes: [{id: 1, host: 127.0.0.1}, {id: 2, host: 127.0.0.2}]", Flags(id=1)).warnings
     assert warning.startswith("nodes: 2 nodes tolerate no more failures than 1")
 
@@ -184,7 +184,7 @@ def test_invalid_peer_secret_file_is_refused(tmp_path: Path, text: str, mode: in
         load(with_secret(tmp_path, text, mode), HOME)
 
 
-def test_a_secret_file_open_to_its_group_is_warned_of(tmp_path: Path) -> None:
+def test_group_readable_secret_file_causes_a_warning(tmp_path: Path) -> None:
     (warning,) = load(with_secret(tmp_path, "0123456789abcdef", 0o640), HOME).warnings
     assert "is accessible to its group (mode 0640)" in warning
 
@@ -216,7 +216,7 @@ def test_missing_peer_secret_file_is_refused(tmp_path: Path) -> None:
         load(flags, HOME)
 
 
-def test_nodes_on_loopback_share_a_secret_of_the_user(tmp_path: Path) -> None:
+def test_loopback_nodes_share_a_generated_per_user_peer_secret(tmp_path: Path) -> None:
     cluster = tmp_path / "cluster.yml"
     cluster.write_text(LOCAL)
     first, second = (load(Flags(cluster=cluster, id=id), {"HOME": str(tmp_path)}) for id in (1, 2))
@@ -299,14 +299,14 @@ def test_invalid_node_addresses_are_refused(fields: str, message: str) -> None:
         resolved(f"nodes: [{{id: 1, host: 127.0.0.1, {fields}}}]", Flags(id=1))
 
 
-def test_binding_beyond_loopback_needs_protection() -> None:
+def test_unsecured_non_loopback_bind_address_is_refused() -> None:
     for field, port in (("listen", 2080), ("peer_listen", 2082)):
         text = f"nodes: [{{id: 1, host: 127.0.0.1, {field}: 0.0.0.0}}, {{id: 2, host: 127.0.0.2}}]"
         with pytest.raises(ConfigError, match=f"0.0.0.0:{port} is not a loopback address"):
             resolved(text, Flags(id=1))
 
 
-def test_a_name_that_leads_to_loopback_is_warned_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_name_that_resolves_to_loopback_causes_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian has `127.0.1.1 HOST` in /etc/hosts."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_, **__: [(0, 0, 0, "", ("127.0.1.1", 0))])
     file = tmp_path / "cluster.yml"

@@ -153,7 +153,7 @@ def test_token_hash_is_accepted_in_sha256sum_format(printed: str) -> None:
     assert auth.tokens[0].name == "7"
 
 
-def test_a_prefix_that_is_meant_as_a_pattern_is_warned_of() -> None:
+def test_wildcard_in_a_token_prefix_causes_a_warning() -> None:
     tokens = f"auth: {{tokens: [{{name: a, role: admin, prefixes: [db/, 'ci/*'], sha256: {HASH}}}]}}"
     (warning,) = resolved(NODE + tokens).warnings
     assert warning.startswith("auth.tokens[0].prefixes: 'ci/*' is not a wildcard")
@@ -188,7 +188,7 @@ def test_a_certificate_has_one_grant() -> None:
     assert said == "auth.certificates[1].name: a is also used by another entry"
 
 
-def test_a_cluster_without_an_admin_is_warned_of() -> None:
+def test_auth_without_an_admin_causes_a_warning() -> None:
     warning = "auth: no entry has the role admin, so only an admin token created earlier can create tokens"
     assert resolved(NODE + "auth: {}").warnings == (warning,)
     assert resolved(NODE + AUTH.replace("admin", "lock")).warnings == (warning,)

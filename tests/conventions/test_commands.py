@@ -41,7 +41,7 @@ def check(words: list[str]) -> None:
     assert not left
 
 
-def test_examples_are_found() -> None:
+def test_command_examples_are_found_in_the_docs() -> None:
     assert len(set(shown())) > 20
 
 

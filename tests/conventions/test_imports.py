@@ -51,7 +51,7 @@ def test_core_modules_import_no_third_party_packages(module):
     assert loaded_by(f"import {module}") & THIRD_PARTIES == set()
 
 
-def test_lockd_offers_the_client_lazily():
+def test_lockd_imports_the_client_lazily():
     assert "lockd_client" not in loaded_by("import lockd")
     assert {"lockd_client", "grpc"} <= loaded_by("from lockd import LockdClient")
 
@@ -61,11 +61,11 @@ def test_unknown_lockd_attribute_raises_attribute_error():
         importlib.import_module("lockd").Nonsense  # noqa: B018  asking is the test
 
 
-def test_the_client_loads_nothing_of_the_daemon():
+def test_client_imports_no_server_modules_or_dependencies():
     assert loaded_by("import lockd_client") & (THIRD_PARTIES - {"google", "grpc"} | {"lockd"}) == set()
 
 
-def test_the_command_line_loads_what_its_verb_needs():
+def test_importing_the_cli_loads_no_third_party_package_but_click():
     assert loaded_by("import lockd.cli") & THIRD_PARTIES == {"click"}
 
 

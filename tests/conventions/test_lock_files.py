@@ -63,11 +63,11 @@ def test_the_build_backends_are_locked():
 
 
 @pytest.mark.parametrize("name", FLOORS)
-def test_each_floor_is_locked_at_its_lower_bounds(name):
+def test_floor_lock_files_pin_the_minimum_dependency_versions(name):
     assert unmet(map(Requirement, FLOORS[name].pins()), locked(f"floor-{name}")) == [], STALE
 
 
-def test_every_lower_bound_is_in_a_floor():
+def test_every_minimum_dependency_version_has_a_test_environment():
     tested = {pin for floor in FLOORS.values() for pin in floor.pins()}
     for path in PROJECTS:
         declared = project(path)["project"]

@@ -11,7 +11,7 @@ MAY_SLEEP = ROOT / "tests" / "support" / "eventually.py"
 SIMULATION = ROOT / "tests" / "simulation"  # asyncio.sleep there moves simulated time
 
 
-def test_no_file_is_long():
+def test_no_file_exceeds_the_line_limit():
     long = {str(path.relative_to(ROOT)): lines for path in all_files() if (lines := length(path)) > LONGEST_FILE}
     assert long == {}
 
@@ -20,7 +20,7 @@ def length(path: Path) -> int:
     return len(path.read_text().splitlines())
 
 
-def test_tests_wait_on_conditions_only():
+def test_tests_do_not_call_sleep():
     sleeps = [
         place(path, node.lineno)
         for path in python_files("tests")

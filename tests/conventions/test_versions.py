@@ -19,7 +19,7 @@ def test_both_distributions_and_the_module_have_one_version():
     assert daemon["version"] == client["version"] == lockd.__version__
 
 
-def test_lockd_needs_all_that_the_client_needs_which_it_brings():
+def test_lockd_declares_the_dependencies_and_entry_points_of_its_bundled_client():
     """docs/adr/0024"""
     daemon, client = project("pyproject.toml"), project("pyclient/pyproject.toml")
     floors = dict(re.findall(r"^([\w-]+)>=([\d.]+)", "\n".join(daemon["dependencies"]), re.MULTILINE))
@@ -36,7 +36,7 @@ def test_the_changelog_has_a_section_for_this_version():
 
 @pytest.mark.external
 @pytest.mark.parametrize("commit", releases())
-def test_the_version_is_not_that_of_a_release(commit, tmp_path):
+def test_version_differs_from_every_released_version(commit, tmp_path):
     """`pip install -U git+URL` changes nothing where the installed version has the same number."""
     try:
         unpack(commit, tmp_path, "pyproject.toml")

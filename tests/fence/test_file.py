@@ -42,14 +42,14 @@ def test_equal_or_higher_token_is_accepted(path):
         fence.check(token)
 
 
-def test_a_body_that_fails_leaves_the_mark_since_it_may_have_written(path):
+def test_fence_records_the_token_even_if_the_block_raises(path):
     with pytest.raises(ZeroDivisionError), FileFence(path).write(7):
         raise ZeroDivisionError
     with pytest.raises(StaleToken):
         FileFence(path).check(5)
 
 
-def test_a_readers_token_is_compared_and_leaves_no_mark(path, mark):
+def test_shared_token_is_checked_but_not_recorded(path, mark):
     fence = FileFence(path)
     fence.check(8, shared=True)
     assert not mark.exists()
@@ -71,7 +71,7 @@ def test_invalid_token_is_rejected(path, token):
 # ---- the mark
 
 
-def test_a_mark_is_a_line_of_text(path, mark):
+def test_fence_file_is_one_line_of_text(path, mark):
     FileFence(path).check(7)
     assert mark.read_bytes() == b"lockd-fence 1 7 6abf4a82\n"
 
@@ -98,7 +98,7 @@ def test_damaged_mark_fails_every_check(path, mark, content):
     assert mark.read_bytes() == content
 
 
-def test_no_single_changed_byte_of_a_mark_goes_unseen(path, mark):
+def test_any_corrupted_byte_or_truncation_of_the_fence_file_is_detected(path, mark):
     FileFence(path).check(123456)
     whole = mark.read_bytes()
     for place in range(len(whole)):
@@ -143,7 +143,7 @@ def test_body_does_not_run_if_the_mark_cannot_be_written(path, mark):
 
 
 @pytest.mark.linux
-def test_the_mark_is_on_the_disk_before_the_body_runs(path, mark, monkeypatch):
+def test_fence_file_is_synced_before_the_block_runs(path, mark, monkeypatch):
     done: list[str] = []
     synced = os.fsync
 
@@ -162,7 +162,7 @@ def test_the_mark_is_on_the_disk_before_the_body_runs(path, mark, monkeypatch):
 # ---- paths
 
 
-def test_a_folder_has_its_mark_beside_it(tmp_path):
+def test_fence_file_of_a_directory_is_stored_outside_the_directory(tmp_path):
     (tmp_path / "data").mkdir()
     FileFence(f"{tmp_path}/data/").check(7)
     with pytest.raises(StaleToken):
@@ -235,7 +235,7 @@ def run(program: str, path: Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
-def test_a_writer_that_is_killed_leaves_its_mark_and_lets_the_next_one_in(path):
+def test_killed_writer_releases_the_fence_and_its_token_stays_recorded(path):
     program = """
         with fence.write(7):
             print("inside", flush=True)
@@ -253,7 +253,7 @@ def test_a_writer_that_is_killed_leaves_its_mark_and_lets_the_next_one_in(path):
     FileFence(path).check(9, wait=0)
 
 
-def test_a_child_that_was_forked_inside_neither_frees_the_fence_nor_keeps_it(path):
+def test_forked_child_neither_releases_nor_retains_its_parents_fence(path):
     program = """
         with fence.write(7):
             if os.fork() == 0:

@@ -117,7 +117,7 @@ def test_among_threads_no_token_passes_after_a_higher_one_has_passed(tmp_path, t
         assert max(token for token, _ in passed) == max(map(max, hands))
 
 
-def test_marks_in_memory_are_compared_and_raised_in_one_step():
+def test_memory_marks_compare_and_update_atomically():
     marks, rival_s = MemoryMarks(), 0.2
     rival = threading.Thread(target=marks.check, args=("a", 7))
 
@@ -138,7 +138,7 @@ def test_marks_in_memory_are_compared_and_raised_in_one_step():
     assert passes(marks, "a", 6) == 7
 
 
-def test_marks_in_memory_are_bounded_and_none_is_forgotten():
+def test_full_memory_marks_reject_new_names_and_evict_nothing():
     marks = MemoryMarks(names_max=2)
     marks.check("a", 7)
     marks.check("b", 7)
@@ -176,7 +176,7 @@ def test_fence_errors_share_a_base_class_and_can_be_pickled(error):
     assert error.reason.isupper()
 
 
-def test_guards_of_files_and_of_requests_need_the_standard_library_alone():
+def test_file_and_web_fences_import_no_grpc_protobuf_or_sqlalchemy():
     modules = ", ".join(f"lockd_client.fence.{name}" for name in ("asgi", "errors", "file", "marks", "web", "wsgi"))
     program = f"import sys, {modules}; print(*{{name.partition('.')[0] for name in sys.modules}})"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
@@ -184,7 +184,7 @@ def test_guards_of_files_and_of_requests_need_the_standard_library_alone():
 
 
 @pytest.mark.parametrize("name", ["gpu", "g" * 512])
-def test_each_slot_has_its_own_mark_beside_that_of_the_name(marks, name):
+def test_slot_token_is_checked_against_both_its_slot_and_the_whole_lock(marks, name):
     marks.check(name, 2)
     for slot, token in ((0, 9), (1, 5), (4095, 3), (0, 9)):
         marks.check(name, token, slot=slot)

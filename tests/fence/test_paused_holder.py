@@ -139,7 +139,7 @@ def test_unfenced_paused_holder_overwrites_the_next_holders_data(endpoint, holde
     assert read(holders["none"].resource, "none") == "stale"
 
 
-def test_a_lock_and_a_set_of_locks_make_the_header_of_a_request(endpoint, holders):
+def test_fence_header_of_a_lock_set_lists_each_lock_and_is_accepted(endpoint, holders):
     with LockdClient(endpoints=[endpoint]) as client, client.lock_all(["stock/ä", ("stock/b", True)]) as both:
         assert headers(both) == {"Lockd-Fence": f"stock/%C3%A4 {both.token}, stock/b {both.token} shared"}
         assert put_over_http(holders["wsgi"].resource["url"], headers(both))[0] == 200

@@ -83,14 +83,14 @@ def test_equal_or_higher_token_is_accepted(engine, name):
     assert highest(engine, name) == 2**53 - 1
 
 
-def test_locks_have_marks_of_their_own_however_alike_their_names_are(engine, name):
+def test_similar_lock_names_are_fenced_separately(engine, name):
     check(engine, name, 9)
     for other in (name.upper(), name + " ", "é" + name, "e\u0301" + name, name + "x" * (512 - len(name))):
         check(engine, other, 2)
         assert highest(engine, other) == 2
 
 
-def test_a_readers_token_is_compared_and_leaves_no_mark(engine, name):
+def test_shared_token_is_checked_but_not_recorded(engine, name):
     check(engine, name, 8, shared=True)
     check(engine, name, 5)
     check(engine, name, 9, shared=True)
@@ -160,14 +160,14 @@ def test_an_orm_session_is_checked_and_written_as_one_transaction(engine, name):
         assert session.query(Report).filter_by(id=number).one().token == 7
 
 
-def test_a_session_of_several_databases_asks_the_one_that_the_table_is_bound_to(engine, name):
+def test_multi_database_session_uses_the_engine_bound_to_the_fence_table(engine, name):
     elsewhere = create_engine("sqlite://")
     with Session(binds={Report: elsewhere, FENCE.table: engine}) as session, session.begin():
         FENCE.check(session, name, 7)
     assert highest(engine, name) == 7
 
 
-def test_the_table_is_in_the_callers_metadata_under_a_name_of_their_choice():
+def test_fence_table_uses_the_given_metadata_name_and_schema():
     metadata = MetaData()
     fence = SqlFence(metadata, table="marks", schema="ops")
     assert metadata.tables["ops.marks"] is fence.table
@@ -180,7 +180,7 @@ def test_fence_creates_its_own_metadata_by_default(tmp_path):
     assert inspect(engine).get_table_names() == ["lockd_fence"]
 
 
-def test_marks_for_middleware_check_in_a_transaction_of_their_own(engine, name):
+def test_sql_marks_check_tokens_in_their_own_transaction(engine, name):
     marks = SqlMarks(engine, FENCE)
     marks.check(name, 7)
     marks.check(name, 8, shared=True)
@@ -189,7 +189,7 @@ def test_marks_for_middleware_check_in_a_transaction_of_their_own(engine, name):
 
 
 @pytest.mark.parametrize("of_engine", [True, False])
-def test_autocommit_is_refused_since_the_check_would_not_last(database, name, of_engine):
+def test_autocommit_connection_is_rejected(database, name, of_engine):
     engine = engine_of(database, **({"isolation_level": "AUTOCOMMIT"} if of_engine else {}))
     options = {} if of_engine else {"isolation_level": "AUTOCOMMIT"}
     with (
@@ -281,7 +281,7 @@ def wait_until_one_waits(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("before", [None, 1], ids=["first insertion", "present row"])
-def test_the_stale_one_of_two_transactions_waits_for_the_other_and_is_refused(shared_engine, name, before):
+def test_concurrent_transaction_with_a_lower_token_waits_and_is_rejected(shared_engine, name, before):
     if before:
         check(shared_engine, name, before)
     with shared_engine.connect() as fresh:
@@ -294,7 +294,7 @@ def test_the_stale_one_of_two_transactions_waits_for_the_other_and_is_refused(sh
 
 
 @pytest.mark.parametrize("before", [None, 1], ids=["first insertion", "present row"])
-def test_the_later_one_of_two_transactions_waits_until_the_earlier_has_written(shared_engine, name, before):
+def test_concurrent_transaction_with_a_higher_token_waits_for_the_commit(shared_engine, name, before):
     if before:
         check(shared_engine, name, before)
     with shared_engine.connect() as early:
@@ -331,7 +331,7 @@ def test_old_snapshot_admits_no_stale_token_at_any_isolation_level(server, name,
 
 
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
-def test_a_waiting_stale_token_does_not_pass_at_any_isolation_level_either(server, name, level):
+def test_waiting_stale_token_is_rejected_at_stricter_isolation_levels(server, name, level):
     engine = engine_of(server, isolation_level=level)
     with engine.connect() as fresh:
         FENCE.check(fresh, name, 7)

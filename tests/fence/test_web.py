@@ -43,12 +43,12 @@ def test_header_round_trips_and_is_printable_ascii(holds):
         (Fence("ä", 2**53 - 1), "%C3%A4 9007199254740991"),
     ],
 )
-def test_names_are_written_so_that_people_can_read_them(fence, value):
+def test_fence_header_keeps_lock_names_readable(fence, value):
     assert header(fence) == {"Lockd-Fence": value}
     assert parse(value) == (fence,)
 
 
-def test_blanks_empty_elements_and_needless_escapes_are_read():
+def test_header_parser_accepts_whitespace_empty_elements_and_needless_escapes():
     assert parse(" ,\t%61  1 ,, b\t2\t shared,") == (Fence("a", 1), Fence("b", 2, shared=True))
 
 
@@ -234,7 +234,7 @@ def test_middleware_for_a_named_lock_ignores_other_locks_tokens(guarded):
     assert ask("b 5, a 7")[0] == 200, "b leaves no mark"
 
 
-def test_the_lock_may_depend_on_the_path(guarded):
+def test_middleware_can_derive_the_lock_name_from_the_path(guarded):
     ask = guarded(accept, marks=MemoryMarks(), name=lambda path: path[1:] if path.startswith("/ä") else None)
     assert ask("%C3%A4/1 7", path="/ä/1")[0] == 200
     assert ask("%C3%A4/1 7", path="/ä/2")[0] == 428
@@ -322,7 +322,7 @@ def test_asgi_passes_non_http_scopes_through():
     assert seen == ["lifespan", "websocket"]
 
 
-def test_asgi_goes_on_with_other_requests_while_marks_are_waited_for():
+def test_slow_token_check_does_not_block_other_asgi_requests():
     may_answer = threading.Event()
 
     class Slow:
@@ -342,7 +342,7 @@ def test_asgi_goes_on_with_other_requests_while_marks_are_waited_for():
     assert asyncio.run(both()) == [200, 200]
 
 
-def test_asgi_leaves_an_error_to_the_server_once_a_part_of_the_answer_was_sent():
+def test_asgi_reraises_stale_token_after_the_response_body_has_started():
     async def app(scope: asgi.Scope, receive: asgi.Receive, send: asgi.Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": b"{", "more_body": True})
@@ -377,7 +377,7 @@ def test_asgi_sends_response_headers_at_once_for_an_unfenced_request():
     )
 
 
-def test_asgi_sends_a_head_without_a_body():
+def test_asgi_forwards_a_response_that_has_only_headers():
     async def app(scope: asgi.Scope, receive: asgi.Receive, send: asgi.Send) -> None:
         await send({"type": "http.response.start", "status": 204, "headers": []})
 
@@ -423,7 +423,7 @@ def test_wsgi_returns_409_when_a_generator_raises_stale_token(begins: bool):
     assert closed == [True]
 
 
-def test_wsgi_leaves_an_error_to_the_server_once_a_part_of_the_answer_was_sent():
+def test_wsgi_reraises_stale_token_after_the_response_body_has_started():
     def app(environ: Any, start_response: Any) -> Iterable[bytes]:
         start_response("200 OK", [])
         yield b"{"
@@ -433,7 +433,7 @@ def test_wsgi_leaves_an_error_to_the_server_once_a_part_of_the_answer_was_sent()
         Served(app)
 
 
-def test_wsgi_hands_lists_and_files_over_as_they_are():
+def test_wsgi_returns_list_and_file_responses_unwrapped():
     """Servers send these types faster if they can recognize them."""
     made: list[Any] = [[b"{}"], (b"{}",), FileWrapper(io.BytesIO(b"{}"))]
     for answer in made:
@@ -441,7 +441,7 @@ def test_wsgi_hands_lists_and_files_over_as_they_are():
         assert wsgi.FenceMiddleware(lambda *_, answer=answer: answer)(environ, lambda *_: io.BytesIO().write) is answer
 
 
-def test_wsgi_replaces_an_answer_that_was_begun_and_not_sent():
+def test_wsgi_replaces_a_started_response_with_409_before_its_body():
     begun: list[tuple[str, Any]] = []
 
     def app(environ: Any, start_response: Any) -> Iterable[bytes]:

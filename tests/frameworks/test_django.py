@@ -86,7 +86,7 @@ def test_the_clients_are_shared_and_follow_the_settings(server: InProcessLockd) 
         ({"TIMEOUT": 0}, "settings.LOCKD: timeout must be more than 0"),
     ],
 )
-def test_a_mistake_in_the_settings_is_named(setting: object, text: str) -> None:
+def test_invalid_setting_raises_improperly_configured_with_the_cause(setting: object, text: str) -> None:
     with override_settings(LOCKD=setting), pytest.raises(ImproperlyConfigured, match=text):
         get_client()
 
@@ -114,7 +114,7 @@ def test_the_lock_lasts_until_the_outer_transaction_ends(server: InProcessLockd,
     assert (server.holders("a"), rows()) == ((), 2 if commits else 0)
 
 
-def test_an_exception_rolls_back_and_releases(server: InProcessLockd) -> None:
+def test_exception_rolls_back_the_transaction_and_releases_the_lock(server: InProcessLockd) -> None:
     @atomic_lock("a")
     def fail() -> None:
         insert()
@@ -138,7 +138,7 @@ def test_a_function_that_would_run_without_the_lock_is_refused() -> None:
         atomic_lock("a")(generator)
 
 
-def test_a_failed_commit_releases(server: InProcessLockd) -> None:
+def test_failed_commit_releases_the_lock(server: InProcessLockd) -> None:
     with pytest.raises(IntegrityError), transaction.atomic(), atomic_lock("a"):
         execute("INSERT INTO item VALUES (1, 99)")
     assert (server.holders("a"), rows()) == ((), 0)
@@ -336,7 +336,7 @@ def test_a_command_fails_or_is_skipped_while_another_runs(other: LockdClient) ->
         assert call_command(command(lock_name="another")) == "ran"
 
 
-def test_a_command_says_whom_it_waits_for(server: InProcessLockd, other: LockdClient) -> None:
+def test_waiting_command_prints_the_lock_holder(server: InProcessLockd, other: LockdClient) -> None:
     lock, said = other.lock(COMMAND_LOCK, owner="ada@host1"), io.StringIO()
     lock.acquire()
 
@@ -376,7 +376,7 @@ def test_a_command_whose_lease_outlasts_its_minimum_time_releases_before_it_retu
     assert not server.holders(COMMAND_LOCK)
 
 
-def test_migrate_takes_no_lock_if_it_changes_nothing_or_is_told_not_to(other: LockdClient) -> None:
+def test_migrate_takes_no_lock_with_plan_check_or_no_lock(other: LockdClient) -> None:
     with other.lock(f"django/migrate/{connection.settings_dict['NAME']}"):
         for option in ("--plan", "--check", "--no-lock"):
             call_command("migrate", option, "--lock-wait=0", verbosity=0, stdout=io.StringIO())

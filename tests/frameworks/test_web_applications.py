@@ -86,7 +86,9 @@ def check_under_gunicorn(project: Project, observer: LockdClient, options: list[
 @pytest.mark.parametrize(
     "options", [[*THREADS, "application:wsgi"], [*UVICORN, "application:asgi"]], ids=["wsgi", "asgi"]
 )
-def test_django_under_gunicorn(django: Project, observer: LockdClient, options: list[str]) -> None:
+def test_django_views_exclude_each_other_under_gunicorn(
+    django: Project, observer: LockdClient, options: list[str]
+) -> None:
     django.run("django", "migrate")
     check_under_gunicorn(django, observer, options, ["/blocking", "/async", "/order"])
 

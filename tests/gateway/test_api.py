@@ -34,7 +34,7 @@ def test_every_reason_has_a_status() -> None:
     assert set(STATUS) == set(Reason)
 
 
-def test_a_lock_is_taken_shown_and_given_back() -> None:
+def test_lock_can_be_acquired_read_and_released_over_http() -> None:
     async def go() -> None:
         async with serving() as (http, _):
             taken = await http.post("/v1/lock", json={"name": "db/main", "ttlMs": 10_000, "owner": "ann"})
@@ -63,7 +63,7 @@ def test_a_lock_is_taken_shown_and_given_back() -> None:
         ("a+b", "a+b"),
     ],
 )
-def test_a_name_survives_the_way_through_the_path(path: str, name: str) -> None:
+def test_lock_name_is_decoded_correctly_from_the_url_path(path: str, name: str) -> None:
     async def go() -> None:
         async with serving() as (http, node):
             await node.lock(name)
@@ -111,7 +111,7 @@ def test_bad_request_gets_problem_details(verb: str, path: str, body: bytes, sta
     run(go())
 
 
-def test_a_caller_who_leaves_leaves_the_queue() -> None:
+def test_disconnected_http_caller_leaves_the_queue() -> None:
     async def go() -> None:
         async with serving() as (http, node):
             await node.lock("a")
@@ -160,7 +160,7 @@ def test_watch_from_a_compacted_revision_returns_410() -> None:
     run(go())
 
 
-def test_watchers_that_left_are_forgotten() -> None:
+def test_disconnected_watchers_do_not_count_towards_the_limit() -> None:
     async def go() -> None:
         async with serving(watchers_max=2) as (http, _):
 

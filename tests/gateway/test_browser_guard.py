@@ -31,7 +31,7 @@ READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hash
         ({"Origin": "https://console.example.evil.example"}, 403),
     ],
 )
-async def test_pages_of_other_sites_may_not_lock(headers: Mapping[str, str], status: int) -> None:
+async def test_browser_requests_from_untrusted_sites_cannot_lock(headers: Mapping[str, str], status: int) -> None:
     async with serving(origins=("https://console.example",)) as (http, node):
         answer = await http.post("/v1/lock", json={"name": "a"}, headers=headers)
         assert answer.status_code == status
@@ -46,7 +46,7 @@ async def test_cors_preflight_allows_only_listed_origins() -> None:
         assert "access-control-allow-origin" not in (await http.options("/v1/lock", headers=asked)).headers
 
 
-async def test_tokens_have_the_rights_that_they_have_over_grpc() -> None:
+async def test_http_enforces_the_role_and_prefixes_of_a_token() -> None:
     async with serving(auth=Auth(tokens=(READER,))) as (http, _):
         known = {"Authorization": f"Bearer {SECRET}"}
         assert (await http.get("/v1/locks/a/x")).status_code == 401

@@ -55,7 +55,7 @@ async def test_reads_are_shared_and_a_conflict_is_424() -> None:
         assert [each["name"] for each in (await http.get("/clients")).json()] == [PIPELINE]  # and no "other"
 
 
-async def test_filters_are_anded_and_unknown_values_find_nothing() -> None:
+async def test_lock_filters_are_combined_and_unknown_values_match_nothing() -> None:
     async with serving() as (http, _):
         await lock(http, "read", "ann", "a")
         await lock(http, "read", "bob", "a")
@@ -128,12 +128,12 @@ async def test_invalid_request_gets_a_descriptive_error(
         assert error in answer["error"]
 
 
-async def test_a_body_that_is_no_json_is_415() -> None:
+async def test_non_json_body_returns_415() -> None:
     async with serving() as (http, _):
         assert (await said(http, "POST", "/locks", data=wanted()))[0] == 415
 
 
-async def test_a_lock_whose_caller_gets_no_id_is_given_back() -> None:
+async def test_lock_is_released_if_the_registry_is_full() -> None:
     async with serving(registered_max=0) as (http, node):
         status, _ = await said(http, "POST", "/locks", json=wanted())
         assert status == 429

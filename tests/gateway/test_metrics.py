@@ -22,7 +22,7 @@ def connected(node: Node) -> grpc.aio.Channel:
     return grpc.aio.insecure_channel(f"127.0.0.1:{node.port}")
 
 
-async def test_calls_count_once_whichever_way_they_come():
+async def test_each_call_is_counted_once_on_every_transport():
     async with running_with_http(registered_max=1) as (node, http), connected(node) as channel:
         locks = lockd_pb2_grpc.LockServiceStub(channel)
         # one by one over gRPC
@@ -77,7 +77,7 @@ async def test_calls_count_once_whichever_way_they_come():
         assert (timed["Lock"], timed["Unlock"], timed["Register"]) == (5 + 2, 2, 1)
 
 
-async def test_a_call_shows_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch):
+async def test_metrics_include_a_call_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch):
     """A scrape includes the call without waiting for the node's periodic flush of its counters."""
 
     async with running_with_http() as (node, http), connected(node) as channel:
@@ -113,7 +113,7 @@ async def test_cancelled_call_is_counted_as_left():
         }
 
 
-async def test_the_state_of_the_cluster_is_shown():
+async def test_metrics_report_the_state_of_the_cluster():
     async with running_with_http() as (_, http):
         tokens = [(await http.post("/v1/lock", json={"name": name})).json()["token"] for name in "ab"]
         session = (await http.post("/v1/sessions", json={"ttlMs": 10_000})).json()["sessionId"]

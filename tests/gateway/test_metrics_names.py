@@ -30,7 +30,7 @@ TOKENS = (
         ("ä" * 200, "ä" * (CHARACTERS_MAX - 1) + "*"),
     ],
 )
-def test_numbers_and_ids_have_one_template(name: str, expected: str):
+def test_name_template_replaces_numbers_and_ids_with_a_wildcard(name: str, expected: str):
     assert template(name) == expected
     assert name.startswith(fixed_prefix(expected))
 

@@ -73,13 +73,13 @@ def test_node_exports_every_metric_that_the_dashboard_and_alerts_use(told: str):
     assert {OF_HISTOGRAMS.sub("", name) for name in asked} - known == set()
 
 
-def test_the_page_has_every_metric(told: str):
+def test_every_metric_is_documented(told: str):
     page = (ROOT / "docs/monitoring.md").read_text()
     names = {line.split()[2] for line in told.splitlines() if line.startswith("# TYPE lockd_")}
     assert {name for name in names if f"`{name}`" not in page} == set()
 
 
-def test_each_alert_says_what_to_do():
+def test_each_alert_has_a_severity_and_a_description():
     for rule in alerts():
         assert rule["labels"]["severity"] in ("page", "ticket")
         assert len(rule["annotations"]["description"]) > 100

@@ -21,7 +21,7 @@ async def test_probes_accept_any_host_header_and_need_no_token(host: str, auth: 
             assert answer.json()["status"] == "ok"
 
 
-async def test_a_node_without_a_leader_lives_and_is_not_ready():
+async def test_node_without_a_leader_is_live_but_not_ready():
     async with running_with_http(leads=False) as (_, http):
         assert (await http.get("/livez")).status_code == 200
         answer = await http.get("/readyz")
@@ -47,7 +47,7 @@ async def test_a_leader_that_reaches_only_a_learner_is_not_ready():
             assert "reaches only 1 of 3 nodes" in node.services.health.ready()["leader"]
 
 
-async def test_an_expired_certificate_is_named():
+async def test_node_with_an_expired_certificate_is_not_ready():
     async with running_with_http() as (node, _):
         health: Any = node.services.health
         for days, is_ready in ((1, True), (-1, False)):

@@ -45,7 +45,7 @@ def test_floating_point_fields_are_numbers() -> None:
     assert document(API)["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
 
 
-async def test_the_page_loads_from_this_node_alone() -> None:
+async def test_apidocs_assets_are_served_by_the_node_itself() -> None:
     async with serving() as (http, _):
         page = await http.get("/apidocs")
         assert "'unsafe" not in page.headers["content-security-policy"]

@@ -9,7 +9,7 @@ from tests.gateway.console.browsing import browser, looking, nodes
 
 
 @pytest.mark.external
-def test_a_call_is_looked_up_and_tried(tmp_path: Path) -> None:
+def test_apidocs_page_can_execute_a_lock_call(tmp_path: Path) -> None:
     with nodes(tmp_path, 1) as cluster, browser() as chromium, looking(chromium, cluster.url()) as page:
         page.goto("/apidocs")
         lock = page.locator("#operations-LockService-Lock")

@@ -10,7 +10,7 @@ from tests.gateway.web import serving
 
 
 @pytest.mark.parametrize("way", ["http", "unary", "stream"])
-def test_only_renewals_go_first(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_renewals_and_keep_alives_are_scheduled_with_priority(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     queued: list[str] = []
 
     async def take(_: FairScheduler, key: str) -> None:

@@ -7,6 +7,6 @@ from tests.gateway.web import serving
 
 
 @pytest.mark.slow
-async def test_a_node_answers_as_its_description_says() -> None:
+async def test_node_responses_conform_to_the_openapi_schema() -> None:
     async with serving() as (http, _):
         await run_schemathesis(str(http.base_url))

@@ -30,7 +30,7 @@ async def test_a_state_is_locked_and_its_holder_is_named(lock: str, unlock: str)
 
 
 @pytest.mark.parametrize("body", [b'{"ID": "one", "Who": "", "Created": "0001-01-01T00:00:00Z"}', b""])
-async def test_force_unlock_sends_the_id_alone_or_nothing(body: bytes) -> None:
+async def test_force_unlock_accepts_a_bare_lock_id_or_an_empty_body(body: bytes) -> None:
     async with serving() as (http, node):
         await said(http, "LOCK", STATE, json=info("one"))
         sent: dict[str, Any] = {"content": body, "headers": {"content-type": "application/json"}}
@@ -49,7 +49,7 @@ async def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str
         assert (await node.get("prod/network")).holders_count == 1
 
 
-async def test_the_password_is_the_token_and_an_admin_unlocks_by_force() -> None:
+async def test_basic_auth_carries_the_token_and_force_unlock_requires_an_admin() -> None:
     tokens = (declared("ann", "lock"), declared("bob", "lock"), declared("root", "admin"))
 
     async with serving(auth=Auth(tokens=tokens)) as (http, _):

@@ -9,7 +9,7 @@ async def app(_scope: object, _receive: object, _send: object) -> None:
     """An ASGI application that these tests never call."""
 
 
-def test_the_body_of_an_answer_does_not_wait_for_its_head_to_be_acknowledged() -> None:
+def test_accepted_connections_have_tcp_nodelay() -> None:
     with socket.create_server(("127.0.0.1", 0)) as sock:
         WebServer(app, sock, None, 1)
         with socket.create_connection(sock.getsockname()), sock.accept()[0] as accepted:

@@ -53,7 +53,7 @@ def held_at(events: list[Event], revision: int) -> set[int]:
 
 
 @pytest.mark.slow
-def test_a_backup_under_load_becomes_a_new_cluster(tmp_path: Path):
+def test_backup_taken_under_load_restores_to_a_working_cluster(tmp_path: Path):
     files = [tmp_path / f"{number}.backup" for number in range(BACKUPS)]
     with running(tmp_path / "old") as old, witnessed(old) as events, old.client() as client:
         client.set_quota(prefix="kept/", holds=HELD)

@@ -37,13 +37,13 @@ def under_load(cluster: Cluster) -> Iterator[Load]:
     assert load.failures == []
 
 
-def test_no_call_is_in_doubt_when_its_node_is_stopped(tmp_path: Path) -> None:
+def test_stopping_a_node_causes_no_unknown_outcomes(tmp_path: Path) -> None:
     with running(tmp_path) as cluster, under_load(cluster) as load:
         assert cluster.stop(cluster.wait_for_leader()) == [0]
         load.wait_for_progress()
 
 
-def test_no_call_is_in_doubt_when_its_node_is_removed(tmp_path: Path) -> None:
+def test_removing_a_node_causes_no_unknown_outcomes(tmp_path: Path) -> None:
     with running(tmp_path) as cluster, under_load(cluster) as load:
         for _ in range(2):
             leader = cluster.wait_for_leader()

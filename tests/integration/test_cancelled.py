@@ -46,7 +46,7 @@ async def cancelled(client: AsyncLockdClient, number: int, rng: random.Random) -
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("which", ["leader", "followers"])
-def test_cancelled_acquisitions_leave_nothing_behind(cluster: Cluster, which: str, seed: int) -> None:
+def test_cancelled_acquisitions_leak_no_locks_or_waiters(cluster: Cluster, which: str, seed: int) -> None:
     leader = cluster.wait_until_healthy()
     ids = [leader] if which == "leader" else cluster.others(leader)
 

@@ -68,7 +68,7 @@ def channel(cluster: Cluster) -> Iterator[grpc.Channel]:
 
 
 @pytest.mark.parametrize("name", NAMES.values(), ids=NAMES)
-def test_a_name_is_locked_read_listed_and_let_go(client, name):
+def test_valid_name_can_be_locked_read_listed_and_released(client, name):
     answer = client.try_lock(name, ttl=30)
     assert answer.acquired
     assert client.is_locked(name)
@@ -154,7 +154,7 @@ def test_invalid_name_on_a_stream_fails_only_its_operation(channel, name, said):
 
 
 @pytest.mark.parametrize("name", NOT_UTF8)
-def test_a_stream_that_carries_what_is_not_utf8_is_refused(channel, name):
+def test_non_utf8_name_on_a_stream_is_an_invalid_argument(channel, name):
     operation = field(1, b"\x08\x01" + field(3, field(1, name)))  # id 1, and a Lock of this name
     call: Any = channel.stream_stream(f"/{methods.STREAM.path.strip('/')}")
     with pytest.raises(grpc.RpcError) as raised:

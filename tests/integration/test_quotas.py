@@ -11,7 +11,7 @@ from tests.support.eventually import TIMEOUT_S
 pytestmark = pytest.mark.slow
 
 
-def test_every_node_counts_alike_also_after_the_leader_was_killed(tmp_path: Path) -> None:
+def test_every_node_enforces_a_quota_before_and_after_failover(tmp_path: Path) -> None:
     with running(tmp_path, size=3) as cluster, cluster.client(timeout=TIMEOUT_S) as client:
         set_by = next(id for id in cluster.nodes if id != client.status().leader_id)
         with cluster.client(set_by, timeout=TIMEOUT_S) as follower:

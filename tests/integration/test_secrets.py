@@ -67,7 +67,7 @@ def content_of(folders: Iterable[Path]) -> Iterator[tuple[Path, bytes]]:
             yield folder / "store", b"\n".join(key + b"=" + value for key, value in store)
 
 
-def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
+def test_secrets_do_not_leak_into_data_logs_or_responses(tmp_path: Path) -> None:
     transcript = Transcript()
     options = ("--log-level", "debug")
     with running(tmp_path, tls="required", settings={"compact_entries": 100}, options=options) as cluster:

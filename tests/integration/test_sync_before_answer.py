@@ -82,7 +82,7 @@ def check(answers: list[LockAnswer], traces: Mapping[int, list[Syscall]]) -> Non
 
 @pytest.mark.external
 @pytest.mark.parametrize("size", [1, 3])
-def test_an_answer_leaves_after_the_sync(tmp_path, size):
+def test_grant_is_sent_only_after_its_entry_is_synced_to_disk(tmp_path, size):
     answers, traces = traced_locks(tmp_path, size)
     assert all(answer.acquired for answer in answers)
     check(answers, traces)

@@ -22,7 +22,7 @@ from tests.machine.driver import (
 WORKER: dict[str, Any] = {"agent": "worker", "reentrant": True}
 
 
-def test_a_request_that_was_not_seen_yet_is_refused_when_it_comes(machine):
+def test_request_that_arrives_after_its_cancel_is_cancelled(machine):
     ask = lock("jobs", wait_ms=-1)
     assert machine.run(cancel(ask)) == Cancelled()
     assert machine.run(ask) == Cancelled()
@@ -36,7 +36,7 @@ def test_cancelled_request_id_also_cancels_opening_a_session(machine):
     assert machine.state.leases == {}
 
 
-def test_an_id_cancelled_unseen_is_kept_for_a_while(machine):
+def test_cancel_of_an_unseen_request_is_kept_for_the_retention_period(machine):
     ask = lock("jobs")
     machine.run(cancel(ask))
     machine.entry(at=RECORD_KEEP_MS)
@@ -62,7 +62,7 @@ def test_cancel_ends_a_wait_in_a_session(machine):
     assert machine.last_answer(ask) == Cancelled()
 
 
-def test_a_hold_is_freed_without_lock_delay(machine):
+def test_cancel_releases_a_hold_without_a_lock_delay(machine):
     ask = lock("jobs", ttl_ms=5_000, lock_delay_ms=60_000)
     machine.run(ask)
     assert machine.run(cancel(ask)) == Cancelled()
@@ -95,7 +95,7 @@ def test_retry_of_a_cancelled_request_returns_cancelled(machine):
     assert list(machine.names()) == []
 
 
-def test_one_count_of_a_re_entrant_hold_is_taken_off(machine):
+def test_cancel_decrements_a_reentrant_hold_count(machine):
     session = machine.session()
     first, second = (lock("jobs", session=session, **WORKER) for _ in range(2))
     machine.entry(first, second)
@@ -107,7 +107,7 @@ def test_one_count_of_a_re_entrant_hold_is_taken_off(machine):
     assert list(machine.names()) == []
 
 
-def test_a_count_is_taken_off_once_however_often_it_is_cancelled(machine):
+def test_repeated_cancel_decrements_the_hold_count_once(machine):
     session = machine.session()
     asks = [lock("jobs", session=session, **WORKER) for _ in range(3)]
     machine.entry(*asks)
@@ -140,7 +140,7 @@ def test_cancel_does_not_undo_a_release_an_opened_session_or_a_refusal(machine, 
     assert machine.run(again(ask)) == outcome
 
 
-def test_an_id_is_cancelled_for_its_caller_alone(machine):
+def test_cancel_does_not_affect_another_callers_request_with_the_same_id(machine):
     ask = lock("jobs", req=request(free_key(b"1", caller="ann")))
     machine.run(cancel(free_key(b"1", caller="bob")))
     assert granted(machine.run(ask))
@@ -159,7 +159,7 @@ def test_a_cancelled_set_leaves_all_of_its_queues(machine):
     assert [machine.lock_state(name).waiters for name in ("jobs", "mail")] == [(), ()]
 
 
-def test_a_wait_whose_session_has_ended_is_cancelled_and_stays_ended(machine):
+def test_cancel_does_not_overwrite_a_session_ended_outcome(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs", session=machine.session(10))
     machine.entry(at=11)

@@ -137,12 +137,12 @@ def test_every_recorded_outcome_round_trips(outcome):
 
 
 @pytest.mark.parametrize("value_type", [*COMMANDS, *VALUES])
-def test_a_message_has_the_fields_of_its_class(value_type):
+def test_protobuf_message_has_the_same_fields_as_its_class(value_type):
     message = pb.RegistryEntry if value_type is t.RegistryEntry else getattr(pb, value_type.__name__)
     assert list(message.DESCRIPTOR.fields_by_name) == list(fields_of(value_type))
 
 
-def test_every_command_and_every_table_is_known():
+def test_codec_covers_every_command_and_table():
     assert set(codec._COMMANDS.values()) == set(COMMANDS)
     assert set(codec._COMMANDS) == set(pb.Command.DESCRIPTOR.fields_by_name)
     assert tuple(codec._TABLES) == t.TABLES
@@ -176,7 +176,7 @@ def test_encoded_numeric_keys_sort_in_numeric_order(table, numbers):
     assert keys == sorted(keys)
 
 
-def test_text_is_kept_as_it_is():
+def test_strings_round_trip_without_normalization():
     """Strings are not normalized, so two that only look the same stay different."""
     for name in ("é", "e\u0301", "a\x00b", "\ud7ff", "\U0010ffff", " a ", "mysql://u@host:3306/db"):
         command = c.IsLocked(call=CALL, name=name)
@@ -328,7 +328,7 @@ def test_invalid_protobuf_raises_codec_error(data):
         (pb.Command(acquire={"request": {"answered": {"ranges": [1, 3, 5]}}}), "argument 2 is shorter"),
     ],
 )
-def test_a_message_that_is_no_command_is_a_codec_error(message, words):
+def test_invalid_command_message_raises_codec_error(message, words):
     with pytest.raises(CodecError, match=words):
         codec.decode_command(message.SerializeToString())
 

@@ -78,12 +78,12 @@ def test_agent_waiting_for_its_own_lock_is_a_deadlock(agents):
     assert ring(agents.asks("a", "jobs")) == "a-jobs"
 
 
-def test_a_reader_that_wants_to_write_waits_for_itself(agents):
+def test_reader_waiting_for_its_own_lock_exclusively_is_a_deadlock(agents):
     agents.holds("a", "jobs", mode=SHARED)
     assert ring(agents.asks("a", "jobs", mode=EXCLUSIVE)) == "a-jobs"
 
 
-def test_a_refused_wait_takes_no_place(agents):
+def test_request_refused_as_a_deadlock_is_not_queued(agents):
     agents.holds("a", "jobs")
     token = agents.holds("b", "mail")
     waiting = agents.waits_for("a", "mail")
@@ -93,7 +93,7 @@ def test_a_refused_wait_takes_no_place(agents):
     assert granted(agents.last_answer(waiting))
 
 
-def test_without_a_wait_there_is_no_deadlock(agents):
+def test_non_blocking_request_is_never_a_deadlock(agents):
     agents.holds("a", "jobs")
     assert not isinstance(agents.run(lock("jobs", **agents.who("a"))), Deadlock)
 
@@ -189,7 +189,7 @@ def test_agents_with_the_same_name_in_different_sessions_are_distinct(agents):
     assert agents.asks("a", "mail") == Queued(0)
 
 
-def test_a_request_without_an_agent_is_not_checked(agents):
+def test_request_without_an_agent_skips_deadlock_detection(agents):
     agents.hold("jobs", session=agents.one_session)
     agents.wait("jobs", session=agents.one_session)
     agents.hold("mail")

@@ -21,7 +21,7 @@ def test_an_epoch_begins_with_the_term_of_its_leader():
     assert (machine.epoch, machine.state.scalars.version) == (7, 3)
 
 
-def test_beginning_an_epoch_moves_no_clock_and_ends_nothing(machine):
+def test_begin_epoch_changes_neither_the_clock_nor_any_hold(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
     before = whole(machine.state)[1:]
@@ -54,7 +54,7 @@ def test_repeated_older_or_wrong_term_begin_epoch_changes_nothing(epoch, append_
     assert machine.changed == []
 
 
-def test_the_leader_of_an_epoch_may_raise_the_version_in_it_and_changes_nothing_else(machine):
+def test_begin_epoch_for_the_current_epoch_only_raises_the_machine_version(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
     before = machine.state.scalars
@@ -64,7 +64,7 @@ def test_the_leader_of_an_epoch_may_raise_the_version_in_it_and_changes_nothing_
     assert whole(machine.state)[1:] == rows
 
 
-def test_the_version_never_falls():
+def test_machine_version_never_decreases():
     machine = Machine(version=1)
     seen = []
     for epoch, version in enumerate((1, 3, 2, 3, 4, 1), start=2):
@@ -97,13 +97,13 @@ def test_a_stale_command_can_be_sent_again_under_its_id(machine):
     assert machine.run(ask) == Granted(1, 0)
 
 
-def test_the_clock_is_the_highest_stamp_that_counted(machine):
+def test_clock_is_the_highest_applied_timestamp(machine):
     for stamp_ms, clock_ms in ((100, 100), (99, 100), (100, 100), (101, 101), (0, 101)):
         machine.entry(at=stamp_ms)
         assert machine.clock_ms == clock_ms
 
 
-def test_an_entry_that_moves_nothing_writes_nothing(machine):
+def test_entry_without_changes_writes_no_records(machine):
     machine.entry(at=100)
     assert [change.table for change in machine.changed] == ["scalars"]
     assert outcomes(machine.entry(barrier(), at=100)) == [Passed()]

@@ -59,7 +59,7 @@ def test_wait_emits_one_waiting_event_and_then_a_granted_event(machine):
         (lambda machine, ask: [open_node(4, 41)], "node gone"),
     ],
 )
-def test_a_waiter_that_leaves_says_why(machine: Machine, leave, why):
+def test_left_event_reports_why_the_wait_ended(machine: Machine, leave, why):
     session = machine.session()
     machine.hold("a")
     machine.run(open_node(4, 40))
@@ -87,7 +87,7 @@ def test_timed_out_waiter_emits_a_left_event_with_the_reason(machine: Machine):
         (lambda ask: [], EventKind.EXPIRED),
     ],
 )
-def test_a_hold_that_ends_says_how(machine: Machine, end, what):
+def test_event_kind_reports_how_the_hold_ended(machine: Machine, end, what):
     ask = lock("a", ttl_ms=1_000, owner="ann")
     machine.run(ask)
     commands = end(ask)

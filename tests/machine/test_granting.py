@@ -27,7 +27,7 @@ def test_a_free_name_is_granted(machine):
     assert machine.run(lock("mail", ttl_ms=5_000)) == Granted(token=2, lease_remaining_ms=5_000)
 
 
-def test_without_a_wait_a_held_name_is_refused_with_its_holder(machine):
+def test_try_lock_on_a_held_name_is_refused_and_reports_the_holder(machine):
     machine.run(
         lock("jobs", ttl_ms=5_000, owner="ann@a:1", reason="nightly", metadata=(("run", "7"), ("run", "8"))), at=100
     )
@@ -71,7 +71,7 @@ def test_a_hold_without_a_lease_stays_until_it_is_released(machine):
     assert granted(machine.run(lock("jobs")))
 
 
-def test_commands_run_in_order_and_each_sees_what_the_ones_before_did(machine):
+def test_commands_in_an_entry_see_the_effects_of_earlier_ones(machine):
     first = machine.hold("jobs")
     applied = machine.entry(lock("jobs"), unlock(first), lock("jobs"), is_locked("jobs"))
     refused, _, second, seen = outcomes(applied)
@@ -131,7 +131,7 @@ def test_waiters_are_granted_in_the_order_in_which_they_came(machine):
     assert machine.tokens("jobs") == [token]
 
 
-def test_the_queue_tells_each_its_place(machine):
+def test_queued_outcome_reports_the_queue_position(machine):
     machine.hold("jobs")
     places = [machine.run(lock("jobs", wait_ms=-1)) for _ in range(3)]
     assert places == [Queued(0), Queued(1), Queued(2)]
@@ -168,7 +168,7 @@ def test_readers_in_a_row_are_granted_together_up_to_the_next_writer(machine):
     assert grants(applied) == [token + 3]
 
 
-def test_a_writer_who_gives_up_lets_the_readers_behind_it_in(machine):
+def test_cancelling_a_waiting_writer_unblocks_the_readers_behind_it(machine):
     machine.hold("jobs", mode=S)
     writer, reader = machine.wait("jobs", mode=X), machine.wait("jobs", mode=S)
     machine.run(cancel(writer))
@@ -197,27 +197,27 @@ def test_expired_locks_go_to_waiters_in_arrival_order_before_commands_run(machin
 # -- sets: one request for several names
 
 
-def test_a_set_is_granted_whole_with_one_token(machine):
+def test_lock_set_is_granted_atomically_with_one_token(machine):
     token = machine.hold("jobs", shared("mail"), "post")
     assert [(holder.token, holder.mode, holder.names) for holder in machine.holders("mail")] == [(token, S, 3)]
     assert machine.tokens("jobs") == machine.tokens("post") == [token]
     assert machine.hold("others") == token + 1
 
 
-def test_a_set_is_freed_whole(machine):
+def test_releasing_a_lock_set_frees_all_its_names(machine):
     token = machine.hold("jobs", "mail")
     machine.run(unlock(token))
     assert list(machine.names()) == []
 
 
-def test_a_set_of_which_one_name_is_held_takes_none(machine):
+def test_lock_set_acquires_nothing_if_one_name_is_held(machine):
     token = machine.hold("mail")
     refused = machine.run(lock("jobs", "mail"))
     assert [holder.token for holder in refused.conflict.holders] == [token]
     assert granted(machine.run(lock("jobs")))
 
 
-def test_a_set_that_waits_holds_nothing_and_has_its_place_on_every_name(machine):
+def test_waiting_lock_set_queues_for_a_free_name_without_holding_it(machine):
     machine.hold("mail")
     machine.wait("jobs", "mail")
     state = machine.lock_state("jobs")
@@ -285,7 +285,7 @@ def test_sets_in_any_order_of_names_neither_block_each_other_nor_deadlock(machin
     assert order == [1, 2, 3, 4]
 
 
-def test_the_place_of_a_set_counts_over_all_its_queues(machine):
+def test_position_of_a_lock_set_is_summed_over_its_queues(machine):
     machine.hold("jobs", "mail")
     machine.wait("jobs")
     machine.wait("jobs", exclusive("mail"))

@@ -51,7 +51,7 @@ def test_leases_end_in_the_order_of_their_deadlines_then_of_their_ids(machine):
     assert ended(machine.entry(at=31)) == [early, b, a, late]
 
 
-def test_a_released_hold_takes_its_lease_along(machine):
+def test_releasing_a_hold_deletes_its_lease(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     assert machine.run(unlock(token)) == Released(token)
     assert machine.state.leases == {}
@@ -61,7 +61,7 @@ def test_a_released_hold_takes_its_lease_along(machine):
 # -- renewing
 
 
-def test_a_renewal_counts_from_the_clock_at_its_entry(machine):
+def test_renewal_restarts_the_ttl_from_the_time_of_its_entry(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     assert machine.run(renew(token, 1_000), at=600) == Renewed(1_000)
     assert ended(machine.entry(at=1_600)) == []
@@ -82,7 +82,7 @@ def test_a_renewal_may_change_the_ttl(machine):
     assert [(holder.ttl_ms, holder.lease_remaining_ms) for holder in machine.holders("jobs")] == [(7_000, 7_000)]
 
 
-def test_a_renewal_to_the_same_deadline_counts_as_one(machine):
+def test_renewal_to_the_same_deadline_updates_the_ttl(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.run(renew(token, 400), at=600)
     assert [(lease.deadline_ms, lease.ttl_ms) for lease in machine.state.leases.values()] == [(1_000, 400)]
@@ -100,7 +100,7 @@ def test_a_hold_in_a_session_has_no_lease_of_its_own_to_renew(machine):
     assert ended(machine.entry(at=1_001)) == [token]
 
 
-def test_a_lease_that_ended_cannot_be_renewed_back(machine):
+def test_expired_lease_cannot_be_renewed(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=1_001)
     assert machine.run(renew(token, 1_000)) == NotHeld()
@@ -119,13 +119,13 @@ def test_a_lease_renewed_in_the_entry_of_its_grant_ends_once(machine):
     assert ended(machine.entry(at=1_001)) == [1]
 
 
-def test_a_name_that_is_granted_again_is_not_ended_by_the_lease_before(machine):
+def test_deadline_of_a_released_hold_does_not_expire_the_next_hold(machine):
     first = machine.hold("jobs", ttl_ms=1_000)
     machine.run(unlock(first), lock("jobs", ttl_ms=5_000))
     assert ended(machine.entry(at=4_000)) == []
 
 
-def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(machine):
+def test_renewals_do_not_accumulate_old_deadlines(machine):
     token = machine.hold("jobs", ttl_ms=100_000)
     for at in range(1, 500):
         machine.run(renew(token, 100_000), at=at)
@@ -161,7 +161,7 @@ def test_reading_the_next_deadline_changes_nothing(machine):
 # -- the per-entry limits
 
 
-def test_one_entry_ends_a_bounded_number_of_leases_and_more_is_due(machine):
+def test_lease_expiry_is_limited_per_entry_and_continues_in_the_next(machine):
     """The test uses 2,500 leases whose deadlines rise from 1,000."""
     machine.entry(*(lock(f"{index:04}", ttl_ms=1_000 + index) for index in range(2_500)))
     tokens = []
@@ -201,7 +201,7 @@ def test_expiry_of_lock_sets_respects_the_limit_of_names_per_entry(machine, monk
     assert ended(machine.entry()) == tokens[1:]
 
 
-def test_nothing_more_is_due_at_the_deadline_itself(machine):
+def test_no_expiry_is_due_exactly_at_the_deadline(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=1_000)
     assert not more_is_due(machine.state)

@@ -41,7 +41,7 @@ def mark(machine, client=1):
     return next(mark.answered for mark in machine.state.marks.values() if mark.client == client.to_bytes(16, "big"))
 
 
-def test_request_records_below_the_mark_are_dropped(five):
+def test_request_records_below_the_ack_watermark_are_dropped(five):
     five.run(lock("jobs", req=asked(9, below=3)))
     assert on_record(five) == [3, 4, 9]
 
@@ -69,7 +69,7 @@ def test_request_that_acknowledges_its_own_id_is_refused(five):
     assert five.tokens("jobs") == []
 
 
-def test_a_mark_never_falls(five):
+def test_ack_watermark_never_decreases(five):
     five.run(lock("jobs", req=asked(9, below=3)))
     five.run(lock("mail", req=asked(10, below=1)))
     assert mark(five) == Answered(3)
@@ -101,18 +101,18 @@ def test_acknowledged_ranges_over_the_limit_are_ignored(five, monkeypatch):
     assert on_record(five) == [4, 9, 10]
 
 
-def test_large_jump_of_the_mark_visits_only_existing_records(five):
+def test_large_jump_of_the_ack_watermark_visits_only_existing_records(five):
     five.run(lock("jobs", req=asked(2**63, below=2**62)))
     assert on_record(five) == [2**63]
 
 
-def test_a_mark_is_of_one_client_of_one_caller(five):
+def test_acknowledgements_do_not_affect_another_clients_requests(five):
     five.run(lock("jobs", req=asked(9, below=5, client=2)))
     assert on_record(five) == [0, 1, 2, 3, 4]
     assert five.run(lock("0", req=asked(0))) == Granted(1, 0)
 
 
-def test_ids_of_free_form_have_no_mark(five):
+def test_acknowledgements_do_not_affect_free_form_request_ids(five):
     free = request(free_key(b"free"))
     ask = lock("jobs", req=free)
     five.run(ask)
@@ -150,7 +150,7 @@ def test_withdrawing_an_acknowledged_request_keeps_its_hold(machine):
     assert machine.tokens("jobs") == [1]
 
 
-def test_mark_expires_one_retention_period_after_its_last_message(machine):
+def test_ack_watermark_expires_one_retention_period_after_its_last_message(machine):
     machine.run(lock("jobs", req=asked(0, below=1)))
     machine.run(lock("jobs", req=asked(5, below=1)), at=1_000)
     machine.entry(at=1_000 + RECORD_KEEP_MS)
@@ -159,7 +159,7 @@ def test_mark_expires_one_retention_period_after_its_last_message(machine):
     assert machine.state.marks == {}
 
 
-def test_mark_is_applied_even_if_its_request_is_retried_refused_or_queued(five):
+def test_acknowledgements_apply_even_if_their_request_is_retried_refused_or_queued(five):
     """The acknowledgements count whether the request is a retry, is refused as too old, or waits."""
     five.run(lock("3", req=asked(3, below=1)))
     assert on_record(five) == [1, 2, 3, 4]
@@ -171,6 +171,6 @@ def test_mark_is_applied_even_if_its_request_is_retried_refused_or_queued(five):
     assert on_record(five) == [3, 4, 10]
 
 
-def test_a_hold_whose_record_has_gone_is_released_as_any_other(five):
+def test_hold_can_be_released_after_its_request_record_is_dropped(five):
     five.run(lock("jobs", req=asked(9, below=5)))
     assert five.run(unlock(1)) == Released(1)

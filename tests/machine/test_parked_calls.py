@@ -53,7 +53,7 @@ def test_retry_keeps_its_queue_position(parked):
 
 
 @pytest.mark.parametrize("attempt", [1, 2])
-def test_a_lower_or_equal_attempt_of_another_call_is_superseded_itself(parked, attempt):
+def test_late_attempt_with_a_lower_or_equal_number_is_superseded(parked, attempt):
     """A later attempt overtook it in flight, so nobody waits for its answer any more."""
     machine, first = parked
     second = again(first, attempt=2)
@@ -113,7 +113,7 @@ def test_the_grant_is_delivered_to_the_last_attempt_alone(parked):
 # -- withdrawals: a call without a session has ended, and its node withdraws the request
 
 
-def test_a_withdrawn_waiter_leaves(parked):
+def test_withdrawn_waiter_leaves_the_queue(parked):
     machine, ask = parked
     assert machine.run(withdraw(ask)) == Passed()
     assert machine.last_answer(ask) == Withdrawn()
@@ -138,7 +138,7 @@ def test_withdrawal_releases_a_lock_that_was_granted_immediately(machine):
     assert list(machine.names()) == []
 
 
-def test_a_withdrawal_counts_only_while_its_call_stands(parked):
+def test_withdrawing_a_superseded_attempt_changes_nothing(parked):
     """The client has retried through another node, and that attempt has taken over."""
     machine, first = parked
     second = again(first, attempt=2)
@@ -254,7 +254,7 @@ def test_node_restart_ends_the_lease_of_its_previous_incarnation(node_4):
     assert {key for key in machine.state.nodes if key.node == 4} == {NodeKey(4, 41)}
 
 
-def test_a_call_that_came_back_through_another_node_outlives_the_one_it_left(node_4):
+def test_wait_retried_through_another_node_survives_a_restart_of_the_first(node_4):
     machine, ask, _ = node_4
     moved = again(ask, node=1, attempt=2)
     machine.run(moved)
@@ -279,7 +279,7 @@ def test_a_grant_made_before_the_node_was_gone_can_be_found_by_its_request_id(no
     assert machine.run(again(ask, attempt=2)) == Granted(2, 0)
 
 
-def test_the_calls_of_a_node_leave_over_several_entries(machine, monkeypatch):
+def test_waiters_of_an_expired_node_are_removed_over_several_entries(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 2)
     machine.run(open_node(4, 40))
     machine.hold("jobs")
@@ -292,7 +292,7 @@ def test_the_calls_of_a_node_leave_over_several_entries(machine, monkeypatch):
     assert not more_is_due(machine.state)
 
 
-def test_a_node_whose_lease_is_ending_opens_it_again_when_it_has_ended(machine, monkeypatch):
+def test_node_lease_can_be_reopened_only_after_its_expiry_completes(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     machine.run(open_node(4, 40))
     machine.hold("jobs")

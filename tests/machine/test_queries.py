@@ -88,7 +88,7 @@ def check(name, token):
     return CheckToken(call=call(), name=name, token=token)
 
 
-def test_a_token_is_current_while_it_is_that_of_a_hold_of_this_name(machine):
+def test_token_is_current_only_while_it_holds_the_given_name(machine):
     token = machine.hold("jobs", "mail")
     other = machine.hold("post")
     assert machine.run(check("mail", token)) == TokenState(True, machine.holders("mail"))
@@ -122,7 +122,7 @@ def listed(full):
     return page
 
 
-def test_names_come_in_the_order_of_their_code_points(listed):
+def test_listing_sorts_names_by_code_point(listed):
     """That is also the order of their bytes in UTF-8."""
     assert listed() == (NAMES, "")
     assert sorted(NAMES, key=str.encode) == NAMES
@@ -140,7 +140,7 @@ def test_names_come_in_the_order_of_their_code_points(listed):
         ("\U0010ffff", []),
     ],
 )
-def test_a_prefix_is_plain_text(listed, prefix, found):
+def test_listing_matches_the_prefix_literally(listed, prefix, found):
     assert listed(prefix=prefix) == (found, "")
 
 
@@ -157,7 +157,7 @@ def test_a_prefix_is_plain_text(listed, prefix, found):
         ("", "b", ["é", "\uffff", "\U0001f512"]),
     ],
 )
-def test_a_page_begins_after_a_name_that_need_not_be_held(listed, prefix, after, found):
+def test_page_cursor_need_not_be_a_held_name(listed, prefix, after, found):
     assert listed(prefix=prefix, after=after) == (found, "")
 
 
@@ -172,12 +172,12 @@ def test_pagination_returns_every_name_once(listed):
         assert found == NAMES
 
 
-def test_a_full_last_page_says_that_nothing_follows(listed):
+def test_full_last_page_has_no_next_cursor(listed):
     assert listed(limit=len(NAMES)) == (NAMES, "")
     assert listed(limit=len(NAMES) - 1) == (NAMES[:-1], NAMES[-2])
 
 
-def test_an_owner_filters_before_the_limit_counts(listed):
+def test_owner_filter_is_applied_before_the_page_limit(listed):
     assert listed(owner="ann", limit=3) == (["a/1", "a/2", "a/2/x"], "a/2/x")
     assert listed(owner="ann", limit=3, after="a/2/x") == ([], "")
     assert listed(owner="ann", limit=2) == (["a/1", "a/2"], "a/2")
@@ -211,7 +211,7 @@ def test_a_set_is_listed_under_each_of_its_names(machine):
     ]
 
 
-def test_waiters_are_listed_if_they_are_asked_for_and_count(machine):
+def test_waiters_are_listed_on_request_and_count_towards_the_page_limit(machine):
     machine.hold("jobs", owner="ann")
     for owner in ("bob", "ann"):
         machine.wait("jobs", owner=owner)
@@ -275,7 +275,7 @@ of_token = ListHolds(call=call(), token=1)
 @pytest.mark.parametrize(
     "ask", [is_locked("jobs"), get("jobs"), check("jobs", 1), ListHolds(call=call()), barrier(), of_token]
 )
-def test_a_read_is_answered_alike_from_the_state_alone(machine, ask):
+def test_local_read_gives_the_same_result_as_a_read_through_the_log(machine, ask):
     machine.hold("jobs", owner="ann")
     machine.wait("jobs")
     before = whole(machine.state)

@@ -59,7 +59,7 @@ def of(caller):
     return {"req": request(free_key(caller=caller))}
 
 
-def test_beyond_a_quota_nothing_more_is_held_under_the_prefix(machine):
+def test_hold_quota_refuses_further_locks_only_under_its_prefix(machine):
     machine.run(quota("ci/", holds=2))
     machine.hold("ci/a")
     token = machine.hold("ci/b")
@@ -76,7 +76,7 @@ def test_blocking_request_over_the_hold_quota_is_refused_immediately(machine):
     assert not machine.state.waiters
 
 
-def test_a_set_counts_each_of_its_names(machine):
+def test_each_name_of_a_lock_set_counts_toward_the_quota(machine):
     machine.run(quota("ci/", holds=2))
     assert machine.run(lock("ci/a", "ci/b", "ci/c")) == OverQuota(QuotaUsage("ci/", "", HOLDS, 2, 0))
     assert granted(machine.run(lock("ci/a", "ci/b", "db")))
@@ -138,7 +138,7 @@ def test_waiter_quota_limits_the_number_of_waiters(machine):
     assert used(machine, WAITERS) == 0
 
 
-def test_a_waiter_gets_its_turn_though_the_holds_are_used_up(machine):
+def test_queued_waiters_are_granted_even_beyond_the_hold_quota(machine):
     """The waiter was already accepted, and a quota never blocks a queue."""
     machine.run(quota("ci/", holds=1, waiters=9))
     token = machine.hold("ci/a")
@@ -149,7 +149,7 @@ def test_a_waiter_gets_its_turn_though_the_holds_are_used_up(machine):
     assert isinstance(machine.run(read_lock("ci/a")), OverQuota)
 
 
-def test_a_quota_below_the_use_takes_nothing_away(machine):
+def test_quota_below_current_usage_keeps_existing_holds(machine):
     tokens = [machine.hold(f"ci/{each}", ttl_ms=5_000) for each in range(3)]
     bound = QuotaUsage("ci/", "", HOLDS, 1, 3)
     assert machine.run(quota("ci/", holds=1)) == QuotaSet(was_there=False, bounds=(bound,))
@@ -172,7 +172,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-def test_every_end_of_a_hold_gives_its_place_back(machine, how):
+def test_ending_a_hold_in_any_way_frees_its_quota_usage(machine, how):
     machine.run(quota("ci/", holds=2))
     token = machine.hold("ci/a", "ci/b", ttl_ms=5_000)
     assert used(machine) == 2
@@ -208,14 +208,14 @@ def test_setting_a_quota_without_limits_removes_it(machine):
     assert granted(machine.run(lock("ci/a")))
 
 
-def test_a_late_copy_of_an_earlier_change_changes_nothing(machine):
+def test_duplicate_of_an_earlier_quota_change_is_ignored(machine):
     first = quota("ci/", holds=5)
     machine.run(first)
     machine.run(quota("ci/", holds=6))
     assert machine.run(first) == QuotaSet(was_there=False, bounds=(QuotaUsage("ci/", "", HOLDS, 6, 0),))
 
 
-def test_a_late_copy_of_a_refused_request_is_refused_again(machine):
+def test_retry_of_an_over_quota_request_is_refused_after_the_quota_is_removed(machine):
     """Nobody waits for the answer any more, so nobody would release the lock if it were granted."""
     machine.run(quota("ci/", holds=0))
     ask = lock("ci/a")

@@ -39,7 +39,7 @@ def count(machine, name="jobs"):
     return holder.count
 
 
-def test_the_second_grant_has_the_token_of_the_first(machine, worker):
+def test_reentrant_acquire_returns_the_same_token(machine, worker):
     assert machine.run(lock("jobs", **worker)) == Granted(1, 10_000, count=1)
     assert machine.run(lock("jobs", **worker), at=4_000) == Granted(1, 6_000, count=2)
     assert count(machine) == 2
@@ -60,14 +60,14 @@ def test_release_by_session_agent_and_name_decrements_the_hold_count(machine, se
     assert machine.run(unlock_in(session, "jobs", "worker")) == Released(1, count=0)
 
 
-def test_a_repeated_release_takes_no_second_count_off(machine, worker):
+def test_retried_release_decrements_the_hold_count_once(machine, worker):
     machine.entry(*(lock("jobs", **worker) for _ in range(3)))
     ask = unlock(1)
     assert machine.run(ask, again(ask)) == Released(1, count=2)
     assert count(machine) == 2
 
 
-def test_a_repeated_request_adds_no_second_count(machine, worker):
+def test_retried_acquire_increments_the_hold_count_once(machine, worker):
     asks = [lock("jobs", **worker) for _ in range(2)]
     machine.entry(*asks)
     assert machine.run(again(asks[1])) == Granted(1, 10_000, count=2)
@@ -75,7 +75,7 @@ def test_a_repeated_request_adds_no_second_count(machine, worker):
 
 
 @pytest.mark.parametrize(("held", "asked", "is_granted"), [(X, X, True), (X, S, True), (S, S, True), (S, X, False)])
-def test_the_same_or_a_weaker_mode_is_granted_and_a_stronger_one_refused(machine, worker, held, asked, is_granted):
+def test_reentry_is_refused_only_for_a_stronger_mode(machine, worker, held, asked, is_granted):
     machine.run(lock("jobs", mode=held, **worker))
     outcome = machine.run(lock("jobs", mode=asked, wait_ms=-1, **worker))
     assert outcome == (Granted(1, 10_000, count=2) if is_granted else UpgradeRefused(1))
@@ -128,7 +128,7 @@ def test_first_reentrant_acquire_waits_like_any_other(machine, worker):
     assert machine.last_answer(waiting) == Granted(2, 10_000, count=1)
 
 
-def test_a_name_of_a_set_is_counted_on_the_set(machine, worker):
+def test_reentering_one_name_of_a_lock_set_increments_the_count_of_the_set(machine, worker):
     machine.run(lock("jobs", shared("mail"), **{**worker, "reentrant": False}))
     assert machine.run(read_lock("mail", **worker)) == Granted(1, 10_000, count=2)
     assert machine.run(unlock(1)) == Released(1, count=1)

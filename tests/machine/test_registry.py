@@ -21,7 +21,7 @@ def registered(kind, **ask):
     return ListRegistered(call=call(), kind=kind, **ask)
 
 
-def test_registering_makes_an_entry_or_finds_it(machine):
+def test_registering_a_name_is_idempotent(machine):
     assert machine.run(register(RESOURCE, "jobs")) == Registered(RESOURCE, ((1, "jobs"),))
     assert machine.run(register(RESOURCE, "mail")) == Registered(RESOURCE, ((2, "mail"),))
     before = whole(machine.state)
@@ -36,14 +36,14 @@ def test_a_client_and_a_resource_may_share_a_name(machine):
     ]
 
 
-def test_an_id_is_never_used_again(machine):
+def test_registry_id_is_never_reused(machine):
     machine.run(register(CLIENT, "ann"))
     machine.run(unregister(CLIENT, 1))
     machine.restart()
     assert machine.run(register(CLIENT, "ann")) == Registered(CLIENT, ((2, "ann"),))
 
 
-def test_removing_says_whether_there_was_such_an_entry(machine):
+def test_unregister_reports_whether_the_entry_existed(machine):
     machine.run(register(CLIENT, "ann"))
     assert machine.run(unregister(RESOURCE, 1)) == Unregistered(found=False)
     assert machine.run(unregister(CLIENT, 1)) == Unregistered(found=True)
@@ -52,7 +52,7 @@ def test_removing_says_whether_there_was_such_an_entry(machine):
 
 
 @pytest.mark.parametrize("take", [lambda machine: machine.hold("jobs", owner="ann"), None], ids=["holds", "waits"])
-def test_a_client_stays_while_something_has_it_as_owner(machine, take):
+def test_client_cannot_be_unregistered_while_it_holds_or_waits(machine, take):
     machine.run(register(CLIENT, "ann"))
     token = take(machine) if take else machine.hold("jobs")
     waiting = None if take else machine.wait("jobs", owner="ann")

@@ -31,13 +31,13 @@ X, S = EXCLUSIVE, SHARED
 # -- by token
 
 
-def test_a_token_frees_its_hold(machine):
+def test_release_by_token_frees_the_lock(machine):
     token = machine.hold("jobs")
     assert machine.run(unlock(token)) == Released(token)
     assert machine.run(is_locked("jobs")) == LockState()
 
 
-def test_a_token_with_another_name_frees_nothing_and_names_that_ones_holder(machine):
+def test_release_with_a_mismatched_name_fails_and_reports_that_names_holder(machine):
     token = machine.hold("jobs")
     assert machine.run(unlock(token, name="mail")) == NotHeld()
     other = machine.hold("mail", owner="bob")
@@ -47,7 +47,7 @@ def test_a_token_with_another_name_frees_nothing_and_names_that_ones_holder(mach
 
 
 @pytest.mark.parametrize("name", ["jobs", "mail"])
-def test_a_set_is_freed_whole_under_any_of_its_names(machine, name):
+def test_release_with_any_name_of_a_lock_set_frees_the_whole_set(machine, name):
     token = machine.hold("jobs", "mail")
     assert machine.run(unlock(token, name=name)) == Released(token)
     assert list(machine.names()) == []
@@ -79,7 +79,7 @@ def worker(machine):
     return machine
 
 
-def test_session_agent_and_name_free_that_agents_hold(worker):
+def test_release_by_session_agent_and_name_frees_only_that_agents_hold(worker):
     assert worker.run(unlock_in(1, "jobs", "b")) == Released(2)
     assert worker.tokens("jobs") == [1]
 
@@ -100,7 +100,7 @@ def test_release_in_another_callers_session_is_refused(worker):
 # -- by name alone
 
 
-def test_a_name_alone_frees_a_hold_that_came_in_by_name_without_a_lease(machine):
+def test_release_by_name_frees_a_hold_acquired_by_name_without_a_lease(machine):
     token = machine.hold("jobs", by_name=True)
     assert machine.run(unlock_by_name("jobs")) == Released(token)
     assert list(machine.names()) == []
@@ -111,7 +111,7 @@ def test_a_name_alone_frees_a_hold_that_came_in_by_name_without_a_lease(machine)
     [{}, {"ttl_ms": 5_000, "by_name": True}, {"ttl_ms": 5_000}, {"session": 1, "by_name": True}],
     ids=["by token", "with a lease", "by token, with a lease", "in a session"],
 )
-def test_a_name_alone_frees_no_other_hold(machine, how):
+def test_release_by_name_refuses_leased_and_token_based_holds(machine, how):
     machine.session()
     token = machine.hold("jobs", **how)
     assert machine.run(unlock_by_name("jobs")) == NotHeld(machine.holders("jobs"))
@@ -123,7 +123,7 @@ def test_release_by_name_ignores_the_token(machine):
     assert isinstance(machine.run(replace(unlock_by_name("jobs"), token=token)), NotHeld)
 
 
-def test_a_hold_that_came_in_by_name_can_be_freed_by_token(machine):
+def test_hold_acquired_by_name_can_be_released_by_token(machine):
     token = machine.hold("jobs", by_name=True)
     assert machine.run(unlock(token)) == Released(token)
 
@@ -131,7 +131,7 @@ def test_a_hold_that_came_in_by_name_can_be_freed_by_token(machine):
 # -- by force
 
 
-def test_force_frees_any_hold_by_its_token(machine):
+def test_forced_release_frees_any_kind_of_hold(machine):
     session = machine.session()
     tokens = [machine.hold("a"), machine.hold("b", ttl_ms=5_000), machine.hold("c", session=session)]
     for token in tokens:
@@ -148,7 +148,7 @@ def test_forced_release_grants_to_the_next_waiter_unless_there_is_a_lock_delay(m
     assert [granted(machine.last_answer(ask)) for ask in waiting] == [True, False]
 
 
-def test_force_frees_nothing_that_is_not_held(machine):
+def test_forced_release_of_an_unknown_token_returns_not_held(machine):
     machine.hold("jobs")
     assert machine.run(break_lock(99)) == NotHeld()
 
@@ -201,7 +201,7 @@ def test_voluntary_end_of_a_hold_starts_no_lock_delay(machine, end):
     assert granted(machine.run(lock("jobs")))
 
 
-def test_a_session_that_is_closed_leaves_no_delay_and_one_that_expires_does(machine):
+def test_session_expiry_starts_a_lock_delay_but_close_does_not(machine):
     for session, name in enumerate(("closed", "expired"), start=1):
         machine.session(1_000)
         machine.hold(name, session=session, lock_delay_ms=500)
@@ -210,7 +210,7 @@ def test_a_session_that_is_closed_leaves_no_delay_and_one_that_expires_does(mach
     assert list(machine.names()) == ["expired"]
 
 
-def test_a_session_that_began_to_expire_is_not_closed_any_more(machine, monkeypatch):
+def test_closing_an_expiring_session_still_starts_its_lock_delays(machine, monkeypatch):
     """Its holds still end as expired, because the client that closes it may not know that it lost them."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     session = machine.session(1_000)
@@ -256,7 +256,7 @@ def test_longest_of_several_lock_delays_applies(machine):
     assert granted(machine.run(lock("jobs"), at=1_902))
 
 
-def test_a_delay_that_stands_is_not_shortened_by_a_later_end(machine):
+def test_later_shorter_lock_delay_does_not_shorten_an_active_one(machine):
     machine.hold("jobs", mode=S, lock_delay_ms=900)
     machine.hold("jobs", mode=S, lock_delay_ms=100)
     machine.run(break_lock(1))
@@ -265,7 +265,7 @@ def test_a_delay_that_stands_is_not_shortened_by_a_later_end(machine):
     assert [change for change in whole(machine.state) if change.table == "delays"] == before
 
 
-def test_one_entry_ends_a_bounded_number_of_delays(machine, monkeypatch):
+def test_lock_delay_expiry_is_limited_per_entry(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.expiry.WAITERS_PER_ENTRY", 2)
     machine.hold(*"abc", ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)

@@ -83,7 +83,7 @@ def test_slots_keep_their_numbers_even_above_a_lowered_size(machine):
 
 @pytest.mark.parametrize("replace_hold", [lambda token: convert(token, shared("a")), take_over])
 class TestBothCommands:
-    def test_the_old_token_is_dead_and_a_retry_acts_once(self, machine, replace_hold):
+    def test_replacing_a_hold_invalidates_the_old_token_and_is_idempotent(self, machine, replace_hold):
         old = machine.hold("a", ttl_ms=1_000)
         command = replace_hold(old)
         outcome = machine.run(command)
@@ -109,18 +109,18 @@ class TestBothCommands:
         assert machine.run(withdraw(command), withdraw(first), cancel(first), cancel(command)) == outcome
         assert machine.tokens("a") == [outcome.token]
 
-    def test_a_cancel_that_comes_first_leaves_the_old_hold(self, machine, replace_hold):
+    def test_replacement_cancelled_in_advance_keeps_the_old_hold(self, machine, replace_hold):
         old = machine.hold("a")
         command = replace_hold(old)
         assert machine.run(cancel(command)) == machine.run(command) == Cancelled()
         assert machine.tokens("a") == [old]
 
-    def test_a_re_entered_hold_is_busy(self, machine, replace_hold):
+    def test_replacing_a_reentered_hold_returns_hold_busy(self, machine, replace_hold):
         how = {"session": machine.session(), "agent": "p", "reentrant": True}
         machine.hold("a", **how)
         assert machine.run(replace_hold(machine.hold("a", **how))) == HoldBusy()
 
-    def test_an_ask_moves_on_to_the_new_hold(self, machine, replace_hold):
+    def test_release_request_carries_over_to_the_replacement_hold(self, machine, replace_hold):
         old = machine.hold("a")
         asked = machine.run(c.Ask(call=call(), token=old, caller="bo", reason="deploy")).asked
         assert check(machine, "a", machine.run(replace_hold(old)).token).asked == asked

@@ -38,7 +38,7 @@ from tests.machine.driver import (
 NOT_AFTER_MS = 240_000  # clients add this to the last clock that they saw
 
 
-def test_a_repeated_lock_takes_nothing_more(machine):
+def test_retried_acquire_returns_the_same_grant(machine):
     ask = lock("jobs")
     assert machine.run(ask, again(ask)) == Granted(1, 0)
     assert machine.state.scalars.last_token == 1
@@ -54,7 +54,7 @@ def test_retried_acquire_reports_the_remaining_lease(machine):
 
 
 @pytest.mark.parametrize("end", ["expiry", "release"])
-def test_a_repeated_lock_whose_hold_has_ended_is_lost(machine, end):
+def test_retried_acquire_returns_lost_after_its_hold_has_ended(machine, end):
     ask = lock("jobs", ttl_ms=10_000)
     machine.run(ask)
     machine.entry(at=10_001) if end == "expiry" else machine.run(unlock(1))
@@ -72,7 +72,7 @@ def test_retry_of_a_granted_wait_returns_the_grant(machine):
     assert machine.run(again(ask), at=3_000) == Granted(2, 8_000, waited_ms=0)
 
 
-def test_a_repeated_release_is_answered_as_the_first_and_frees_no_later_hold(machine):
+def test_retried_release_repeats_its_outcome_and_frees_no_later_hold(machine):
     ask = unlock_by_name("jobs")
     machine.hold("jobs", by_name=True)
     assert machine.run(ask) == Released(1)
@@ -97,7 +97,7 @@ def test_a_refused_release_stays_refused_when_the_name_is_held_by_now(machine):
     assert machine.run(again(ask)) == NotHeld(machine.holders("jobs"))
 
 
-def test_a_repetition_changes_nothing(machine):
+def test_duplicate_command_changes_no_state(machine):
     locks = [lock("jobs", ttl_ms=5_000), lock("jobs"), lock("mail")]
     others = [unlock(99), unlock(2), open_session()]
     machine.entry(*locks, *others)
@@ -155,7 +155,7 @@ ENDS = [timed_out, cancelled, withdrawn, ended_with_its_session, refused_an_upgr
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_a_wait_that_ended_is_answered_as_it_was_also_after_a_restart(machine, end):
+def test_retry_of_an_ended_wait_repeats_its_outcome_even_after_a_restart(machine, end):
     ask, outcome = end(machine)
     assert machine.last_answer(ask) == outcome
     assert machine.run(again(ask)) == outcome
@@ -176,7 +176,7 @@ def test_record_of_an_ended_wait_is_kept_for_the_retention_period(machine, end):
 # -- an ID's caller and content
 
 
-def test_another_request_under_the_same_id_is_refused(machine):
+def test_request_id_reused_for_a_different_request_is_refused(machine):
     machine.run(lock("jobs", req=request(free_key(b"1"), asked=b"jobs")))
     before = whole(machine.state)
     assert machine.run(lock("mail", req=request(free_key(b"1"), asked=b"mail"))) is Refusal.ID_REUSED
@@ -192,12 +192,12 @@ def test_request_id_of_a_waiter_cannot_be_reused_for_another_command(machine):
     assert machine.waits(ask)
 
 
-def test_an_id_belongs_to_its_caller_alone(machine):
+def test_request_ids_are_scoped_to_their_caller(machine):
     assert machine.run(lock("jobs", req=request(free_key(b"1", caller="ann")))) == Granted(1, 0)
     assert machine.run(lock("mail", req=request(free_key(b"1", caller="bob")))) == Granted(2, 0)
 
 
-def test_caller_and_id_are_not_run_together(machine):
+def test_caller_and_id_pairs_with_the_same_concatenation_are_distinct(machine):
     assert machine.run(lock("jobs", req=request(free_key(b"bc", caller="a")))) == Granted(1, 0)
     assert machine.run(lock("mail", req=request(free_key(b"c", caller="ab")))) == Granted(2, 0)
     assert len(machine.state.records) == 2
@@ -206,14 +206,14 @@ def test_caller_and_id_are_not_run_together(machine):
 # -- how long records are kept
 
 
-def test_an_id_that_is_not_on_record_is_refused_after_its_time_and_not_at_it(machine):
+def test_new_request_id_is_refused_only_after_its_expiry_time(machine):
     assert machine.run(lock("jobs", req=request(not_after_ms=500)), at=500) == Granted(1, 0)
     machine.entry(at=501)
     assert machine.run(lock("mail", req=request(not_after_ms=500))) is Refusal.TOO_OLD
     assert machine.changed == []
 
 
-def test_an_id_on_record_is_answered_however_old(machine):
+def test_recorded_request_can_be_retried_after_its_id_expires(machine):
     ask = lock("jobs", req=request(not_after_ms=NOT_AFTER_MS))
     machine.run(ask)
     assert machine.run(again(ask), at=100 * RECORD_KEEP_MS) == Granted(1, 0)
@@ -228,7 +228,7 @@ def test_the_record_of_a_wait_lives_as_long_as_the_wait(machine):
     assert granted(machine.run(again(ask)))
 
 
-def test_a_record_lives_as_long_as_its_hold(machine):
+def test_request_record_is_kept_as_long_as_its_hold(machine):
     ask = lock("jobs", ttl_ms=1_000)
     machine.run(ask)
     for turn in range(1, 1_000):
@@ -238,7 +238,7 @@ def test_a_record_lives_as_long_as_its_hold(machine):
 
 
 @pytest.mark.parametrize("end", ["expiry", "release"])
-def test_the_record_of_a_grant_is_kept_for_a_while_after_its_hold(machine, end):
+def test_grant_record_outlives_its_hold_by_the_retention_period(machine, end):
     ask = lock("jobs", ttl_ms=1_000, req=request(not_after_ms=NOT_AFTER_MS))
     machine.run(ask)
     machine.entry(at=1_001) if end == "expiry" else machine.run(unlock(1), at=1_000)
@@ -247,7 +247,7 @@ def test_the_record_of_a_grant_is_kept_for_a_while_after_its_hold(machine, end):
     assert machine.run(again(ask), at=over + 1) is Refusal.TOO_OLD
 
 
-def test_the_record_of_a_refusal_or_a_release_is_kept_for_a_while(machine):
+def test_refusal_and_release_records_are_kept_for_the_retention_period(machine):
     machine.entry(lock("jobs"), lock("jobs"), unlock(1), unlock(99), at=1_000)
     machine.entry(at=1_000 + RECORD_KEEP_MS)
     assert len(machine.state.records) == 4
@@ -255,7 +255,7 @@ def test_the_record_of_a_refusal_or_a_release_is_kept_for_a_while(machine):
     assert machine.state.records == {}
 
 
-def test_a_repetition_does_not_prolong_its_record(machine):
+def test_retry_does_not_extend_the_retention_of_its_record(machine):
     ask = unlock(99)
     machine.run(ask)
     machine.run(again(ask), at=RECORD_KEEP_MS)
@@ -263,7 +263,7 @@ def test_a_repetition_does_not_prolong_its_record(machine):
     assert machine.state.records == {}
 
 
-def test_no_retry_acts_twice_whenever_it_comes(machine):
+def test_retry_is_never_granted_twice_however_late_it_arrives(machine):
     """The record outlives not_after_ms, so a client that sets that field correctly never gets a second grant for one
     ID.
     """

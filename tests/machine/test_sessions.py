@@ -50,7 +50,7 @@ def test_sessions_and_leases_share_one_id_sequence(machine):
     assert machine.session() == 3
 
 
-def test_a_session_opened_again_under_its_id_is_the_same_one(machine):
+def test_retried_open_returns_the_same_session(machine):
     ask = open_session(5_000)
     machine.run(ask)
     assert machine.run(again(ask), at=2_000) == Opened(1, 3_000, 5_000)
@@ -138,7 +138,7 @@ def test_closing_an_expired_or_unknown_session_succeeds_and_changes_nothing(mach
     assert whole(machine.state) == before
 
 
-def test_a_lease_of_a_hold_is_no_session_to_keep_or_to_close(machine):
+def test_lease_id_of_a_hold_cannot_be_used_as_a_session(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     (lease,) = machine.state.leases
     assert machine.run(keep_alive(lease)) == SessionEnded()
@@ -147,7 +147,7 @@ def test_a_lease_of_a_hold_is_no_session_to_keep_or_to_close(machine):
     assert machine.tokens("jobs") == [token]
 
 
-def test_a_session_of_another_caller_is_as_if_it_did_not_exist(machine):
+def test_caller_cannot_use_renew_or_close_another_callers_session(machine):
     session = machine.session(caller="ann")
     token = machine.run(lock("jobs", session=session)).token
     bob = request(free_key(caller="bob"))
@@ -216,14 +216,14 @@ def test_hold_of_an_ending_session_blocks_waiters_until_it_is_removed(large):
     assert granted(large.last_answer(waiting))
 
 
-def test_a_hold_that_is_left_of_an_ending_session_can_be_released(large):
+def test_remaining_hold_of_an_ending_session_can_be_released(large):
     large.entry(at=1_001)
     token = large.tokens("e")[0]
     assert large.run(unlock(token)) == Released(token)
     assert large.run(unlock(token)) == NotHeld()
 
 
-def test_closing_is_answered_when_all_is_free(large):
+def test_session_close_is_answered_only_after_all_its_holds_are_released(large):
     closing = close(1)
     for turn in range(4):
         large.entry(*([closing] if turn == 0 else []))
@@ -231,7 +231,7 @@ def test_closing_is_answered_when_all_is_free(large):
     assert names_left(large) == ""
 
 
-def test_a_later_call_to_close_takes_the_place_of_the_one_before(large):
+def test_second_session_close_supersedes_the_pending_one(large):
     first, second = close(1), close(1)
     large.entry(first)
     assert given(large.entry(second).answers, first) == [Superseded()]
@@ -240,7 +240,7 @@ def test_a_later_call_to_close_takes_the_place_of_the_one_before(large):
     assert large.answers == {**large.answers, first.call: [Superseded()], second.call: [Closed()]}
 
 
-def test_the_same_call_to_close_that_is_proposed_again_is_answered_once(large):
+def test_reproposed_session_close_is_answered_once(large):
     closing = close(1)
     large.entry(closing)
     large.entry(closing)
@@ -259,7 +259,7 @@ def test_sessions_closed_in_one_entry_share_its_work_limit(machine, small_bounds
     assert list(machine.names()) == []
 
 
-def test_a_set_ends_whole_in_an_entry_that_has_room_for_it(machine, small_bounds):
+def test_session_expiry_never_splits_a_lock_set_across_entries(machine, small_bounds):
     session = machine.session(1_000)
     for names in ("a", "bc", "d"):
         machine.hold(*names, session=session)
@@ -270,7 +270,7 @@ def test_a_set_ends_whole_in_an_entry_that_has_room_for_it(machine, small_bounds
     assert left == ["bcd", "d", ""]
 
 
-def test_a_session_for_which_no_room_is_left_has_not_begun_to_end(machine, small_bounds):
+def test_overdue_session_beyond_the_entry_limit_can_still_be_kept_alive(machine, small_bounds):
     """The session is still fully valid, so even a late keep-alive saves it."""
     first, second = machine.session(1_000), machine.session(1_001)
     machine.hold("jobs")
@@ -305,13 +305,13 @@ def test_waiter_of_a_closing_session_is_not_granted_a_released_lock(machine, sma
     assert granted(machine.last_answer(other))
 
 
-def test_a_waiter_that_is_left_of_an_ending_session_can_be_cancelled(large):
+def test_remaining_waiter_of_an_ending_session_can_be_cancelled(large):
     large.entry(at=1_001)
     (waiter,) = large.state.waiters.values()
     assert large.run(cancel(waiter.key)) == Cancelled()
 
 
-def test_an_idle_session_costs_an_entry_nothing(machine, small_bounds):
+def test_empty_sessions_all_expire_in_one_entry(machine, small_bounds):
     for _ in range(5):
         machine.session(1_000)
     machine.entry(at=1_001)

@@ -119,7 +119,7 @@ def test_sample_state_has_records_in_every_table(busy):
     assert {change.table for change in busy.state.all_records()} == set(t.TABLES)
 
 
-def test_a_restored_state_is_the_same(busy):
+def test_restored_state_equals_the_live_state(busy):
     again = restored(busy.store)
     assert list(again.all_records()) == list(busy.state.all_records())
     assert list(again.names_after("", "")) == ["a/b", "docs", "jobs", "mail", "post"]
@@ -128,7 +128,7 @@ def test_a_restored_state_is_the_same(busy):
     assert again.take_changes() == []
 
 
-def test_an_empty_store_is_a_new_state():
+def test_empty_store_restores_to_the_initial_state():
     assert list(State.restored(iter([])).all_records()) == list(State().all_records())
 
 
@@ -192,7 +192,7 @@ def test_restored_state_expires_everything_like_the_live_state(busy):
     assert list(busy.state.holds.values())
 
 
-def test_records_end_in_the_order_of_their_times(replica):
+def test_request_records_expire_in_time_order(replica):
     for at, id in enumerate(("c", "a", "b")):
         replica.run(release(id, 99), at=at)
     replica.run(at=RECORD_KEEP_MS + 1)

@@ -61,7 +61,7 @@ def test_a_holder_passes_a_freeze_without_a_search(machine, monkeypatch):
     assert granted(machine.run(lock("db/2", agent="p")))
 
 
-def test_a_waiter_that_passes_is_served_first_after_a_restart(machine):
+def test_waiter_that_bypasses_a_freeze_keeps_its_priority_after_a_restart(machine):
     machine.hold("db/1", agent="p")
     other = machine.hold("db/2", agent="q")
     machine.wait(tree("db/"))
@@ -73,7 +73,7 @@ def test_a_waiter_that_passes_is_served_first_after_a_restart(machine):
     assert machine.waits(newcomer)
 
 
-def test_a_waiter_further_along_the_cycle_passes(machine):
+def test_indirectly_blocking_waiter_bypasses_a_freeze_to_avoid_a_deadlock(machine):
     machine.hold("db/1", agent="p")
     machine.wait(tree("db/"))
     machine.hold("a", agent="q")
@@ -141,7 +141,7 @@ def test_a_listing_begins_with_the_trees_above_its_prefix(machine):
     assert found == [("db/", "db/"), ("db/a/1", ""), ("db/a/b/", "db/a/b/")]
 
 
-def test_an_agent_re_enters_whatever_its_tree_covers(machine):
+def test_agent_can_reenter_a_name_beneath_its_tree_lock(machine):
     session = machine.session()
     token = machine.hold(tree("db/"), session=session, agent="p")
     assert machine.hold("db/1", session=session, agent="p", reentrant=True) == token

@@ -67,7 +67,7 @@ def test_invalid_command_is_rejected_as_a_proposal(command: c.Command):
         codec.decode_proposal(codec.encode_command(command), NODE)
 
 
-def test_a_proposal_is_for_a_call_of_the_node_that_proposes_it():
+def test_proposal_with_another_nodes_call_id_is_rejected():
     """Otherwise a node could make another node's callers receive answers to requests that they never sent."""
     with pytest.raises(CodecError, match="a call of node 2"):
         codec.decode_proposal(codec.encode_command(acquire("a")), 3)

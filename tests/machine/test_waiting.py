@@ -7,7 +7,7 @@ from tests.machine.driver import FOREVER, SHARED, granted, lock, outcomes, unloc
 from tests.machine.expiry import more_is_due
 
 
-def test_without_a_wait_the_answer_comes_at_once(machine):
+def test_zero_wait_is_refused_without_queueing(machine):
     machine.hold("jobs")
     assert isinstance(machine.run(lock("jobs", wait_ms=0)), HeldByOther)
     assert machine.state.waiters == {}
@@ -31,14 +31,14 @@ def test_wait_without_a_timeout_never_expires(machine):
     assert granted(machine.last_answer(asked))
 
 
-def test_a_wait_in_a_session_ends_with_it(machine):
+def test_wait_ends_when_its_session_expires(machine):
     machine.hold("jobs")
     asked = machine.wait("jobs", session=machine.session(1_000))
     machine.entry(at=1_001)
     assert machine.last_answer(asked) == SessionEnded()
 
 
-def test_the_answer_says_how_long_the_wait_was(machine):
+def test_grant_reports_the_time_waited(machine):
     token = machine.hold("jobs")
     asked = lock("jobs", wait_ms=-1)
     machine.run(asked, at=100)

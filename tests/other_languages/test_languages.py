@@ -80,7 +80,7 @@ def token_of(answer: str) -> int:
     return int(token)
 
 
-def test_the_sample_does_what_its_readme_says(client: Client, cluster: Cluster) -> None:
+def test_sample_program_acquires_and_releases_a_lock(client: Client, cluster: Cluster) -> None:
     endpoint = cluster.nodes[1].endpoint
     env = {**os.environ, "LOCKD_ENDPOINTS": endpoint, "LOCKD_HTTP_ENDPOINTS": http_endpoint(endpoint)}
     done = subprocess.run(client.sample, env=env, capture_output=True, text=True)
@@ -101,7 +101,7 @@ def test_second_client_waits_until_the_first_releases_the_lock(client: Client, c
         assert not python.is_locked("job")
 
 
-def test_a_holder_without_a_node_knows_that_its_lock_is_lost(client: Client, cluster: Cluster) -> None:
+def test_holder_detects_lease_expiry_while_its_node_is_paused(client: Client, cluster: Cluster) -> None:
     """While the node stands still, nobody else can get the lock: the holder's own clock tells."""
     with Program(client, cluster.endpoints()) as holder:
         token_of(holder.ask("lock paused 2 for-ever"))
@@ -110,13 +110,13 @@ def test_a_holder_without_a_node_knows_that_its_lock_is_lost(client: Client, clu
         assert holder.ask("release paused") == "LockLost"
 
 
-def test_a_lock_that_was_taken_away_is_lost(client: Client, cluster: Cluster) -> None:
+def test_holder_reports_a_broken_lock_as_lost(client: Client, cluster: Cluster) -> None:
     with Program(client, cluster.endpoints()) as holder, cluster.client() as python:
         python.break_hold(token_of(holder.ask("lock taken 3 for-ever")), reason="a test")
         assert holder.says() == "lost"
 
 
-def test_a_node_that_does_not_answer_is_passed_over(client: Client) -> None:
+def test_client_skips_an_unreachable_node(client: Client) -> None:
     with FakeNode() as node, Program(client, [NOWHERE, node.endpoint]) as program:
         token_of(program.ask("lock job 30 0"))
         node.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER"))
@@ -284,7 +284,7 @@ def test_a_wait_continues_under_its_id_when_the_stream_breaks(program: Program, 
     assert len({call.request.id for call in fake.calls(lockd_pb2.LockRequest)[1:]}) == 1
 
 
-def test_a_silent_node_is_left_for_another(program: Program) -> None:
+def test_client_fails_over_from_a_silent_node_with_the_same_request_id(program: Program) -> None:
     with FakeNode() as one, FakeNode(2, state=one.state) as two:
         one.before = two.before
         one.before.append(one.hang)  # Whichever node gets the request never answers it.
@@ -409,7 +409,7 @@ def test_a_lock_is_renewed_and_released_in_a_restored_cluster(program: Program, 
     assert program.ask("release job") == "released"
 
 
-def test_a_request_that_is_granted_by_a_new_cluster_belongs_to_it(program: Program, fake: FakeNode) -> None:
+def test_lock_granted_by_a_replacement_cluster_can_be_released(program: Program, fake: FakeNode) -> None:
     replace_cluster_at_next_call(fake)
     token_of(program.ask("lock job 30 for-ever"))
     assert program.ask("release job") == "released"

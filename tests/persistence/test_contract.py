@@ -51,11 +51,11 @@ def test_store_implements_the_interface_that_the_replica_needs(store: Store):
     view.close()
 
 
-def test_a_new_store_shows_no_bookkeeping(store: Store):
+def test_new_store_scans_as_empty(store: Store):
     assert everything(store) == {}
 
 
-def test_a_batch_puts_and_deletes(store: Store):
+def test_batch_applies_puts_and_deletes(store: Store):
     write(store, {b"a": b"1", b"b": b"2"})
     write(store, {b"a": None, b"c": b"", b"never there": None})
     assert everything(store) == {b"b": b"2", b"c": b""}
@@ -134,7 +134,7 @@ def test_closed_store_or_view_raises_store_closed(store: Store):
             call()
 
 
-def test_closing_the_store_ends_a_scan_in_another_thread_orderly(store: Store):
+def test_closing_the_store_does_not_silently_truncate_a_concurrent_scan(store: Store):
     write(store, {b"%04d" % number: b"x" for number in range(1000)})
     view = store.view()
     begun, closed = threading.Event(), threading.Event()
@@ -182,7 +182,7 @@ def test_memory_store_does_not_modify_its_initial_contents():
 # Tests of LevelStore only:
 
 
-def test_what_was_written_is_there_after_reopening(tmp_path: Path):
+def test_writes_persist_after_reopening(tmp_path: Path):
     store = level(tmp_path)
     write(store, {b"a": b"1", b"b": b"2"})
     write(store, {b"a": None})
@@ -192,7 +192,7 @@ def test_what_was_written_is_there_after_reopening(tmp_path: Path):
     again.close()
 
 
-def test_the_directory_is_made_for_its_owner_alone(tmp_path: Path):
+def test_store_directory_is_created_with_mode_0700(tmp_path: Path):
     path = tmp_path / "var" / "lockd"
     level(path).close()
     assert path.stat().st_mode & 0o777 == 0o700

@@ -235,7 +235,7 @@ def test_a_log_with_repeated_batches_is_refused_before_leveldb_reads_it(data: Pa
         held(data)
 
 
-def test_a_write_that_was_cut_off_is_forgotten_and_the_next_ones_are_kept(tmp_path: Path):
+def test_torn_write_is_discarded_and_later_writes_persist(tmp_path: Path):
     data = tmp_path / "data"
     fill(data, BATCHES + 1)
     change(one(data, "*.log"), lambda d: d[:-300])
@@ -253,7 +253,7 @@ def test_store_with_deleted_file_is_refused(data: Path, pattern: str):
     assert held_or_refused(data, at_least=BATCHES) == "refused"
 
 
-def test_a_refusal_deletes_nothing(data: Path):
+def test_refusing_a_corrupt_store_deletes_no_files(data: Path):
     (data / "CURRENT").unlink()
     before = {file.name: file.stat().st_size for file in data.glob("0*")}
     with pytest.raises(StoreCorrupt, match="CURRENT is missing"):
@@ -371,7 +371,7 @@ def test_record_checksum_detects_changes_that_leveldb_accepts(data: Path, name: 
         held(data)
 
 
-def test_a_store_of_format_1_is_read_and_is_of_format_2_from_then_on(data: Path):
+def test_format_1_store_is_migrated_to_format_2(data: Path):
     db = plyvel.DB(str(data))
     for name, value in dict(db.iterator(start=b"\x01")).items():
         db.put(name, value[:-4])

@@ -34,7 +34,7 @@ def put_identity(path: Path, identity: bytes) -> None:
     db.close()
 
 
-def test_a_directory_has_one_store_at_a_time(tmp_path: Path):
+def test_opening_a_store_twice_raises_store_in_use(tmp_path: Path):
     store = open_store(tmp_path, node_id=1)
     with pytest.raises(StoreInUse, match=str(tmp_path)):
         open_store(tmp_path, node_id=1)
@@ -54,7 +54,7 @@ def test_a_directory_is_not_shared_between_processes(tmp_path: Path):
     assert "StoreInUse" in other.stderr
 
 
-def test_a_program_that_uses_leveldb_directly_is_noticed_too(tmp_path: Path):
+def test_directory_opened_by_plain_leveldb_raises_store_in_use(tmp_path: Path):
     make(tmp_path)
     db = plyvel.DB(str(tmp_path))
     with pytest.raises(StoreInUse):
@@ -63,7 +63,7 @@ def test_a_program_that_uses_leveldb_directly_is_noticed_too(tmp_path: Path):
     assert contents(tmp_path) == {b"a": b"1"}
 
 
-def test_a_directory_of_a_later_lockd_is_refused_by_name(tmp_path: Path):
+def test_newer_store_format_raises_store_too_new(tmp_path: Path):
     make(tmp_path)
     put_identity(tmp_path, (7).to_bytes(2, "big") + b"whatever format 7 has here")
     with pytest.raises(StoreTooNew, match=f"{tmp_path} was written in format 7.*up to 2"):
@@ -84,7 +84,7 @@ def test_malformed_identity_raises_store_corrupt(tmp_path: Path, identity: bytes
         contents(tmp_path)
 
 
-def test_a_leveldb_of_something_else_is_not_taken_over(tmp_path: Path):
+def test_leveldb_of_another_application_is_refused(tmp_path: Path):
     db = plyvel.DB(str(tmp_path), create_if_missing=True)
     db.put(b"theirs", b"1")
     db.close()
@@ -137,7 +137,7 @@ store.close()
 """
 
 
-def test_a_write_that_fails_costs_nothing_that_was_acknowledged(tmp_path: Path):
+def test_failed_write_loses_no_acknowledged_data(tmp_path: Path):
     """After a failed write the store writes nothing more, even with free space, since the log would be unreadable."""
     process = subprocess.run(
         [sys.executable, "-c", FILLING_THE_DISK, str(tmp_path)], capture_output=True, text=True, check=True

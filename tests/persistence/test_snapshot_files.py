@@ -36,7 +36,7 @@ def test_a_file_is_put_in_chunks_and_read_in_pieces(shelf: SnapshotFiles):
     assert shelf.read("snapshot-1", 6, 100) == b""
 
 
-def test_put_replaces_and_remove_removes(shelf: SnapshotFiles):
+def test_snapshot_file_can_be_overwritten_and_removed(shelf: SnapshotFiles):
     shelf.put("b", [b"old"])
     shelf.put("b", [b"new"])
     shelf.put("a", [])
@@ -60,7 +60,7 @@ def test_failed_put_leaves_existing_files_unchanged(shelf: SnapshotFiles):
     assert whole(shelf, "a") == b"old"
 
 
-def test_append_continues_repeats_and_starts_over(shelf: SnapshotFiles):
+def test_append_writes_at_its_offset_and_truncates_the_rest(shelf: SnapshotFiles):
     shelf.append("a", 0, b"abc")
     shelf.append("a", 3, b"def")
     assert whole(shelf, "a") == b"abcdef"
@@ -71,7 +71,7 @@ def test_append_continues_repeats_and_starts_over(shelf: SnapshotFiles):
 
 
 @pytest.mark.parametrize("offset", [-1, 4])
-def test_append_leaves_no_hole(shelf: SnapshotFiles, offset: int):
+def test_append_rejects_an_offset_outside_the_file(shelf: SnapshotFiles, offset: int):
     shelf.append("a", 0, b"abc")
     with pytest.raises(ValueError, match="3 bytes"):
         shelf.append("a", offset, b"x")
@@ -108,7 +108,7 @@ def test_reopening_keeps_complete_files_and_deletes_partial_ones(tmp_path: Path)
     assert sorted(file.name for file in tmp_path.iterdir()) == ["a"]
 
 
-def test_a_file_has_its_name_only_once_it_is_whole(tmp_path: Path):
+def test_snapshot_file_is_listed_only_once_complete(tmp_path: Path):
     shelf = SnapshotDirectory(tmp_path)
     seen: list[list[str]] = []
 

@@ -64,13 +64,13 @@ def test_examine_understands_a_real_leveldb_log(tmp_path: Path):
 
 
 @given(records=RECORDS, zeros=st.integers(0, 3 * BLOCK_SIZE))
-def test_a_whole_file_is_clean_and_so_are_preallocated_zeros(records: list[bytes], zeros: int):
+def test_intact_log_is_not_reported_as_damage_even_with_trailing_zeros(records: list[bytes], zeros: int):
     log, _ = log_of(*records)
     assert examine(log) is None
     assert examine(log + bytes(zeros)) is None
 
 
-def test_an_empty_file_is_clean():
+def test_empty_log_is_not_reported_as_damage():
     assert examine(b"") is None
 
 
@@ -114,7 +114,7 @@ def is_filler(log: bytes, offset: int) -> bool:
     return BLOCK_SIZE - offset % BLOCK_SIZE < 7 and not any(log[offset : offset - offset % BLOCK_SIZE + BLOCK_SIZE])
 
 
-def test_records_that_are_sound_but_do_not_follow_each_other_are_damage():
+def test_valid_fragments_out_of_sequence_are_reported_as_damage():
     begun = fragment(FIRST, b"a")
     assert examine(begun + fragment(FULL, b"b")) == Damage(offset=0, readable_again=len(begun))
     continued = fragment(LAST, b"a")

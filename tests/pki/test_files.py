@@ -115,7 +115,7 @@ def test_cas_with_the_same_name_need_key_identifiers(files: Files) -> None:
     assert said.endswith("would be refused by peers and clients: certificate signature failure")
 
 
-def test_a_certificate_that_expires_soon_is_warned_of(files: Files) -> None:
+def test_expiring_certificate_causes_a_warning(files: Files) -> None:
     files.of(ROOT, forge.node(ROOT, days=(-1, 40)))
     (warning,) = files.read().warnings  # the authority has 30 days
     assert "tls.ca: " in warning
@@ -129,7 +129,7 @@ def test_a_certificate_that_expires_soon_is_warned_of(files: Files) -> None:
     assert warning.endswith("lockd certs node --cluster 'my nodes.yml' --id 1 --renew")
 
 
-def test_a_key_open_to_its_group_is_warned_of(files: Files) -> None:
+def test_group_readable_key_causes_a_warning(files: Files) -> None:
     lasting = forge.authority(days=(-1, 100))
     files.of(lasting, forge.node(lasting, days=(-1, 40))).paths[2].chmod(0o640)
     (warning,) = files.read().warnings
@@ -164,7 +164,7 @@ def test_file_without_pem_content_is_refused(files: Files, content: bytes, place
     assert files.refusal() == message.format(path)
 
 
-def test_every_truncation_is_refused(files: Files) -> None:
+def test_truncated_certificate_or_key_is_refused(files: Files) -> None:
     node = forge.node(ROOT)
     for place, pem in ((1, node.cert), (2, node.key)):
         begin = pem.index(b"\n")
@@ -188,7 +188,7 @@ def saved_by_others(clean: bytes) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("way", saved_by_others(b""))
-def test_files_as_people_save_them_are_the_same_certificates(files: Files, way: str) -> None:
+def test_pem_files_saved_by_other_editors_load_identically(files: Files, way: str) -> None:
     node = forge.node(ROOT)
     clean = files.of(ROOT, node).read()
     saved = [saved_by_others(content)[way] for content in (ROOT.cert, node.cert, node.key)]

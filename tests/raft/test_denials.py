@@ -83,7 +83,7 @@ def test_the_nodes_own_commands_need_no_credential(cluster: Cluster, court: Fake
     assert {credential for _, credential, kind in court.asked if kind is c.OpenNode} == {""}
 
 
-def test_a_wait_that_is_asked_for_again_and_denied_then_leaves_the_queue(cluster: Cluster, court: FakeAuthorizer):
+def test_waiter_leaves_the_queue_if_its_resent_request_is_denied(cluster: Cluster, court: FakeAuthorizer):
     """The node has reported the denial, so nobody would be waiting for the grant."""
     follower = cluster.followers[0]
     told = wait_in_line(cluster, follower)
@@ -102,7 +102,7 @@ def test_queued_wait_continues_after_its_credential_is_revoked(cluster: Cluster,
     assert len(told) == 1
 
 
-def test_a_denial_of_a_wait_in_a_session_does_not_say_that_nothing_was_done(cluster: Cluster, court: FakeAuthorizer):
+def test_denied_resend_of_a_wait_in_a_session_gives_outcome_unknown(cluster: Cluster, court: FakeAuthorizer):
     """The first copy is still in the queue, because a request in a session is not withdrawn."""
     follower = cluster.followers[0]
     opened = ended(cluster, open_session(follower))

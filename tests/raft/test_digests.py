@@ -39,7 +39,7 @@ def test_equal_states_have_equal_digests_however_much_of_them_is_stored(monkeypa
 
 
 @pytest.mark.slow
-def test_states_are_compared_again_after_a_while():
+def test_state_digests_are_compared_periodically():
     cluster = started(locks=0)
     first = compared(cluster)
     cluster.do(range(1))

@@ -15,12 +15,12 @@ TESTED = {
 }
 
 
-def test_every_row_has_tests_and_every_test_a_row():
+def test_documented_faults_match_the_numbered_tests():
     assert [int(number) for number, _ in ROWS] == sorted(TESTED)
 
 
 @pytest.mark.parametrize(("number", "where"), ROWS)
-def test_a_row_names_code_that_is_there(number: str, where: str):
+def test_documented_fault_refers_to_existing_code(number: str, where: str):
     parts = re.findall(r"`([\w/.]+)`(?: \(([^)]+)\))?", where)
     assert parts
     for file, names in parts:

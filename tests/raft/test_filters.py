@@ -94,7 +94,7 @@ def follower_like(model: Model) -> Ours:
 
 
 @given(followers_and_leaders(), st.data())
-def test_a_follower_does_as_the_paper_says(pair: tuple[Model, list[LogEntry]], data: st.DataObject):
+def test_follower_matches_the_model_from_the_raft_paper(pair: tuple[Model, list[LogEntry]], data: st.DataObject):
     model, leader = pair
     ours = follower_like(model)
     for _ in range(data.draw(st.integers(1, 4))):

@@ -31,7 +31,7 @@ def test_a_new_cluster_has_its_own_id_by_its_first_lock(size: int):
     assert one != other
 
 
-def test_the_id_survives_restarts_and_comes_with_a_snapshot():
+def test_cluster_id_survives_restarts_and_is_transferred_in_a_snapshot():
     cluster = started(locks=30, compact_entries=8)
     before = ids(cluster)
     for member in cluster.members.values():
@@ -162,7 +162,7 @@ def test_the_directory_of_a_single_node_does_not_grant_locks_beside_the_cluster(
     assert problems(stranger) == [(ProblemKind.FOREIGN_NODE, 1)]
 
 
-def test_a_single_node_that_was_killed_before_it_stored_its_id_as_committed_follows_nobody():
+def test_foreign_single_node_store_is_quarantined_even_with_an_uncommitted_id():
     alone, cluster = started(1, seed=7, locks=0), started()
     alone.until(lambda: alone.leader.replica.cluster_id)
     stored = alone.leader.disk.journal
@@ -176,7 +176,7 @@ def test_a_single_node_that_was_killed_before_it_stored_its_id_as_committed_foll
 
 
 @pytest.mark.parametrize("is_emptied", [False, True])
-def test_the_node_takes_part_again_with_its_own_directory_or_an_empty_one(is_emptied: bool):
+def test_foreign_node_rejoins_with_its_own_data_directory_or_an_empty_one(is_emptied: bool):
     old, cluster = older_cluster(version=BEFORE), started()
     member = cluster.followers[0]
     member.kill()

@@ -36,7 +36,7 @@ def joined(member: Member) -> bool:
 # -- bootstrapping
 
 
-def test_a_cluster_is_founded_once_all_have_said_that_they_are_blank():
+def test_cluster_bootstraps_only_after_all_nodes_report_empty_stores():
     cluster = Cluster(boot=False)
     watch = Watch(cluster)
     first, second, third = cluster.members.values()
@@ -52,7 +52,7 @@ def test_a_cluster_is_founded_once_all_have_said_that_they_are_blank():
     assert watch.early == []
 
 
-def test_a_node_that_was_killed_while_founding_takes_part_again():
+def test_bootstrap_completes_after_a_node_is_killed_and_restarted():
     cluster = Cluster(boot=False)
     watch = Watch(cluster)
     for member in cluster.members.values():
@@ -120,7 +120,7 @@ def test_blank_node_does_not_help_elect_a_leader_that_lacks_committed_entries():
     assert all(member.replica.state.lock("lock4").holders for member in cluster.members.values())
 
 
-def test_a_blank_node_acknowledges_nothing_to_a_leader_that_was_deposed_before():
+def test_blank_node_accepts_no_entries_from_a_deposed_leader():
     """The leader was paused while it was deposed. A node that voted against it returns with an empty store."""
     cluster = Cluster()
     cluster.do(range(2))
@@ -146,7 +146,7 @@ def test_a_blank_node_acknowledges_nothing_to_a_leader_that_was_deposed_before()
     assert all(member.replica.state.lock("lock3").holders for member in cluster.members.values())
 
 
-def test_with_two_of_three_stores_lost_nobody_leads_and_nothing_is_made_up():
+def test_no_leader_is_elected_after_two_of_three_stores_are_lost():
     cluster = Cluster()
     cluster.do(range(5))
     cluster.settle()
@@ -194,7 +194,7 @@ def test_a_node_that_joined_stays_joined():
 # -- the engine
 
 
-def test_a_blank_engine_neither_votes_nor_stands(clock: ManualClock):
+def test_blank_engine_neither_votes_nor_campaigns(clock: ManualClock):
     ours = Ours(clock, joined=False)
     for term in range(1, 5):
         ours.receives(2, ask_vote(term))
@@ -222,7 +222,7 @@ def test_blank_engine_ignores_leaders_until_it_knows_the_highest_term(clock: Man
     assert ours.engine.journal.last == 1
 
 
-def test_an_engine_that_joins_votes_in_no_term_that_was_named(clock: ManualClock):
+def test_joined_engine_votes_only_after_the_highest_reported_term(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(5)
     ours.engine.join()
@@ -233,7 +233,7 @@ def test_an_engine_that_joins_votes_in_no_term_that_was_named(clock: ManualClock
     assert [message["type"] for _, message in ours.sends()] == ["response_vote"]
 
 
-def test_an_engine_that_knows_a_later_term_keeps_it(clock: ManualClock):
+def test_abstaining_never_lowers_the_term(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(9)
     ours.engine.abstain_through(5)
@@ -253,7 +253,7 @@ def test_peer_reports_track_missing_members_and_the_highest_term():
     assert joining.highest_term == 7
 
 
-def test_the_first_answer_of_a_member_counts_and_the_highest_term():
+def test_peer_reports_keep_the_first_log_report_and_the_highest_term():
     joining = PeerReports(frozenset({2}))
     joining.note(2, 4, LogReport(blank=True, last_index=1))
     joining.note(2, 5, LogReport(blank=False, last_index=9))
@@ -261,7 +261,7 @@ def test_the_first_answer_of_a_member_counts_and_the_highest_term():
     assert joining.highest_term == 5
 
 
-def test_new_members_that_outnumber_the_old_ones_say_that_they_can_never_take_part():
+def test_join_fails_if_new_members_outnumber_those_with_data():
     """One node held locks; two more were added to the file at once."""
     reports = PeerReports(frozenset({1, 3}))
     reports.note(1, 5, LogReport(blank=False, last_index=90))
@@ -276,7 +276,7 @@ def test_new_members_that_outnumber_the_old_ones_say_that_they_can_never_take_pa
 
 
 @pytest.mark.parametrize(("blank", "others"), [({3}, {1, 3, 4, 5}), (set(), {1, 3}), ({5}, {1, 2, 3, 5})])
-def test_members_that_have_a_majority_are_waited_for(blank: set[int], others: set[int]):
+def test_join_keeps_waiting_if_members_with_data_form_a_quorum(blank: set[int], others: set[int]):
     reports = PeerReports(frozenset(others))
     for peer in others:
         reports.note(peer, 5, LogReport(blank=peer in blank, last_index=90))

@@ -133,7 +133,7 @@ def test_appends_truncations_votes_and_joining_require_a_sync():
 # -- damaged stores
 
 
-def test_a_blank_store_is_a_new_node():
+def test_empty_store_loads_as_the_journal_of_a_new_node():
     journal = Kept().journal
     assert (len(journal), journal.getCurrentTerm(), journal.getVotedForNodeId()) == (0, 0, None)
     assert (journal.getRaftCommitIndex(), journal.applied, journal.joined) == (1, 1, False)
@@ -178,7 +178,7 @@ DAMAGE: dict[str, tuple[Any, str]] = {
 
 
 @pytest.mark.parametrize("kind", DAMAGE)
-def test_a_store_that_contradicts_itself_is_refused_by_name(kind: str):
+def test_inconsistent_store_raises_journal_corrupt_with_the_cause(kind: str):
     damage, message = DAMAGE[kind]
     kept = three()
     asyncio.run(kept.store.write(damage(dict(kept.store.scan(b"")))))
@@ -211,7 +211,7 @@ def test_restart_at_a_snapshot_keeps_later_entries_only_if_the_log_matches(index
     assert again.getRaftCommitIndex() == index
 
 
-def test_a_part_of_the_log_has_at_least_one_entry():
+def test_log_read_returns_one_entry_even_above_its_byte_limit():
     journal = three().journal
     assert [index for _, index, _ in journal.entries_from(2, 1)] == [2]
     assert [index for _, index, _ in journal.entries_from(2, 1_000)] == [2, 3]

@@ -166,7 +166,7 @@ def test_removal_that_would_lose_quorum_is_refused():
 # -- lost
 
 
-def test_a_host_that_is_gone_for_good_is_removed_and_another_one_takes_its_place():
+def test_dead_member_can_be_removed_and_replaced():
     cluster = grown()
     lost = cluster.followers[0]
     lost.kill()
@@ -207,7 +207,7 @@ def test_cluster_grows_by_config_file_if_a_majority_has_data():
     assert not cluster.leader.replica.members.config.is_replicated
 
 
-def test_a_lost_disk_rejoins_beside_a_node_that_waits():
+def test_node_with_a_lost_disk_rejoins_while_another_waits_to_be_added():
     """Node 4 is empty too, but it is not a member, so it does not count as a second lost store."""
     cluster = Cluster(3)
     cluster.do(range(3))

@@ -56,7 +56,7 @@ def test_a_dead_leader_is_replaced_at_once_whichever_follower_notices_first(lag_
     assert (first.replica.engine.is_leader, terms(cluster)) == (True, {term + 1})
 
 
-def test_two_nodes_that_ask_at_the_same_moment_do_not_split_the_vote():
+def test_simultaneous_pre_votes_do_not_split_the_vote():
     cluster = started()
     dead, followers, (term,) = cluster.leader, cluster.followers, terms(cluster)
     cluster.run(2.0)

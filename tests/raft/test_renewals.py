@@ -70,7 +70,7 @@ def test_renewals_through_all_nodes_share_entries():
 @pytest.mark.parametrize(
     ("ttl_ms", "timeout_s", "delay_s"), [(TTL_MS, 5, DELAY_S), (9000, 5, 0.09), (TTL_MS, 0.5, 0.1)]
 )
-def test_the_delay_is_a_small_part_of_the_ttl_and_of_the_timeout(ttl_ms, timeout_s, delay_s):
+def test_renewal_delay_is_a_small_fraction_of_the_ttl_and_timeout(ttl_ms, timeout_s, delay_s):
     cluster, token = due_for_renewal(ttl_ms)
     outcome, took_s = timed(cluster, cluster.followers[0], renew(token, ttl_ms), timeout_s)
     assert outcome == Renewed(ttl_ms)
@@ -113,7 +113,7 @@ def test_the_renewal_of_a_lock_that_is_not_held_is_answered_at_once():
 
 
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
-def test_a_call_that_follows_a_renewal_takes_it_along(is_leader):
+def test_next_call_flushes_a_delayed_renewal(is_leader):
     cluster, token = due_for_renewal()
     node = cluster.leader if is_leader else cluster.followers[0]
     renewal = node.propose(renew(token))

@@ -21,7 +21,7 @@ from lockd.raft.proposals import (
 from tests.raft.cluster import Cluster
 
 
-def test_a_single_node_that_hands_over_answers_its_calls():
+def test_single_node_keeps_serving_after_a_leadership_transfer_request():
     """A single node has no peer to transfer leadership to."""
     cluster = Cluster(1)
     cluster.do(range(1))
@@ -59,7 +59,7 @@ def test_request_records_expire_in_an_idle_cluster():
     assert [record.token for record in records.values()] == [1]  # the holder's own lasts
 
 
-def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
+def test_higher_term_on_a_non_voter_triggers_a_new_election():
     """Otherwise a node that knows a later term but cannot campaign would never accept a leader."""
     cluster = Cluster()
     cluster.do(range(2))
@@ -89,7 +89,7 @@ def encoded(proposals: list[Proposal]) -> list[bytes]:
     return [each for proposal in proposals for each in proposal.encoded]
 
 
-def test_a_command_that_is_sent_again_while_it_waits_takes_no_second_place():
+def test_resent_command_is_queued_once():
     commands = ProposalQueue()
     for _ in range(3):
         commands.put(proposed(1, b"one"))
@@ -120,7 +120,7 @@ def waiting_for(commands, queue_key, count, *, first):
         commands.put(proposed(number, b"%03d" % number, queue_key=queue_key))
 
 
-def test_a_caller_with_many_commands_does_not_stand_before_one_with_few():
+def test_proposal_queue_alternates_between_callers():
     commands = ProposalQueue()
     waiting_for(commands, "greedy", 50, first=0)
     waiting_for(commands, "modest", 2, first=100)
@@ -184,7 +184,7 @@ def test_overlapping_proposals_queue_each_command_once():
     assert list(map(codec.unpack, encoded(commands.take(10**6, weight_max=1000)))) == asked
 
 
-def test_a_caller_fills_an_entry_only_while_it_is_the_only_one():
+def test_caller_can_fill_an_entry_only_without_competing_callers():
     commands = ProposalQueue()
     waiting_for(commands, "greedy", 1200, first=0)
     assert len(commands.take(bytes_max=10**6, weight_max=160)) == 160

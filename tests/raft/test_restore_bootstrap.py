@@ -66,7 +66,7 @@ def test_backup_restored_on_one_node_reaches_all_nodes(backup: bytes, size: int)
         assert member.replica.journal.joined
 
 
-def test_nobody_takes_part_before_all_have_the_state(backup: bytes):
+def test_restored_cluster_waits_for_all_nodes_before_serving(backup: bytes):
     cluster = fresh()
     first, second, third = cluster.members.values()
     restore(first, backup)
@@ -134,7 +134,7 @@ def test_separately_restored_nodes_refuse_each_other(backup: bytes):
     cluster.do(range(5, 6))
 
 
-def test_a_node_that_was_copied_back_later_joins_as_if_its_disk_was_lost(backup: bytes):
+def test_node_reset_to_its_restored_directory_rejoins_and_catches_up(backup: bytes):
     """The restored directory is put back a second time, so the node has forgotten what it acknowledged since."""
     cluster = fresh()
     restore(cluster.members[1], backup)
@@ -159,7 +159,7 @@ def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:
 
 
 @pytest.mark.parametrize(("quotas", "needed"), [([], 3), ([1], 4), ([1, None], 4)], ids=["none", "set", "removed"])
-def test_a_backup_asks_for_no_newer_lockd_than_its_content_needs(quotas: list[int | None], needed: int):
+def test_backup_requires_only_the_machine_version_that_its_content_needs(quotas: list[int | None], needed: int):
     cluster = Cluster(1)
     cluster.do(range(2))
     for number, most in enumerate(quotas):
@@ -181,7 +181,7 @@ def test_every_restore_has_a_new_id_and_names_the_cluster_that_it_came_from(back
 
 @pytest.mark.parametrize("second_taken_s", [0, -86_400, 86_400], ids=["same backup", "older one", "newer one"])
 @pytest.mark.parametrize("was_restored_before", [False, True])
-def test_a_later_restore_starts_above_all_numbers_of_an_earlier_one(
+def test_later_restore_starts_with_higher_tokens_lease_ids_and_revisions(
     backup: bytes, second_taken_s: int, was_restored_before: bool
 ):
     day_ms, taken_ms = 86_400_000, 1_800_000_000_000

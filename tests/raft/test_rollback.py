@@ -51,7 +51,7 @@ def test_rolled_back_node_does_not_elect_a_lagging_node_if_a_peer_detects_it():
     assert len(cluster.leader.replica.state.holds) == 5
 
 
-def test_a_disk_that_was_replaced_by_an_empty_one_cannot_come_back():
+def test_old_disk_is_detected_as_a_rollback_after_its_replacement_has_joined():
     cluster = started()
     member = cluster.followers[0]
     member.kill()
@@ -76,7 +76,7 @@ def test_a_node_that_was_started_empty_by_mistake_and_never_joined_may_return_to
 
 
 @pytest.mark.slow
-def test_crashes_and_a_copy_of_the_stopped_node_are_no_rollback():
+def test_crashes_and_up_to_date_disk_copies_are_not_reported_as_rollbacks():
     cluster = started()
     for number in range(10, 40):
         member = cluster.members[1 + number % 3]
@@ -97,7 +97,7 @@ def test_a_process_that_was_resumed_from_a_memory_snapshot_stays_rolled_back():
     assert verdicts == [False, False, True, True]
 
 
-def test_a_snapshot_from_before_the_upgrade_is_a_rollback_too():
+def test_disk_snapshot_from_before_an_upgrade_is_detected_as_a_rollback():
     cluster = started(version=BEFORE)
     member = cluster.followers[0]
     snapshot = dict(member.disk.records)
@@ -106,7 +106,7 @@ def test_a_snapshot_from_before_the_upgrade_is_a_rollback_too():
     cluster.until(lambda: is_told(member))
 
 
-def test_a_clone_that_a_peer_hears_first_does_not_discredit_the_original():
+def test_message_from_a_clone_does_not_stop_the_original_node():
     cluster = started()
     original, peer = cluster.followers
     journal = original.replica.journal

@@ -28,7 +28,7 @@ def ahead(clock: ManualClock) -> Ours:
     return ours
 
 
-def test_20_plain_library_resends_entries_in_flight(clock: ManualClock):
+def test_20_pysyncobj_resends_entries_in_flight(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     for _ in range(4):
@@ -40,7 +40,7 @@ def test_20_plain_library_resends_entries_in_flight(clock: ManualClock):
     assert indices(plain.sends(), 2) == [4, 5, 6]
 
 
-def test_20_ours_sends_each_entry_once(ahead: Ours):
+def test_20_lockd_sends_each_entry_once(ahead: Ours):
     for index in (2, 3, 4):
         ahead.receives(2, acknowledgement(index))
     ahead.ticks(200)
@@ -62,7 +62,7 @@ def stalled_leader(cluster: Cluster) -> Member:
 
 
 @pytest.mark.parametrize("seed", range(1, 4))
-def test_a_leader_keeps_its_lead_during_a_long_write_and_answers_after_it(seed: int):
+def test_leader_keeps_leadership_during_a_slow_write_and_responds_afterwards(seed: int):
     cluster = Cluster(seed=seed)
     leader = stalled_leader(cluster)
     term, asked = leader.replica.engine.term, cluster.acquire(1, leader)
@@ -82,7 +82,7 @@ def test_a_leader_whose_disk_hangs_is_replaced():
     assert any(follower.replica.engine.is_leader for follower in followers)
 
 
-def test_a_backup_that_is_asked_for_during_a_write_has_all_that_is_applied():
+def test_backup_requested_during_a_write_contains_all_applied_entries():
     cluster = Cluster()
     leader = cluster.leader
     cluster.do(range(3))
@@ -100,7 +100,7 @@ def test_a_backup_that_is_asked_for_during_a_write_has_all_that_is_applied():
 
 @pytest.mark.parametrize("step", ["on_snapshot_installed", "apply"])
 @pytest.mark.parametrize("seed", range(1, 4))
-def test_a_follower_that_is_busy_inside_a_turn_deposes_no_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):
+def test_follower_that_applies_slowly_does_not_depose_the_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):
     """This is fault 19 for a snapshot or an entry that takes seconds to process."""
     cluster = Cluster(seed=seed, compact_entries=10)
     leader, follower = cluster.leader, cluster.followers[0]
@@ -126,7 +126,7 @@ def test_a_follower_that_is_busy_inside_a_turn_deposes_no_leader(seed: int, step
     assert (cluster.leader, leader.replica.engine.term) == (leader, term)
 
 
-def test_a_follower_that_lags_stands_at_once_when_the_leader_is_known_dead(monkeypatch: pytest.MonkeyPatch):
+def test_lagging_follower_campaigns_at_once_if_the_leader_is_known_dead(monkeypatch: pytest.MonkeyPatch):
     cluster = Cluster()
     leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
     number = 0

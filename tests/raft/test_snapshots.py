@@ -76,7 +76,7 @@ def stored_state(records: dict[bytes, bytes]) -> State:
     return State.restored(codec.decode_records(MemoryStore(records).scan(codec.STATE)))
 
 
-def test_a_whole_body_is_the_state_it_was_made_from(records, made: tuple[SnapshotManifest, bytes]):
+def test_fetched_snapshot_equals_its_source_state(records, made: tuple[SnapshotManifest, bytes]):
     manifest, body = made
     (fetched,), files = fetch_each(Source(body), manifest, 1)
     assert fetched
@@ -91,7 +91,7 @@ def garbled(body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("damage", [garbled, lambda body: body + b"more", lambda body: b"\0" * len(body)])
-def test_a_garbled_body_is_refused_and_fetched_again_from_its_start(made, damage: Callable[[bytes], bytes]):
+def test_corrupt_snapshot_is_rejected_and_fetched_again_from_the_start(made, damage: Callable[[bytes], bytes]):
     manifest, body = made
     source = Source(damage(body), body)
     (first, second), _ = fetch_each(source, manifest, 2)
@@ -121,7 +121,7 @@ def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
     assert files.names() == []
 
 
-def test_a_body_of_another_checksum_is_refused(made):
+def test_snapshot_with_a_wrong_checksum_is_rejected(made):
     manifest, body = made
     lie = SnapshotManifest(manifest.index, manifest.term, manifest.size, hashlib.sha256(b"other").digest())
     (fetched,), files = fetch_each(Source(body), lie, 1)
@@ -140,13 +140,13 @@ def test_a_body_of_another_checksum_is_refused(made):
     ],
     ids=["another format", "half a length", "half a record", "an unknown table", "a record that does not decode"],
 )
-def test_a_body_that_matches_its_manifest_and_is_no_snapshot_is_refused(body: bytes):
+def test_malformed_snapshot_with_a_valid_checksum_is_rejected(body: bytes):
     manifest = SnapshotManifest(5, 1, len(body), hashlib.sha256(body).digest())
     (fetched,), _ = fetch_each(Source(body), manifest, 1)
     assert fetched is None
 
 
-def test_a_node_serves_the_newest_only_and_ends_short_when_it_is_replaced(records):
+def test_node_stops_serving_a_snapshot_once_a_newer_one_exists(records):
     async def serve() -> None:
         snapshots = Snapshots(MemorySnapshots(), offload)
         await snapshots.create(MemoryStore(records).view(), 12, 1)
@@ -212,7 +212,7 @@ def test_a_partial_file_is_removed_when_the_node_catches_up_from_the_log(made):
     assert files.names() == []
 
 
-def test_a_snapshot_that_is_not_ahead_is_not_even_fetched():
+def test_follower_does_not_fetch_a_snapshot_that_is_not_ahead_of_its_log():
     cluster = Cluster()
     cluster.do(range(5))
     cluster.settle()
@@ -225,7 +225,7 @@ def test_a_snapshot_that_is_not_ahead_is_not_even_fetched():
     assert follower.replica.journal.applied >= commit
 
 
-def test_a_snapshot_that_was_overtaken_while_it_came_is_not_installed():
+def test_snapshot_that_became_outdated_during_its_fetch_is_not_installed():
     cluster = Cluster()
     cluster.do(range(5))
     cluster.settle()

@@ -45,7 +45,7 @@ def node() -> Member:
     return Cluster(1).leader
 
 
-def test_a_lock_that_came_and_went_is_never_written(node: Member):
+def test_short_lived_hold_is_never_written_to_the_stored_state(node: Member):
     cluster = node.cluster
     for number in range(30):
         take_and_free(cluster, f"passing {number}")
@@ -101,7 +101,7 @@ def test_clean_stop_stores_all_applied_state(node: Member):
     assert HEAD in node.disk.records
 
 
-def test_an_entry_of_its_own_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch):
+def test_leader_does_not_decode_its_own_entries(monkeypatch: pytest.MonkeyPatch):
     cluster = Cluster(3)
     leader = cluster.leader
     cluster.settle()

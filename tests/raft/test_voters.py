@@ -24,7 +24,7 @@ def is_granted(member: Member, number: int) -> bool:
 
 
 @pytest.mark.parametrize(("size", "file"), [(2, [1]), (3, [1]), (3, [1, 4, 5]), (4, [1, 2]), (5, [1, 2])])
-def test_a_file_without_a_majority_of_the_voters_is_refused(size: int, file: list[int]):
+def test_cluster_file_without_a_majority_of_the_voters_is_refused(size: int, file: list[int]):
     cluster = started(size)
     member = cluster.members[1]
     restart_with(member, *file)
@@ -43,7 +43,7 @@ def test_file_without_a_majority_is_refused_with_replicated_membership():
     assert isinstance(cluster.members[1].failure, VotersDropped)
 
 
-def test_a_cluster_that_was_shrunk_by_commands_starts_with_the_small_file_after_a_crash():
+def test_shrunk_cluster_restarts_with_a_single_node_cluster_file():
     cluster = grown()
     last = cluster.leader
     for other in cluster.followers:
@@ -53,7 +53,7 @@ def test_a_cluster_that_was_shrunk_by_commands_starts_with_the_small_file_after_
     assert is_granted(last, 9)
 
 
-def test_two_of_five_nodes_with_the_file_of_three_are_no_quorum():
+def test_two_of_five_nodes_cannot_form_a_quorum_with_a_three_node_cluster_file():
     cluster = started(5)
     one, two = cluster.members[1], cluster.members[2]
     cluster.cut |= {pair for here in (1, 2) for pair in ((here, 3), (3, here))}
@@ -64,7 +64,7 @@ def test_two_of_five_nodes_with_the_file_of_three_are_no_quorum():
     assert "does not name nodes 4, 5" in one.replica.members.config_warning
 
 
-def test_stale_files_on_two_nodes_do_not_drop_the_voters_one_by_one():
+def test_stale_cluster_files_on_two_nodes_remove_no_voters():
     cluster = started(5)
     one, two = cluster.members[1], cluster.members[2]
     for file in ((1, 2, 3, 4), (1, 2, 3)):
@@ -74,7 +74,7 @@ def test_stale_files_on_two_nodes_do_not_drop_the_voters_one_by_one():
     assert list(one.replica.members.config.voters) == [1, 2, 3, 4, 5]
 
 
-def test_the_file_takes_out_one_voter_at_a_time_if_all_nodes_have_it():
+def test_voters_can_be_removed_one_at_a_time_by_updating_every_cluster_file():
     cluster = started(5)
     for gone in (5, 4):
         cluster.members.pop(gone).kill()
@@ -85,7 +85,7 @@ def test_the_file_takes_out_one_voter_at_a_time_if_all_nodes_have_it():
     assert is_granted(cluster.members[1], 9)
 
 
-def test_a_stale_file_does_not_bring_back_a_voter_that_was_replaced():
+def test_stale_cluster_file_does_not_restore_a_replaced_voter():
     """Node 3 was replaced by node 4 in the file and left running. It would elect a node with the old file."""
     cluster = Cluster(4, boot=False)
     one, two, three, four = cluster.members.values()
@@ -104,7 +104,7 @@ def test_a_stale_file_does_not_bring_back_a_voter_that_was_replaced():
 
 
 @pytest.mark.parametrize("wrong", [(1, 2, 4), (1, 2, 3, 4, 5)])
-def test_a_file_with_nodes_that_never_ran_leaves_no_trace(wrong: tuple[int, ...]):
+def test_reverting_a_cluster_file_with_unstarted_nodes_restores_the_voters(wrong: tuple[int, ...]):
     cluster = started()
     member = cluster.members[1]
     restart_with(member, *wrong)

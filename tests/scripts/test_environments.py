@@ -11,7 +11,7 @@ from scripts import environments
 
 
 @pytest.mark.external
-def test_an_environment_whose_making_was_interrupted_is_made_anew(tmp_path):
+def test_incomplete_virtual_environment_reports_no_python_version(tmp_path):
     folder = tmp_path / "venv"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(folder)], check=True)
     assert environments.version_in(folder) is None

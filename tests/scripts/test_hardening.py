@@ -53,16 +53,16 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> str:
     return trace.read_text()
 
 
-def test_every_system_call_is_allowed(trace: str) -> None:
+def test_systemd_unit_allows_every_system_call_that_the_node_makes(trace: str) -> None:
     assert set(CALL.findall(trace)) - allowed([*option("SystemCallFilter"), "@default"]) == set()
 
 
-def test_every_socket_is_of_an_allowed_family(trace: str) -> None:
+def test_systemd_unit_allows_every_socket_family_that_the_node_uses(trace: str) -> None:
     families = set(FAMILY.findall(trace))
     assert families
     assert families <= set(option("RestrictAddressFamilies"))
 
 
-def test_no_memory_is_both_written_and_run(trace: str) -> None:
+def test_node_maps_no_writable_and_executable_memory(trace: str) -> None:
     assert option("MemoryDenyWriteExecute") == ["yes"]
     assert WRITABLE_CODE.findall(trace) == []

@@ -78,7 +78,7 @@ def environment(tmp_path, wheels) -> Environment:
 
 
 @pytest.mark.external
-def test_lockd_alone_brings_its_client(environment):
+def test_lockd_package_installs_and_uninstalls_its_bundled_client(environment):
     environment.install("lockd")
     assert environment.client(CLIENT_ALONE) == environment.client(THROUGH_LOCKD) == BUNDLED
     environment.uninstall("lockd")

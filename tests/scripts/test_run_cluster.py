@@ -144,7 +144,7 @@ def test_a_node_that_does_not_stop_is_killed(script):
     assert all(has_ended(node) for node in nodes)
 
 
-def test_a_taken_port_is_named_with_its_process(script):
+def test_port_in_use_is_reported_before_any_node_starts(script):
     with socket.create_server(("127.0.0.1", script.ports[4])):
         script.start()
         assert script.code() == 1
@@ -152,7 +152,7 @@ def test_a_taken_port_is_named_with_its_process(script):
     assert list(script.state.iterdir()) == []
 
 
-def test_the_log_of_the_run_before_is_kept(script):
+def test_log_of_the_previous_run_is_kept(script):
     for _ in range(2):
         script.start()
         script.wait_until_ready()
@@ -161,14 +161,14 @@ def test_the_log_of_the_run_before_is_kept(script):
     assert "node 1 says hello" in (script.state / "node1.log.1").read_text()
 
 
-def test_a_file_that_is_no_cluster_is_refused(script):
+def test_invalid_cluster_file_is_refused(script):
     script.cluster.write_text("nodes: 3\n")
     script.start()
     assert script.code() == 1
     assert f"run_cluster: {script.cluster}: nodes: " in script.output()
 
 
-def test_the_file_is_read_as_the_daemon_reads_it(script):
+def test_script_parses_the_cluster_file_like_the_daemon(script):
     """The file has a byte-order mark, and a number that YAML 1.1 would read as octal."""
     port = f"port: {script.ports[0]}"
     script.cluster.write_text("\ufeff" + script.cluster.read_text().replace(port, f"port: 0{script.ports[0]}", 1))

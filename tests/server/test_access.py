@@ -16,7 +16,7 @@ from tests.support.eventually import async_eventually
 from tests.support.node import Node, Refusal, StreamClient, running
 
 
-async def test_a_node_without_a_leader_does_not_judge_tokens_that_it_does_not_know():
+async def test_unknown_token_gets_no_leader_error_on_a_leaderless_node():
     async with running(auth=AUTH, leads=False) as node:
         with pytest.raises(Refusal) as refusal:
             await ask(node, "w" * 40, "Status")
@@ -75,7 +75,7 @@ async def test_calls_outside_role_or_prefixes_are_denied():
         assert status.refused == {"PERMISSION_DENIED": 5}
 
 
-async def test_a_caller_learns_who_they_are_and_what_they_may_see():
+async def test_status_reports_the_callers_identity_and_prefixes():
     async with running(auth=AUTH) as node:
         bound, free = await ask(node, CI, "Status"), await ask(node, READER, "Status")
         assert (bound.identity, list(bound.prefixes)) == ("ci", ["ci/"])
@@ -169,7 +169,7 @@ async def test_an_answer_shows_no_holder_outside_of_the_prefixes():
         assert [holder.name for holder in (await ask(node, ADMIN, "Unlock", token=99, name="db/secret")).holders]
 
 
-async def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
+async def test_deadlock_cycle_hides_waits_outside_the_callers_prefixes():
     async with running(auth=AUTH) as node:
         ours = (await ask(node, CI, "OpenSession", ttl_ms=10_000)).session_id
         theirs = (await ask(node, ADMIN, "OpenSession", ttl_ms=10_000)).session_id
@@ -192,7 +192,7 @@ async def test_a_cycle_shows_no_wait_outside_of_the_prefixes():
 # -- tokens of the log
 
 
-async def test_a_token_is_made_used_shown_and_revoked():
+async def test_token_can_be_created_used_listed_and_revoked():
     async with running(auth=AUTH) as node:
         id = await create(node, "n" * 40, prefixes=("new/",))
         assert (await ask(node, "n" * 40, "Lock", name="new/a")).acquired
@@ -241,7 +241,7 @@ async def test_restricted_admin_cannot_create_tokens():
         ({"secret_sha256": b"short"}, "secret_sha256 has 5 bytes; a SHA-256 has 32"),
     ],
 )
-async def test_a_token_that_cannot_be_made_names_the_field(fields, said):
+async def test_create_token_error_names_the_invalid_field(fields, said):
     async with running(auth=AUTH) as node:
         good: dict[str, Any] = {"name": "new", "role": pb.READ, "secret_sha256": hashed("n" * 40)}
         with pytest.raises(Refusal, match=f"INVALID_ARGUMENT: {said}"):

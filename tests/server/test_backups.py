@@ -122,7 +122,7 @@ async def test_cancelled_backups_free_their_slots():
         await async_eventually(can)
 
 
-def test_a_file_that_was_cut_or_changed_is_refused():
+def test_truncated_or_corrupted_backup_is_refused():
     async def run() -> bytes:
         async with running() as node:
             for number in range(20):

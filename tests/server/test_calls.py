@@ -48,7 +48,7 @@ async def test_a_lock_is_taken_shown_renewed_and_released():
         assert not (await node.call("CheckToken", name="a", token=1)).is_current
 
 
-async def test_a_lock_that_is_held_is_answered_with_its_holder_or_waited_for():
+async def test_request_for_a_held_lock_returns_the_holder_or_waits():
     async with running() as node:
         held = await node.lock("a", owner="first")
         at_once = await node.lock("a")
@@ -80,7 +80,7 @@ async def test_lock_set_is_acquired_atomically():
         assert not (await node.call("IsLocked", name="c")).is_locked
 
 
-async def test_a_lock_delay_shows_until_when_it_lasts():
+async def test_responses_report_when_a_lock_delay_ends():
     async with running() as node:
         held = await node.lock("a", lock_delay_ms=60_000)
         broken = await node.unlock(token=held.token, force=True, reason="stuck", owner="operator")
@@ -128,7 +128,7 @@ async def test_session_holds_reentrant_locks_until_it_is_closed():
         assert (ended.code, ended.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "SESSION_ENDED")
 
 
-async def test_a_deadlock_is_an_answer_that_names_the_cycle():
+async def test_deadlock_response_contains_the_cycle():
     async with running() as node:
         ann, bob = await node.open_session(), await node.open_session()
         await node.lock("a", session_id=ann, agent="t", owner="ann")
@@ -145,7 +145,7 @@ async def test_a_deadlock_is_an_answer_that_names_the_cycle():
 # -- request ids
 
 
-async def test_a_repeated_request_is_answered_as_it_was():
+async def test_retried_request_gets_its_original_response():
     async with running() as node:
         first = await node.lock("a", request=request(1), attempt=1)
         again = await node.lock("a", request=request(1), attempt=2)
@@ -160,7 +160,7 @@ async def test_a_repeated_request_is_answered_as_it_was():
         assert len(tokens) == 1
 
 
-async def test_a_later_attempt_takes_the_place_of_an_earlier_one():
+async def test_later_attempt_supersedes_an_earlier_one():
     async with running() as node:
         held = await node.lock("a")
         attempts = []
@@ -173,7 +173,7 @@ async def test_a_later_attempt_takes_the_place_of_an_earlier_one():
         assert (await attempts[1]).acquired
 
 
-async def test_cancel_ends_a_wait_and_forestalls_a_lock_that_has_not_come():
+async def test_cancel_applies_to_waiting_requests_and_those_yet_to_arrive():
     async with running() as node:
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", wait_ms=-1, request=request(1)))
@@ -190,7 +190,7 @@ async def test_cancel_ends_a_wait_and_forestalls_a_lock_that_has_not_come():
 # -- deadlines and callers that go
 
 
-async def test_a_deadline_bounds_the_wait_and_the_waiter_leaves():
+async def test_grpc_deadline_ends_the_wait_and_removes_the_waiter():
     async with running() as node:
         await node.lock("a")
         refused = await refusal(node.lock("a", wait_ms=-1, deadline_s=0.2))
@@ -214,7 +214,7 @@ async def test_default_deadline_does_not_limit_a_wait():
         assert (await waits[1]).acquired
 
 
-async def test_a_caller_that_breaks_off_leaves_no_waiter():
+async def test_cancelled_call_removes_its_waiter():
     async with running() as node:
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", wait_ms=-1))
@@ -237,7 +237,7 @@ async def test_without_a_leader_lock_fails_but_status_and_stale_reads_work():
 # -- the rest of an answer
 
 
-async def test_stale_reads_say_how_old_they_are():
+async def test_stale_reads_report_their_staleness():
     async with running() as node:
         await node.lock("a")
         for method in ("IsLocked", "Get"):
@@ -250,7 +250,7 @@ async def test_stale_reads_say_how_old_they_are():
         assert not (await node.call("Get", name="a")).HasField("staleness")
 
 
-async def test_every_answer_says_who_leads():
+async def test_responses_and_errors_carry_the_leader_address():
     async with running() as node:
         call = node.locks.IsLocked(pb.IsLockedRequest(name="a"))
         await call
@@ -295,7 +295,7 @@ async def test_requests_out_of_bounds_are_refused(method, fields, message):
         assert refused.message.startswith(message)
 
 
-async def test_bytes_that_are_no_request_are_an_invalid_argument():
+async def test_undecodable_request_is_an_invalid_argument():
     async with running() as node:
         call: Any = node.channel.unary_unary("/lockd.v1.LockService/Lock")
         with pytest.raises(grpc.aio.AioRpcError) as raised:
@@ -307,7 +307,7 @@ async def test_bytes_that_are_no_request_are_an_invalid_argument():
 # -- lockapi
 
 
-async def test_lockapi_frees_only_what_it_took():
+async def test_lockapi_releases_only_locks_acquired_through_lockapi():
     async with running() as node:
         foo, bar = lockapi_pb2.LockName(name="foo"), lockapi_pb2.LockName(name="bar")
         assert (await node.lockapi.Lock(foo)).success

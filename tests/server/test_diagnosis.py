@@ -119,7 +119,7 @@ def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) 
     beside_a_peer(scenario)
 
 
-def test_only_a_limit_with_a_setting_is_advised_to_be_raised() -> None:
+def test_diagnosis_suggests_raising_only_configurable_limits() -> None:
     status = status_of(pb.StatusResponse(node_id=1, recently_refused={"reports": 3, "searches": 3, "streams_max": 3}))
     reports, searches, streams = (finding.do for finding in limits([status]))
     assert reports == searches

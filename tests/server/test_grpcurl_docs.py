@@ -53,11 +53,11 @@ def test_grpcurl_example_is_a_valid_request(command):
         RULES[type(command)].check(command, Limits())
 
 
-def test_every_call_has_a_command():
+def test_every_call_has_a_grpcurl_example():
     shown = {parts(command)[0] for command in COMMANDS}
     for service in SERVICES:
         assert {f"{service.full_name}/{method.name}" for method in service.methods} <= shown
 
 
-def test_every_limit_that_is_named_exists():
+def test_every_documented_limit_exists():
     assert set(re.findall(r"limits\.(\w+)", DOCS.read_text())) <= {field.name for field in fields(Limits)}

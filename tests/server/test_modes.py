@@ -185,7 +185,7 @@ async def test_a_page_of_history_stays_small_when_its_holds_have_many_slots():
         assert page.ByteSize() < 2**20
 
 
-async def test_a_stream_carries_the_new_calls_and_cancel_reports_their_grants():
+async def test_stream_supports_convert_ask_and_take_over_and_cancel_reports_grants():
     async with running() as node:
         token = (await node.lock("index", mode=pb.SHARED)).token
         convert = pb.ConvertRequest(token=token, wants=[pb.Want(name="index")], request=request_id(b"c"))
@@ -207,7 +207,7 @@ async def test_a_stream_carries_the_new_calls_and_cancel_reports_their_grants():
         assert cancelled.outcome == late.outcome == pb.CANCELLED
 
 
-async def test_a_reentered_hold_is_busy():
+async def test_convert_and_take_over_of_a_reentered_hold_return_hold_busy():
     async with running() as node:
         session = await node.open_session(TTL_MS)
         for _ in range(2):
@@ -264,7 +264,7 @@ async def test_bad_input_names_its_field_and_does_not_enable_the_machine_version
 
 
 @pytest.mark.parametrize(("method", "fields"), FIRST_USES)
-async def test_the_first_use_enables_the_machine_version(method: str, fields: dict[str, Any]):
+async def test_first_use_of_a_new_lock_mode_enables_its_machine_version(method: str, fields: dict[str, Any]):
     async with running(machine_version=MODES) as node:
         await node.lock("a")
         assert (await ask(node, "Status")).version_in_force == IDENTITY
@@ -293,7 +293,7 @@ async def test_without_a_leader_the_first_use_does_not_blame_older_nodes():
         assert (await refused(node, "ListSizes")).reason == "NO_LEADER"
 
 
-async def test_a_caller_that_leaves_while_the_version_is_being_enabled_leaves_nothing_behind():
+async def test_disconnect_during_a_version_upgrade_clears_the_pending_request():
     async with running(leads=False) as node:
         gate = node.replica.version_gate
         operation = pb.Operation(id=1, timeout_ms=TTL_MS, lock=pb.LockRequest(name="a", mode=pb.EXCLUSIVE_TREE))

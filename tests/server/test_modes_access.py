@@ -62,7 +62,7 @@ async def test_only_an_heir_with_prefixes_for_all_names_takes_over():
         assert (await ask(node, "Get", TEAM, name="db/team/a")).holders[0].identity == "team"
 
 
-async def test_a_node_catches_up_before_it_judges_a_ticket_that_it_has_not_seen():
+async def test_node_catches_up_before_authorizing_an_unknown_ticket():
     """The heir's call arrives before this node has applied the entry that made the ticket, as on a follower."""
 
     async with running(auth=AUTH) as node:
@@ -112,7 +112,7 @@ async def test_a_caller_may_ask_for_any_hold_that_covers_one_of_its_names():
             await ask(node, "Unlock", OPS, token=token)
 
 
-async def test_a_tree_above_reveals_nothing_outside_the_prefixes():
+async def test_enclosing_tree_lock_reveals_nothing_outside_the_callers_prefixes():
     async with running(auth=AUTH) as node:
         blocker = await token_of(node, "Lock", OPS, name="db/secret", owner="secret owner")
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="db/team/"), metadata=bearer(TEAM)))
@@ -173,7 +173,7 @@ async def test_sizes_asks_and_heirs_are_audited():
     assert {line["outcome"] for line in audited} == {"done"}
 
 
-async def test_the_queue_of_a_tree_has_the_limit_of_a_name():
+async def test_waiter_limit_per_name_applies_to_tree_locks():
     async with running(waiters_per_name_max=1) as node:
         await node.lock("db/a")
         request = pb.LockRequest(name="db/", mode=pb.EXCLUSIVE_TREE, wait_ms=-1)

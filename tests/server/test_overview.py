@@ -21,7 +21,7 @@ def token(name: str, *prefixes: str) -> DeclaredToken:
     )
 
 
-async def test_the_longest_wait_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_list_awaited_sorts_by_longest_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overview, "ROWS_PER_CHUNK", 2)
 
     async with running() as node:

@@ -44,7 +44,7 @@ async def leave(waiting: list["asyncio.Task[Any]"]) -> None:
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_a_list_of_large_holds_comes_in_more_pages():
+async def test_list_of_large_holds_is_paginated_by_size():
     async with running(metadata_bytes=65_536) as node:
         for number in range(100):
             await node.lock(f"l/{number:03}", metadata=LARGE)
@@ -54,7 +54,7 @@ async def test_a_list_of_large_holds_comes_in_more_pages():
         assert 6 <= len(found) <= 8
 
 
-async def test_a_lock_with_many_large_waiters_is_shown_with_the_first_of_them_and_counted():
+async def test_large_waiter_list_is_truncated_but_fully_counted():
     async with running(metadata_bytes=65_536) as node:
         await node.lock("a", metadata=LARGE)
         waiting = await wait_for(node, "a", 80)
@@ -67,7 +67,7 @@ async def test_a_lock_with_many_large_waiters_is_shown_with_the_first_of_them_an
         await leave(waiting)
 
 
-async def test_a_hold_of_many_names_comes_in_pages_too():
+async def test_pages_of_a_large_lock_set_contain_every_name():
     async with running(metadata_bytes=65_536) as node:
         wants = [pb.Want(name=f"s/{number:02}") for number in range(64)]
         token = (await node.lock(wants=wants, metadata=LARGE)).token
@@ -75,7 +75,7 @@ async def test_a_hold_of_many_names_comes_in_pages_too():
         assert [holder.name for page in found for holder in page.holders] == [want.name for want in wants]
 
 
-def test_tokens_and_entries_of_the_registry_come_in_more_pages():
+def test_token_and_registry_lists_are_paginated_by_size():
     prefixes = tuple(f"{number:0512}" for number in range(64))
     same: Any = {"name": "ci", "role": Role.LOCK, "prefixes": prefixes, "created_ms": 0, "created_by": "ops"}
     shown = tuple(o.CredentialInfo(id=id, **same) for id in range(1, 101))
@@ -87,7 +87,7 @@ def test_tokens_and_entries_of_the_registry_come_in_more_pages():
     assert answer["next"] == answer["entries"][-1]["id"] == len(answer["entries"]) < 10_000
 
 
-def test_a_long_cycle_is_shown_from_its_beginning():
+def test_long_deadlock_cycle_is_truncated_to_fit_the_response():
     cycle = tuple(Link(owner="o" * 256, session=1, agent="a" * 128, name="n" * 512) for _ in range(10_000))
     answer = pb.LockResponse(**translate.lock_response(o.Deadlock(cycle), 1))
     assert answer.ByteSize() < BYTES_MAX
@@ -95,7 +95,7 @@ def test_a_long_cycle_is_shown_from_its_beginning():
 
 
 @pytest.mark.parametrize("letter", ["a", "ü", "\U0001f512"])
-async def test_a_refusal_that_names_many_prefixes_arrives(letter: str):
+async def test_permission_error_with_many_long_prefixes_reaches_the_client(letter: str):
     prefixes = tuple(f"{number:02}" + letter * (500 // len(letter.encode())) for number in range(64))
     auth = Auth(tokens=(DeclaredToken(name="ci", role="lock", prefixes=prefixes, sha256=hashed(CI)),))
 

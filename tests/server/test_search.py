@@ -52,7 +52,7 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search, "ROWS_PER_CHUNK", 2)
 
 
-def test_every_order_continues_across_pages() -> None:
+def test_search_keeps_each_sort_order_across_pages() -> None:
     async def scenario(node: Node) -> None:
         by_owner = sorted(OWNERS, key=OWNERS.__getitem__)
         by_waiters = ["ci/b/1", "ci/a", "ci/b/2", "db/main", "solo/only"]
@@ -65,7 +65,7 @@ def test_every_order_continues_across_pages() -> None:
     with_locks(scenario)
 
 
-def test_owners_match_as_on_the_command_line() -> None:
+def test_owner_filter_matches_a_user_or_a_host() -> None:
     async def scenario(node: Node) -> None:
         assert await names(node, owner="ada") == ["ci/b/1", "db/main"]
         assert await names(node, owner="ada@host1") == ["db/main"]
@@ -92,7 +92,7 @@ def test_a_row_shows_the_holder_that_matches() -> None:
     with_locks(scenario)
 
 
-def test_groups_end_at_the_next_separator() -> None:
+def test_search_groups_names_by_their_next_path_segment() -> None:
     async def scenario(node: Node) -> None:
         found = await node.call("Search", group=True)
         assert [(row.name, row.locks, row.holders_count, row.waiters_count) for row in found.rows] == [

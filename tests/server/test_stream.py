@@ -169,7 +169,7 @@ async def test_errors_of_the_machine_have_their_codes():
         assert (code, reason) == (grpc.StatusCode.FAILED_PRECONDITION.value[0], "SESSION_ENDED")
 
 
-async def test_timeout_ms_bounds_the_work():
+async def test_operation_without_a_leader_fails_after_timeout_ms():
     async with (
         running(leads=False) as node,
         node.stream(lock(1, "a", timeout_ms=50), is_locked(2, "a", timeout_ms=50)) as talk,
@@ -179,7 +179,7 @@ async def test_timeout_ms_bounds_the_work():
         assert talk.leader_address == ""
 
 
-async def test_timeout_ms_does_not_bound_the_wait():
+async def test_timeout_ms_does_not_limit_a_lock_wait():
     async with running() as node:
         held = await node.lock("a")
         bound = 1_000  # long enough for the work on a busy machine
@@ -220,7 +220,7 @@ async def test_lost_stream_withdraws_only_waiters_without_a_session():
         assert not node.admission.caller_limits.in_flight
 
 
-async def test_a_grant_that_was_never_sent_is_taken_back():
+async def test_unsent_grant_without_a_session_is_released_on_disconnect():
     """The client disconnected while the answer was still waiting to be sent."""
 
     class Connection:
@@ -265,7 +265,7 @@ async def test_malformed_request_ends_the_stream():
         assert raised.value.message.startswith("StreamRequest does not decode")
 
 
-async def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
+async def test_stopping_node_answers_pending_operations_and_ends_its_streams():
     async with running() as node:
         await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1)) as talk, node.stream() as idle:
@@ -379,7 +379,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
     assert len(seen) >= 4
 
 
-async def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
+async def test_stream_is_throttled_after_repeated_limit_refusals(monkeypatch):
     monkeypatch.setattr(module, "REFUSED_PAUSE_S", TIMEOUT_S)
 
     async with running(stream_operations_max=1) as node:

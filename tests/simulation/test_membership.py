@@ -20,7 +20,7 @@ def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) 
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
-def test_members_change_during_faults(nodes: int) -> None:
+def test_invariants_hold_during_membership_changes_with_faults(nodes: int) -> None:
     totals: Counter[str] = Counter()
     for result in many(range(1, 13), nodes, jobs=2, simulate=members.simulate):
         assert not result.failure

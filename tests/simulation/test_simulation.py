@@ -11,7 +11,7 @@ SEEDS_OF_FIVE_NODES = range(1, 3)
 
 
 @pytest.mark.slow
-def test_no_seed_breaks_a_promise() -> None:
+def test_invariants_hold_in_three_node_simulations() -> None:
     totals: Counter[str] = Counter()
     for result in many(SEEDS, nodes=3, jobs=2):
         assert not result.failure
@@ -37,6 +37,6 @@ def test_no_seed_breaks_a_promise() -> None:
 
 
 @pytest.mark.slow
-def test_no_seed_breaks_a_promise_with_five_nodes() -> None:
+def test_invariants_hold_in_five_node_simulations() -> None:
     failures = [result.failure for result in many(SEEDS_OF_FIVE_NODES, nodes=5, jobs=2) if result.failure]
     assert not failures

@@ -11,7 +11,7 @@ from tests.soak.run import started
 
 
 @pytest.mark.external
-def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
+def test_no_lock_is_lost_during_maintenance_operations(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
     with started(tmp_path, seed=1, locks_per_second=30, released=code_of(RELEASE)) as trial:

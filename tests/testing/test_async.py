@@ -9,7 +9,7 @@ from lockd_client import AsyncLockdClient, ClientClosed
 from lockd_client.errors import LockLost
 
 
-def test_a_lock_is_renewed_lost_and_granted_as_time_is_moved(lockd_server, lockd_async_client):
+def test_advance_async_renews_expires_and_grants_locks(lockd_server, lockd_async_client):
     async def main() -> None:
         lock = lockd_async_client.lock("a", ttl=30)
         await lock.acquire()
@@ -80,7 +80,7 @@ def test_async_client_recovers_after_a_partition_heals(lockd_server, lockd_async
     asyncio.run(main())
 
 
-def test_a_lock_can_be_lost_and_a_lease_can_end_in_the_event_loop(lockd_server, lockd_async_client):
+def test_lose_and_expire_work_inside_an_event_loop(lockd_server, lockd_async_client):
     async def main() -> None:
         one, other = lockd_async_client.lock("a"), lockd_async_client.lock("b")
         await one.acquire()

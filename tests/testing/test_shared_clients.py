@@ -55,7 +55,7 @@ def test_used_client_and_its_lock_objects_follow_each_server_and_return(shared, 
         assert lock.token == token + 1
 
 
-def test_captured_client_can_be_partitioned_and_is_whole_in_the_next_test(shared):
+def test_partition_of_a_captured_client_ends_with_its_test(shared):
     for _ in range(2):
         with InProcessLockd() as server:
             lock = shared.lock("stock", ttl=30)

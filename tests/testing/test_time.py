@@ -10,7 +10,7 @@ from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
 
 @pytest.mark.slow
-def test_a_lock_is_renewed_for_as_long_as_time_is_moved(lockd_server, lockd_client):
+def test_lock_is_renewed_while_the_clock_advances(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=30)
     assert lock.acquire()
     lockd_server.advance(3600)
@@ -42,7 +42,7 @@ def test_clock_can_advance_by_an_idle_year(lockd_server, lockd_client):
     assert not lockd_client.is_locked("a")
 
 
-def test_a_lock_that_is_not_renewed_goes_to_the_next_when_its_ttl_is_over(lockd_server, in_thread):
+def test_unrenewed_lock_passes_to_the_next_waiter_after_its_ttl(lockd_server, in_thread):
     lock = lockd_server.client().lock("a", ttl=30, auto_renew=False)
     lock.acquire()
     first = lock.token
@@ -108,7 +108,7 @@ def test_callbacks_run_before_advance_returns(lockd_server, lockd_client):
     assert said == ["lost"]
 
 
-def test_the_next_in_line_is_renewed_from_its_grant_on(lockd_server, in_thread):
+def test_lock_granted_during_an_advance_is_renewed(lockd_server, in_thread):
     """The next holder keeps its lock, however far the clock is advanced in one call."""
     lockd_server.client().lock("a", ttl=30, auto_renew=False).acquire()
     other = lockd_server.client().lock("a", ttl=30)
@@ -119,7 +119,7 @@ def test_the_next_in_line_is_renewed_from_its_grant_on(lockd_server, in_thread):
     assert other.owned
 
 
-def test_a_lock_delay_passes_as_time_is_moved(lockd_server, lockd_client):
+def test_advancing_the_clock_ends_a_lock_delay(lockd_server, lockd_client):
     lockd_client.lock("a", ttl=30, auto_renew=False, lock_delay=10).acquire()
     lockd_server.advance(31)
     assert not lockd_client.try_lock("a", ttl=30)
@@ -152,7 +152,7 @@ def test_advance_rejects_negative_and_non_finite_durations(lockd_server, seconds
         lockd_server.advance(seconds)
 
 
-def test_time_is_not_moved_from_two_places_at_once(lockd_server, lockd_client):
+def test_nested_advance_is_rejected(lockd_server, lockd_client):
     refused = []
 
     def callback() -> None:

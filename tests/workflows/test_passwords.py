@@ -54,7 +54,7 @@ def test_a_password_is_masked(template: str, password: str) -> None:
         "mailto:ann@example.org",
     ],
 )
-def test_other_text_is_left_alone(text: str) -> None:
+def test_text_without_a_password_is_not_masked(text: str) -> None:
     assert mask_passwords(text) == text
 
 
@@ -86,7 +86,7 @@ def test_a_password_in_the_query_is_not_mistaken_for_a_user_name() -> None:
     assert "Sesame" not in str(error.value)
 
 
-def test_the_log_masks_what_libraries_write() -> None:
+def test_passwords_in_library_logs_are_masked() -> None:
     root, stream = logging.getLogger(), io.StringIO()
     handlers, level, config = root.handlers[:], root.level, structlog.get_config()
     try:

@@ -35,7 +35,7 @@ def test_ticket_for_another_name_is_refused_and_stays_valid(client, other):
     assert other.take_over(ticket, name="billing").acquire()
 
 
-def test_token_from_try_lock_is_not_sent_to_a_cluster_that_has_replaced_its_own(lockd_server, client):
+def test_token_from_try_lock_is_invalid_after_the_cluster_is_replaced(lockd_server, client):
     token = client.try_lock("a", ttl=60).token
     lockd_server.advance(1)
     with client._transport.locked_engine() as engine:
@@ -44,7 +44,7 @@ def test_token_from_try_lock_is_not_sent_to_a_cluster_that_has_replaced_its_own(
     assert client.check_token("a", token)
 
 
-def test_conversion_first_makes_up_for_a_renewal_that_the_previous_one_outran(client, in_thread):
+def test_conversion_first_repeats_a_renewal_that_raced_with_the_previous_conversion(client, in_thread):
     faults = Faults(client)
     with client.lock("part/0") as lock:
         faults.withholding.add("convert")

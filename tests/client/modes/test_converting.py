@@ -58,7 +58,7 @@ def test_a_conversion_does_not_move_the_deadline(lockd_server, client):
     assert (lock.owned, len(lockd_server.holders("a"))) == (False, 1)
 
 
-def test_names_and_slots_are_exchanged_and_the_object_returns_to_its_own(client, other):
+def test_convert_changes_names_and_slots_only_until_the_lock_is_released(client, other):
     blocker = other.semaphore("gpu", slots=4)
     blocker.acquire()
     with client.lock_all(["a", Slots("gpu", slots=4)]) as lock:

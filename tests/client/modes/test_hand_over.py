@@ -48,7 +48,7 @@ def test_a_ticket_expires(lockd_server, client):
         client.take_over(ticket).acquire()
 
 
-def test_the_receiver_gives_up_before_its_own_lease_ends_and_not_the_tickets(lockd_server, client, other):
+def test_taken_over_lock_expires_by_its_own_ttl_and_not_the_tickets(lockd_server, client, other):
     lock = other.take_over(ticket_of(client), ttl=10)
     lock.acquire()
     assert 9 < lock.remaining() < 10

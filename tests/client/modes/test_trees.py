@@ -77,7 +77,9 @@ def test_a_freeze_that_times_out_names_the_holders_that_are_left(lockd_server, c
     assert not client.is_locked("db/a")
 
 
-def test_explain_shows_the_holders_beneath_a_waiting_tree_and_who_passes_it(lockd_server, client, other, in_thread):
+def test_explain_shows_holders_beneath_a_waiting_tree_and_waiters_that_bypass_it(
+    lockd_server, client, other, in_thread
+):
     has_first, may_continue = threading.Event(), threading.Event()
 
     def hold_one_and_wait_for_another():

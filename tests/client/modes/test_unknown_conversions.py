@@ -27,7 +27,7 @@ def rejected_renewal(lock, faults):
     assert faults.responses("renew")[0].outcome == lockd_pb2.NOT_HELD
 
 
-def test_a_rejected_renewal_is_no_loss_while_the_response_is_on_its_way(lockd_server, client, in_thread):
+def test_rejected_renewal_during_a_conversion_does_not_lose_the_lock(lockd_server, client, in_thread):
     faults = Faults(client)
     with client.lock("a", shared=True) as lock:
         faults.withholding.add("convert")
@@ -43,7 +43,7 @@ def test_a_rejected_renewal_is_no_loss_while_the_response_is_on_its_way(lockd_se
         assert [response.outcome for response in faults.responses("renew")][1:] == [lockd_pb2.RENEWED]
 
 
-def test_a_rejection_of_the_old_token_that_arrives_after_the_conversion_is_no_loss(lockd_server, client, in_thread):
+def test_late_rejection_of_the_old_token_does_not_lose_a_converted_lock(lockd_server, client, in_thread):
     faults = Faults(client)
     with client.lock("a", shared=True) as lock:
         faults.withholding.update({"convert", "renew"})
@@ -58,7 +58,7 @@ def test_a_rejection_of_the_old_token_that_arrives_after_the_conversion_is_no_lo
         assert lock.owned
 
 
-def test_a_real_loss_during_a_conversion_is_noticed_once_that_is_settled(lockd_server, client):
+def test_break_during_a_conversion_is_detected_once_the_outcome_is_known(lockd_server, client):
     faults = Faults(client)
     lock = client.lock("a", shared=True)
     lock.acquire()
@@ -73,7 +73,7 @@ def test_a_real_loss_during_a_conversion_is_noticed_once_that_is_settled(lockd_s
     assert lock.lost.is_set()
 
 
-def test_an_unknown_conversion_whose_new_hold_has_ended_is_a_loss(lockd_server, client, other, in_thread):
+def test_lock_is_lost_if_the_hold_from_an_unconfirmed_conversion_has_ended(lockd_server, client, other, in_thread):
     faults = Faults(client)
     lock = client.lock("a", shared=True, ttl=0)
     lock.acquire()
@@ -102,7 +102,7 @@ def test_after_an_unknown_downgrade_the_lock_counts_as_shared_and_learns_its_tok
     assert not client.is_locked("a")
 
 
-def test_a_conversion_that_arrives_after_it_was_given_up_has_no_effect(lockd_server, client):
+def test_abandoned_conversion_has_no_effect_if_it_arrives_late(lockd_server, client):
     faults = Faults(client)
     with client.lock("a") as lock:
         token = lock.token
@@ -137,7 +137,7 @@ def test_an_unknown_conversion_claims_no_lock_or_slot_that_may_be_gone(lockd_ser
 
 @pytest.mark.parametrize("fault", ["failing", "dropping"])
 @pytest.mark.parametrize("then", ["release", "upgrade", "detach"])
-def test_the_next_call_first_finds_out_which_token_counts(lockd_server, client, fault, then):
+def test_next_call_first_resolves_a_conversion_with_an_unknown_outcome(lockd_server, client, fault, then):
     faults = Faults(client)
     with client.lock("a", shared=True, ttl=0) as lock:
         getattr(faults, fault).add("convert")
@@ -158,7 +158,7 @@ def test_the_next_call_first_finds_out_which_token_counts(lockd_server, client, 
 
 @pytest.mark.parametrize("fault", ["failing", "dropping"])
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_a_release_that_cannot_find_out_is_finished_in_the_background(lockd_server, client, fault, reentrant):
+def test_release_after_an_unresolved_conversion_completes_in_the_background(lockd_server, client, fault, reentrant):
     faults = Faults(client)
     lock = client.lock("a", shared=True, reentrant=reentrant)
     lock.acquire()
@@ -190,7 +190,7 @@ def test_a_release_during_a_conversion_releases_the_new_token(lockd_server, clie
     assert (lock.token, client.is_locked("a")) == (0, False)
 
 
-def test_the_lock_is_lost_if_its_token_cannot_be_found_out(lockd_server, client):
+def test_lock_is_lost_if_the_outcome_of_its_conversion_cannot_be_resolved(lockd_server, client):
     faults = Faults(client)
     lock = client.lock("a")
     lock.acquire()

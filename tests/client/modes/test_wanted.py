@@ -20,7 +20,7 @@ def no_watch_from_an_earlier_test():
     eventually(lambda: not watch_threads())
 
 
-def test_a_lock_that_never_asks_makes_no_call_and_starts_no_watch(lockd_server, client, other):
+def test_lock_starts_no_watch_or_token_check_unless_wanted_is_used(lockd_server, client, other):
     faults = Faults(client)
     with client.lock("a") as lock:
         other.ask("a")
@@ -76,7 +76,7 @@ def test_a_downgrade_that_admits_the_waiter_clears_wanted(lockd_server, client, 
         assert (lock.wanted.is_set(), lock.owned) == (False, True)
 
 
-def test_the_first_ask_is_reported_once_and_follows_the_hold(lockd_server, client, other):
+def test_first_release_request_is_reported_once_and_survives_a_hand_over(lockd_server, client, other):
     asks: list[Asked] = []
     lock = client.lock("a")
     lock.on_asked(asks.append)

@@ -7,7 +7,7 @@ from tests.support.eventually import async_eventually
 SILENCE_S = 0.2
 
 
-async def test_a_second_process_is_refused_and_both_sides_report_it():
+async def test_duplicate_node_id_is_refused_and_reported_on_both_sides():
     async with links(2, silence_s=SILENCE_S) as nodes:
         await joined(nodes)
         (peer, heard), (real, told_real) = nodes[1], nodes[2]
@@ -30,7 +30,7 @@ async def test_a_node_notices_its_own_id_on_the_host_of_another_node():
         await async_eventually(lambda: ("duplicate", 1) in events.told)
 
 
-async def test_a_process_without_the_secret_is_no_duplicate():
+async def test_process_without_the_peer_secret_is_not_reported_as_a_duplicate():
     addresses, events, told_stranger = addresses_of(1, 2), Events(), Events()
     stranger = TcpLink(1, addresses, b"another secret")
     async with (

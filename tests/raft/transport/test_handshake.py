@@ -168,7 +168,7 @@ async def test_a_hello_reflected_to_its_sender_is_refused():
         await link.stop()
 
 
-async def test_a_slow_stranger_is_closed_in_time():
+async def test_stalled_connection_is_closed_after_the_handshake_timeout():
     async with links(1, members=3, handshake_s=0.1) as nodes:
         silent, slow = await Raw.dial(nodes[1][0]), await Raw.dial(nodes[1][0])
         asks_nothing = await Raw.authenticated(nodes[1][0], 3, SNAPSHOT)
@@ -243,7 +243,7 @@ async def test_an_impostor_that_is_dialled_gets_no_frame(impostor: Callable[[Raw
         await link.stop()
 
 
-async def test_a_peer_that_answers_on_our_connection_loses_it():
+async def test_outgoing_connection_is_closed_if_the_peer_sends_a_frame_on_it():
     async with raw_listener() as (address, accepted):
         link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
         await link.start(events)

@@ -126,7 +126,7 @@ def losses(nodes):
 
 
 @on_each_loop
-def test_frames_flow_through_renewals_without_a_loss(loop, authority):
+def test_certificate_renewals_lose_no_frames(loop, authority):
     """All nodes reload three times, almost simultaneously and with the same CA."""
 
     async def scenario():
@@ -425,7 +425,7 @@ def test_a_link_without_tls_cannot_be_renewed(authority):
 
 
 @on_each_loop
-def test_a_link_that_is_stopped_amid_a_renewal_leaves_nothing_behind(loop, authority):
+def test_stopping_a_link_during_certificate_renewal_leaks_no_tasks(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
         async with links(3, security=security.get, body=body_of(bytes(64 * CHUNK))) as nodes:

@@ -54,7 +54,7 @@ def test_a_known_peer_is_redialled_without_waiting_for_dns(loop):
         run_on(loop, scenario())  # The link stops and the loop closes although a lookup still hangs.
 
 
-def test_a_slow_answer_updates_the_cache():
+def test_slow_dns_response_updates_the_cache_in_the_background():
     async def scenario():
         resolver = Resolver()
         assert await resolver.resolve(HOST) == ["127.0.0.1"]

@@ -103,7 +103,7 @@ STRANGERS = {
 
 @on_each_loop
 @pytest.mark.parametrize("stranger", STRANGERS)
-def test_a_link_that_is_no_peer_is_kept_out_on_both_sides_and_both_say_why(
+def test_untrusted_peer_is_rejected_in_both_directions_and_the_reason_is_logged(
     loop, stranger, authority, foreign, security
 ):
     make, accepted_why, dialled_why = STRANGERS[stranger]
@@ -134,7 +134,7 @@ def test_a_link_that_is_no_peer_is_kept_out_on_both_sides_and_both_say_why(
 
 @on_each_loop
 @pytest.mark.parametrize("stranger", STRANGERS)
-def test_no_failure_of_tls_counts_as_a_dead_process(loop, stranger, security, authority, foreign):
+def test_tls_failure_is_not_reported_as_a_dead_process(loop, stranger, security, authority, foreign):
     async def scenario():
         addresses, limits = addresses_of(1, 2), LinkLimits(handshake_s=0.5)
         wrong = STRANGERS[stranger][0](authority, foreign)
@@ -170,7 +170,7 @@ def test_peer_needs_both_a_certificate_and_the_secret(loop, security, authority)
     run_on(loop, scenario())
 
 
-async def test_no_session_can_be_resumed(security):
+async def test_tls_session_tickets_are_disabled(security):
     """A resumed session presents no certificate, so it could outlive the CA that was trusted when it began."""
 
     async with links(1, members=2, security=security) as nodes:
@@ -198,7 +198,7 @@ async def dialled_by_node_1(security, listens):
 
 
 @on_each_loop
-def test_a_dialler_says_nothing_to_one_that_its_certificate_does_not_name(loop, security):
+def test_dialler_sends_no_hello_to_a_peer_with_another_nodes_certificate(loop, security):
     """Node 3 listens at node 2's address. It gets no Hello, so it does not learn the proof."""
 
     async def scenario():
@@ -215,7 +215,7 @@ def test_a_dialler_says_nothing_to_one_that_its_certificate_does_not_name(loop, 
 
 @on_each_loop
 @pytest.mark.parametrize("purpose", [RAFT, SNAPSHOT])
-def test_the_hello_is_checked_against_the_certificate_for_each_purpose(loop, security, purpose):
+def test_hello_must_match_the_certificate_on_raft_and_snapshot_connections(loop, security, purpose):
     async def scenario():
         async with links(1, members=3, security=security, body=body_of(b"data")) as nodes:
             with pytest.raises(LinkError, match="peer refuses: the certificate does not name node 2"):
@@ -236,7 +236,7 @@ class Writes:
 
 
 @on_each_loop
-def test_a_pickle_does_nothing_wherever_it_is_sent(loop, security, tmp_path):
+def test_pickle_is_not_loaded_at_any_stage_of_a_connection(loop, security, tmp_path):
     async def scenario():
         bomb = pickle.dumps(Writes(tmp_path / "written"))
         async with links(1, members=2, security=security) as nodes:
@@ -292,7 +292,7 @@ v7MxnQFDTGsPug/96d62Ffd1DLm07PzWCrxmx3l7KrIQKAwtPrCCnv65OHGcHWQ=
 """
 
 
-def test_contexts_need_no_folder_for_the_key(authority, tmp_path, monkeypatch):
+def test_tls_contexts_need_no_temporary_directory(authority, tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "gone"))
     cert, key = authority.node(1)
     assert contexts(authority.ca.read_bytes(), cert.read_bytes(), key.read_bytes())
@@ -300,7 +300,7 @@ def test_contexts_need_no_folder_for_the_key(authority, tmp_path, monkeypatch):
         contexts(authority.ca.read_bytes(), b"", key.read_bytes())
 
 
-def test_names_are_written_as_ipaddress_writes_them():
+def test_certificate_host_names_and_addresses_are_normalized():
     certificate = {
         "subject": ((("commonName", "node-9.example"),),),
         "subjectAltName": (

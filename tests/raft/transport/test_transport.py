@@ -38,7 +38,7 @@ from tests.raft.transport.wire import (
 from tests.support.eventually import async_eventually
 
 
-def test_a_tcp_link_is_a_link():
+def test_tcp_link_implements_the_link_protocol():
     link: Link = TcpLink(1, addresses_of(1), SECRET)
     assert link
 
@@ -69,7 +69,7 @@ async def test_large_and_empty_frames_arrive_whole():
 
 
 @given(st.lists(st.binary(max_size=40), max_size=8), st.randoms(use_true_random=False))
-def test_frames_survive_any_cut_of_the_stream(frames, chance):
+def test_frames_are_decoded_however_the_stream_is_split(frames, chance):
     stream = b"".join(map(framed, frames))
     splitter = FrameDecoder(40)
     seen: list[bytes] = []
@@ -121,7 +121,7 @@ async def dialled_on(recorder: Recorder, limits: LinkLimits) -> OutboundConnecti
 
 
 @on_each_loop
-def test_a_frame_leaves_before_its_sender_does_anything_else(loop):
+def test_send_writes_a_frame_without_waiting_for_the_event_loop(loop):
     async def scenario():
         async with raw_listener() as (address, accepted):
             link = TcpLink(1, {**addresses_of(1), 2: address}, SECRET)
@@ -174,7 +174,7 @@ async def test_a_frame_no_peer_would_accept_is_not_sent():
         await async_eventually(lambda: seen.data(1) == [bytes(100)])
 
 
-async def test_an_oversized_frame_closes_its_connection_with_one_line():
+async def test_oversized_frame_closes_its_connection_and_is_logged_once():
     async with links(1, members=2) as nodes:
         raw = await Raw.authenticated(nodes[1][0], 2)
         with capture_logs() as lines:
@@ -223,7 +223,7 @@ async def test_buffered_frames_are_dropped_once_the_connection_ends():
     await link.stop()
 
 
-async def test_a_peer_that_comes_back_is_joined_again():
+async def test_link_reconnects_to_a_restarted_peer():
     async with pair() as ((one, told), (two, seen)):
         one.send(2, b"first")
         await async_eventually(lambda: seen.data(1) == [b"first"])
@@ -346,7 +346,7 @@ def test_link_rejects_invalid_arguments(me, addresses, secret, complaint):
         TcpLink(me, addresses, secret)
 
 
-def test_stop_leaves_nothing_behind():
+def test_stopping_a_link_ends_its_connections_and_tasks():
     async def scenario():
         async with links(3, body=body_of(bytes(64 * CHUNK))) as nodes:
             await joined(nodes)

@@ -22,7 +22,7 @@ async def test_a_snapshot_is_fetched_from_any_offset(offset):
         assert await exhaust(one.fetch(2, b"sha", offset)) == data[offset:]
 
 
-async def test_a_snapshot_that_is_not_there_is_refused():
+async def test_fetch_of_an_unknown_snapshot_is_refused():
     async with pair(body=body_of(b"")) as ((one, _), _):
         with pytest.raises(LinkError, match="node 2: peer refuses: no such snapshot"):
             await exhaust(one.fetch(2, b"other", 0))
@@ -36,7 +36,7 @@ async def test_snapshot_fetch_from_an_unreachable_peer_fails():
     await link.stop()
 
 
-async def test_a_fetch_needs_the_secret_too():
+async def test_snapshot_fetch_requires_the_peer_secret():
     async with links(1, members=2, body=body_of(b"data")) as nodes:
         other = TcpLink(2, nodes[1][0]._addresses, b"guess")
         await other.start(Events())
@@ -45,13 +45,13 @@ async def test_a_fetch_needs_the_secret_too():
         await other.stop()
 
 
-async def test_a_snapshot_that_breaks_off_raises():
+async def test_interrupted_snapshot_fetch_raises_link_error():
     async with pair(body=body_of(bytes(20 * CHUNK), fail_at=8 * CHUNK)) as ((one, _), _):
         with pytest.raises(LinkError, match=r"closed early|reset"):
             await exhaust(one.fetch(2, b"sha", 0))
 
 
-async def test_a_snapshot_that_falls_silent_raises():
+async def test_stalled_snapshot_fetch_times_out():
     async def silence(offset: int) -> AsyncIterator[bytes]:
         yield b"first"
         await asyncio.Event().wait()
@@ -63,7 +63,7 @@ async def test_a_snapshot_that_falls_silent_raises():
             await anext(fetch)
 
 
-async def test_two_snapshots_are_served_to_a_peer_at_once_and_their_ends_make_room():
+async def test_peer_is_limited_to_two_concurrent_snapshot_fetches():
     async with pair(body=body_of(bytes(200 * CHUNK))) as ((one, _), (two, _)):
         first, second = one.fetch(2, b"sha", 0), one.fetch(2, b"sha", 0)
         await anext(first)
@@ -77,7 +77,7 @@ async def test_two_snapshots_are_served_to_a_peer_at_once_and_their_ends_make_ro
         assert len(await exhaust(one.fetch(2, b"sha", 0))) == 200 * CHUNK
 
 
-def test_a_slow_fetch_holds_the_server_back():
+def test_slow_snapshot_fetch_applies_backpressure_to_the_sender():
     async def scenario():
         served = 0
 
@@ -100,7 +100,7 @@ def test_a_slow_fetch_holds_the_server_back():
     asyncio.run(scenario())
 
 
-async def test_a_second_request_on_a_snapshots_connection_ends_it():
+async def test_second_request_closes_a_snapshot_connection():
     async with links(1, members=2, body=body_of(bytes(200 * CHUNK))) as nodes:
         raw = await Raw.authenticated(nodes[1][0], 2, SNAPSHOT)
         request = framed(peers_pb2.FetchSnapshot(sha256=b"sha").SerializeToString())

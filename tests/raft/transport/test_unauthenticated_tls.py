@@ -83,7 +83,7 @@ def test_stalled_tls_handshake_is_closed_after_the_timeout(loop, start, security
 
 
 @on_each_loop
-def test_a_flood_of_handshakes_is_bounded_and_keeps_nobody_out(loop, security):
+def test_pending_tls_handshakes_are_limited_and_do_not_block_peers(loop, security):
     async def scenario():
         context = security(2).client
         async with links(1, members=3, security=security, unauthenticated_max=4, handshake_s=60.0) as nodes:
@@ -127,7 +127,9 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
                     await gets_through(nodes, security)
                     nodes[1][1].frames.clear()
                 await async_eventually(lambda: not door._unauthenticated and not door._authenticated)
-                held = [each for each in gc.get_objects() if issubclass(type(each), TlsStream) and each._tls is not None]
+                held = [
+                    each for each in gc.get_objects() if issubclass(type(each), TlsStream) and each._tls is not None
+                ]
                 assert len(held) <= 1  # the one that dials node 2
                 assert alive() - before <= 3  # asyncio's own, of the three that got through
             finally:

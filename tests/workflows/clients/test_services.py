@@ -136,7 +136,7 @@ def test_transient_errors_are_retried_until_the_timeout(server: Server, answer: 
     assert len(server.asked) > 1
 
 
-def test_a_submission_without_an_answer_says_how_to_find_it() -> None:
+def test_no_answer_error_explains_how_to_find_or_retry_the_submission() -> None:
     uri = f"http://127.0.0.1:{free_port()}"
     with pytest.raises(NoAnswer, match=r"`lockd handover serve`.*see retrieve_handover\('mine'\)"):
         HandoverClient(uri, timeout=0.3).submit_handover({**SPEC, "token": "mine"})

@@ -167,7 +167,7 @@ def test_mysql_client_copies_mysql8_types(mysql8: Address, new_name: Callable[[]
     assert dump(target) == dump(source)
 
 
-def test_a_change_is_noticed_despite_cached_statistics(mysql8: Address, new_name: Callable[[], str]) -> None:
+def test_fingerprint_detects_a_change_despite_cached_statistics(mysql8: Address, new_name: Callable[[], str]) -> None:
     source = create(mysql8.with_name(new_name()), "CREATE TABLE gene (id INT); INSERT INTO gene VALUES (1);")
     rows(source, "SHOW TABLE STATUS")
     before = fingerprint_of(source)

@@ -80,7 +80,7 @@ def test_a_collection_has_events_for_each_species(store: Address, handed_over: C
     ("name", "genome"),
     [("zea_mays_variation_100_7", "zea_mays"), ("ensembl_compara_plants_47_100", "ensembl_compara_plants")],
 )
-def test_databases_of_other_types_have_an_event_too(
+def test_non_core_database_emits_an_event_of_type_other(
     store: Address, handed_over: Callable[..., Address], name: str, genome: str
 ) -> None:
     assert kinds(metadata.load(store, handed_over(name), token="a", release=100)) == [("other", genome)]

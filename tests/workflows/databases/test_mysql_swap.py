@@ -89,7 +89,7 @@ def test_all_database_objects_are_copied_and_restored(source: Address, target: A
     assert rows(target, "SELECT MAX(twice) FROM a_view_of_z") == [(4714 * 2,)]
 
 
-def test_a_row_may_be_as_large_as_the_server_takes(source: Address, target: Address) -> None:
+def test_row_near_max_allowed_packet_is_copied(source: Address, target: Address) -> None:
     with open_session(source) as execute:
         execute("CREATE TABLE large (what LONGBLOB)")
         execute("INSERT INTO large SELECT REPEAT(RANDOM_BYTES(1000), @@max_allowed_packet DIV 1100)")
@@ -243,7 +243,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
 
 
 @pytest.mark.parametrize("act", [replace, restore, finalize])
-def test_an_operation_that_is_interrupted_anywhere_is_repaired_by_the_next(
+def test_swap_operation_interrupted_at_any_point_succeeds_on_retry(
     act: Callable[[Address, str], None], mariadb: Address, target: Address, new_name: Callable[[], str]
 ) -> None:
     source = create(mariadb.with_name(new_name()), OTHER)

@@ -111,7 +111,9 @@ def test_tables_that_reach_beyond_their_database_are_refused(source: Address, ta
     assert numbered.startswith("table numbered cannot be copied: a column has a sequence as its default")
 
 
-def test_a_missing_or_unsuitable_client_is_found(source: Address, target: Address, tmp_path: Path, monkeypatch) -> None:
+def test_check_copy_reports_a_missing_or_unsuitable_mysql_client(
+    source: Address, target: Address, tmp_path: Path, monkeypatch
+) -> None:
     create(source, TABLES)
     monkeypatch.setenv("PATH", str(tmp_path))
     [problem] = check_copy(source, target).problems

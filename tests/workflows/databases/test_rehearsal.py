@@ -75,7 +75,7 @@ def test_row_size_that_the_target_server_forbids_is_refused(mariadb, new_name):
         ("sql_generate_invisible_primary_key", "column my_row_id"),
     ],
 )
-def test_restrictions_of_the_target_server_are_found(mysql8, new_name, variable, reason):
+def test_check_copy_reports_restrictions_of_the_target_server(mysql8, new_name, variable, reason):
     source, name = create(mysql8.with_name(new_name()), "CREATE TABLE t (id INT);"), new_name()
     with open_session(mysql8) as execute:
         execute(f"CREATE USER {name}")

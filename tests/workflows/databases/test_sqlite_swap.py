@@ -60,7 +60,7 @@ def test_write_ahead_log_content_is_copied_and_restored(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} <= {"s.db", "s.db-wal", "s.db-shm", "t.db"}
 
 
-def test_a_target_that_is_open_with_a_log_is_waited_for(tmp_path: Path) -> None:
+def test_replace_raises_try_again_while_the_target_is_open_in_wal_mode(tmp_path: Path) -> None:
     source, target = make(tmp_path / "s.db", "new"), make(tmp_path / "t.db", "former", "WAL")
     copy(source, target, TOKEN)
     with closing(sqlite3.connect(tmp_path / "t.db")) as other:
@@ -85,7 +85,7 @@ def test_symlinked_target_keeps_its_link_and_permissions(tmp_path: Path) -> None
     assert stat.S_IMODE((tmp_path / "real.db").stat().st_mode) == 0o640
 
 
-def test_a_file_that_is_no_database_is_not_replaced(tmp_path: Path) -> None:
+def test_non_database_target_file_is_not_replaced(tmp_path: Path) -> None:
     source, text = make(tmp_path / "s.db", "new"), tmp_path / "thesis.txt"
     text.write_text("years of work " * 1000)
     target = Address.of(f"sqlite:///{text}")
@@ -124,7 +124,7 @@ class Os:
 
 @pytest.mark.parametrize("act", [replace, restore, finalize])
 @pytest.mark.parametrize("former", ["former", None])
-def test_an_operation_that_is_interrupted_anywhere_is_repaired_by_the_next(
+def test_swap_operation_interrupted_at_any_point_succeeds_on_retry(
     tmp_path: Path, former: str | None, act: Callable[[Address, str], None]
 ) -> None:
     source, path = make(tmp_path / "s.db", "new"), tmp_path / "t.db"

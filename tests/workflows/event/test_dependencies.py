@@ -112,7 +112,7 @@ def test_the_work_of_the_database_is_linear_in_the_number_of_jobs(hive, shape):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
-def test_text_is_read_in_either_encoding(either_hive, encoding):
+def test_ehive_text_is_decoded_from_utf8_or_latin1(either_hive, encoding):
     hive = either_hive
 
     def stored(value: str) -> str:

@@ -142,7 +142,7 @@ def test_a_password_at_the_length_limit_of_a_message_stays_hidden(hive):
     assert "S3cret" not in ehive.read_state(hive.address, root).message
 
 
-def test_one_job_is_deleted_and_nothing_else(either_hive):
+def test_remove_deletes_only_the_given_job_and_its_result(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     factory = either_hive.job("dump_dna", "DONE", led_by=root)
     funnel, parts = either_hive.fan_out(factory, ["DONE", "DONE"])
@@ -175,7 +175,7 @@ def test_database_without_ehive_tables_is_refused(tmp_path):
 
 
 @pytest.mark.skipif(not REAL.is_dir(), reason=NO_REAL)
-def test_the_jobs_of_a_real_pipeline(tmp_path):
+def test_job_states_are_read_from_a_real_ehive_pipeline(tmp_path):
     """The pipeline has three events. Each has a root job that creates a funnel and a fan, whose jobs have one child
     each.
 

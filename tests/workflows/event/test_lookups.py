@@ -96,7 +96,7 @@ def test_invalid_lookup_is_explained_without_its_password(load, types, processes
     assert "S3cret" not in str(refusal.value)
 
 
-def test_a_missing_file_says_what_belongs_there(tmp_path):
+def test_missing_lookup_file_error_describes_the_expected_content(tmp_path):
     with pytest.raises(
         ConfigError, match=r"event_lookup.json: the file: does not exist; it must define the event types"
     ):
@@ -117,7 +117,7 @@ def test_an_inconsistency_between_the_files_is_a_warning(load):
     )
 
 
-def test_settings_name_the_files(load, tmp_path, monkeypatch):
+def test_settings_override_the_default_lookup_file_paths(load, tmp_path, monkeypatch):
     load({"a": ["b"]}, {"b": {"command": "true"}})
     monkeypatch.chdir(tmp_path)
     expected = Settings.of({})  # both files exist under their default names

@@ -33,7 +33,7 @@ def test_a_command_has_the_id_of_its_event(events):
     assert events.get("list", "friday") == listed
 
 
-def test_a_type_that_starts_nothing_is_no_error(events):
+def test_event_type_without_processes_is_accepted_and_starts_no_jobs(events):
     assert events.submit(EVENT | {"type": "nothing"}) == ()
 
 
@@ -68,7 +68,7 @@ def test_invalid_option_value_is_rejected(events, given):
         events.submit(EVENT, **given)
 
 
-def test_a_pipeline_that_does_not_answer_starts_nothing(events, jobs, hive):
+def test_event_starts_no_jobs_if_one_pipeline_is_unreachable(events, jobs, hive):
     with pytest.raises(TryAgain) as refusal:
         events.submit(EVENT | {"type": "half_away"})
     assert "S3cret" not in str(refusal.value)
@@ -220,7 +220,7 @@ def test_text_that_ehive_would_evaluate_is_refused_unless_only_commands_get_it(e
     assert events.submit(EVENT | fields | {"type": "listed"})
 
 
-def test_other_hash_signs_reach_ehive(events):
+def test_hash_signs_that_ehive_does_not_evaluate_are_accepted(events):
     assert events.submit(EVENT | {"note": "fixes #12 and #13, see https://example.org/a#b ## done"})
 
 

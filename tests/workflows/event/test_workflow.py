@@ -100,7 +100,7 @@ def messages(jobs: Jobs, job: EventJob) -> list[str]:
     return [report.message for report in jobs.reports("event", job.task)]
 
 
-def test_a_job_in_ehive_is_followed_to_its_end(events, hive, serve, jobs, lockd_client):
+def test_ehive_job_is_tracked_until_it_completes(events, hive, serve, jobs, lockd_client):
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
@@ -183,7 +183,7 @@ def test_two_runs_for_a_genome_never_overlap(events, hive, serve, done):
     assert sorted(runs) == sorted(int(job.id) for job in roots)
 
 
-def test_a_job_whose_service_died_is_waited_for(events, hive, serve, jobs, lockd_client, monkeypatch):
+def test_new_job_waits_for_an_ehive_job_whose_service_died(events, hive, serve, jobs, lockd_client, monkeypatch):
     """eHive keeps running when the service dies, but the service's locks expire after a few seconds."""
     first_service = serve(events)
     (first,) = events.submit(EVENT)
@@ -202,7 +202,7 @@ def test_a_job_whose_service_died_is_waited_for(events, hive, serve, jobs, lockd
     eventually(lambda: hive.jobs()[2] == "READY")
 
 
-def test_an_outage_of_the_pipeline_is_waited_out(events, hive, serve, jobs, tmp_path):
+def test_job_completes_after_a_pipeline_outage(events, hive, serve, jobs, tmp_path):
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})

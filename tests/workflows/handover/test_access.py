@@ -111,7 +111,7 @@ def test_a_target_that_became_a_link_to_the_state_is_refused_before_the_copy(sit
         ((OLD, ""), (CORE, NEW)),
     ],
 )
-def test_a_name_chosen_by_the_caller_supersedes_nothing(site, first, second):
+def test_handover_with_a_custom_target_name_supersedes_no_database(site, first, second):
     hand_over(site, *first)
     hand_over(site, *second)
     assert len(site.left()) == 2

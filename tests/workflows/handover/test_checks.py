@@ -168,7 +168,7 @@ def test_grch37_compara_database_is_detected_from_genome_db(tmp_path, staging):
     assert ask(staging, source)["GRCh37"] is True
 
 
-def test_the_division_of_variation_is_in_the_core_database(tmp_path, staging):
+def test_division_of_a_variation_database_is_read_from_its_core_database(tmp_path, staging):
     source = samples.sqlite(tmp_path / "a_b_variation_100_1.db", species__division="")
     allowed = {"allowed_divisions": "plants"}
     assert "has no species.division in" in refusal(staging, source, allowed)

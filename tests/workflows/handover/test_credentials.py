@@ -28,7 +28,7 @@ def token_file(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_a_service_with_tls_and_tokens_is_reached(tmp_path: Path, token_file: str) -> None:
+def test_service_calls_use_the_configured_ca_and_token(tmp_path: Path, token_file: str) -> None:
     authority = CertificateAuthority(tmp_path / "pki")
     place = dict(zip(("tls_cert", "tls_key"), authority.node(1), strict=True))
     ca = str(authority.ca)

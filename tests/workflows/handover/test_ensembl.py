@@ -179,14 +179,14 @@ def test_datacheck_run_error_fails_the_handover(services):
     )
 
 
-def test_a_copy_that_fails_leaves_the_target(services):
+def test_failed_copy_leaves_the_target_unchanged(services):
     services.copies.states = [{"overall_status": "Failed", "detailed_status": {"status": "Error: disk full"}}]
     reason = services.fails(services.run())
     assert reason.startswith(f"the copy service could not copy {services.source}: Error: disk full; see http://")
     assert genes(services.target) == 1
 
 
-def test_metadata_that_cannot_be_loaded_leave_the_target_as_it_was(services):
+def test_failed_metadata_load_leaves_the_target_unchanged(services):
     services.metadata.states = [{"status": "failed"}]
     why = f"cannot connect to {services.target.uri}"
     services.metadata.others["/jobs/1?format=failures"] = {"msg": why}
@@ -198,7 +198,7 @@ def test_metadata_that_cannot_be_loaded_leave_the_target_as_it_was(services):
     assert genes(services.target) == 1
 
 
-def test_a_copy_that_was_cleared_away_meanwhile_is_made_again(services):
+def test_missing_copy_is_requested_again(services):
     services.metadata.states = of_metadata()
     run = services.run()
     services.copies.on_post = lambda body: None

@@ -37,7 +37,7 @@ def test_source_is_rejected_as_target_under_another_host_name(source, mariadb, t
             ask(uri, tmp_path, mariadb)
 
 
-def test_a_server_is_named_as_in_the_settings(source, mariadb, tmp_path):
+def test_host_aliases_are_replaced_by_the_configured_server_name(source, mariadb, tmp_path):
     target = mariadb.with_name("trial")
     spec = ask(under_another_name(source), tmp_path, mariadb, tgt_uri=under_another_name(target))
     assert (spec["src_uri"], spec["tgt_uri"]) == (source.uri, target.uri)

@@ -41,7 +41,7 @@ def test_settings_of_the_legacy_service_are_parsed():
     assert settings.events == "http://events:5004"
 
 
-def test_a_uri_selects_a_service_or_lockd_itself(tmp_path):
+def test_uri_settings_select_a_remote_service_or_the_built_in_step(tmp_path):
     file = tmp_path / "datachecks.yml"
     file.write_text(DATACHECKS)
     settings = of(dc_uri="https://a/datacheck/", copy_uri="http://b/api/dbcopy/requestjob", meta_uri="http://c:5003/")
@@ -76,7 +76,7 @@ def test_dispatch_settings_accept_text_or_collections():
         ("dispatch_targets", "core=mysql://a:x,s3cret=@b/", "dispatch_targets accepts the types core, rnaseq, "),
     ],
 )
-def test_a_wrong_value_is_named_without_its_password(name, value, reason):
+def test_invalid_setting_is_reported_without_its_password(name, value, reason):
     with pytest.raises((BadSetting, BadAddress)) as error:
         of(**{name: value})
     assert str(error.value).startswith(reason)

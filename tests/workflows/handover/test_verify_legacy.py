@@ -33,7 +33,7 @@ def damage(database: Address) -> None:
 
 
 @pytest.mark.parametrize("step", ["copy", "metadata", "dispatch", "superseded", "events"])
-def test_an_intact_handover_is_finished(site, step):
+def test_legacy_handover_with_an_intact_copy_completes(site, step):
     run = interrupted(site, site.source(3), step)
     site.work(run)
     assert genes(site.target()) == genes(site.target(place="web")) == 3

@@ -15,7 +15,7 @@ from tests.workflows.handover.small_run import SmallRun
 NO_EVENTS = "no events were sent, since event_uri is not set"
 
 
-def test_a_file_is_handed_over(site):
+def test_sqlite_handover_copies_the_database_and_reports_each_step(site):
     run = site.run(site.source(3))
     site.work(run)
     assert genes(site.target()) == 3
@@ -85,7 +85,7 @@ def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
     assert moment > 12
 
 
-def test_a_failure_before_the_metadata_are_loaded_gives_the_former_content_back(site, monkeypatch):
+def test_failed_metadata_load_restores_the_target(site, monkeypatch):
     samples.sqlite(Path(site.target().path), genes=1)
     run = site.run(site.source(3))
 

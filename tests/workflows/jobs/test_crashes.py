@@ -58,7 +58,7 @@ def test_a_job_that_always_crashes_is_rolled_back_and_can_be_retried(work: Work,
     assert work(lambda _run: None).state is State.SUCCEEDED
 
 
-def test_a_job_whose_rollback_crashes_too_is_set_aside(work: Work) -> None:
+def test_job_fails_with_an_incomplete_rollback_if_its_rollback_crashes(work: Work) -> None:
     job = work(die, die)
     assert job.state is State.FAILED
     assert job.message.endswith("It was set aside, and its rollback is incomplete")

@@ -69,7 +69,7 @@ def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
 
 
 @pytest.mark.slow
-def test_a_worker_that_was_paused_changes_nothing_any_more(
+def test_paused_worker_cannot_change_a_job_that_another_took_over(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path
 ) -> None:
     with Program(tmp_path, "service", settings) as late, Program(tmp_path, "service", settings) as other:
@@ -113,7 +113,7 @@ def test_celery_workers_are_woken_and_take_over_from_one_that_was_killed(
 
 
 @pytest.mark.external
-def test_a_celery_worker_that_stops_gives_its_job_back_at_once(
+def test_stopped_celery_worker_requeues_its_job_and_releases_its_locks(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path, broker: RabbitMQ
 ) -> None:
     settings |= {"broker_uri": broker.url}

@@ -63,14 +63,14 @@ def holds(client: LockdClient) -> list[str]:
     return [f"{holder.name} {holder.mode}" for holder in client.list() if not holder.name.startswith("job:")]
 
 
-def test_a_shared_lock_is_not_enough_for_an_exclusive_one(job_locks: JobLocks, client: LockdClient) -> None:
+def test_shared_job_lock_is_upgraded_when_exclusive_is_required(job_locks: JobLocks, client: LockdClient) -> None:
     assert take(job_locks, a=True)
     assert take(job_locks, a=False)
     assert holds(client) == ["a EXCLUSIVE"]
     assert job_locks.keep({"a": True}) == {}
 
 
-def test_a_lock_that_others_share_is_waited_for(job_locks: JobLocks, client: LockdClient) -> None:
+def test_job_lock_upgrade_is_blocked_by_another_shared_holder(job_locks: JobLocks, client: LockdClient) -> None:
     assert take(job_locks, a=True)
     with client.lock("a", shared=True):
         assert not job_locks.acquire(job_locks.keep({"a": False}), blocking=False)
@@ -108,7 +108,7 @@ def test_a_lock_whose_reply_was_lost_blocks_nobody(job_locks: JobLocks, deaf: De
     assert holds(client) == []
 
 
-def test_after_an_error_a_broken_lock_is_found_before_another_is_taken(
+def test_acquire_after_an_error_first_detects_a_broken_job_lock(
     job_locks: JobLocks, deaf: Deaf, client: LockdClient
 ) -> None:
     assert take(job_locks, b=False)
@@ -132,7 +132,7 @@ def test_a_late_grant_causes_a_retry(job_locks: JobLocks, deaf: Deaf, client: Lo
 
 
 @pytest.mark.slow
-def test_closing_works_without_lockd(tmp_path: Path) -> None:
+def test_job_locks_can_be_closed_while_lockd_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
         job_locks = JobLocks(client, "handover:a", lambda: None)
         assert take(job_locks, a=False)

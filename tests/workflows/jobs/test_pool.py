@@ -247,7 +247,7 @@ def test_a_deadlock_fails_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client
 
 
 @pytest.mark.slow
-def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Serve, cluster: Cluster) -> None:
+def test_job_stays_queued_with_advice_while_lockd_is_down(local_jobs: Jobs, serve: Serve, cluster: Cluster) -> None:
     def act(run: Run) -> None:
         run.report("done")
 

@@ -91,7 +91,7 @@ def test_a_cancelled_job_is_rolled_back_and_kept(
     assert local_jobs.get(KIND, "a").ended is not None
 
 
-def test_unreadable_jobs_are_set_aside(local_jobs: Jobs, serve: Serve) -> None:
+def test_unreadable_jobs_fail_without_blocking_others(local_jobs: Jobs, serve: Serve) -> None:
     damage = {"spec": '{"cut', "memory": "[]", "done": "[" * 100_000, "state": "UNHEARD_OF"}
     for column, value in damage.items():
         local_jobs.submit(KIND, Submission({}, id=column))
@@ -133,7 +133,7 @@ def test_a_permanent_error_fails_the_job_at_once(local_jobs: Jobs, serve: Serve,
     assert messages(local_jobs, "a") == [f"Handover failed: {reason}"]
 
 
-def test_a_job_whose_outcome_cannot_be_recorded_is_set_aside(local_jobs: Jobs, serve: Serve) -> None:
+def test_job_fails_if_its_progress_cannot_be_recorded(local_jobs: Jobs, serve: Serve) -> None:
     with local_jobs.database.writing() as connection:
         connection.exec_driver_sql(
             "CREATE TRIGGER refuse BEFORE UPDATE OF done ON lockd_jobs BEGIN SELECT RAISE(ABORT, 'no'); END"

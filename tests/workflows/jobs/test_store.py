@@ -29,7 +29,7 @@ from lockd.workflows.serving.job_api import JobApi
 SPEC = {"src_uri": "mysql://ada:s3cret@db/homo_sapiens_core_100_38", "nested": {"n": 1, "list": [1.5, None, "ä"]}}
 
 
-def test_a_job_is_there_after_its_database_was_opened_again(address: str) -> None:
+def test_job_persists_after_its_database_is_reopened(address: str) -> None:
     first = Database(address)
     job = Jobs(first).submit("handover", Submission(SPEC, {"release": "100"}, id="a"))
     first.close()
@@ -116,7 +116,7 @@ def test_list_filters_by_several_states(jobs: Jobs) -> None:
     assert [job.id for job in jobs.list(states=[State.FAILED, State.SUCCEEDED], before=page.before).jobs] == ["1"]
 
 
-def test_a_deleted_job_is_gone(jobs: Jobs) -> None:
+def test_deleted_job_is_unknown_and_its_id_can_be_reused(jobs: Jobs) -> None:
     jobs.submit("handover", Submission(SPEC, {"release": "100"}, id="a"))
     jobs.delete("handover", "a")
     with pytest.raises(UnknownJob):
@@ -143,7 +143,7 @@ def test_a_watch_ends_when_its_job_is_deleted(local_jobs: Jobs) -> None:
         asyncio.run(watch(desk))
 
 
-def test_the_file_of_sqlite_is_private(tmp_path: Path) -> None:
+def test_sqlite_job_database_is_created_with_mode_0600(tmp_path: Path) -> None:
     path = tmp_path / "new" / "jobs.db"
     Database(f"sqlite:///{path}").close()
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -180,7 +180,7 @@ def test_an_unreachable_server_is_reported_without_its_password() -> None:
 
 
 @pytest.mark.parametrize("filters", [{}, {"states": [State.FAILED]}, {"labels": {"release": "100"}}])
-def test_a_page_is_read_from_an_index(local_jobs: Jobs, filters: dict[str, Any]) -> None:
+def test_job_listing_uses_an_index(local_jobs: Jobs, filters: dict[str, Any]) -> None:
     """An index returns the jobs in order, so the query neither reads unwanted rows nor sorts."""
     plans: list[str] = []
 

@@ -102,7 +102,7 @@ def test_old_mail_is_set_aside_and_later_deleted(database, mailbox, days, kept):
 
 
 @pytest.mark.parametrize(("extensions", "first"), [([], []), (["SMTPUTF8"], ["josé@example.org"])])
-def test_an_international_address_needs_smtputf8_unless_only_its_domain_is(database, mailbox, extensions, first):
+def test_only_a_non_ascii_local_part_requires_smtputf8(database, mailbox, extensions, first):
     mailbox.extensions = extensions
     fail(database, "josé@example.org")
     fail(database, "ada@bücher.example")
@@ -183,6 +183,6 @@ def test_mail_waits_until_the_login_is_right(database, mailbox, tmp_path):
         ({"smtp_user": "lockd", "smtp_password_file": "s3cret"}, "^smtp_password_file does not name a readable file$"),
     ],
 )
-def test_wrong_settings_are_refused(values, message):
+def test_invalid_smtp_settings_are_refused(values, message):
     with pytest.raises(BadSetting, match=message):
         SmtpSettings.of(values)

@@ -59,7 +59,7 @@ def test_lockd_roles_decide_who_can_read_submit_and_delete(tmp_path: Path) -> No
     run(go())
 
 
-def test_the_diagnosis_is_the_one_that_lockd_gives_the_caller(tmp_path: Path) -> None:
+def test_diagnosis_is_fetched_with_the_callers_token(tmp_path: Path) -> None:
     async def go() -> None:
         async with with_tokens(tmp_path, token("ann", "read"), token("eve", "read", "db/")) as service:
             assert (await call(service, "GET", "/v1/diagnosis")).status_code == 401

@@ -16,11 +16,13 @@ from lockd.workflows.settings import BadSetting, CommonSettings
         ({"lockd_console": "https://locks.example:2081/ui/"}, "https://locks.example:2081/ui/"),
     ],
 )
-def test_the_url_is_given_or_follows_from_the_first_node(values: dict[str, str], url: str, tmp_path: Path) -> None:
+def test_console_url_is_configured_or_derived_from_the_first_endpoint(
+    values: dict[str, str], url: str, tmp_path: Path
+) -> None:
     assert CommonSettings.of(values, tmp_path).console_url() == url
 
 
 @pytest.mark.parametrize("url", ["javascript:alert(1)", "locks.example", "https://ann:secret@locks.example/"])
-def test_anything_but_a_web_address_is_refused(url: str, tmp_path: Path) -> None:
+def test_invalid_console_url_is_refused(url: str, tmp_path: Path) -> None:
     with pytest.raises(BadSetting, match="lockd_console must be a URL"):
         CommonSettings.of({"lockd_console": url}, tmp_path)

@@ -52,7 +52,7 @@ def test_a_page_ends_before_it_exceeds_the_size_limit(tmp_path: Path, monkeypatc
     run(go())
 
 
-def test_the_same_token_and_content_again_changes_nothing(tmp_path: Path) -> None:
+def test_submit_is_idempotent_for_the_same_token_and_content(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             calls, message = stub(service), request(tmp_path, token="friday-1")

@@ -31,7 +31,7 @@ def lockd(tmp_path: Path) -> Iterator[str]:
         yield cluster.nodes[1].endpoint
 
 
-def test_a_database_is_handed_over_and_the_service_ends_at_a_signal(lockd: str, tmp_path: Path) -> None:
+def test_service_completes_a_handover_and_exits_cleanly_on_sigterm(lockd: str, tmp_path: Path) -> None:
     port = free_port(beside=1)
     staging = tmp_path / "staging"
     staging.mkdir()
@@ -75,7 +75,7 @@ def test_a_database_is_handed_over_and_the_service_ends_at_a_signal(lockd: str, 
         (("--set", "staging_uri=mysql://u:s3cret@h/"), 78, "contains a password"),
     ],
 )
-def test_a_setting_that_is_wrong_ends_the_service_with_the_reason(
+def test_service_exits_with_the_reason_for_an_invalid_setting(
     tmp_path: Path, arguments: tuple[str, ...], code: int, said: str
 ) -> None:
     done = subprocess.run(

@@ -41,7 +41,7 @@ async def submitted(service: Service, folder: Path, name: str = samples.CORE, ba
 
 
 @pytest.mark.parametrize("base", ["/handovers", "/jobs"])
-def test_a_handover_is_submitted_looked_at_and_deleted(tmp_path: Path, base: str) -> None:
+def test_handover_can_be_submitted_read_listed_and_deleted(tmp_path: Path, base: str) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             token = await submitted(service, tmp_path, base=base)

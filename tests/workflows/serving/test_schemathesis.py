@@ -24,9 +24,9 @@ async def fuzz(folder: Path, **options: Any) -> None:
             await run_schemathesis(str(service.http.base_url))
 
 
-def test_the_handover_service_answers_as_its_description_says(tmp_path: Path) -> None:
+def test_handover_responses_conform_to_the_openapi_schema(tmp_path: Path) -> None:
     asyncio.run(fuzz(tmp_path))
 
 
-def test_the_event_service_answers_as_its_description_says(tmp_path: Path, events: Events) -> None:  # noqa: F811
+def test_event_responses_conform_to_the_openapi_schema(tmp_path: Path, events: Events) -> None:  # noqa: F811
     asyncio.run(fuzz(tmp_path, kind="event", make=event_service(events)))

@@ -29,7 +29,9 @@ def run(example: str, write_report: Callable[[], object]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("heading", ["kazoo and ZooKeeper", "python-etcd3"])
-def test_the_lock_is_held_while_the_work_runs(cluster: Cluster, client: LockdClient, heading: str) -> None:
+def test_migration_examples_hold_the_lock_while_their_work_runs(
+    cluster: Cluster, client: LockdClient, heading: str
+) -> None:
     _, after = examples(PAGE, heading)
     assert NODES in after
     held: list[bool] = []

@@ -65,7 +65,7 @@ class Upgrade:
 
 @pytest.mark.external
 @pytest.mark.parametrize("commit", COMMITS)
-def test_nodes_are_upgraded_and_go_back_while_callers_work(
+def test_rolling_upgrade_and_downgrade_under_load_keep_all_locks(
     commit: str, tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:
     code, released = code_of(commit), {1, 2, 3}

@@ -60,7 +60,9 @@ class Fleet:
 
 @pytest.mark.external
 @pytest.mark.parametrize("commit", distinct_releases())
-def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
+def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
+    commit: str, tmp_path: Path, code_of: Callable[[str], Path]
+):
     code = code_of(commit)
     released = {1, 2, 3}
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:

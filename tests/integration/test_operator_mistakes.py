@@ -32,7 +32,7 @@ def problems(cluster: Cluster, id: int) -> list[tuple[str, int]]:
 
 
 @pytest.mark.slow
-def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
+def test_diverged_node_is_reported_by_all_nodes(cluster: Cluster):
     assert cluster.stop(3) == [0]
     store = open_store(cluster.nodes[3].data / "store", node_id=3)
     asyncio.run(
@@ -53,7 +53,7 @@ def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
 
 
 @pytest.mark.slow
-def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluster: Cluster):
+def test_rolled_back_node_moves_its_store_aside_and_rejoins(cluster: Cluster):
     data, copy = cluster.nodes[2].data, cluster.folder / "snapshot"
     cluster.stop(2)
     shutil.copytree(data, copy)
@@ -73,7 +73,7 @@ def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluste
 
 
 @pytest.mark.slow
-def test_a_file_that_names_the_node_alone_is_refused(cluster: Cluster):
+def test_cluster_member_refuses_to_start_with_a_single_node_cluster_file(cluster: Cluster):
     node, alone = cluster.nodes[1], cluster.folder / "alone.yml"
     alone.write_text(json.dumps({"nodes": [{"id": 1, "host": node.host, "port": node.port}]}))
     cluster.stop(1)

@@ -31,22 +31,22 @@ def names(pattern: str) -> list[str]:
     return sorted(set(re.findall(pattern, SOURCE)))
 
 
-def test_the_version_is_the_pinned_one():
+def test_installed_pysyncobj_is_the_pinned_version():
     assert pysyncobj.version.VERSION == importlib.metadata.version("pysyncobj") == "0.3.17"
 
 
 @pytest.mark.parametrize("timing", [(0.05, 0.051, 0.016), (599.999, 600.0, 60.0), (60.0, 600.0, 0.01)])
-def test_the_library_takes_every_timing_that_a_cluster_may_have(timing: tuple[float, float, float], clock: ManualClock):
+def test_pysyncobj_accepts_the_extreme_valid_timings(timing: tuple[float, float, float], clock: ManualClock):
     Ours(clock, timing=Timing(*timing))
 
 
 @pytest.mark.parametrize("name", names(r"_SyncObj__\w+"))
-def test_the_library_has_the_private_name(name: str, clock: ManualClock):
+def test_pysyncobj_has_each_private_attribute_that_lockd_uses(name: str, clock: ManualClock):
     assert hasattr(Plain(), name)
 
 
 @pytest.mark.parametrize("name", names(r"_raft\.([a-zA-Z]\w*|_[a-z]\w*)"))
-def test_the_library_or_our_subclass_has_the_name(name: str, clock: ManualClock):
+def test_pysyncobj_or_its_subclass_has_each_attribute_that_lockd_uses(name: str, clock: ManualClock):
     assert hasattr(Plain(), name) or name in vars(adapter._Raft)
 
 
@@ -58,7 +58,7 @@ def test_library_transport_has_the_required_method(name: str):
 REPLACED = sorted(name for name in vars(adapter._Raft) if name.startswith("_SyncObj__"))
 
 
-def test_four_methods_are_replaced():
+def test_only_four_pysyncobj_methods_are_overridden():
     assert REPLACED == [
         "_SyncObj__applyLogEntries",
         "_SyncObj__loadDumpFile",
@@ -74,7 +74,7 @@ def test_overridden_method_has_the_same_parameters_as_the_library_method(name: s
 
 
 @pytest.mark.parametrize("name", patches._PATCHED)
-def test_the_library_reads_the_module_global(name: str):
+def test_pysyncobj_uses_each_patched_module_global(name: str):
     source = inspect.getsource(library)
     assert re.search(rf"^(import|from) .*\b{name}$|^    from .* import {name}$", source, re.MULTILINE)
     assert re.search(rf"\b{name}[.(]", source)
@@ -96,7 +96,7 @@ def test_library_is_unchanged_outside_an_engine_context(monkeypatch: pytest.Monk
     assert patches._originals["pickle"] is pysyncobj.pickle
 
 
-def test_engines_and_plain_nodes_do_not_mix(clock: ManualClock):
+def test_engines_and_unpatched_pysyncobj_nodes_share_no_clock_or_log(clock: ManualClock):
     plain, ours, other = Plain(), Ours(ManualClock()), Ours(ManualClock())
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 4, 1)))
@@ -147,6 +147,6 @@ def test_a_schedule_does_not_depend_on_the_hash_seed():
     assert len(set(traces)) == 1
 
 
-def test_18_the_process_can_still_write_addresses() -> None:
+def test_18_inet_ntop_still_works_after_importing_pysyncobj() -> None:
     """PySyncObj replaces socket.inet_ntop when it is loaded."""
     assert socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, "0:0:0:0:0:0:0:1")) == "::1"

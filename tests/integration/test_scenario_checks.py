@@ -55,7 +55,7 @@ def granted(revision: int, owner: str, *names: str, mode: Mode = Mode.EXCLUSIVE)
     return event(revision, EventKind.GRANTED, owner, *names, mode=mode)
 
 
-def test_turns_are_in_the_order_of_arrival():
+def test_checker_lists_grants_in_arrival_order_with_their_wait_times():
     turns = turns_of([granted(1, "at once", "a"), waiting(2, "waits", "a"), granted(5, "waits", "a")])
     assert [(turn.owner, turn.arrived, turn.granted, turn.waited_s) for turn in turns] == [
         ("at once", 1, 1, 0.0),
@@ -86,7 +86,7 @@ def test_checker_detects_missing_or_duplicate_turns(events, said):
         (granted(4, "late", "a"), False),
     ],
 )
-def test_a_request_that_passes_a_waiting_set_is_found(passing, is_passed):
+def test_checker_detects_a_request_that_overtakes_a_waiting_lock_set(passing, is_passed):
     events = sorted([waiting(1, "set", "a", "d"), granted(3, "set", "a", "d"), passing], key=lambda one: one.revision)
     turns = turns_of(events)
     if is_passed:

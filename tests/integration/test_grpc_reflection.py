@@ -72,12 +72,12 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReflectionClien
 # ---- reflection and health
 
 
-def test_the_services_are_listed(client):
+def test_reflection_lists_all_services(client):
     assert client.services() >= SERVICES
     assert any("reflection" in name for name in client.services())
 
 
-def test_a_lock_is_taken_and_listed(client):
+def test_reflection_client_can_acquire_list_and_release_a_lock(client):
     clock_ms = int(client.call("lockd.v1.ClusterService/Status", {}).get("clock_ms", 0))
     asked = {"name": "by-reflection", "ttl_ms": 60_000, "owner": "a stranger"}
     asked["request"] = {"id": "YW4gaWQ=", "not_after_ms": clock_ms + 240_000}
@@ -94,7 +94,7 @@ def test_a_lock_is_taken_and_listed(client):
 
 
 @pytest.mark.parametrize("service", ["", "lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking"])
-def test_health_says_serving(client, service):
+def test_health_check_reports_serving(client, service):
     """The health status follows the replica in the background, so it changes shortly after the node learns of a
     leader.
     """

@@ -37,7 +37,7 @@ def by_windows(pem: bytes) -> bytes:
 
 
 @pytest.mark.slow
-def test_a_node_survives_every_renewal(tmp_path: Path) -> None:
+def test_nodes_keep_serving_when_renewed_certificate_files_are_damaged(tmp_path: Path) -> None:
     """Each node tries a different damage at the same time, because a node checks its files only once a second."""
     without_temporary_files = ["env", f"TMPDIR={tmp_path / 'gone'}"]
     with running(tmp_path, 3, tls="none", under=lambda _: without_temporary_files) as cluster:

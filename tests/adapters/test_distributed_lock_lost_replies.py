@@ -49,7 +49,7 @@ def runs_a_script(request: bytes) -> bool:
     return b"EVALSHA" in request
 
 
-def test_a_lock_in_redis_is_acquired_though_its_answer_was_lost(to_redis: Proxy, tmp_path: Path) -> None:
+def test_redis_acquire_survives_a_lost_reply(to_redis: Proxy, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     to_redis.lose_reply(sets_a_key)
     assert lock.acquire(blocking=False) is True
@@ -59,7 +59,7 @@ def test_a_lock_in_redis_is_acquired_though_its_answer_was_lost(to_redis: Proxy,
     assert get_locking_client().get(lock.name) is None
 
 
-def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Proxy, tmp_path: Path) -> None:
+def test_redis_release_survives_a_lost_reply(to_redis: Proxy, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     for scripts_before in (0, 1):  # release() first checks ownership, and then deletes the key
         assert lock.acquire(blocking=False) is True
