@@ -336,7 +336,8 @@ class AccessPolicy:
 
     def _check(self, credential: str, command: c.Command, *, is_issued: bool = False) -> None:
         rule = rule_of(command)
-        grant = self._require_role(credential, rule.role)
+        role = Role.ADMIN if type(command) is c.ForgetRun and command.by_admin else rule.role
+        grant = self._require_role(credential, role)
         if _caller(command) not in (None, grant.name):
             raise Refused(Reason.PERMISSION_DENIED, f"the command names another caller than {grant.name}")
         if not grant.prefixes:

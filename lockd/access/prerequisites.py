@@ -23,6 +23,7 @@ FEATURES = {
     versions.MEMBERS: "membership changes",
     versions.QUOTAS: "quotas",
     versions.MODES: "semaphores, tree locks, conversions, hand-overs or asks",
+    versions.RUNS: "run records",
 }
 """This names what each state machine version adds, for error messages."""
 

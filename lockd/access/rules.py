@@ -23,9 +23,17 @@ from lockd.config import NAME, NAME_RULE, Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import Role
-from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX, SLOTS_MAX
+from lockd.machine.constants import (
+    DAY_MS,
+    LOCK_DELAY_MAX_MS,
+    NAMES_PER_REQUEST_MAX,
+    RUN_KEEP_MAX_MS,
+    RUN_KEY_BYTES_MAX,
+    SLOTS_MAX,
+)
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
+from lockd.machine.validation import is_period
 from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
@@ -48,7 +56,21 @@ def check_acquire(command: c.Acquire, limits: Limits) -> None:
         raise invalid("wait_ms", problem, "wait_max_ms")
     if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
+    if command.once:
+        _check_once(command, command.once)
     _check_holder(command, limits)
+
+
+def _check_once(command: c.Acquire, once: c.Once) -> None:
+    if not once.key:
+        raise invalid("key", f"is empty; the mode ONCE requires a key of 1 to {RUN_KEY_BYTES_MAX} bytes")
+    check_text("key", once.key, RUN_KEY_BYTES_MAX)
+    if once.period_ms and not is_period(once.period_ms):
+        raise invalid("period_ms", f"is {once.period_ms}; it must divide a day ({DAY_MS}), or be a week ({7 * DAY_MS})")
+    if once.keep_ms > RUN_KEEP_MAX_MS:
+        raise invalid("keep_ms", f"is {once.keep_ms}; the limit is {RUN_KEEP_MAX_MS}")
+    if command.reentrant:
+        raise invalid("reentrant", "cannot be combined with a key")
 
 
 def _check_holder(command: c.Acquire | c.TakeOver, limits: Limits) -> None:
@@ -124,10 +146,25 @@ def check_set_size(command: c.SetSize, limits: Limits) -> None:
     check_request(command.request)
 
 
-def check_list_sizes(command: c.ListSizes, limits: Limits) -> None:
+def check_prefix_page(command: c.ListSizes | c.ListPeriodicJobs | c.ListRuns, limits: Limits) -> None:
     check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
     check_text("after", command.after, limits.name_bytes, "name_bytes")
     check_page(command.limit, limits)
+
+
+def check_list_runs(command: c.ListRuns, limits: Limits) -> None:
+    if command.name and command.prefix:
+        raise invalid("name", "cannot be combined with prefix; give one of them")
+    if command.name or command.key:
+        check_name(command.name, limits)
+    check_text("key", command.key, RUN_KEY_BYTES_MAX)
+    check_prefix_page(command, limits)
+
+
+def check_forget_run(command: c.ForgetRun, limits: Limits) -> None:
+    check_name(command.name, limits)
+    check_text("key", command.key, RUN_KEY_BYTES_MAX)
+    check_request(command.request)
 
 
 def check_release(command: c.Release, limits: Limits) -> None:
@@ -135,6 +172,8 @@ def check_release(command: c.Release, limits: Limits) -> None:
         check_text("reason", command.reason, limits.reason_bytes, "reason_bytes")
         check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
     check_request(command.request)
+    if command.succeeded and command.force:
+        raise invalid("succeeded", "cannot be combined with force; a broken hold never records a success")
     if command.force and not command.token:
         raise invalid("token", "is missing; force requires the fencing token of the hold to break")
     if command.session:
@@ -297,6 +336,18 @@ def _audit_set_size(command: c.SetSize, outcome: object) -> AuditEntry:
     return AuditEntry(event, bool(previous), {"name": command.name, "size": command.size, **previous})
 
 
+def _audit_forget_run(command: c.ForgetRun, outcome: object) -> AuditEntry:
+    event = "run forgotten" if command.key else "periodic job forgotten"
+    fields: dict[str, object] = {"name": command.name, "key": command.key}
+    if not isinstance(outcome, o.RunForgotten):
+        return AuditEntry(event, False, fields)
+    if outcome.run is None:
+        fields["outcome"] = "not found"
+    elif not outcome.forgotten:
+        fields |= {"outcome": "refused", "why": "it is held" if outcome.run.is_held else "another identity ran it"}
+    return AuditEntry(event, outcome.forgotten, fields)
+
+
 def _audit_ask(command: c.Ask, outcome: object) -> AuditEntry:
     fields = {"token": command.token, "reason": command.reason, "label": command.owner}
     return AuditEntry("holder asked", isinstance(outcome, o.HoldAsked), fields)
@@ -411,8 +462,18 @@ RULES: Mapping[type, Rule] = {
     c.ListHolds: Rule(check=check_list, role=Role.READ, names=_listed, is_read_only=True),
     c.CheckToken: Rule(check=check_token_of_name, role=Role.READ, names=_named, is_read_only=True),
     c.ListSizes: Rule(
-        check=check_list_sizes, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
+        check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
     ),
+    c.ListRuns: Rule(
+        check=check_list_runs,
+        role=Role.READ,
+        names=lambda command, _state: (command.name or command.prefix,),
+        is_read_only=True,
+    ),
+    c.ListPeriodicJobs: Rule(
+        check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
+    ),
+    c.ForgetRun: Rule(check=check_forget_run, role=Role.LOCK, names=_named, is_recorded=True, audit=_audit_forget_run),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, is_read_only=True),

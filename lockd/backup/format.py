@@ -22,9 +22,10 @@ from msgspec.structs import replace
 
 from lockd.machine import tables as t
 from lockd.machine.apply import VERSION
+from lockd.machine.commands import QuotaResource
 from lockd.machine.state import State
 from lockd.machine.tables import Change, Scalars
-from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, STEPS
+from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, RUNS, STEPS
 from lockd.machine.wants import PLAIN_MODES, is_plain
 from lockd.proto import log_pb2
 from lockd.raft.codec import STATE, decode_records, encode_change, version_markers
@@ -45,7 +46,7 @@ _END = b"\nlockd backup end "
 _DIGITS = 64
 _END_BYTES = len(_END) + _DIGITS + 1
 
-_COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c"}
+_COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c", "runs": b"u"}
 _SCALARS, _WAITERS = STATE + b"s", STATE + b"w"
 
 
@@ -81,6 +82,8 @@ class BackupHeader:
     """The number of access tokens in the backup."""
     records: int = 0
     cluster_id: str = ""
+    runs: int = 0
+    """The number of run records in the backup."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +123,12 @@ def _version_needed(view: View) -> int:
 def _version_of(row: t.Value | None) -> int:
     """Returns the oldest machine version that understands a row."""
     match row:
+        case t.Run() | t.Job() | t.Record(run=t.Run()) | t.Record(outcome="RunForgotten"):
+            return RUNS
+        case t.Record(outcome="OverQuota", names=(_, _, "RUNS")):
+            return RUNS
+        case t.Quota() if any(bound.counts is QuotaResource.RUNS for bound in row.bounds):
+            return RUNS
         case Scalars() if row.has_backlog or row.resizing:
             return STEPS
         case t.Waiter(needs_search=True):

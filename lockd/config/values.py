@@ -128,6 +128,8 @@ class Limits:
     """The limit on the estimated memory of the replicated state. load() replaces 0 with a quarter of the available
     memory.
     """
+    runs_max: int = 500_000
+    """The limit on run records, and separately on periodic jobs."""
     registered_max: int = 100_000
     """The limit on clients and resources in the registry."""
     connections_max: int = 10_000

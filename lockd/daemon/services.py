@@ -1,6 +1,7 @@
 """Creates the services that answer a node's clients, and wires them to the replica and the metrics."""
 
 import socket
+import time
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from functools import partial
@@ -41,6 +42,7 @@ from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
 from lockd.server.services.reports import ReportService
+from lockd.server.services.runs import RunService
 from lockd.server.services.search import SearchService
 from lockd.server.services.sizes import SizeService
 from lockd.server.services.status import ClusterService
@@ -108,6 +110,7 @@ class Services:
                 self.watches,
                 Overview(self.admission),
                 SizeService(self.admission),
+                RunService(self.admission, time.time),
                 SearchService(self.admission),
                 HistoryService(self.admission),
                 ReportService(self.admission),
@@ -137,6 +140,8 @@ class Services:
                 health=self.health,
                 open={"Stream": self.streams.count, "Watch": self.watches.count},
                 state_bytes_max=limits.state_bytes_max,
+                runs_max=limits.runs_max,
+                wall=time.time,
                 expires=expires,
                 disk=self.disk,
             )

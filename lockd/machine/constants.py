@@ -29,6 +29,16 @@ RECORDS_PER_ENTRY = 1_000
 NAMES_PER_PAGE = 5_000
 """One page of a listing scans at most this many lock names, whether or not they match its filters."""
 
+RUNS_PER_ENTRY = 512
+"""One log entry expires at most this many run records and periodic jobs."""
+
+DAY_MS = 86_400_000
+JOB_KEEP_MS = 30 * DAY_MS
+"""A periodic job is kept at least this long after its last attempt, so that one that has stopped is still reported."""
+
+RUN_KEY_BYTES_MAX = 256
+RUN_KEEP_MAX_MS = 3_650 * DAY_MS
+
 HOLDERS_REPORTED_MAX = 32
 """The answer to a conflicting request lists at most this many holders."""
 

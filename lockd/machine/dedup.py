@@ -18,9 +18,11 @@ from lockd.machine.commands import (
 )
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
+    AttemptsExhausted,
     Cancelled,
     CredentialCreated,
     Deadlock,
+    Done,
     Granted,
     HeldByOther,
     HoldBusy,
@@ -35,6 +37,7 @@ from lockd.machine.outcomes import (
     Refusal,
     Refused,
     Released,
+    RunForgotten,
     SessionEnded,
     SizeSet,
     TimedOut,
@@ -123,7 +126,13 @@ def replay(txn: Transaction, record: Record) -> Outcome:
         case "UpgradeRefused":
             return UpgradeRefused(record.token)
         case "Released":
-            return Released(record.token, record.count)
+            return Released(record.token, record.count, record.run)
+        case "Done" if record.run:
+            return Done(record.run)
+        case "AttemptsExhausted" if record.run:
+            return AttemptsExhausted(record.run)
+        case "RunForgotten":
+            return RunForgotten(record.run, record.count > 0)
         case "CredentialCreated":
             return CredentialCreated(record.token)
         case "OverQuota":
@@ -173,6 +182,19 @@ def record_outcome(
     kind = type(outcome)
     until_ms = 0 if kind is Granted or kind is Queued else txn.record_expiry_ms
     txn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms, trees))
+    return outcome
+
+
+def record_run_outcome(
+    txn: Transaction,
+    request: Request,
+    outcome: Done | AttemptsExhausted | Released | RunForgotten,
+    *,
+    token: int = 0,
+    count: int = 0,
+) -> Outcome:
+    """Records and returns an outcome with its run record, which may be gone by the time a retry arrives."""
+    txn.expire_record(Record(request.key, request.asked, type(outcome).__name__, token, count, run=outcome.run))
     return outcome
 
 

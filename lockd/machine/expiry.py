@@ -1,4 +1,4 @@
-"""Expires leases, waiters, lock delays and request records, doing a limited amount of work in each log entry.
+"""Expires leases, waiters, lock delays and records, doing a limited amount of work in each log entry.
 
 An entry first continues with the leases and changes of size that earlier entries left unfinished. It then expires node
 leases, waits and lock delays, and then other leases in order of their deadlines. An overdue lease stays fully valid
@@ -13,7 +13,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from lockd.machine.commands import Mode
-from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, WAITERS_PER_ENTRY
+from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, RUNS_PER_ENTRY, WAITERS_PER_ENTRY
 from lockd.machine.outcomes import Closed, EventKind, SessionEnded, Withdrawn
 from lockd.machine.semaphores import continue_resizing
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
@@ -37,6 +37,7 @@ def expire_due(txn: Transaction) -> None:
     _expire_delays(txn)
     _expire_leases(txn)
     _expire_records(txn)
+    _expire_runs(txn)
     repeat_searches(txn)
     txn.grant_waiters()
 
@@ -126,3 +127,13 @@ def _expire_records(txn: Transaction) -> None:
     while left and (client := state.mark_deadlines.due(txn.now)) is not None:
         left -= 1
         state.drop_mark(client)
+
+
+def _expire_runs(txn: Transaction) -> None:
+    state, left = txn.state, RUNS_PER_ENTRY
+    while left and (key := state.run_index.deadlines.due(txn.now)) is not None:
+        left -= 1
+        state.drop_run(key)
+    while left and (name := state.job_index.deadlines.due(txn.now)) is not None:
+        left -= 1
+        state.drop_job(name)

@@ -27,6 +27,8 @@ class Tables(Protocol):
     credentials: dict[int, t.Credential]
     members: dict[int, t.Member]
     quotas: dict[t.QuotaKey, t.Quota]
+    runs: dict[t.RunKey, t.Run]
+    jobs: dict[str, t.Job]
     quota_counters: QuotaCounters
 
 
@@ -35,6 +37,7 @@ def violations(state: Tables, index: Index) -> Iterator[str]:
     yield from _holds_invariants(state)
     yield from _waiters_invariants(state, index)
     yield from _others_invariants(state, index)
+    yield from _runs_invariants(state)
     yield from _conflicts(state, index.locks)
     yield from _index_invariants(state, index.locks)
     if state.quota_counters != _recount(state):
@@ -142,6 +145,17 @@ def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
         yield "a node is a member with two storage IDs"
 
 
+def _runs_invariants(state: Tables) -> Iterator[str]:
+    held = {(hold.wants[0].name, hold.once.key): token for token, hold in state.holds.items() if hold.once}
+    if held != {key: run.token for key, run in state.runs.items() if run.is_held}:
+        yield "the run records that are held differ from the holds that have a key"
+    awaited = {(waiter.wants[0].name, waiter.once.key) for waiter in state.waiters.values() if waiter.once}
+    if not awaited <= state.runs.keys():
+        yield "a waiter has a key but no run record"
+    if any(not run.attempts and key not in awaited for key, run in state.runs.items()):
+        yield "a run record is reserved for a waiter that is gone"
+
+
 def _recount(state: Tables) -> QuotaCounters:
     """Counts the usage of every quota from scratch."""
     fresh = QuotaCounters()
@@ -152,4 +166,8 @@ def _recount(state: Tables) -> QuotaCounters:
             fresh.add_hold(hold)
         for waiter in state.waiters.values():
             fresh.add_waiter(waiter)
+        for run in state.runs.values():
+            fresh.add_run(run)
+        for job in state.jobs.values():
+            fresh.add_job(job)
     return fresh

@@ -6,9 +6,17 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from lockd.machine import blocking, gates, wait_graph
+from lockd.machine import attempts, blocking, gates, wait_graph
 from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
-from lockd.machine.dedup import is_answered, look_up, record_conflict, record_outcome, replay, replay_final
+from lockd.machine.dedup import (
+    is_answered,
+    look_up,
+    record_conflict,
+    record_outcome,
+    record_run_outcome,
+    replay,
+    replay_final,
+)
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
     Cancelled,
@@ -27,12 +35,12 @@ from lockd.machine.outcomes import (
     UpgradeRefused,
     Withdrawn,
 )
-from lockd.machine.quotas import check_quotas
+from lockd.machine.quotas import check_quotas, check_run
 from lockd.machine.semaphores import check_bounds, record_too_few
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, GateKind, Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted
-from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_ttl, check_wants
+from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_once, check_ttl, check_wants
 from lockd.machine.versions import HOLDERS
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
@@ -52,6 +60,8 @@ def validate_acquire(command: Acquire) -> str:
         return f"wait_ms: {command.wait_ms} is above {DURATION_MAX_MS}"
     if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         return "reentrant: requires a session, an agent and one name"
+    if command.once and (problem := check_once(command, command.once)):
+        return problem
     return check_lock_delay(command.lock_delay_ms) or check_ttl(command.ttl_ms)
 
 
@@ -103,6 +113,11 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         command = replace(command, in_use=False, global_agent=False)
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
+    if command.once:
+        if dismissal := attempts.dismissal(state, command):
+            return record_run_outcome(txn, request, dismissal)
+        if refusal := check_run(txn, command):
+            return refusal
     if command.reentrant and command.session and (outcome := _reenter(txn, command)):
         return outcome
     if command.slots and (too_few := check_bounds(state, command.slots)):
@@ -126,6 +141,8 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     if txn.counts_steps:
         waiter = replace(waiter, gate=gates.closed_gate(state.locks, waiter), needs_search=verdict.is_deferred)
     state.put_waiter(waiter)
+    if waiter.once:
+        attempts.reserve(state, waiter)
     txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
     return record_outcome(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
 
@@ -162,6 +179,7 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
         slots=command.slots,
         in_use=command.in_use,
         global_agent=command.global_agent,
+        once=command.once,
     )
 
 
@@ -250,9 +268,23 @@ def release(txn: Transaction, command: Release) -> Outcome:
     if command.force:
         txn.end_hold(hold, EventKind.BROKEN, reason=command.reason, by=command)
         count = 0
+    elif command.succeeded and hold.once:
+        return _release_succeeded(txn, command, hold)
     else:
         count = _release_once(txn, hold)
     return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
+
+
+def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcome:
+    """Records the success of a hold's run and releases the hold, unless its session has begun to end."""
+    state = txn.state
+    if hold.session and state.leases[hold.session].ending:
+        return record_outcome(txn, command.request, NotHeld())
+    attempts.succeed(state, hold, txn.unix_ms)
+    if count := _release_once(txn, hold, reason="succeeded"):
+        txn.dirty[hold.wants[0]] = None  # a re-entered hold remains, but the waiters with its key are done
+    released = Released(hold.token, count, state.runs[attempts.run_key(hold)])
+    return record_run_outcome(txn, command.request, released, token=hold.token, count=count)
 
 
 def _hold_to_release(state: State, command: Release) -> Hold | None:

@@ -8,7 +8,7 @@ from enum import Enum
 from msgspec import Struct
 
 from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Slots, Want
-from lockd.machine.tables import Asked, Hold, Link, Waiter
+from lockd.machine.tables import Asked, Hold, Job, Link, Run, Waiter
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):
@@ -35,6 +35,8 @@ class Holder(Struct, frozen=True, gc=False, kw_only=True):
     """The prefix of a tree lock. If the caller asked about a name beneath it, `name` is that name."""
     slots: Slots | None = None
     asked: Asked | None = None
+    run_key: str = ""
+    run_attempt: int = 0
 
 
 class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
@@ -56,6 +58,7 @@ class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
     slots: Slots | None = None
     arrival: int = 0
     passes: int = 0
+    run_key: str = ""
 
 
 class Conflict(Struct, frozen=True, gc=False):
@@ -80,6 +83,19 @@ class Granted(Struct, frozen=True, gc=False):
     wants: tuple[Want, ...] = ()
     """The locks of the hold. They are reported only if it has slots or has replaced another hold."""
     slots: tuple[Slots, ...] = ()
+    run: Run | None = None
+
+
+class Done(Struct, frozen=True, gc=False):
+    """A run with the request's key has succeeded, so the request holds nothing."""
+
+    run: Run
+
+
+class AttemptsExhausted(Struct, frozen=True, gc=False):
+    """As many attempts as the request allows have ended without success, so it holds nothing."""
+
+    run: Run
 
 
 class Queued(Struct, frozen=True, gc=False):
@@ -152,6 +168,8 @@ class Released(Struct, frozen=True, gc=False):
     token: int
     count: int = 0
     """The remaining re-entrancy count of the hold, or 0 if the hold has ended."""
+    run: Run | None = None
+    """The run record, if the release recorded a success."""
 
 
 class NotHeld(Struct, frozen=True, gc=False):
@@ -190,6 +208,23 @@ class SizePage(Struct, frozen=True, gc=False):
 
     sizes: tuple[SizeInfo, ...]
     next: str = ""
+
+
+class RunPage(Struct, frozen=True, gc=False):
+    runs: tuple[Run, ...]
+    has_more: bool = False
+
+
+class JobPage(Struct, frozen=True, gc=False):
+    jobs: tuple[Job, ...]
+    has_more: bool = False
+
+
+class RunForgotten(Struct, frozen=True, gc=False):
+    """Reports what a ForgetRun found. A run that was not forgotten is held, or belongs to another identity."""
+
+    run: Run | None
+    forgotten: bool
 
 
 class Renewed(Struct, frozen=True, gc=False):
@@ -335,6 +370,7 @@ class Refusal(Enum):
     UNKNOWN_CALLER = "the leader does not recognize the caller's credential"
     DENIED = "the caller is not allowed to do this"
     TOO_MANY_QUOTAS = "the limit of 1000 quotas is reached; remove one first"
+    HAS_KEY = "token belongs to a hold with a key, which cannot be converted"
 
 
 Outcome = (
@@ -373,6 +409,11 @@ Outcome = (
     | HoldAsked
     | SizeSet
     | SizePage
+    | Done
+    | AttemptsExhausted
+    | RunPage
+    | JobPage
+    | RunForgotten
     | Refusal
 )
 
@@ -434,6 +475,8 @@ class Ended(Struct, frozen=True, gc=False):
     row: Hold | Waiter
     event: Event
     with_session: bool
+    succeeded: bool = False
+    """Whether the hold had a key, and recorded a success."""
 
 
 class Refused(Struct, frozen=True, gc=False):

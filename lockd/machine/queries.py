@@ -156,4 +156,5 @@ def _waiter_info(waiter: Waiter, lock: Lock, name: str, position: int) -> Waiter
         slots=slots_of(waiter.slots, lock.name),
         arrival=waiter.arrival,
         passes=waiter.passes,
+        run_key=waiter.once.key if waiter.once else "",
     )

@@ -7,10 +7,12 @@ limit.
 
 from collections import Counter
 
-from lockd.machine.commands import ListQuotas, QuotaResource, Request, SetQuota, Want
+from msgspec.structs import replace
+
+from lockd.machine.commands import Acquire, ListQuotas, QuotaResource, Request, SetQuota, Want
 from lockd.machine.constants import QUOTAS_MAX
 from lockd.machine.dedup import look_up, record_outcome, replay_final
-from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, Refusal
+from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, QuotaUsage, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Quota, QuotaKey
 from lockd.machine.transaction import Transaction
@@ -74,10 +76,31 @@ def check_replacement(txn: Transaction, request: Request, old: Hold, wants: tupl
     return _check(txn, request, QuotaResource.HOLDS, added)
 
 
+def check_run(txn: Transaction, command: Acquire) -> Outcome | None:
+    """Returns OverQuota if a request has a new key, and a quota has no room for its record or its periodic job.
+
+    Jobs outlive their records, so the same limit applies to them separately.
+    """
+    state, request, name, once = txn.state, command.request, command.wants[0].name, command.once
+    if once is None or (name, once.key) in state.runs:
+        return None
+    adds_job = once.period_ms and name not in state.jobs
+    for key in state.quota_counters.applicable(request.key.caller, command.wants):
+        for usage in state.quota_usage(key):
+            used = max(usage.used, state.quota_counters[key].jobs if adds_job else 0)
+            if usage.counts is QuotaResource.RUNS and used >= usage.most:
+                return _refuse(txn, request, replace(usage, used=used))
+    return None
+
+
 def _check(txn: Transaction, request: Request, counts: QuotaResource, needed: Counter[QuotaKey]) -> Outcome | None:
     for key, more in needed.items():
         for usage in txn.state.quota_usage(key):
             if usage.counts is counts and usage.used + more > usage.most:
-                names = (usage.prefix, usage.identity, counts.name)
-                return record_outcome(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
+                return _refuse(txn, request, usage)
     return None
+
+
+def _refuse(txn: Transaction, request: Request, usage: QuotaUsage) -> Outcome:
+    names = (usage.prefix, usage.identity, usage.counts.name)
+    return record_outcome(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from lockd.machine import blocking, wait_graph
 from lockd.machine.commands import Convert, Request, Slots, TakeOver
 from lockd.machine.dedup import look_up, record_conflict, record_outcome, replay_final
-from lockd.machine.outcomes import HoldBusy, NotHeld, Outcome, SessionEnded
+from lockd.machine.outcomes import HoldBusy, NotHeld, Outcome, Refusal, SessionEnded
 from lockd.machine.quotas import check_replacement
 from lockd.machine.semaphores import check_bounds, record_too_few
 from lockd.machine.state import State
@@ -29,6 +29,8 @@ def convert(txn: Transaction, command: Convert) -> Outcome:
     old = _live_hold(state, command.token)
     if old is None or old.key.caller != request.key.caller:
         return record_outcome(txn, request, NotHeld())
+    if old.once:
+        return Refusal.HAS_KEY
     if old.count > 1:
         return record_outcome(txn, request, HoldBusy())
     if too_few := check_bounds(state, command.slots, old.slots):

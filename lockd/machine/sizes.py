@@ -7,7 +7,21 @@ functions return the additional cost of its names, strings and lists.
 
 from collections.abc import Iterable
 
-from lockd.machine.tables import Asked, Credential, Delay, Hold, Lease, Link, Mark, Record, RegistryEntry, Size, Waiter
+from lockd.machine.tables import (
+    Asked,
+    Credential,
+    Delay,
+    Hold,
+    Job,
+    Lease,
+    Link,
+    Mark,
+    Record,
+    RegistryEntry,
+    Run,
+    Size,
+    Waiter,
+)
 
 ROW_BYTES = {
     "leases": 720,
@@ -29,6 +43,7 @@ _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
 _SEMAPHORE, _SLOT, _ASKED = 1_300, 40, 250
+_ONCE, _RUN, _RUN_INDEXES, _JOB = 400, 500, 450, 600
 
 
 def of_hold(hold: Hold) -> int:
@@ -56,13 +71,15 @@ def of_waiter(waiter: Waiter) -> int:
 
 
 def _of_request(row: Hold | Waiter) -> int:
-    if len(row.wants) == 1 and not row.metadata:  # the common case (bench/README.md, Fast paths)
+    if len(row.wants) == 1 and not (row.metadata or row.once):  # the common case (bench/README.md, Fast paths)
         texts = f"{row.owner}{row.reason}{row.agent}{row.wants[0].name}"
         if texts.isascii():
             return len(texts) + (_AGENT if row.agent else 0)
     size = _string_bytes((row.owner, row.reason, row.agent, *[name for name, _ in row.wants]))
     if row.agent:
         size += _AGENT
+    if row.once:
+        size += _ONCE + _string_bytes((row.once.key,))
     if row.metadata:
         size += sum([_PAIR + _string_bytes(pair) for pair in row.metadata])
     return size
@@ -70,9 +87,22 @@ def _of_request(row: Hold | Waiter) -> int:
 
 def of_record(record: Record) -> int:
     names = record.names + record.trees
-    if not (names or record.cycle):
+    if not (names or record.cycle or record.run):
         return 0
-    return len(names) * _NAMED + _string_bytes(names) + sum(map(_of_link, record.cycle))
+    return len(names) * _NAMED + _string_bytes(names) + sum(map(_of_link, record.cycle)) + _of_run_row(record.run)
+
+
+def of_run(run: Run) -> int:
+    """Returns the whole cost of a run record. ROW_BYTES has no entry for records and jobs."""
+    return _RUN_INDEXES + _of_run_row(run)
+
+
+def of_job(job: Job) -> int:
+    return _JOB + _of_run_row(job.last) + _of_run_row(job.success)
+
+
+def _of_run_row(run: Run | None) -> int:
+    return _RUN + _string_bytes((run.name, run.key, run.owner, run.identity)) if run else 0
 
 
 def _of_link(link: Link) -> int:

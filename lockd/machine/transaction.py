@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from lockd.machine import blocking, gates
+from lockd.machine import attempts, blocking, gates
 from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Slots, Want
 from lockd.machine.constants import (
     FULL_SEARCH_STEPS,
@@ -32,6 +32,7 @@ from lockd.machine.outcomes import (
     Answer,
     Applied,
     Conflict,
+    Done,
     Ended,
     Event,
     EventKind,
@@ -50,9 +51,11 @@ from lockd.machine.wants import TREE_MODES, slots_of
 class Transaction:
     """Applies the changes of one log entry to the state, and collects the answers and events that they produce."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: State, unix_ms: int = 0) -> None:
         """Starts the transaction. The entry must already have advanced the state's clock."""
         self.state, self.now = state, state.scalars.clock_ms
+        self.unix_ms = unix_ms
+        """The leader's wall-clock time, which run records store for display."""
         self.record_expiry_ms = self.now + RECORD_KEEP_MS
         """The expiry time of the request records and marks that this entry writes."""
         self.last_mark: Mark | None = None
@@ -161,6 +164,9 @@ class Transaction:
             in_use=row.in_use,
             global_agent=row.global_agent,
         )
+        if row.once:
+            hold = replace(hold, once=row.once)
+            hold = replace(hold, run_attempt=attempts.begin(state, hold, self.unix_ms))
         state.put_hold(hold)
         self.emit(EventKind.GRANTED, hold, token, hold.reason, since_ms)
         return hold
@@ -206,7 +212,8 @@ class Transaction:
             event = self._amend_event(by=by.owner, by_identity=by.request.key.caller, by_credential=by.credential)
         elif successor:
             event = self._amend_event(replaced_by=successor.token)
-        self._ended.append(Ended(hold, event, with_session))
+        succeeded = hold.once is not None and attempts.end(state, hold, successor, self.unix_ms)
+        self._ended.append(Ended(hold, event, with_session, succeeded))
 
     def _may_be_awaited(self, want: Want) -> bool:
         state = self.state
@@ -249,13 +256,30 @@ class Transaction:
 
     def time_out(self, waiter: Waiter) -> None:
         """Removes a waiter whose wait has timed out, and tells its call which other requests block the locks."""
+        if waiter.once and self._dismiss(waiter):
+            return
         self._dequeue(waiter, "timed out", outcome=TimedOut.__name__)
         self.answer(waiter.call, TimedOut(self.conflict(*split_names(waiter.wants))), waiter.key)
+
+    def _dismiss(self, waiter: Waiter) -> bool:
+        """Ends the wait of a request whose run has succeeded or has no attempts left. Returns whether it did."""
+        outcome = attempts.dismissal(self.state, waiter)
+        if outcome is not None:
+            self.end_wait(waiter, outcome, "done" if type(outcome) is Done else "attempts exhausted", run=outcome.run)
+        return outcome is not None
+
+    def _dismiss_decided(self) -> None:
+        """Dismisses the waiters that their run records refuse, wherever they are in the queue, while steps last."""
+        for key in sorted(self.state.run_index.decided):
+            while self.steps_left > 0 and (waiter := self.state.first_waiter_for(key)) and self._dismiss(waiter):
+                self.steps_left -= 1
 
     def _dequeue(self, waiter: Waiter, reason: str, **recorded: Any) -> None:
         state = self.state
         state.drop_waiter(waiter)
         self._dequeued.append(waiter)
+        if waiter.once:
+            attempts.unreserve(state, waiter)
         names, trees = split_names(waiter.wants)
         self.expire_record(replace(state.records[waiter.key], **{"names": names, "trees": trees, **recorded}))
         self.dirty.update(dict.fromkeys(waiter.wants))
@@ -270,6 +294,8 @@ class Transaction:
             self._grant_all()
             return
         state = self.state
+        if state.run_index.decided and self.steps_left > 0:
+            self._dismiss_decided()
         if self.steps_left <= 0:
             self._grant_successor()
         while True:
@@ -313,7 +339,7 @@ class Transaction:
                 self.grant_if_unblocked(waiter)
 
     def grant_if_unblocked(self, waiter: Waiter) -> bool:
-        """Grants one waiter ahead of the backlog, unless something blocks it. Returns whether it was granted."""
+        """Grants one waiter ahead of the backlog, unless something blocks it. Returns whether its wait has ended."""
         if self._closed_gate(waiter):
             return False
         self._grant_waiter(waiter)
@@ -347,6 +373,8 @@ class Transaction:
         return not self.counts_steps or waiter.call[:2] not in self.state.ending_nodes
 
     def _grant_waiter(self, waiter: Waiter) -> None:
+        if waiter.once and self._dismiss(waiter):  # a backlog may not have reached it yet
+            return
         state = self.state
         state.drop_waiter(waiter)
         self._dequeued.append(waiter)
@@ -402,7 +430,8 @@ def _locks_in(state: State, prefixes: tuple[str, ...]) -> Iterator[tuple[str, Lo
 def granted(state: State, hold: Hold, waited_ms: int = 0) -> Granted:
     """Returns the outcome that reports a hold to the request that has it."""
     wants = hold.wants if hold.slots or hold.replaces else ()
-    return Granted(hold.token, state.remaining_ms(hold.lease), waited_ms, hold.count, wants, hold.slots)
+    run = state.runs[attempts.run_key(hold)] if hold.once else None
+    return Granted(hold.token, state.remaining_ms(hold.lease), waited_ms, hold.count, wants, hold.slots, run)
 
 
 def holders(state: State, name: str, limit: int) -> list[Holder]:
@@ -432,4 +461,6 @@ def holder(state: State, hold: Hold, want: Want, name: str) -> Holder:
         tree=want.name if want.mode in TREE_MODES else "",
         slots=slots_of(hold.slots, want.name) if hold.slots else None,
         asked=hold.asked,
+        run_key=hold.once.key if hold.once else "",
+        run_attempt=hold.run_attempt,
     )

@@ -8,7 +8,15 @@ Each check returns a description of the problem, or an empty string. apply.valid
 """
 
 from lockd.machine import commands as c
-from lockd.machine.constants import LOCK_DELAY_MAX_MS, NAMES_PER_REQUEST_MAX, SLOTS_MAX
+from lockd.machine.commands import Acquire, Mode, Once
+from lockd.machine.constants import (
+    DAY_MS,
+    LOCK_DELAY_MAX_MS,
+    NAMES_PER_REQUEST_MAX,
+    RUN_KEEP_MAX_MS,
+    RUN_KEY_BYTES_MAX,
+    SLOTS_MAX,
+)
 
 DURATION_MAX_MS = 2**53
 """The longest valid TTL or wait. Adding it to any clock value still fits in 64 bits."""
@@ -60,3 +68,18 @@ def check_key(key: c.Key) -> str:
     elif key.id[:1] != c.FREE_ID or len(key.id) == 1:
         return "key: unknown form of request ID"
     return ""
+
+
+def check_once(command: Acquire, once: Once) -> str:
+    if [want.mode for want in command.wants] != [Mode.EXCLUSIVE] or command.reentrant:
+        return "once: requires one exclusive lock that is not re-entrant"
+    if not 0 < len(once.key.encode()) <= RUN_KEY_BYTES_MAX:
+        return f"once.key: must have 1 to {RUN_KEY_BYTES_MAX} bytes"
+    if not 0 < once.keep_ms <= RUN_KEEP_MAX_MS:
+        return f"once.keep_ms: must be 1 to {RUN_KEEP_MAX_MS}"
+    return "once.period_ms: must divide a day, or be a week" if once.period_ms and not is_period(once.period_ms) else ""
+
+
+def is_period(period_ms: int) -> bool:
+    """Returns whether a positive duration divides a day or is a week."""
+    return DAY_MS % period_ms == 0 or period_ms == 7 * DAY_MS

@@ -31,7 +31,7 @@ STEPS = 7
 """From this version on, waiters wait at gates (gates.py), and all work on queues is limited for each log entry."""
 
 RUNS = 8
-"""From this version on, a request can carry a key, and the state has run records and periodic jobs (runs.py)."""
+"""From this version on, a request can carry a key, and the state has run records and periodic jobs (attempts.py)."""
 
 ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.

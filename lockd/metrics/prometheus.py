@@ -18,7 +18,7 @@ from lockd.access.authorization import AccessPolicy
 from lockd.access.errors import Reason
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
-from lockd.metrics import modes
+from lockd.metrics import modes, runs
 from lockd.metrics.calls import CallMetrics
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth, all_pass
@@ -76,6 +76,9 @@ class Sources:
     open: Mapping[str, Callable[[], int]]
     """Maps each streaming method to a function that returns the number of its open streams."""
     state_bytes_max: int
+    runs_max: int
+    wall: Callable[[], float]
+    """Returns the Unix time in seconds."""
     expires: Callable[[], datetime | None]
     """Returns when the node's certificate expires, or None without TLS."""
     disk: Disk
@@ -112,6 +115,7 @@ class NodeCollector(Collector):
         self._sources, self._credential = sources, credential
         self._is_restricted = sources.policy.is_restricted(credential)
         self._can_see = sources.policy.name_filter(credential)
+        self._unix_ms = int(1000 * sources.wall())
 
     def collect(self) -> Iterator[Metric]:
         self._sources.replica.event_buffer.flush()
@@ -121,6 +125,7 @@ class NodeCollector(Collector):
             yield from self._totals()
         yield from self._quotas()
         yield from modes.semaphores(self._sources.replica.state, self._sources.locks.templates, self._can_see)
+        yield from runs.jobs(self._sources.replica.state, self._can_see, self._unix_ms)
         yield from self._times()
         yield from self._raft()
         yield from self._peers()
@@ -202,12 +207,13 @@ class NodeCollector(Collector):
             (((how,), count) for how, count in self._sources.locks.replacements.items()),
         )
         yield from modes.totals(self._sources.replica.state)
+        yield from runs.totals(self._sources.replica.state, self._sources.runs_max, self._unix_ms)
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""
         quotas = self._sources.policy.quotas(self._credential)
         labels = ["prefix", "identity", "counted"]
-        used = Gauge("lockd_quota_used", "Holds, waiters or sessions counted against a quota.", labels=labels)
+        used = Gauge("lockd_quota_used", "Holds, waiters, sessions or runs counted against a quota.", labels=labels)
         limit = Gauge("lockd_quota_max", "The limit that a quota sets.", labels=labels)
         for quota in quotas:
             values = [quota.prefix, quota.identity, quota.counts.name.lower()]

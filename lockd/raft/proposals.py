@@ -76,6 +76,8 @@ def weight(command: Command) -> int:
             return 1 + NAMES_PER_REQUEST_MAX // ROWS_PER_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:
             return 1
+        case c.ListRuns(key=key) if key:
+            return 1
         case c.ListHolds(limit=limit):
             is_filtered = bool(command.owner) or command.mode is not None
             return 1 + max(limit, NAMES_PER_PAGE if is_filtered else 0) // ROWS_PER_WEIGHT
@@ -84,6 +86,8 @@ def weight(command: Command) -> int:
             | c.ListRegistered(limit=limit)
             | c.ListCredentials(limit=limit)
             | c.ListSizes(limit=limit)
+            | c.ListRuns(limit=limit)
+            | c.ListPeriodicJobs(limit=limit)
         ):
             return 1 + limit // ROWS_PER_WEIGHT
         case c.ListQuotas():

@@ -24,6 +24,7 @@ NARROWER = {
     "version": uint32s,
     "limit": uint32s,
     "take": uint32s,
+    "max_attempts": uint32s,
     "size": uint32s,
     "wait_ms": st.integers(-(2**63), 2**63 - 1),
 }
@@ -85,7 +86,8 @@ def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
         parts = get_args(hint)
         return tuple(filled(part, "", numbers) for part in (parts[:1] * 2 if parts[-1] is ... else parts))
     assert issubclass(hint, Enum)
-    return c.Mode.SHARED if hint is c.Mode else list(hint)[-1]  # packed.txt was written with SHARED
+    in_packed_txt = {c.Mode: c.Mode.SHARED, c.QuotaResource: c.QuotaResource.SESSIONS}
+    return in_packed_txt.get(hint, list(hint)[-1])
 
 
 def read(decode, data):

@@ -28,7 +28,7 @@ from tests.machine.strategies import (
 VALUES = get_args(t.Value)
 _IN_ORDER = (
     (t.Scalars, t.Quota, t.Lease, t.Hold, t.Waiter, t.Delay),
-    (t.Record, t.Mark, t.NodeLease, t.RegistryEntry, t.Credential, t.Member, t.Size),
+    (t.Record, t.Mark, t.NodeLease, t.RegistryEntry, t.Credential, t.Member, t.Size, t.Run, t.Job),
 )
 TABLE_OF = dict(zip((kind for kinds in _IN_ORDER for kind in kinds), t.TABLES, strict=True))
 CALL = c.CallId(1, 7, 1)
@@ -47,7 +47,9 @@ def key_of(value: t.Value) -> object:
             return value.token
         case t.Waiter() | t.Record() | t.Delay():
             return value.key
-        case t.Size():
+        case t.Run():
+            return value.name, value.key
+        case t.Size() | t.Job():
             return value.name
         case t.Mark():
             return t.MarkKey(value.caller, value.client)
@@ -159,6 +161,7 @@ few_keys = st.one_of(
         st.just("delays"), st.builds(t.DelayKey, st.text("1", max_size=2), st.just(c.Mode.SLOTS), st.integers(0, 12))
     ),
     st.tuples(st.just("nodes"), st.builds(t.NodeKey, st.sampled_from([0, 1, 256]), st.sampled_from([0, 1, 256]))),
+    st.tuples(st.just("runs"), st.tuples(short_texts, short_texts)),
     st.just(("scalars", None)),
 )
 

@@ -93,7 +93,7 @@ def busy(replica):
         c.OpenSession(call=CALL, request=request("session"), ttl_ms=8_000, owner="ann"),
         acquire("expires", "mail", "post", ttl_ms=100, lock_delay_ms=5_000),
         acquire("own lease", "jobs", ttl_ms=9_000, owner="ann", reason="nightly", metadata=(("pid", "7"),)),
-        acquire("no lease", "a/b", by_name=True),
+        acquire("no lease", "a/b", by_name=True, once=c.Once("today", 1_000, period_ms=1_000)),
         at=100,
     )
     replica.run(

@@ -279,7 +279,7 @@ async def test_status_reports_counts_leader_and_versions():
     [
         ("Lock", {"name": "a", "wants": [pb.Want(name="b")]}, "wants cannot be combined with name or mode"),
         ("Lock", {"mode": pb.SHARED, "wants": [pb.Want(name="b")]}, "wants cannot be combined with name or mode"),
-        ("Lock", {"name": "a", "mode": 7}, "mode is 7; it must be 0 to 4"),
+        ("Lock", {"name": "a", "mode": 7}, "mode is 7; it must be 0 to 5"),
         ("Lock", {"name": "a", "request": pb.RequestId(id=b"x", sequence=1, not_after_ms=1)}, "request.id cannot be"),
         ("Lock", {"name": "a", "request": pb.RequestId(client=CLIENT, not_after_ms=1)}, "request.sequence is 0"),
         ("Cancel", {}, "request.id has 0 bytes"),

@@ -51,7 +51,7 @@ async def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
     [
         ({"holds": 1}, "prefix and identity are both empty"),
         ({"prefix": "a", "identity": "b", "holds": 1}, "prefix and identity are both set"),
-        ({"prefix": "a"}, "holds, waiters and sessions are missing"),
+        ({"prefix": "a"}, "holds, waiters, sessions and runs are missing"),
         ({"prefix": "a", "sessions": 1}, "sessions cannot be combined with prefix"),
         ({"prefix": "a" * 513, "holds": 1}, "prefix has 513 bytes; the limit is 512"),
         ({"identity": "a b", "holds": 1}, "identity is not valid: it must be"),

@@ -9,9 +9,10 @@ from lockd.access.admission import ERROR_OUTCOMES
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Asked, Link
+from lockd.machine.tables import Asked, Job, Link, Run
 from lockd.server.services import translate
 from lockd.server.services.dispatch import ACCESS_METHODS, BY_FIELD, METHODS, REGISTRY_METHODS, Method
+from lockd.server.services.runs import FORGET_RUN, LIST_JOBS, LIST_RUNS
 from lockd.server.services.sizes import LIST_SIZES, SET_SIZE
 from lockd.server.status_codes import CODES
 from lockd_client.proto import lockd_pb2 as pb
@@ -21,9 +22,10 @@ STREAMED = {"Watch", "Stream"}
 BESIDE_THE_LOG = {"Report", "Timeline", "Blockers", "Activity", "History", "ListAwaited", "ListSessions", "Search"}
 OF_SIZES = {"SetSize", "ListSizes"}
 """These calls are defined in server/services/sizes.py."""
+OF_RUNS = {"ListRuns", "ListPeriodicJobs", "ForgetRun"}
 
 
-def test_every_error_reason_has_a_grpc_status_code():
+def test_every_reason_has_a_code():
     assert set(CODES) == set(Reason)
     assert grpc.StatusCode.OK not in CODES.values()
     assert grpc.StatusCode.DEADLINE_EXCEEDED not in CODES.values(), "gRPC's own, without an answer of ours"
@@ -34,8 +36,8 @@ def brings_an_id(method: Method) -> bool:
     return "request" in method.command_type.__annotations__
 
 
-def test_method_table_matches_the_lock_service():
-    assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG - OF_SIZES
+def test_every_call_is_in_the_table():
+    assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG - OF_SIZES - OF_RUNS
     for name, method in METHODS.items():
         assert SERVICE.methods_by_name[name].output_type is method.response.DESCRIPTOR
 
@@ -51,7 +53,7 @@ def test_method_tables_of_other_services_match_the_proto(service_name, methods):
         assert brings_an_id(method) == ("request" in service.methods_by_name[name].input_type.fields_by_name)
 
 
-def test_stream_operations_match_the_unary_methods():
+def test_every_operation_of_a_stream_is_one_of_the_calls():
     operations = {field.name: field for field in pb.Operation.DESCRIPTOR.oneofs_by_name["what"].fields}
     results = {field.name: field for field in pb.Result.DESCRIPTOR.oneofs_by_name["what"].fields}
     assert set(operations) == set(BY_FIELD) | {"status"}
@@ -75,6 +77,7 @@ def test_every_event_kind_maps_to_a_proto_value():
     assert set(translate.EVENT_KINDS.values()) == set(pb.EventKind.values()) - {pb.EVENT_UNSPECIFIED}
 
 
+RUN = Run(name="a", key="k", attempts=1)
 ANSWERS = (
     o.Granted(token=7, lease_remaining_ms=5, waited_ms=3, count=2),
     o.Queued(position=4),
@@ -100,6 +103,11 @@ ANSWERS = (
     o.Unregistered(found=True),
     o.SizeSet(4),
     o.SizePage((o.SizeInfo("gpu", 4, 2, 1),)),
+    o.RunPage((RUN,)),
+    o.JobPage((Job(last=RUN),)),
+    o.RunForgotten(RUN, forgotten=True),
+    o.Done(RUN),
+    o.AttemptsExhausted(RUN),
     o.TooFewSlots("gpu", 5, 4),
     o.HoldBusy(),
     o.HoldAsked(Asked("deploy", "ann", "ops", 5)),
@@ -111,16 +119,17 @@ OF_QUOTAS = (o.QuotaSet, o.Quotas)
 """These outcomes are translated in server/services/quotas.py."""
 
 
-def test_every_outcome_maps_to_a_response_or_an_error():
+def test_every_outcome_is_an_answer_or_an_error():
     answered = {type(answer) for answer in ANSWERS}
     elsewhere = {*ERROR_OUTCOMES, *NEVER_TO_CALLERS, *OF_MEMBERS, *OF_QUOTAS}
     assert answered | elsewhere == set(get_args(o.Outcome))
 
 
 @pytest.mark.parametrize("outcome", ANSWERS, ids=lambda outcome: type(outcome).__name__)
-def test_every_response_outcome_can_be_encoded(outcome):
+def test_every_answer_fits_its_message(outcome):
+    others = SET_SIZE, LIST_SIZES, LIST_RUNS, LIST_JOBS, FORGET_RUN
     fitting = 0
-    for method in (*METHODS.values(), *ACCESS_METHODS.values(), *REGISTRY_METHODS.values(), SET_SIZE, LIST_SIZES):
+    for method in (*METHODS.values(), *ACCESS_METHODS.values(), *REGISTRY_METHODS.values(), *others):
         try:
             fields = method.encode(outcome, 1234)
         except (AssertionError, Refused):
@@ -134,6 +143,6 @@ def test_encoded_outcomes_match_the_proto_enum():
     said = {METHODS["Lock"].encode(answer, 0)["outcome"] for answer in ANSWERS[:8]}
     said |= {METHODS["Unlock"].encode(answer, 0)["outcome"] for answer in ANSWERS[8:10]}
     said |= {METHODS["Renew"].encode(ANSWERS[10], 0)["outcome"]}
-    said |= {METHODS["Convert"].encode(answer, 0)["outcome"] for answer in ANSWERS[-3:-1]}
+    said |= {METHODS["Convert"].encode(answer, 0)["outcome"] for answer in ANSWERS[-5:-1]}
     said |= {METHODS["Ask"].encode(ANSWERS[-1], 0)["outcome"]}
     assert said == set(pb.Outcome.values()) - {pb.OUTCOME_UNSPECIFIED}

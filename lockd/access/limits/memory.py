@@ -9,6 +9,7 @@ import structlog
 
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
+from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.rate_limited_log import RateLimitedLog
 
@@ -21,6 +22,9 @@ RESERVE = 1.25
 """Releases and cancellations of requests unknown to this node, which may lag, are accepted up to this multiple of the
 limit. So are take-overs, and conversions that add no lock.
 """
+
+RUNS_FRACTION = 0.5
+"""Run records may take this fraction of the limit. They last for weeks, and must not leave locks without room."""
 
 RECOUNT_S = 0.1
 """The state's size is recomputed at most this often, in seconds. It can grow only slightly in between."""
@@ -58,14 +62,25 @@ class MemoryLimit:
         if _frees(command, state) or (_may_use_reserve(command, state) and used < RESERVE * limit):
             return
         message = (
-            f"{LIMIT}: locks, waits, sessions and request records use {detail} of memory; nothing was done. "
+            f"{LIMIT}: locks, waits, sessions and records use {detail} of memory; nothing was done. "
             "Locks can still be released; try again later"
         )
         raise Refused(Reason.LIMIT_REACHED, message, limit=LIMIT)
 
+    def check_new_run(self, state: State) -> None:
+        """Raises Refused if run records and periodic jobs have used up their share of the limit."""
+        if self._bytes_max and state.run_bytes >= RUNS_FRACTION * self._bytes_max:
+            raise runs_full(f"run records use {state.run_bytes // _MIB} MiB, which is their half of {LIMIT}")
+
+
+def runs_full(problem: str) -> Refused:
+    """Builds the error for a new key that there is no room for."""
+    advice = "Forget some, keep them for a shorter time, or raise the limit"
+    return Refused(Reason.LIMIT_REACHED, f"runs_max: {problem}; nothing was done. {advice}", limit="runs_max")
+
 
 def _frees(command: c.Command, state: State) -> bool:
-    """Returns whether the command releases a hold, cancels a request or removes a size that exists on this node."""
+    """Returns whether the command releases a hold, cancels a request or removes a row that exists on this node."""
     match command:
         case c.Release():
             tokens = (command.token,) if command.token else state.lock(command.name).holders
@@ -75,6 +90,8 @@ def _frees(command: c.Command, state: State) -> bool:
             return command.key in state.records
         case c.SetSize(size=0):
             return command.name in state.sizes
+        case c.ForgetRun():
+            return can_forget(state, command)
     return False
 
 

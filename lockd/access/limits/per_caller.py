@@ -10,7 +10,7 @@ from typing import Any, Protocol
 
 from lockd.access.caller import Caller
 from lockd.access.errors import Refused
-from lockd.access.limits.memory import MemoryLimit
+from lockd.access.limits.memory import MemoryLimit, runs_full
 from lockd.access.limits.slots import check_limit, check_share, limit_reached
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits
@@ -117,6 +117,8 @@ class CallerLimits:
         if len(state.records) + len(state.marks) * _RECORDS_PER_MARK_MAX >= limits.records_per_caller_max:
             self._check_records(caller, factor * limits.records_per_caller_max)
         if type(command) is c.Acquire:
+            if command.once:
+                self._check_run(command.wants[0].name, command.once)
             if command.wait_ms:
                 waits = self.waiting.get(caller.key, 0)
                 if waits >= limits.waits_per_caller_max:
@@ -130,6 +132,17 @@ class CallerLimits:
                 _check_own("sessions_per_caller_max", used, limit, caller, opened)
         elif type(command) is c.CreateCredential:
             check_limit("tokens_max", len(state.credentials), limits.tokens_max)
+
+    def _check_run(self, name: str, once: c.Once) -> None:
+        """Raises Refused if the key is new, and there is no room for its run record or its periodic job."""
+        state, limit = self._replica.state, self._limits.runs_max
+        if (name, once.key) in state.runs:
+            return
+        if len(state.runs) >= limit:
+            raise runs_full(f"{len(state.runs)} of {limit} run records are kept")
+        if once.period_ms and name not in state.jobs and len(state.jobs) >= limit:
+            raise runs_full(f"{len(state.jobs)} of {limit} periodic jobs are kept")
+        self._memory.check_new_run(state)
 
     def _check_records(self, caller: Caller, limit: int) -> None:
         state = self._replica.state

@@ -1,4 +1,4 @@
-"""Counts the holds and waiters that use each quota.
+"""Counts the holds, waiters, run records and periodic jobs that use each quota.
 
 A lock counts once for each request that holds it or waits for it. So a request for three locks counts three times, a
 lock with two shared holders counts twice, and a re-entered lock still counts once.
@@ -7,16 +7,18 @@ lock with two shared holders counts twice, and a re-entered lock still counts on
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from lockd.machine.commands import Want
-from lockd.machine.tables import Hold, QuotaKey, Waiter
+from lockd.machine.commands import Mode, Want
+from lockd.machine.tables import Hold, Job, QuotaKey, Run, Waiter
 
 
 @dataclass(slots=True)
 class QuotaCounter:
-    """Counts the locks that are held and waited for under one quota."""
+    """Counts the locks that are held and waited for under one quota, and its run records and periodic jobs."""
 
     holds: int = 0
     waiters: int = 0
+    runs: int = 0
+    jobs: int = 0
 
 
 class QuotaCounters:
@@ -50,6 +52,14 @@ class QuotaCounters:
     def add_waiter(self, waiter: Waiter, times: int = 1) -> None:
         for key in self.applicable(waiter.key.caller, waiter.wants):
             self._counters[key].waiters += times
+
+    def add_run(self, run: Run, times: int = 1) -> None:
+        for key in self.applicable(run.identity, [Want(run.name, Mode.EXCLUSIVE)]):
+            self._counters[key].runs += times
+
+    def add_job(self, job: Job, times: int = 1) -> None:
+        for key in self.applicable(job.last.identity, [Want(job.name, Mode.EXCLUSIVE)]):
+            self._counters[key].jobs += times
 
     def applicable(self, caller: str, wants: Iterable[Want]) -> Iterator[QuotaKey]:
         """Yields, for each lock of a caller's request, the key of every quota that the lock counts towards."""

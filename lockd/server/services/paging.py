@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from lockd.access.errors import Reason, Refused
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Link
+from lockd.machine.tables import Link, Run
 
 LIMIT, LIMIT_MAX = 100, 1000
 """These are the default and the largest page size of History, ListAwaited and ListSessions."""
@@ -72,6 +72,18 @@ def sizes(found: o.SizePage) -> o.SizePage:
     return found if len(shown) == len(found.sizes) else o.SizePage(tuple(shown), next=shown[-1].name)
 
 
+def runs(found: o.RunPage) -> o.RunPage:
+    shown, _ = _fitting(found.runs, _run_bytes)
+    return found if len(shown) == len(found.runs) else o.RunPage(tuple(shown), has_more=True)
+
+
+def jobs(found: o.JobPage) -> o.JobPage:
+    shown, _ = _fitting(
+        found.jobs, lambda job: _text_bytes((job.name,)) + _run_bytes(job.last) + _run_bytes(job.success)
+    )
+    return found if len(shown) == len(found.jobs) else o.JobPage(tuple(shown), has_more=True)
+
+
 def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
     """Returns as many of one lock's holds or waiters as fit in a response. Where it matters, the response has the
     total.
@@ -96,12 +108,16 @@ def _fitting(entries: Sequence[T], size_of: Callable[[T], int]) -> tuple[Sequenc
 
 
 def _entry_bytes(entry: o.Holder | o.WaiterInfo) -> int:
-    size = _text_bytes((entry.name, entry.owner, entry.agent, entry.reason, entry.identity, entry.tree))
+    size = _text_bytes((entry.name, entry.owner, entry.agent, entry.reason, entry.identity, entry.tree, entry.run_key))
     if entry.slots:
         size += SLOT_BYTES * len(entry.slots.held)
     if isinstance(entry, o.Holder) and entry.asked:
         size += _text_bytes((entry.asked.reason, entry.asked.by, entry.asked.by_identity))
     return size + sum(_text_bytes(pair, PAIR_BYTES) for pair in entry.metadata)
+
+
+def _run_bytes(run: Run | None) -> int:
+    return _text_bytes((run.name, run.key, run.owner, run.identity)) if run else 0
 
 
 def _text_bytes(texts: Iterable[str], more: int = ENTRY_BYTES) -> int:

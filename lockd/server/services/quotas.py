@@ -47,7 +47,9 @@ def _set(message: pb.SetQuotaRequest, call: c.CallId, context: RequestContext) -
         c.QuotaLimit(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)
     ]
     if not bounds:
-        raise Refused(Reason.INVALID_ARGUMENT, "holds, waiters and sessions are missing; a quota requires at least one")
+        raise Refused(
+            Reason.INVALID_ARGUMENT, "holds, waiters, sessions and runs are missing; a quota requires at least one"
+        )
     return _command(message, call, context, tuple(bounds))
 
 
@@ -66,10 +68,11 @@ def _command(message: Any, call: c.CallId, context: RequestContext, bounds: tupl
     )
 
 
-_FIELDS: dict[c.QuotaResource, Literal["holds", "waiters", "sessions"]] = {
+_FIELDS: dict[c.QuotaResource, Literal["holds", "waiters", "sessions", "runs"]] = {
     c.QuotaResource.HOLDS: "holds",
     c.QuotaResource.WAITERS: "waiters",
     c.QuotaResource.SESSIONS: "sessions",
+    c.QuotaResource.RUNS: "runs",
 }
 
 

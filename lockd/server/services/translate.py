@@ -18,13 +18,16 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.constants import NAMES_PER_REQUEST_MAX
-from lockd.machine.tables import Asked, Link
+from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX
+from lockd.machine.tables import Asked, Link, Run
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
 
 LIST_PAGE = 100
+
+RUN_KEEP_MS = 30 * DAY_MS
+"""A run record without a period is kept this long, unless the request says otherwise."""
 
 METADATA_ENTRIES_MAX = 32 * 1024
 """More distinct keys than this exceed every permitted value of `limits.metadata_bytes`."""
@@ -34,7 +37,8 @@ Fields = dict[str, Any]
 Wants = tuple[tuple[c.Want, ...], tuple[c.Slots, ...]]
 """The locks that a request asks for, and the slots of those that are semaphores."""
 
-_MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS, c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE)
+_MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS, c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE, c.Mode.EXCLUSIVE)
+"""The last of these is for ONCE. A key needs a mode of its own, because older nodes ignore unknown fields."""
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
 
@@ -124,6 +128,7 @@ def _digest_prefix(descriptor: Any) -> "hashlib.blake2b":
 
 def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) -> c.Acquire:
     wants, slots = _requested(message)
+    is_once = message.mode == pb.ONCE or message.key or message.keep_ms or message.max_attempts or message.period_ms
     metadata = _metadata(message.metadata) if message.metadata else ()
     return c.Acquire(
         call=call,
@@ -142,7 +147,18 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
         owner=message.owner,
         reason=message.reason,
         metadata=metadata,
+        once=_once(message) if is_once else None,
     )
+
+
+def _once(message: pb.LockRequest) -> c.Once:
+    """Returns the run that a Lock request asks for. Raises Refused unless its mode is ONCE."""
+    if message.mode != pb.ONCE:
+        field = next(field for field in c.Once._fields if getattr(message, field))
+        found = "the request has wants" if message.wants else f"the mode is {pb.Mode.Name(message.mode)}"
+        raise validation.invalid(field, f"is set, but {found}; it requires one name and the exclusive mode ONCE")
+    default_ms = max(2 * message.period_ms, DAY_MS) if message.period_ms else RUN_KEEP_MS
+    return c.Once(message.key, message.keep_ms or default_ms, message.max_attempts, message.period_ms)
 
 
 def _requested(message: pb.LockRequest) -> Wants:
@@ -173,6 +189,8 @@ def _wants(messages: Sequence[pb.Want]) -> Wants:
     slots: list[c.Slots] = []
     for index, message in enumerate(messages):
         wants.append(c.Want(message.name, _one_of(_MODES, "mode", message.mode)))
+        if message.mode == pb.ONCE:
+            raise validation.invalid(f"wants[{index}].mode", "is ONCE, which requires a Lock with a name and a key")
         # Ignoring these fields would turn a tree lock that was copied from a response into a plain lock.
         if message.tree:
             problem = "is only set in responses; use name with the mode EXCLUSIVE_TREE or SHARED_TREE"
@@ -248,6 +266,7 @@ def release(message: pb.UnlockRequest, call: c.CallId, context: RequestContext) 
         reason=message.reason,
         owner=message.owner,
         credential=context.credential if message.force else "",
+        succeeded=message.succeeded,
     )
 
 
@@ -308,7 +327,7 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     """Builds the response to Lock, Convert or TakeOver."""
     match outcome:
         case o.Granted():
-            fields = {
+            fields: Fields = {
                 "outcome": pb.GRANTED,
                 "acquired": True,
                 "token": outcome.token,
@@ -317,6 +336,8 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
                 "count": outcome.count,
                 "clock_ms": clock_ms,
             }
+            if outcome.run:
+                fields["run"] = run(outcome.run)
             if outcome.wants:
                 return {**fields, "granted": [want(each, outcome.slots) for each in outcome.wants]}
             return fields
@@ -338,6 +359,10 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
             return {"outcome": pb.LOST, "token": token, "clock_ms": clock_ms}
         case o.Cancelled():
             return {"outcome": pb.CANCELLED, "clock_ms": clock_ms}
+        case o.Done():
+            return {"outcome": pb.DONE, "run": run(outcome.run), "clock_ms": clock_ms}
+        case o.AttemptsExhausted():
+            return {"outcome": pb.ATTEMPTS_EXHAUSTED, "run": run(outcome.run), "clock_ms": clock_ms}
         case o.TooFewSlots():
             return {"outcome": pb.TOO_FEW_SLOTS, "clock_ms": clock_ms}
         case o.HoldBusy():
@@ -350,7 +375,8 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 def unlock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     match outcome:
         case o.Released():
-            return {"outcome": pb.RELEASED, "released": True, "count": outcome.count, "clock_ms": clock_ms}
+            fields = {"outcome": pb.RELEASED, "released": True, "count": outcome.count, "clock_ms": clock_ms}
+            return {**fields, "run": run(outcome.run)} if outcome.run else fields
         case o.NotHeld(found):
             return {"outcome": pb.NOT_HELD, "holders": holders(found), "clock_ms": clock_ms}
         case o.Cancelled():
@@ -495,6 +521,8 @@ def _holder(holder: o.Holder) -> Fields:
         fields["tree"] = holder.tree
     if holder.slots:
         fields |= {"held_slots": holder.slots.held, "slots": holder.slots.limit}
+    if holder.run_key:
+        fields |= {"key": holder.run_key, "run_attempt": holder.run_attempt}
     if holder.asked:
         fields["asked"] = asked(holder.asked)
     return fields
@@ -518,6 +546,7 @@ def _waiter(waiter: o.WaiterInfo) -> Fields:
         "slots": waiter.slots.limit if waiter.slots else 0,
         "arrival": waiter.arrival,
         "passes": waiter.passes,
+        "key": waiter.run_key,
     }
 
 
@@ -525,6 +554,26 @@ def asked(found: Asked | None) -> Fields | None:
     if found is None:
         return None
     return {"reason": found.reason, "by": found.by, "by_identity": found.by_identity, "since_ms": found.since_ms}
+
+
+def run(found: Run | None) -> Fields | None:
+    if found is None:
+        return None
+    return {
+        "name": found.name,
+        "key": found.key,
+        "succeeded": found.succeeded,
+        "held": found.is_held,
+        "attempts": found.attempts,
+        "token": found.token,
+        "owner": found.owner,
+        "identity": found.identity,
+        "began_unix_ms": found.began_unix_ms,
+        "ended_unix_ms": found.ended_unix_ms,
+        "expires_ms": found.until_ms,
+        "keep_ms": found.keep_ms,
+        "period_ms": found.period_ms,
+    }
 
 
 def want(found: c.Want, slots: tuple[c.Slots, ...]) -> Fields:

@@ -1,0 +1,121 @@
+"""Indexes the run records and periodic jobs by name and by expiry, and the waiters by the run that they ask for."""
+
+from bisect import bisect_left, insort
+from collections import Counter
+from collections.abc import Iterator, Mapping
+
+from lockd.machine.index.deadlines import DeadlineIndex
+from lockd.machine.index.names import SortedNames
+from lockd.machine.index.sorted_set import SortedSet
+from lockd.machine.tables import LATEST, Job, QuotaKey, Run, RunKey, Waiter
+
+
+class RunIndex:
+    """Indexes the run records. A record that has waiters is left out of `deadlines`, so it cannot expire."""
+
+    def __init__(self, runs: Mapping[RunKey, Run]) -> None:
+        """`runs` is the live table, which the caller changes before it calls update()."""
+        self._runs = runs
+        self._listed: SortedSet[tuple[str, int, str]] = SortedSet()
+        self._identities: Counter[str] = Counter()
+        self.deadlines: DeadlineIndex[RunKey] = DeadlineIndex()
+        self.waiters: dict[RunKey, list[tuple[int, int]]] = {}
+        """The limit on attempts and the arrival number of each run's waiters, in ascending order."""
+        self.decided: set[RunKey] = set()
+        """The runs whose first waiter must be dismissed, because of a success or its limit on attempts."""
+
+    def update(self, key: RunKey, before: Run | None, after: Run | None) -> None:
+        old, new = _position(before), _position(after)
+        if old != new:
+            if old:
+                self._listed.remove(old)
+            if new:
+                self._listed.add(new)
+        if before:
+            self._identities[before.identity] -= 1
+        if after:
+            self._identities[after.identity] += 1
+        self._review(key)
+
+    def add_waiter(self, waiter: Waiter) -> None:
+        key, rank = _rank(waiter)
+        insort(self.waiters.setdefault(key, []), rank)
+        self._review(key)
+
+    def remove_waiter(self, waiter: Waiter) -> None:
+        key, rank = _rank(waiter)
+        ranks = self.waiters[key]
+        del ranks[bisect_left(ranks, rank)]
+        if not ranks:
+            del self.waiters[key]
+        self._review(key)
+
+    def _review(self, key: RunKey) -> None:
+        run, ranks = self._runs.get(key), self.waiters.get(key)
+        if run and run.until_ms and not ranks:
+            self.deadlines.put(key, run.until_ms)
+        else:
+            self.deadlines.drop(key)
+        if run and ranks and run.refuses(ranks[0][0]):
+            self.decided.add(key)
+        else:
+            self.decided.discard(key)
+
+    def listed_from(self, name: str, below_token: int = LATEST) -> Iterator[Run]:
+        """Yields records by name and then newest first, from those of `name` whose first token is below this one."""
+        for found, _, key in self._listed.iter_from((name, 1 - below_token, ""), after=False):
+            yield self._runs[found, key]
+
+    def count(self, quota: QuotaKey) -> int:
+        """Returns how many records count towards a quota. It scans only the chunks at either end of a prefix."""
+        prefix = quota.prefix
+        if not prefix:
+            return self._identities[quota.identity]
+        count = sum(key[0].startswith(prefix) and not self._runs[key].attempts for key in self.waiters)
+        for chunk in self._listed.chunks:
+            first, last = chunk[0][0][: len(prefix)], chunk[-1][0][: len(prefix)]
+            if first == prefix == last:
+                count += len(chunk)
+            elif first <= prefix <= last:
+                count += sum(name.startswith(prefix) for name, _, _ in chunk)
+        return count
+
+
+def _position(run: Run | None) -> tuple[str, int, str] | None:
+    return (run.name, -run.first_token, run.key) if run and run.attempts else None
+
+
+def _rank(waiter: Waiter) -> tuple[RunKey, tuple[int, int]]:
+    assert waiter.once is not None
+    return (waiter.wants[0].name, waiter.once.key), (waiter.once.max_attempts or LATEST, waiter.arrival)
+
+
+class JobIndex:
+    """Indexes the periodic jobs."""
+
+    def __init__(self) -> None:
+        self.names = SortedNames()
+        self.deadlines: DeadlineIndex[str] = DeadlineIndex()
+        self.by_overdue: SortedSet[tuple[int, str]] = SortedSet()
+        """The Unix time at which each job becomes overdue, and its name."""
+        self._identities: Counter[str] = Counter()
+
+    def add(self, job: Job) -> None:
+        self.names.add(job.name)
+        self.by_overdue.add((job.overdue_unix_ms, job.name))
+        self._identities[job.last.identity] += 1
+        if job.until_ms:
+            self.deadlines.put(job.name, job.until_ms)
+
+    def remove(self, job: Job) -> None:
+        self.names.remove(job.name)
+        self.by_overdue.remove((job.overdue_unix_ms, job.name))
+        self._identities[job.last.identity] -= 1
+        self.deadlines.drop(job.name)
+
+    def count(self, quota: QuotaKey) -> int:
+        """Returns how many jobs count towards a quota."""
+        return self.names.count(quota.prefix) if quota.prefix else self._identities[quota.identity]
+
+    def count_overdue(self, unix_ms: int) -> int:
+        return sum([bisect_left(chunk, (unix_ms, "")) for chunk in self.by_overdue.chunks])

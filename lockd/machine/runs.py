@@ -1,0 +1,63 @@
+"""Lists and forgets run records and periodic jobs. attempts.py creates and updates them."""
+
+from itertools import islice, takewhile
+
+from lockd.machine import attempts
+from lockd.machine.commands import ForgetRun, ListPeriodicJobs, ListRuns
+from lockd.machine.dedup import look_up, record_run_outcome, replay_final
+from lockd.machine.outcomes import JobPage, Outcome, RunForgotten, RunPage
+from lockd.machine.state import State
+from lockd.machine.tables import Run
+from lockd.machine.transaction import Transaction
+
+
+def list_runs(state: State, command: ListRuns) -> RunPage:
+    name, prefix, index = command.name, command.prefix, state.run_index
+    if command.key:
+        run = _attempted(state, name, command.key)
+        return RunPage((run,) if run else ())
+    if command.after >= (name or prefix):
+        rest = index.listed_from(command.after, command.after_token)
+    else:
+        rest = index.listed_from(name or prefix)
+    matching = takewhile(lambda run: run.name == name if name else run.name.startswith(prefix), rest)
+    return RunPage(tuple(islice(matching, command.limit)), has_more=next(matching, None) is not None)
+
+
+def list_jobs(state: State, command: ListPeriodicJobs) -> JobPage:
+    matching = map(state.jobs.__getitem__, state.job_index.names.starting_with(command.prefix, command.after))
+    return JobPage(tuple(islice(matching, command.limit)), has_more=next(matching, None) is not None)
+
+
+def forget(txn: Transaction, command: ForgetRun) -> Outcome:
+    state, request, name = txn.state, command.request, command.name
+    if (previous := look_up(txn, request)) is not None:
+        return replay_final(txn, previous)
+    run = _target(state, command)
+    if not can_forget(state, command):
+        return record_run_outcome(txn, request, RunForgotten(run, forgotten=False))
+    if command.key:
+        state.drop_run((name, command.key))
+        if waiter := state.first_waiter_for((name, command.key)):
+            attempts.reserve(state, waiter)
+    else:
+        state.drop_job(name)
+    return record_run_outcome(txn, request, RunForgotten(run, forgotten=True), count=1)
+
+
+def can_forget(state: State, command: ForgetRun) -> bool:
+    """Returns whether the command would remove a record or a job."""
+    run = _target(state, command)
+    return run is not None and not run.is_held and (command.by_admin or run.identity == command.request.key.caller)
+
+
+def _target(state: State, command: ForgetRun) -> Run | None:
+    if command.key:
+        return _attempted(state, command.name, command.key)
+    return state.jobs[command.name].last if command.name in state.jobs else None
+
+
+def _attempted(state: State, name: str, key: str) -> Run | None:
+    """Returns a run record, unless it is only a reservation."""
+    run = state.runs.get((name, key))
+    return run if run and run.attempts else None
