@@ -43,7 +43,7 @@ def section(output: str, title: str) -> list[list[str]]:
     return [line.split() for line in block.splitlines()[2:]]
 
 
-def test_the_culprit_comes_first(endpoint: str) -> None:
+def test_report_ranks_the_worst_blocker_first(endpoint: str) -> None:
     result = run(endpoint, "report")
     assert result.exit_code == 0, result.output
     assert result.stdout.splitlines()[1].startswith("2,001 holds, ")
@@ -61,7 +61,7 @@ def test_the_culprit_comes_first(endpoint: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_culprit_comes_first_among_100_000_holds(tmp_path: Path) -> None:
+def test_report_ranks_the_worst_blocker_first_among_100_000_holds(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         result = run(start(cluster, Night(100_000)), "report", "--timeout", "60s")
     assert result.stdout.splitlines()[1].startswith("100,000 holds, "), result.output

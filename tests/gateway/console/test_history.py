@@ -31,7 +31,7 @@ def open_the_incident(page: Page, night: Night) -> int:
     return start
 
 
-def test_the_culprit_is_the_first_row_of_the_report(page: Page, night: Night) -> None:
+def test_report_page_ranks_the_worst_blocker_first(page: Page, night: Night) -> None:
     page.goto("/")
     expect(page.locator("#delays li").first).to_contain_text(CULPRIT)
     expect(page.get_by_role("img", name="Waiting requests")).to_have_accessible_name(re.compile("highest on"))
@@ -48,7 +48,7 @@ def test_the_culprit_is_the_first_row_of_the_report(page: Page, night: Night) ->
     expect(details(page).get_by_role("heading").first).to_have_text(f"{CULPRIT} held {CULPRIT_LOCK} for 40 min")
 
 
-def test_the_culprit_is_two_clicks_from_the_name_of_a_delayed_job(page: Page) -> None:
+def test_search_for_a_delayed_job_leads_to_its_blocker_in_two_clicks(page: Page) -> None:
     page.goto("/")
     page.get_by_label("Held by").fill(DELAYED)  # A whole label leads to exactly that owner.
     expect(page.locator("#past a")).to_have_attribute("href", re.compile("&label=invoices"))
@@ -130,7 +130,7 @@ def test_each_page_says_when_the_history_was_thinned(page: Page, night: Night) -
     page.unroute_all(behavior="ignoreErrors")
 
 
-def test_names_stay_text_in_the_history(page: Page, node: Nodes) -> None:
+def test_history_pages_show_unusual_names_as_plain_text(page: Page, node: Nodes) -> None:
     names = [f"odd/{name[:500]}" for name in ODD_NAMES]
     for name in names:
         token = node.post("lock", name=name, owner=name[:200], reason=name)["token"]

@@ -26,7 +26,7 @@ def test_a_semaphore_shows_its_slots_and_is_resized(page: Page, node: Nodes) -> 
     expect(row(page, "gpu")).to_contain_text("3 of 2")
 
 
-def test_a_freeze_shows_above_a_name_and_is_released_there(page: Page, node: Nodes) -> None:
+def test_lock_page_shows_an_enclosing_freeze_and_can_release_it(page: Page, node: Nodes) -> None:
     node.post("lock", name="cold/", mode="EXCLUSIVE_TREE", owner="ops", reason="disk swap")
     page.goto("/ui/locks?prefix=cold/users")
     expect(row(page, "cold/")).to_contain_text("frozen")
@@ -39,7 +39,7 @@ def test_a_freeze_shows_above_a_name_and_is_released_there(page: Page, node: Nod
     expect(page.get_by_text("This lock is free.")).to_be_visible()
 
 
-def test_an_ask_a_conversion_and_a_hand_over_are_in_the_history(page: Page, node: Nodes) -> None:
+def test_history_shows_release_requests_conversions_and_hand_overs(page: Page, node: Nodes) -> None:
     token = node.post("lock", name="index", mode="SHARED", owner="web", ttlMs=600_000)["token"]
     page.goto("/ui/lock?name=index")
     page.get_by_role("button", name="Ask to release").click()

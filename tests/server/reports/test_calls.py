@@ -24,7 +24,7 @@ def night() -> Night:
     return Night(2_000, names=20)
 
 
-async def test_the_culprit_is_the_first_row_and_is_found_from_a_delayed_job() -> None:
+async def test_report_and_blockers_identify_the_holder_that_delayed_a_job() -> None:
     made_up = night()
 
     async with running_with_http(records=made_up.records()) as (_, http):

@@ -82,7 +82,7 @@ def expected_of(seed: int, view: tuple[str, int, int]) -> Expected:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_report_has_the_figures_that_follow_from_the_requests(seed: int) -> None:
+def test_report_matches_the_reference_model(seed: int) -> None:
     for view in views_of(seed):
         expected, found = expected_of(seed, view), report_of(story_of(seed), *view)
         by_hold: Counter[Any] = sum(expected.caused.values(), Counter())
@@ -142,7 +142,7 @@ def test_the_stories_cover_every_kind_of_figure() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_blockers_of_each_wait_follow_from_the_requests(seed: int) -> None:
+def test_blockers_match_the_reference_model(seed: int) -> None:
     story, expected = story_of(seed), expected_of(seed, views_of(seed)[0])
     for wait, caused in list(expected.caused.items())[::3]:
         request = pb.BlockersRequest(name=wait.wants[-1].name, owner=wait.request.owner, began_ms=wait.start)
@@ -154,7 +154,7 @@ def test_the_blockers_of_each_wait_follow_from_the_requests(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_activity_follows_from_the_requests(seed: int) -> None:
+def test_activity_matches_the_reference_model(seed: int) -> None:
     _, start, stop = view = views_of(seed)[2]
     expected = expected_of(seed, view)
     period = EPOCH_UNIX_MS + start, EPOCH_UNIX_MS + stop
