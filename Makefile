@@ -141,37 +141,37 @@ fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --sur
 
 .PHONY: bench
 bench: $(STAMP)  ## measure one lock, fail-over, and what HTTP costs, about two minutes; ARGS: for bench/one_lock.py, such as --rounds
-	@$(BIN)/python bench/one_lock.py $(ARGS)
-	@$(BIN)/python bench/failover.py
-	@$(BIN)/python bench/beside.py --rounds 14
+	@$(BIN)/python -m bench.one_lock $(ARGS)
+	@$(BIN)/python -m bench.failover
+	@$(BIN)/python -m bench.beside --rounds 14
 
 .PHONY: compare
 compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md, under eight minutes; ARGS: --part, --rounds
-	@$(BIN)/python bench/compare.py $(ARGS)
+	@$(BIN)/python -m bench.compare $(ARGS)
 
 .PHONY: bench-capacity
 bench-capacity: $(STAMP)  ## measure thousands of idle clients and a frozen leader, about six minutes; ARGS: --part, --clients
-	@$(BIN)/python bench/capacity.py $(ARGS)
+	@$(BIN)/python -m bench.capacity $(ARGS)
 
 .PHONY: bench-many
 bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two minutes; ARGS: --locks, --sessions
-	@$(BIN)/python bench/many_locks.py $(ARGS)
+	@$(BIN)/python -m bench.many_locks $(ARGS)
 
 .PHONY: bench-arrays
 bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated client, about a minute; ARGS: --jobs, --shape
-	@$(BIN)/python bench/job_arrays.py $(ARGS)
+	@$(BIN)/python -m bench.job_arrays $(ARGS)
 
 .PHONY: bench-greedy
 bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about two minutes; ARGS: --kind
-	@$(BIN)/python bench/greedy.py $(ARGS)
+	@$(BIN)/python -m bench.greedy $(ARGS)
 
 .PHONY: bench-reports
 bench-reports: $(STAMP)  ## measure reports and timelines on a full history, about two minutes; ARGS: --holds, --load
-	@$(BIN)/python bench/reports.py $(ARGS)
+	@$(BIN)/python -m bench.reports $(ARGS)
 
 .PHONY: bench-copy
 bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump | mysql, about three minutes; ARGS: --megabytes
-	@$(BIN)/python bench/database_copy.py $(ARGS)
+	@$(BIN)/python -m bench.database_copy $(ARGS)
 
 .PHONY: lint
 lint: $(STAMP)  ## check style, types, import rules and generated code

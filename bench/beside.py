@@ -16,17 +16,14 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
+import psutil
 
-import psutil  # noqa: E402
-
-from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # These imports need the path set above.
-from bench.pipeline import Pipeline  # noqa: E402
-from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
-from tests.support.cluster import Cluster  # noqa: E402
-from tests.support.json_process import JsonProcess  # noqa: E402
-from tests.support.ports import free_port  # noqa: E402
+from bench.figures import Series, load, machine, milliseconds, table
+from bench.pipeline import Pipeline
+from lockd_client.proto import lockd_pb2 as pb
+from tests.support.cluster import ROOT, Cluster
+from tests.support.json_process import JsonProcess
+from tests.support.ports import free_port
 
 WARM_UP = 50
 

@@ -12,7 +12,6 @@ single    the throughput of single gRPC calls and of a stream, beside etcd (45 s
 import argparse
 import contextlib
 import math
-import os
 import shutil
 import signal
 import statistics
@@ -22,22 +21,18 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+import psutil
+import uvloop
 
-import psutil  # noqa: E402  # These imports need the path set above.
-import uvloop  # noqa: E402
-
-from bench.compare import rates  # noqa: E402
-from bench.etcd import Etcd  # noqa: E402
-from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm  # noqa: E402
-from bench.figures import load, machine, table  # noqa: E402
-from bench.gaps import silent_gaps  # noqa: E402
-from bench.loops import in_rounds, own_names  # noqa: E402
-from bench.services import EtcdService, Lockd, LockdSingleCalls  # noqa: E402
-from lockd.machine.constants import NODE_LEASE_MS  # noqa: E402
-from tests.support.cluster import Cluster, running  # noqa: E402
+from bench.compare import rates
+from bench.etcd import Etcd
+from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm
+from bench.figures import load, machine, table
+from bench.gaps import silent_gaps
+from bench.loops import in_rounds, own_names
+from bench.services import EtcdService, Lockd, LockdSingleCalls
+from lockd.machine.constants import NODE_LEASE_MS
+from tests.support.cluster import Cluster, running
 
 STARTS_PER_S = 100
 """At most this many clients start per second."""

@@ -5,12 +5,10 @@ respond. Tasks in this process lock and unlock as fast as they can. The services
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
 The parts are own (uncontended locks), tls (the same with TLS), one (a contended lock), kills (failover), leader (a CPU
-profile), held (100,000 locks), million (1,000,000 locks) and hollow (nodes without a state machine). By default, all
-but the last two run, in under eight minutes.
+profile), held (100,000 locks) and million (1,000,000 locks). By default, all but the last run, in under eight minutes.
 """
 
 import argparse
-import os
 import shutil
 import signal
 import sys
@@ -20,25 +18,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+import uvloop
 
-import uvloop  # noqa: E402  # These imports need the path set above.
-
-from bench import many_locks  # noqa: E402
-from bench.etcd import Etcd  # noqa: E402
-from bench.figures import load, machine, table  # noqa: E402
-from bench.gaps import longest_gaps  # noqa: E402
-from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names  # noqa: E402
-from bench.services import EtcdService, Lockd, Redis, Service  # noqa: E402
-from bench.shares import leaders_shares  # noqa: E402
-from tests.support.cluster import Cluster, running  # noqa: E402
+from bench import many_locks
+from bench.etcd import Etcd
+from bench.figures import load, machine, table
+from bench.gaps import longest_gaps
+from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
+from bench.services import EtcdService, Lockd, Redis, Service
+from bench.shares import leaders_shares
+from tests.support.cluster import ROOT, Cluster, running
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
 IN_THE_MANUAL = ("own", "kills", "held")
-PARTS = ("own", "tls", "one", "kills", "leader", "held", "million", "hollow")
+PARTS = ("own", "tls", "one", "kills", "leader", "held", "million")
 TASKS = (1, 16, 64, 256)
 CONTENDERS = (2, 4, 16, 64)
 NEEDED = ("etcd", "redis-server")
@@ -156,15 +150,6 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[s
     if "tls" in parts:
         with running(folder / "lockd-tls", tls="none") as cluster, Etcd(folder / "etcd-tls", is_secured=True) as etcd:
             yield "tls", uvloop.run(only_rates([*lockds(cluster), EtcdService(etcd)], plan))
-    if "hollow" in parts:
-        with (
-            running(folder / "whole") as cluster,
-            running(folder / "hollow", under=lambda _: [sys.executable, str(ROOT / "bench" / "hollow.py")]) as hollow,
-            Etcd(folder / "etcd-hollow") as etcd,
-        ):
-            services = [Lockd(cluster, is_shared=True), Lockd(hollow, is_shared=True), EtcdService(etcd)]
-            services[1].title = "the same, and the nodes keep no locks"
-            yield "hollow", uvloop.run(only_rates(services, plan))
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
     for part, locks, ttl_s, rows_max in (("held", 100_000, 60, HELD_ROWS), ("million", 1_000_000, 120, None)):
@@ -204,7 +189,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)
         print(f"{machine(folder)}; {load()}", flush=True)
-        parts = arguments.part or PARTS[:-2]
+        parts = arguments.part or PARTS[:-1]
         for part, text in measured(folder, parts, plan):
             print(f"\n{part}, after {time.monotonic() - began:.0f} s ({load()}):\n\n{text}", flush=True)
             write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, text)

@@ -8,7 +8,6 @@ import argparse
 import os
 import statistics
 import subprocess
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -17,17 +16,14 @@ from pathlib import Path
 
 import psutil
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-
-from bench.figures import load, table  # noqa: E402  # These imports need the path that was just added.
-from lockd.workflows.databases import Address, drop, fingerprint_of, restore  # noqa: E402
-from lockd.workflows.databases.heartbeat import Heartbeat  # noqa: E402
-from lockd.workflows.databases.mysql.connection import first_column, open_session  # noqa: E402
-from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy  # noqa: E402
-from lockd.workflows.databases.swap import plan_mysql_copy  # noqa: E402
-from tests.support import databases  # noqa: E402
-from tests.support.ports import free_port  # noqa: E402
+from bench.figures import load, table
+from lockd.workflows.databases import Address, drop, fingerprint_of, restore
+from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.mysql.connection import first_column, open_session
+from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy
+from lockd.workflows.databases.swap import plan_mysql_copy
+from tests.support import databases
+from tests.support.ports import free_port
 
 FEATURE = """(id INT UNSIGNED PRIMARY KEY, region INT UNSIGNED NOT NULL, first INT UNSIGNED NOT NULL,
     last INT UNSIGNED NOT NULL, strand TINYINT NOT NULL, hit VARCHAR(40) NOT NULL, score FLOAT, identity FLOAT,

@@ -6,7 +6,6 @@ a client that knows all the nodes locks and unlocks.
 
 import argparse
 import itertools
-import os
 import signal
 import sys
 import tempfile
@@ -18,14 +17,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-
-from bench.figures import load, machine, spread, table  # noqa: E402  # These imports need the path set above.
-from lockd_client import LockdClient  # noqa: E402
-from tests.support.cluster import Cluster, running  # noqa: E402
-from tests.support.eventually import eventually  # noqa: E402
+from bench.figures import load, machine, spread, table
+from lockd_client import LockdClient
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 POLL_S = 0.002
 """How often the surviving nodes are polled for a new leader, in seconds."""

@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import hashlib
 import itertools
-import os
 import signal
 import subprocess
 import sys
@@ -21,18 +20,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+import grpc
 
-import grpc  # noqa: E402  # These imports need the path set above.
-
-from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402
-from lockd_client import LockdClient  # noqa: E402
-from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
-from lockd_client.proto import lockd_pb2_grpc  # noqa: E402
-from tests.support.cluster import Cluster  # noqa: E402
-from tests.support.eventually import eventually  # noqa: E402
+from bench.figures import Series, load, machine, milliseconds, table
+from lockd_client import LockdClient
+from lockd_client.proto import lockd_pb2 as pb
+from lockd_client.proto import lockd_pb2_grpc
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 
 MODEST, GREEDY = "modest-" + "m" * 40, "greedy-" + "g" * 40
 CALL_S = 30.0
@@ -130,7 +125,7 @@ async def _stream_forever(stub: Any, metadata: Any, messages: Iterator[pb.Stream
 
 @contextlib.contextmanager
 def greedy(kind: str, endpoint: str) -> Iterator[None]:
-    command = [sys.executable, __file__, "--greedy", kind, endpoint]
+    command = [sys.executable, "-m", "bench.greedy", "--greedy", kind, endpoint]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
         assert process.stdout is not None
         process.stdout.readline()

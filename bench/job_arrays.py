@@ -9,7 +9,6 @@ import argparse
 import asyncio
 import gc
 import multiprocessing
-import os
 import signal
 import sys
 import tempfile
@@ -19,15 +18,11 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+import psutil
 
-import psutil  # noqa: E402  # These imports need the path set above.
-
-from bench.figures import Series, load, machine, table  # noqa: E402
-from lockd_client import AsyncLockdClient, LockdClient, LockdError, LockTimeout, Slots  # noqa: E402
-from tests.support.cluster import Cluster, running  # noqa: E402
+from bench.figures import Series, load, machine, table
+from lockd_client import AsyncLockdClient, LockdClient, LockdError, LockTimeout, Slots
+from tests.support.cluster import Cluster, running
 
 Shape = Callable[[int], list[str | tuple[str, bool] | Slots]]
 

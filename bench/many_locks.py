@@ -8,7 +8,6 @@ The leader's longest pause is measured during each step.
 import argparse
 import gc
 import itertools
-import os
 import signal
 import statistics
 import sys
@@ -23,19 +22,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+import psutil
 
-import psutil  # noqa: E402  # These imports need the path set above.
-
-from bench.figures import Series, load, machine, table  # noqa: E402
-from bench.pipeline import Pipeline  # noqa: E402
-from lockd_client import LockdClient, LockdError  # noqa: E402
-from lockd_client._sync.operator import backup  # noqa: E402
-from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
-from tests.support.cluster import Cluster, running  # noqa: E402
-from tests.support.eventually import eventually  # noqa: E402
+from bench.figures import Series, load, machine, table
+from bench.pipeline import Pipeline
+from lockd_client import LockdClient, LockdError
+from lockd_client._sync.operator import backup
+from lockd_client.proto import lockd_pb2 as pb
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 PAGE = 1000
 NAME = "many/{:03}/{:06}"

@@ -20,19 +20,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+import grpc
 
-import grpc  # noqa: E402  # These imports need the path set above.
-
-from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402
-from lockd.persistence.leveldb import WRITE_BUFFER_BYTES, plyvel  # noqa: E402
-from lockd.persistence.open_store import open_store  # noqa: E402
-from lockd_client import LockdClient  # noqa: E402
-from lockd_client._rpc import methods  # noqa: E402
-from lockd_client.proto import lockd_pb2  # noqa: E402
-from tests.support.cluster import Cluster, running  # noqa: E402
+from bench.figures import Series, load, machine, milliseconds, table
+from lockd.persistence.leveldb import WRITE_BUFFER_BYTES, plyvel
+from lockd.persistence.open_store import open_store
+from lockd_client import LockdClient
+from lockd_client._rpc import methods
+from lockd_client.proto import lockd_pb2
+from tests.support.cluster import ROOT, Cluster, running
 
 TTL_MS = 30_000
 OWNER = "bench@host:12345"

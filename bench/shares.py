@@ -7,7 +7,6 @@ that calls them. Profiling slows Python down more than C, so the shares are appr
 import argparse
 import cProfile
 import json
-import os
 import pstats
 import runpy
 import signal
@@ -18,13 +17,10 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path[:0] = [str(ROOT), str(ROOT / "pyclient")]
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-
 PACKAGES = ("raft", "machine", "persistence", "access", "server")
 OTHERS = "other Python code"
 REST = "gRPC and the event loop"
+ROOT = Path(__file__).resolve().parent.parent
 TASKS = (1, 64)
 WITHIN_S = 60.0
 
@@ -88,7 +84,9 @@ async def leaders_shares(folder: Path, seconds: float) -> str:
 
     outs = {id: folder / f"shares{id}.json" for id in (1, 2, 3)}
     found = {}
-    with running(folder / "three", under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as cluster:
+    with running(
+        folder / "three", under=lambda id: [sys.executable, "-m", "bench.shares", "--node", str(outs[id])]
+    ) as cluster:
         for tasks in TASKS:
             leader = cluster.wait_until_healthy()
             node, out = cluster.nodes[leader], outs[leader]

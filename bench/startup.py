@@ -12,11 +12,8 @@ import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-
-from bench.figures import Series, load, milliseconds, table  # noqa: E402  # These imports need the path set above.
-from tests.support.cluster import running  # noqa: E402
+from bench.figures import Series, load, milliseconds, table
+from tests.support.cluster import running
 
 LOCKD = str(Path(sys.executable).with_name("lockd"))
 SCRIPT = "from lockd_client import LockdClient\nwith LockdClient() as client, client.lock('x'): pass"

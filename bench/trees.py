@@ -8,17 +8,13 @@ import argparse
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
-
-from bench.figures import Series, load, milliseconds, table  # noqa: E402  # These imports need the path set above.
-from lockd.machine import commands as c  # noqa: E402
-from lockd.machine.apply import VERSION, apply  # noqa: E402
-from lockd.machine.outcomes import Granted, HeldByOther, Outcome, Queued  # noqa: E402
-from lockd.machine.state import State  # noqa: E402
-from tests.machine import driver  # noqa: E402
+from bench.figures import Series, load, milliseconds, table
+from lockd.machine import commands as c
+from lockd.machine.apply import VERSION, apply
+from lockd.machine.outcomes import Granted, HeldByOther, Outcome, Queued
+from lockd.machine.state import State
+from tests.machine import driver
 
 FEW = 100
 PREFIX = "db/"

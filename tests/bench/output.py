@@ -8,7 +8,7 @@ from tests.conventions.sources import ROOT
 
 def printed(program: str, *options: str) -> str:
     run = subprocess.run(
-        [sys.executable, str(ROOT / "bench" / program), *options], capture_output=True, text=True, timeout=100
+        [sys.executable, "-m", f"bench.{program}", *options], cwd=ROOT, capture_output=True, text=True, timeout=100
     )
     assert run.returncode == 0, run.stdout + run.stderr
     return run.stdout

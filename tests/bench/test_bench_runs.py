@@ -24,7 +24,7 @@ TITLES = [
 
 
 def test_one_lock_benchmark_prints_its_table(tmp_path):
-    text = printed("one_lock.py", "--rounds", "2", "--calls", "3", "--folder", str(tmp_path))
+    text = printed("one_lock", "--rounds", "2", "--calls", "3", "--folder", str(tmp_path))
     table = rows(text)
     for title in TITLES:
         assert all(float(cell) > 0 for cell in table[title] if cell), text
@@ -35,7 +35,7 @@ def test_one_lock_benchmark_prints_its_table(tmp_path):
 
 
 def test_failover_benchmark_prints_its_table(tmp_path):
-    text = printed("failover.py", "--kills", "1", "--folder", str(tmp_path))
+    text = printed("failover", "--kills", "1", "--folder", str(tmp_path))
     figures = [cells for cells in rows(text).values() if cells[0].isdigit()]
     assert len(figures) == 3, text
     assert list(tmp_path.iterdir()) == []
@@ -44,7 +44,7 @@ def test_failover_benchmark_prints_its_table(tmp_path):
 @pytest.mark.long_bench
 def test_many_locks_benchmark_prints_its_table(tmp_path):
     few = ("--locks", "300", "--sessions", "20", "--rounds", "1", "--calls", "3", "--ttl", "3")
-    text = printed("many_locks.py", *few, "--folder", str(tmp_path))
+    text = printed("many_locks", *few, "--folder", str(tmp_path))
     table = rows(text)
     assert "bytes" in table["memory for each lock, by node"][0]
     assert table["another client's calls while they expire"][0].endswith(", 0 failed"), text
@@ -52,29 +52,18 @@ def test_many_locks_benchmark_prints_its_table(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.long_bench
-def test_steps():
-    text = printed("steps.py", "--times", "3", "--list")
-    table = rows(text)
-    assert "follower" in table, text
-    for process in ("asyncio client", "blocking client", "single node", "leader of three"):
-        assert all(int(cell) > 0 for cell in table[process]), text
-    assert "AsyncLock.acquire" in text
-
-
 @pytest.mark.parametrize(
     ("program", "option"),
     [
-        ("one_lock.py", "--rounds"),
-        ("failover.py", "--kills"),
-        ("many_locks.py", "--locks"),
-        ("steps.py", "--times"),
-        ("compare.py", "--rounds"),
+        ("one_lock", "--rounds"),
+        ("failover", "--kills"),
+        ("many_locks", "--locks"),
+        ("compare", "--rounds"),
     ],
 )
 def test_benchmark_refuses_a_count_of_zero(program, option):
     run = subprocess.run(
-        [sys.executable, str(ROOT / "bench" / program), option, "0"], capture_output=True, text=True, timeout=60
+        [sys.executable, "-m", f"bench.{program}", option, "0"], cwd=ROOT, capture_output=True, text=True, timeout=60
     )
     assert run.returncode == 2
     assert "at least 1" in run.stderr
@@ -84,7 +73,7 @@ def test_benchmark_refuses_a_count_of_zero(program, option):
 def test_greedy_benchmark_prints_a_row_for_each_kind(tmp_path):
     kinds = ("Lock on streams", "Lock, unary", "16 calls at once", "computes, calls nobody")
     few = ("--rounds", "1", "--calls", "3", *(part for kind in kinds for part in ("--kind", kind)))
-    text = printed("greedy.py", *few, "--folder", str(tmp_path))
+    text = printed("greedy", *few, "--folder", str(tmp_path))
     table = rows(text)
     assert all(float(cell) > 0 for kind in kinds for cell in table[kind]), text
     assert "refused calls of the greedy caller" in text
@@ -93,7 +82,7 @@ def test_greedy_benchmark_prints_a_row_for_each_kind(tmp_path):
 
 @pytest.mark.long_bench
 def test_beside_benchmark_prints_its_table(tmp_path):
-    text = printed("beside.py", "--rounds", "1", "--calls", "40", "--folder", str(tmp_path))
+    text = printed("beside", "--rounds", "1", "--calls", "40", "--folder", str(tmp_path))
     table = rows(text)
     for kind in ("one thread", "16 tasks"):
         assert all(float(cell) > 0 for cell in table[f"{kind}: HTTP on, nobody asks"]), text
@@ -102,37 +91,30 @@ def test_beside_benchmark_prints_its_table(tmp_path):
 
 @pytest.mark.long_bench
 def test_job_arrays_benchmark_prints_a_row_for_each_shape(tmp_path):
-    table = rows(printed("job_arrays.py", "--jobs", "60", "--no-targets", "--folder", str(tmp_path)))
+    table = rows(printed("job_arrays", "--jobs", "60", "--no-targets", "--folder", str(tmp_path)))
     for shape in ("shared lock and slot", "two semaphores", "a name each"):
         assert int(table[f"{shape}: all"][2]) > 0
     assert list(tmp_path.iterdir()) == []
 
 
 def test_trees_benchmark_prints_its_table():
-    table = rows(printed("trees.py", "--names", "200", "--rounds", "1", "--calls", "3"))
+    table = rows(printed("trees", "--names", "200", "--rounds", "1", "--calls", "3"))
     assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])
 
 
 @pytest.mark.long_bench
 def test_database_copy_benchmark_prints_a_ratio_to_mysqldump():
-    table = rows(printed("database_copy.py", "--megabytes", "1"))
+    table = rows(printed("database_copy", "--megabytes", "1"))
     assert table["mysqldump into mysql"][1] == "1.00"
     assert float(table["lockd, with verification"][1]) > 0
 
 
 def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
     few = ("--holds", "300", "--names", "20", "--rounds", "1", "--no-targets")
-    table = rows(printed("reports.py", *few, "--folder", str(tmp_path)))
+    table = rows(printed("reports", *few, "--folder", str(tmp_path)))
     for title in ("report", "timeline by lock", "timeline by owner", "activity"):
         assert int(table[title][0]) > 300
     assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.long_bench
-def test_handovers_benchmark_finishes_and_leaves_no_locks():
-    text = printed("handovers.py", "--count", "5", "--every", "1")
-    assert "5 submitted in" in text
-    assert text.endswith("locks that are left: 0\n")
 
 
 @pytest.mark.long_bench
@@ -142,20 +124,19 @@ def test_handovers_benchmark_finishes_and_leaves_no_locks():
 def test_compare_benchmark_rewrites_the_tables_of_a_page(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("own", "one", "kills", "tls", "leader", "hollow")
+    parts = ("own", "one", "kills", "tls", "leader")
     blocks = (*parts, "cpu", "machine")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]
-    printed("compare.py", *few, *chosen, "--page", str(page), "--folder", str(state))
+    printed("compare", *few, *chosen, "--page", str(page), "--folder", str(state))
     text = page.read_text()
     assert "old" not in text
     assert text.count("lockd, one client for all tasks") >= 3, text
-    assert "the nodes keep no locks" in text
     assert list(state.iterdir()) == []
 
 
 def test_startup_benchmark_prints_its_table(tmp_path):
-    table = rows(printed("startup.py", "--rounds", "1", "--folder", str(tmp_path)))
+    table = rows(printed("startup", "--rounds", "1", "--folder", str(tmp_path)))
     assert table["python -c 'import grpc'"][1] == "1.00"
     assert all(float(cell) > 0 for cell in table["lockd run x -- true"])

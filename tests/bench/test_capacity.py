@@ -21,6 +21,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), rea
 )
 def test_capacity_benchmark_prints_a_table_for_each_part(tmp_path, part, titles):
     few = ("--clients", "6", "--ttl", "3", "--rounds", "1")
-    table = rows(printed("capacity.py", "--part", part, *few, "--folder", str(tmp_path)))
+    table = rows(printed("capacity", "--part", part, *few, "--folder", str(tmp_path)))
     assert all(table[title][0][0].isdigit() for title in titles), table
     assert list(tmp_path.iterdir()) == []
