@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     )
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
-    from lockd_client.reports import BlockingOwner, Contention, Report, ReportTotals, Span
+    from lockd_client.reports import BlockingOwner, Contention, HistoryGap, Outage, Refusals, Report, ReportTotals, Span
     from lockd_client.runs import PeriodicJob, RunRecord
     from lockd_client.values import (
         AccessToken,
@@ -110,6 +110,7 @@ __all__ = [
     "ForkError",
     "History",
     "HistoryEntry",
+    "HistoryGap",
     "HoldBusy",
     "Holder",
     "InvalidArgument",
@@ -127,6 +128,7 @@ __all__ = [
     "Mode",
     "NewToken",
     "NotOwned",
+    "Outage",
     "Outcome",
     "OutcomeUnknown",
     "Passing",
@@ -136,6 +138,7 @@ __all__ = [
     "Problem",
     "Quota",
     "QuotaBound",
+    "Refusals",
     "RenewAnswer",
     "Report",
     "ReportTotals",
@@ -171,6 +174,9 @@ _ELSEWHERE = {
     "AsyncSession": "aio_locks",
     "BlockingOwner": "reports",
     "Contention": "reports",
+    "HistoryGap": "reports",
+    "Outage": "reports",
+    "Refusals": "reports",
     "History": "history",
     "HistoryEntry": "history",
     "Lock": "locks",

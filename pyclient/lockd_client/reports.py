@@ -29,6 +29,8 @@ class Span:
         end: How it ended, or None if it is still in progress.
         why: Why it ended.
         by: Who broke the hold.
+        outage: The part of `lasted` during which the cluster had no leader.
+        refused: The number of attempts that the hold turned away in the period.
     """
 
     name: str
@@ -45,6 +47,8 @@ class Span:
     end: EventKind | None
     why: str
     by: str
+    outage: float = 0.0
+    refused: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +94,62 @@ class BlockingOwner:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Refusals:
+    """The attempts on one lock that did not wait, and were turned away by the holds of one owner.
+
+    Attributes:
+        name: The name of the lock that was requested.
+        tree: Whether `name` is the prefix of a tree lock.
+        attempts: The number of attempts.
+        first: The Unix time of the first attempt.
+        last: The Unix time of the last attempt.
+        first_owner: The owner label of the first attempt.
+        holder: The hold that turned most of them away, or None if no holder is known.
+        holds: The number of that owner's holds that were in the way.
+    """
+
+    name: str
+    tree: bool
+    attempts: int
+    first: float
+    last: float
+    first_owner: str
+    holder: Span | None
+    holds: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outage:
+    """A time during which the cluster had no leader. Its times are not clipped to the report's period.
+
+    Attributes:
+        since: When it began, in Unix time.
+        until: When it ended, in Unix time, or None if the responding node still has no leader.
+        is_certain: False if the cluster may have been available. It is then not added to holds and waits.
+    """
+
+    since: float
+    until: float | None
+    is_certain: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryGap:
+    """A part of a report's period of which something is not known.
+
+    Attributes:
+        since: The start of the gap, in Unix time.
+        until: The end of the gap, in Unix time.
+        reason: One of `expired`, `missing`, `dropped`, `no_contact`, `refusals` and `routine`, or `unspecified` for a
+            reason that this client does not know. With `refusals` or `routine`, waits and blame are still exact.
+    """
+
+    since: float
+    until: float
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ReportTotals:
     """The figures for all locks in a report. A set of locks counts once, and times are clipped to the period.
 
@@ -104,6 +164,10 @@ class ReportTotals:
         breaks: The number of holds that were broken.
         contended_names: The number of locks that were waited for.
         blocking_owners: The number of owners that made others wait.
+        refused: The number of attempts that were turned away without waiting.
+        refusal_groups: The number of rows that `Report.refusals` would have without a limit.
+        outages: The number of times that the cluster had no leader.
+        outage_wait: The part of `unattributed` during which the cluster had no leader.
     """
 
     holds: int
@@ -116,6 +180,10 @@ class ReportTotals:
     breaks: int
     contended_names: int
     blocking_owners: int
+    refused: int = 0
+    refusal_groups: int = 0
+    outages: int = 0
+    outage_wait: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,6 +204,9 @@ class Report:
         complete_since: The Unix time from which the history is complete, or None if nothing is missing.
         kept_since: The Unix time before which the node has no history at all, or None if none was dropped.
         news_age: The seconds since the responding node last heard from a leader.
+        refusals: The attempts that were turned away, for each lock and holder, starting with the most.
+        outages: The times without a leader, oldest first. At most the 100 longest are listed.
+        gaps: The parts of the period of which something is not known, oldest first.
     """
 
     since: float
@@ -151,6 +222,9 @@ class Report:
     complete_since: float | None
     kept_since: float | None
     news_age: float
+    refusals: tuple[Refusals, ...] = ()
+    outages: tuple[Outage, ...] = ()
+    gaps: tuple[HistoryGap, ...] = ()
 
 
 def report(prefix: str, since: float, until: float, limit: int) -> Call[Report]:
@@ -181,6 +255,10 @@ def _report(answer: lockd_pb2.ReportResponse) -> Report:
             breaks=totals.breaks,
             contended_names=totals.contended_names,
             blocking_owners=totals.blocking_owners,
+            refused=totals.refused,
+            refusal_groups=totals.refusal_groups,
+            outages=coverage.total_outages,
+            outage_wait=totals.outage_wait_ms / 1000,
         ),
         holders=tuple(map(_blocking_owner, answer.holders)),
         names=tuple(map(_contention, answer.names)),
@@ -192,6 +270,33 @@ def _report(answer: lockd_pb2.ReportResponse) -> Report:
         complete_since=coverage.complete_since_unix_ms / 1000 or None,
         kept_since=coverage.kept_since_unix_ms / 1000 or None,
         news_age=coverage.staleness.news_age_ms / 1000,
+        refusals=tuple(map(_refusals, answer.refusals)),
+        outages=tuple(map(_outage, coverage.outages)),
+        gaps=tuple(map(_gap, coverage.gaps)),
+    )
+
+
+def _outage(outage: lockd_pb2.Outage) -> Outage:
+    until = None if outage.ongoing else outage.until_unix_ms / 1000
+    return Outage(since=outage.from_unix_ms / 1000, until=until, is_certain=outage.certain)
+
+
+def _gap(gap: lockd_pb2.HistoryGap) -> HistoryGap:
+    names = {number: name for name, number in lockd_pb2.GapReason.items()}
+    reason = names.get(gap.reason, "GAP_UNSPECIFIED").removeprefix("GAP_").lower()
+    return HistoryGap(since=gap.from_unix_ms / 1000, until=gap.until_unix_ms / 1000, reason=reason)
+
+
+def _refusals(row: lockd_pb2.Refusals) -> Refusals:
+    return Refusals(
+        name=row.name,
+        tree=row.tree,
+        attempts=row.attempts,
+        first=row.first_unix_ms / 1000,
+        last=row.last_unix_ms / 1000,
+        first_owner=row.first_owner,
+        holder=_span(row.holder) if row.holds else None,
+        holds=row.holds,
     )
 
 
@@ -233,4 +338,6 @@ def _span(span: lockd_pb2.Span) -> Span:
         end=translate.event_kind(span.end) if span.end else None,
         why=span.why,
         by=span.by,
+        outage=span.outage_ms / 1000,
+        refused=span.refused,
     )

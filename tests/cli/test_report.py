@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -11,10 +10,11 @@ import pytest
 
 from lockd.cli.commands.report import summary
 from lockd.cli.output.text import local_time
-from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
+from lockd_client import AsyncLockdClient, EventKind, HistoryGap, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
 from tests.support.cluster import Cluster
 from tests.support.night import CULPRIT, CULPRIT_LOCK, Night
+from tests.support.recording import HUNG, write_troubled_night
 
 HOSTILE = "evil\u202e/x"
 
@@ -73,7 +73,7 @@ def test_the_prefix_the_period_and_the_limit_narrow_the_report(endpoint: str) ->
     assert [row[0] for row in section(run(endpoint, "report", "db/", "-n", "1").stdout, "Locks by")] == [CULPRIT_LOCK]
     assert CULPRIT not in run(endpoint, "report", "export/").stdout
     assert CULPRIT not in run(endpoint, "report", "--since", "1h").stdout
-    assert run(endpoint, "report", "--until", "9h").stdout.splitlines()[1:] == ["0 holds, no waits."]
+    assert run(endpoint, "report", "--until", "9h").stdout.splitlines()[1] == "0 holds, no waits."
     assert "  lockd report db/\n" in run(endpoint, "report", "db/*/load").stderr
     for arguments in (("--since", "1h", "--until", "2h"), ("--since", "2999-01-01")):
         result = run(endpoint, "report", *arguments)
@@ -117,15 +117,25 @@ def test_the_client_names_its_own_arguments_in_errors(endpoint: str) -> None:
             client.report(since=20, until=10)
 
 
-def test_gaps_in_the_history_are_explained(endpoint: str) -> None:
+def test_report_does_not_call_an_unknown_period_quiet(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
-        report = replace(client.report(), is_complete=False)
-    early, late = time.time() - 7200, time.time() - 3600
-    sample = f"the node has only a sample of the history before {local_time(late)}"
-    for kept_since, gaps in (
-        (None, sample),
-        (early, f"{sample}, and none before {local_time(early)}"),
-        (late, f"the node has no history before {local_time(late)}"),
+        report = replace(client.report("unused/"), is_complete=False, complete_since=2000, gaps=())
+    gap = HistoryGap(since=1000, until=2000, reason="expired")
+    for gaps, text in (
+        ((), f"some history before {local_time(2000)} is missing"),
+        ((gap,), f"between {local_time(1000)} and {local_time(2000)}, the history has expired"),
     ):
-        lines = list(summary(replace(report, complete_since=late, kept_since=kept_since), ""))
-        assert lines[-1] == f"This report is incomplete: {gaps}."
+        assert list(summary(replace(report, gaps=gaps), ""))[1:] == [f"This report is incomplete: {text}."]
+
+
+def test_report_shows_skipped_jobs_and_an_outage(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        write_troubled_night(cluster.nodes[1].data)
+        cluster.start()
+        cluster.wait_until_healthy()
+        text, content = (run(cluster.nodes[1].endpoint, "report", *more).stdout for more in ((), ("-o", "json")))
+    assert section(text, "Holders that turned attempts away")[0][:3] == [HUNG, "11", "cron/invoices"]
+    assert section(text, "Times without a leader")[0][-1] == "27m00s"
+    assert "For 27m00s of the waiting, the cluster had no leader." in text
+    (refusals,), (outage, *_) = (json.loads(content)[field] for field in ("refusals", "outages"))
+    assert (refusals["holder"]["owner"], round(outage["until"] - outage["since"])) == (HUNG, 27 * 60)

@@ -23,11 +23,20 @@ from lockd.cli.periods import period
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import Contention, Report, Span
+    from lockd_client import Contention, Outage, Refusals, Report, Span
 
 LIMIT_MAX = 100
 TIMEOUT_S = 30.0
 """This is longer than for other commands, because the node may have to finish other reports first."""
+
+_GAPS = {
+    "expired": "the history has expired",
+    "missing": "the node has no history, or only a sample",
+    "dropped": "the least harmful incidents were dropped to save space",
+    "no_contact": "the node has had no news from a leader",
+    "refusals": "attempts that were turned away were not recorded",
+    "routine": "short, uncontended holds can no longer be counted for this prefix",
+}
 
 
 @click.command("report", short_help="Show which locks were waited for, and who was in the way.")
@@ -52,8 +61,9 @@ def report_command(
     """Report on contention for the locks whose names begin with PREFIX, or for all locks.
 
     The report lists the holders that made others wait longest, the locks and name patterns that were waited for
-    longest, the waits that timed out, and the holds that expired or were broken. Waiting times are summed over all
-    waiters, so they can exceed the length of the period.
+    longest, the attempts that were turned away without waiting, the waits that timed out, the holds that expired or
+    were broken, and the times without a leader. Waiting times are summed over all waiters, so they can exceed the
+    length of the period.
 
     WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00"). Two
     times of day select the period that began most recently, even if it is not over yet.
@@ -75,7 +85,7 @@ def report_command(
     if output == "json":
         click.echo(as_json(asdict(report)))
         return
-    lines = [*summary(report, prefix), *_lists(report)]
+    lines = [*summary(report, prefix), *_outages(report, limit), *_lists(report)]
     click.echo("\n".join(lines))
     if not report.totals.holds and "*" in prefix:
         literal = shell_word(prefix.partition("*")[0])
@@ -90,12 +100,22 @@ def summary(report: "Report", prefix: str) -> Iterator[str]:
     subject = f"Locks that begin with {escaped(prefix)}" if prefix else "All locks"
     since, until = (timestamp(round(1000 * moment)) for moment in (report.since, report.until))
     sentences = [f"{subject}, from {since} to {until}:"]
-    waits = f"{_counted(totals.waits, 'wait')} ({duration(totals.waited)} in total)" if totals.waits else "no waits"
-    sentences.append(f"{_counted(totals.holds, 'hold')}, {waits}.")
-    if totals.unattributed:
-        sentences.append(f"For {duration(totals.unattributed)} of the waiting, no holder is known.")
-    if not report.is_complete:
-        sentences.append(f"This report is incomplete: {_gaps(report)}.")
+    figures = [_counted(totals.holds, "hold")] if totals.holds or report.is_complete else []
+    if totals.waits:
+        figures.append(f"{_counted(totals.waits, 'wait')} ({duration(totals.waited)} in total)")
+    elif report.is_complete:
+        figures.append("no waits")
+    if totals.refused:
+        figures.append(f"{_counted(totals.refused, 'attempt')} turned away")
+    if figures:
+        sentences.append(f"{'' if report.is_complete else 'At least '}{', '.join(figures)}.")
+    if totals.outage_wait:
+        sentences.append(f"For {duration(totals.outage_wait)} of the waiting, the cluster had no leader.")
+    if unknown := totals.unattributed - totals.outage_wait:
+        sentences.append(f"For {duration(unknown)} of the waiting, no holder is known.")
+    if report.gaps or not report.is_complete:
+        lead = "Note" if report.is_complete else "This report is incomplete"
+        sentences.append(f"{lead}: {'; '.join(_gaps(report))}.")
     for sentence in sentences:
         yield from wrapped(sentence, terminal.width())
 
@@ -104,16 +124,34 @@ def _counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def _gaps(report: "Report") -> str:
-    """Describes what is missing from the history of an incomplete report."""
-    if report.complete_since is None:
-        return "some of its history is missing"
-    if report.kept_since == report.complete_since:
-        return f"the node has no history before {local_time(report.complete_since)}"
-    sample = f"the node has only a sample of the history before {local_time(report.complete_since)}"
-    if report.kept_since is None or report.kept_since <= report.since:
-        return sample
-    return f"{sample}, and none before {local_time(report.kept_since)}"
+def _gaps(report: "Report") -> Iterator[str]:
+    """Describes what is missing from the history of an incomplete report, once for each reason."""
+    for reason in dict.fromkeys(gap.reason for gap in report.gaps):
+        gaps = [gap for gap in report.gaps if gap.reason == reason]
+        what = _GAPS.get(reason, "some history is missing")
+        yield f"between {local_time(gaps[0].since)} and {local_time(gaps[-1].until)}, {what}"
+    if not report.gaps:  # An older node lists none.
+        before = f" before {local_time(report.complete_since)}" if report.complete_since else ""
+        yield f"some history{before} is missing"
+
+
+def _outages(report: "Report", limit: int) -> Iterator[str]:
+    """Yields a table of the longest outages, in the order in which they happened."""
+    longest = sorted(report.outages, key=lambda outage: outage.since - (outage.until or math.inf))[:limit]
+    rows = [_outage_cells(outage) for outage in report.outages if outage in longest]
+    return _section("Times without a leader", report.totals.outages, ("FROM", "UNTIL", "LASTED", "NOTE"), rows)
+
+
+def _outage_cells(outage: "Outage") -> tuple[str, ...]:
+    if outage.until is None:
+        return f"{local_time(outage.since)} or later", "now", "", "other nodes may have a leader"
+    note = "" if outage.is_certain else "not certain"
+    return local_time(outage.since), local_time(outage.until), duration(outage.until - outage.since), note
+
+
+def _refusal_cells(row: "Refusals") -> tuple[str, ...]:
+    owner, reason = (escaped(row.holder.owner), escaped(row.holder.reason)) if row.holder else ("(unknown)", "")
+    return owner, f"{row.attempts:,}", _name(row), local_time(row.first), local_time(row.last), reason
 
 
 def _lists(report: "Report") -> Iterator[str]:
@@ -126,6 +164,12 @@ def _lists(report: "Report") -> Iterator[str]:
             (escaped(each.owner), duration(each.caused_wait), str(each.holds), *_hold_cells(each.worst))
             for each in report.holders
         ],
+    )
+    yield from _section(
+        "Holders that turned attempts away",
+        totals.refusal_groups,
+        ("OWNER", "ATTEMPTS", "NAME", "FIRST", "LAST", "REASON"),
+        [_refusal_cells(each) for each in report.refusals],
     )
     headings = ("WAITED", "WAITS", "LONGEST", "TIMEOUTS")
     rows = [(_name(each), *_contention_cells(each)) for each in report.names]
@@ -153,7 +197,7 @@ def _section(title: str, total: int, headings: Sequence[str], rows: Sequence[Seq
         yield f"{INDENT}{line}".rstrip()
 
 
-def _name(row: "Contention | Span") -> str:
+def _name(row: "Contention | Refusals | Span") -> str:
     return f"{escaped(row.name)} (tree)" if row.tree else escaped(row.name)
 
 

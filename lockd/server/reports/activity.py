@@ -3,6 +3,8 @@
 from bisect import bisect_right
 from itertools import accumulate, pairwise
 
+from lockd.server.reports.coverage import coverage
+from lockd.server.reports.routine import Total, count_routine
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Span
 from lockd.server.reports.steps import Steps, batches
@@ -38,6 +40,15 @@ class _Counts:
                         self.failed[span.end][following - 1] += 1
             yield
 
+    def add_total(self, total: Total) -> None:
+        """Adds routine holds, which cover few intervals. A single one is granted in the interval of its start."""
+        edges = self._edges
+        first = bisect_right(edges, total.from_ms) - 1
+        for index in range(max(0, first), min(len(edges) - 1, bisect_right(edges, total.until_ms))):
+            holds, held_ms = total.within(edges[index], edges[index + 1])
+            self.began[index] += holds if total.holds > 1 else index == first
+            self._partial_ms[index] += held_ms
+
     def averages(self) -> list[float]:
         """Returns the average number of spans in progress during each interval."""
         return [
@@ -48,14 +59,17 @@ class _Counts:
         ]
 
 
-def activity(selection: Selection, from_unix_ms: int, until_unix_ms: int, buckets: int) -> Steps[pb.ActivityResponse]:
-    """Returns the activity of the selected spans. The Unix times are those of the selection's period."""
-    source = selection.source
+def activity(selection: Selection, buckets: int) -> Steps[pb.ActivityResponse]:
+    """Returns the activity of the selected spans and routine holds."""
+    source, (from_unix_ms, until_unix_ms) = selection.source, selection.unix_period
     starts = [from_unix_ms + (until_unix_ms - from_unix_ms) * index // buckets for index in range(buckets)]
     edges = [*map(source.clock_ms, starts), selection.period.until_ms]
     holds, waits = _Counts(edges), _Counts(edges)
     yield from holds.add(selection.holds)
     yield from waits.add(selection.waits)
+    yield from count_routine(selection, edges, holds.add_total)
+    gaps = [gap for gap in coverage(selection).gaps if gap.reason != pb.GAP_REFUSALS]
+    ends = [*starts[1:], until_unix_ms]
     response = pb.ActivityResponse()
     for index, (held, waiting) in enumerate(zip(holds.averages(), waits.averages(), strict=True)):
         response.buckets.add(
@@ -67,7 +81,7 @@ def activity(selection: Selection, from_unix_ms: int, until_unix_ms: int, bucket
             breaks=holds.failed[pb.EVENT_BROKEN][index],
             held=held,
             waiting=waiting,
-            complete=source.is_complete_from(edges[index]),
+            complete=not any(gap.from_unix_ms < ends[index] and gap.until_unix_ms >= starts[index] for gap in gaps),
         )
         yield
     return response

@@ -3,6 +3,7 @@
 At any instant, a waiter's time is divided equally among the holds that conflict with it. If there are none, it is
 divided among the holders of the semaphores that it wants. If there are none of those either, the waiter is only queued
 behind another, and its time goes where the time of the oldest such waiter goes. Anything else is unattributed.
+All times are on the cluster's clock, so nobody is blamed for an outage.
 
 The computation replays the period. To keep it linear in long queues and with many shared holders, holds with the same
 claim form a pool, and waiters with the same claims form a queue. A pool has a meter that shows how much waiting a hold
@@ -24,14 +25,11 @@ from msgspec import Struct
 
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Claim, Claims, Span
-from lockd.server.reports.steps import BATCH, Steps, batches, discard
+from lockd.server.reports.steps import BATCH, Steps, batches
 from lockd_client.proto import lockd_pb2 as pb
 
 SCALE = 2**48
 """Shares of a millisecond are integers in units of 1/SCALE, so that adding and removing them leaves no residue."""
-
-SLICES = 2048
-"""The period is cut into this many slices. A hold is replayed only if it shares one with a wait that it could block."""
 
 CLAIM_BYTES = 1500
 """The estimated memory for one claim of a queue, together with its pools."""
@@ -57,8 +55,6 @@ class _Pool(Struct, gc=False, eq=False):
     waiters: "OrderedDict[Span, _Queue]"
     """The waits that would join this pool, oldest first."""
     flows: "dict[_Flow, None]"
-    wanted: int = 0
-    """A bit for each slice of the period in which this pool may have blocked a waiter."""
     holds: int = 0
     rate: int = 0
     """The speed at which the meter runs, which is the number of waiters attributed to each hold."""
@@ -165,13 +161,12 @@ class Blame:
         self._pools: dict[_PoolKey, _Pool] = {}
         self._queues: dict[Claims, _Queue] = {}
         self._flows: dict[tuple[_Pool, ...], _Flow] = {}
-        self._replayed: list[Span] = selection.source.memory.new_list()
-        self._places: list[_Queue | Sequence[_Pool]] = selection.source.memory.own([])
+        self._replayed: list[Span] = []
+        self._places: list[_Queue | Sequence[_Pool]] = []
         """The queue of each replayed wait, or the pools of each replayed hold."""
-        self._events: list[int] = selection.source.memory.new_list()
+        self._events: list[int] = []
         """A heap of integers that combine a time, an index into `_replayed`, and a bit that is set for a start."""
         self._index_bits = (len(selection.holds) + len(selection.waits)).bit_length()
-        self._slice_ms = (selection.period.until_ms - selection.period.from_ms) // SLICES + 1
 
     def run(self) -> Steps[None]:
         for claims in batches(self._selection.special_claims):
@@ -180,7 +175,6 @@ class Blame:
         self._tree_lengths = sorted(set(map(len, self._trees)))
         plain = yield from self._plain_locks()
         waits, holds = yield from self._attribute_plain(plain)
-        yield from discard(plain)
         try:
             yield from self._add_waits(waits)
             yield from self._add_holds(holds)
@@ -188,8 +182,6 @@ class Blame:
         except BaseException:
             self._break_cycles()
             raise
-        for items in (self._places, self._queues, self._pools):
-            yield from discard(items)
 
     def _break_cycles(self) -> None:
         """Unlinks the queues of an unfinished replay from their pools, which the garbage collector does not track."""
@@ -209,13 +201,13 @@ class Blame:
         for claims in batches(self._selection.special_claims):
             mixed.update([claim.name for claim in claims])
             yield
-        plain: dict[Claims, list[Span]] = self._selection.source.memory.own({})
+        plain: dict[Claims, list[Span]] = {}
         for waits in batches(self._selection.waits):
             for wait in waits:
                 if wait.claims in plain:
                     plain[wait.claims].append(wait)
                 elif (name := wait.claims[0].name) not in mixed and not (self._trees and self._trees_above(name)):
-                    self._selection.source.memory.add(PLAIN_LOCK_BYTES)
+                    self._selection.source.reserve(PLAIN_LOCK_BYTES)
                     plain[wait.claims] = [wait]
             yield
         return plain
@@ -223,7 +215,7 @@ class Blame:
     def _attribute_plain(self, plain: dict[Claims, list[Span]]) -> Steps[tuple[list[Span], list[Span]]]:
         """Attributes the waits for plain locks, and returns the waits and the holds of all other locks."""
         from_ms, until_ms = self._selection.period
-        moments: dict[Claims, tuple[_Moments, _Moments]] = self._selection.source.memory.own({})
+        moments: dict[Claims, tuple[_Moments, _Moments]] = {}
         for claims, waits in plain.items():
             starts, ends = list[int](), list[int]()
             for batch in batches(waits if self._only is None else [self._only] * (self._only in waits)):
@@ -233,7 +225,7 @@ class Blame:
             sorted_starts = _Moments.of(starts)
             yield
             moments[claims] = sorted_starts, _Moments.of(ends)
-        other_waits, other_holds = self._selection.source.memory.new_list(), self._selection.source.memory.new_list()
+        other_waits, other_holds = list[Span](), list[Span]()
         for batch in batches(self._selection.waits):
             other_waits += [wait for wait in batch if wait.claims not in plain]
             yield
@@ -244,7 +236,6 @@ class Blame:
                 else:
                     other_holds += holds
             yield
-        yield from discard(moments)
         return other_waits, other_holds
 
     # -- preparing the replay
@@ -253,11 +244,8 @@ class Blame:
         period = self._selection.period
         for waits in batches(all_waits, BATCH // 4):
             for wait in waits:
-                if period.time_of(wait):
+                if period.overlap_ms(wait.began_ms, wait.ended_ms):
                     queue = self._queues.get(wait.claims) or self._new_queue(wait.claims)
-                    slices = self._slices(wait)
-                    for pool in queue.contends:
-                        pool.wanted |= slices
                     self._schedule(wait, queue)
             yield
         for queues in batches(self._queues.values(), BATCH // 4):
@@ -267,26 +255,11 @@ class Blame:
 
     def _add_holds(self, all_holds: list[Span]) -> Steps[None]:
         period = self._selection.period
-        claims: Claims = ()
-        pools: list[_Pool] = []
-        wanted = 0
         for holds in batches(all_holds if self._pools else ()):
             for hold in holds:
-                if hold.claims is not claims:
-                    claims, pools, wanted = hold.claims, self._pools_joined(hold.claims), 0
-                    for pool in pools:
-                        wanted |= pool.wanted
-                if wanted and wanted & self._slices(hold) and period.time_of(hold):
+                if (pools := self._pools_joined(hold.claims)) and period.overlap_ms(hold.began_ms, hold.ended_ms):
                     self._schedule(hold, pools)
             yield
-
-    def _slices(self, span: Span) -> int:
-        """Returns a bit for each slice of the period that the span touches."""
-        first = (span.began_ms - self._selection.period.from_ms) // self._slice_ms
-        last = (span.ended_ms - self._selection.period.from_ms) // self._slice_ms
-        if first == last:
-            return 1 << first
-        return (2 << min(last, SLICES)) - (1 << max(first, 0))
 
     def _schedule(self, span: Span, place: _Queue | Sequence[_Pool]) -> None:
         index, bits, until_ms = len(self._replayed), self._index_bits, self._selection.period.until_ms
@@ -296,7 +269,7 @@ class Blame:
         heappush(self._events, ((span.ended_ms if span.ended_ms < until_ms else until_ms) << bits | index) << 1)
 
     def _new_queue(self, claims: Claims) -> _Queue:
-        self._selection.source.memory.add(CLAIM_BYTES * len(claims))
+        self._selection.source.reserve(CLAIM_BYTES * len(claims))
         queue = self._queues[claims] = _Queue(claims, [], [], OrderedDict(), {})
         for claim in claims:
             for key in self._contending(claim):

@@ -7,6 +7,8 @@ from msgspec.structs import asdict
 
 from lockd.server.reports.blame import Blame, milliseconds
 from lockd.server.reports.patterns import Contention, top_patterns
+from lockd.server.reports.refusals import add_refusals
+from lockd.server.reports.routine import Total, count_routine
 from lockd.server.reports.source import Selection
 from lockd.server.reports.spans import Span
 from lockd.server.reports.steps import Steps, batches, smallest
@@ -34,6 +36,8 @@ def report(selection: Selection, limit: int) -> Steps[pb.ReportResponse]:
     owners, expiries, breaks = yield from _sum_holds(selection, totals)
     totals.timeouts, totals.expiries, totals.breaks = len(timeouts), len(expiries), len(breaks)
     totals.contended_names, totals.blocking_owners = len(locks), len(owners)
+    yield from _sum_routine(selection, totals)
+    yield from add_refusals(response, selection, limit)
 
     for lock in (yield from smallest(locks.values(), limit, Contention.rank)):
         response.names.add(**asdict(lock))
@@ -46,8 +50,8 @@ def report(selection: Selection, limit: int) -> Steps[pb.ReportResponse]:
 
     lists: list[tuple[list[Span], Callable[[Span], object], Callable[[pb.Span], None]]] = [
         (timeouts, lambda span: (span.began_ms - span.ended_ms, -span.ended_ms), response.timeouts.append),
-        (expiries, lambda span: (-span.ended_ms, -span.token), response.expiries.append),
-        (breaks, lambda span: (-span.ended_ms, -span.token), response.breaks.append),
+        (expiries, lambda span: (-span.ended_ms, -span.row.token), response.expiries.append),
+        (breaks, lambda span: (-span.ended_ms, -span.row.token), response.breaks.append),
     ]
     for spans, rank, append in lists:
         for span in (yield from smallest(spans, limit, rank)):
@@ -58,10 +62,13 @@ def report(selection: Selection, limit: int) -> Steps[pb.ReportResponse]:
 def _sum_waits(selection: Selection, blame: Blame, totals: pb.ReportTotals) -> Steps[tuple[_Locks, list[Span]]]:
     """Adds the waits to the totals, and returns the locks that held up a request and the waits that timed out."""
     period, waited_ms = selection.period, 0
-    locks: _Locks = selection.source.memory.own({})
+    locks: _Locks = {}
     timeouts: list[Span] = []
     for waits in batches(selection.waits):
-        for wait, time_ms in zip(waits, period.times_of(waits), strict=True):
+        for wait in waits:
+            time_ms, outage_ms = wait.time_ms, selection.downtime.between(wait.began_ms, wait.ended_ms)
+            if outage_ms:
+                totals.outage_wait_ms += outage_ms
             waited_ms += time_ms
             timed_out = wait.timed_out and wait.ended_ms < period.until_ms
             if timed_out:
@@ -74,8 +81,7 @@ def _sum_waits(selection: Selection, blame: Blame, totals: pb.ReportTotals) -> S
                 lock.waits += 1
                 lock.timeouts += timed_out
                 lock.longest_wait_ms = max(lock.longest_wait_ms, time_ms)
-                if len(wait.claims) == 1:
-                    lock.waited_ms += time_ms
+                lock.waited_ms += time_ms if len(wait.claims) == 1 else outage_ms // len(wait.claims)
         yield
     totals.waits, totals.waited_ms = len(selection.waits), waited_ms
     for shares in batches(blame.waits_of_sets.items()):
@@ -95,18 +101,18 @@ def _sum_holds(
 ) -> Steps[tuple[dict[str, _Owner], list[Span], list[Span]]]:
     """Adds the holds to the totals, and returns the owners that made others wait, the expiries and the breaks."""
     period, held_ms, caused = selection.period, 0, 0
-    owners: dict[str, _Owner] = selection.source.memory.own({})
+    owners: dict[str, _Owner] = {}
     failed: dict[pb.EventKind, list[Span]] = {pb.EVENT_EXPIRED: [], pb.EVENT_BROKEN: []}
     for holds in batches(selection.holds):
-        held_ms += sum(period.times_of(holds))
+        held_ms += sum(hold.time_ms for hold in holds)
         for hold in holds:
             if hold.end in failed and hold.ended_ms < period.until_ms:
                 failed[hold.end].append(hold)
             if hold.caused:
                 caused += hold.caused
-                owner = owners.get(hold.labels.owner)
+                owner = owners.get(hold.row.owner)
                 if owner is None:
-                    owner = owners[hold.labels.owner] = _Owner(hold)
+                    owner = owners[hold.row.owner] = _Owner(hold)
                 owner.caused += hold.caused
                 owner.holds += 1
                 if hold.caused > owner.worst.caused:
@@ -115,6 +121,15 @@ def _sum_holds(
     totals.holds, totals.held_ms = len(selection.holds), held_ms
     totals.unattributed_ms = totals.waited_ms - milliseconds(caused)
     return owners, failed[pb.EVENT_EXPIRED], failed[pb.EVENT_BROKEN]
+
+
+def _sum_routine(selection: Selection, totals: pb.ReportTotals) -> Steps[None]:
+    def add(total: Total) -> None:
+        holds, held_ms = total.within(*selection.period)
+        totals.holds += holds
+        totals.held_ms += held_ms
+
+    return count_routine(selection, selection.period, add)
 
 
 def _message(selection: Selection, span: Span, locks: _Locks) -> pb.Span:

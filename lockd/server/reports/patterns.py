@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from lockd.server.reports.steps import BATCH, Steps, batches, discard, smallest
+from lockd.server.reports.steps import BATCH, Steps, batches, smallest
 
 PARTS_MAX = 8
 """A name with more parts than this belongs to no pattern."""
@@ -87,6 +87,5 @@ def _top_of_shape(locks: list[Contention], stars: _Stars, limit: int) -> Steps[l
                 own, firsts_parts = lock.name.split("/"), first.name.split("/")
                 constant[name] = tuple(index for index in constant[name] if own[index] == firsts_parts[index])
         yield
-    yield from discard(firsts)
     varying = (pattern for name, pattern in patterns.items() if not constant[name])
     return (yield from smallest(varying, limit, Contention.rank))

@@ -1,13 +1,10 @@
-"""Defines spans, which are the holds and waits that all reports are computed from.
-
-A report may have hundreds of thousands of these objects. They are hidden from the garbage collector (`gc=False`), which
-would otherwise block the node for tens of milliseconds to visit them.
-"""
+"""Defines spans, which are the holds and waits that all reports are computed from."""
 
 from typing import NamedTuple
 
 from msgspec import Struct
 
+from lockd.raft.history.records import Row
 from lockd_client.proto import lockd_pb2 as pb
 
 TIMED_OUT = "timed out"
@@ -36,39 +33,49 @@ class Claim(Struct, frozen=True, gc=False):
 Claims = tuple[Claim, ...]
 
 
-class Labels(Struct, frozen=True, gc=False):
-    """Holds the texts of a span. Spans with equal texts usually share one instance."""
-
-    owner: str
-    identity: str
-    reason: str
-    why: str = ""
-    by: str = ""
-
-
 class Span(Struct, gc=False, eq=False):
     """Describes one hold or one wait. Times are on the cluster's clock, and are not clipped to a period."""
 
     is_wait: bool
     claims: Claims
     """The request's locks, without those that are outside the scope of the report."""
-    labels: Labels
-    token: int
+    row: Row
+    """The row of the history. A hold shares it with the wait that preceded it."""
     began_ms: int
     ended_ms: int
     """The time at which it ended, or the present time if it is still in progress."""
     end: pb.EventKind
+    time_ms: int
+    """Its time within the period of the report, including outages."""
+    refused: int = 0
+    """The number of attempts that this hold turned away."""
     caused: int = 0
     """The waiting time that is attributed to this hold, in units of 1/blame.SCALE ms."""
 
     @property
     def timed_out(self) -> bool:
-        return self.end == pb.EVENT_LEFT and self.labels.why == TIMED_OUT
+        return self.end == pb.EVENT_LEFT and self.row.why == TIMED_OUT
 
     @property
     def failed(self) -> bool:
         """Whether this is a wait that timed out, or a hold that expired or was broken."""
         return self.timed_out if self.is_wait else self.end in (pb.EVENT_EXPIRED, pb.EVENT_BROKEN)
+
+    def contending(self, others: Claims) -> Claim | None:
+        """Returns the first of this span's claims that contends with one of the others, if there is one."""
+        return next((claim for claim in self.claims if any(map(claim.contends_with, others))), None)
+
+
+class Refusal(Struct, gc=False):
+    """Describes equal attempts that were turned away within one minute."""
+
+    claims: Claims
+    owner: str
+    """The owner label of the first attempt."""
+    attempts: int
+    first_ms: int
+    last_ms: int
+    holders: tuple[Span, ...]
 
 
 class Period(NamedTuple):
@@ -77,20 +84,10 @@ class Period(NamedTuple):
     from_ms: int
     until_ms: int
 
-    def time_of(self, span: Span) -> int:
-        """Returns how many milliseconds of an overlapping span lie within the period."""
+    def overlap_ms(self, began_ms: int, ended_ms: int) -> int:
+        """Returns how much of an overlapping range lies within the period."""
         from_ms, until_ms = self
-        began_ms, ended_ms = span.began_ms, span.ended_ms
         return (ended_ms if ended_ms < until_ms else until_ms) - (began_ms if began_ms > from_ms else from_ms)
-
-    def times_of(self, spans: list[Span]) -> list[int]:
-        """Returns time_of() for each span, without the cost of a call for each."""
-        from_ms, until_ms = self
-        return [
-            (span.ended_ms if span.ended_ms < until_ms else until_ms)
-            - (span.began_ms if span.began_ms > from_ms else from_ms)
-            for span in spans
-        ]
 
 
 class Scope(NamedTuple):
@@ -100,18 +97,16 @@ class Scope(NamedTuple):
     """No prefix may start with another."""
     name: str = ""
 
-    def covers(self, claim: Claim) -> bool:
-        if claim.name.startswith(self.prefixes) or claim.name == self.name:
-            return True
-        return claim.tree and any(below.startswith(claim.name) for below in (*self.prefixes, self.name))
-
-    def covered_names(self, names: list[str]) -> list[str]:
-        """Returns those names of ordinary locks that are in the scope."""
-        prefixes, own = self
-        return [name for name in names if name.startswith(prefixes) or name == own]
-
     @property
-    def single_names(self) -> list[str]:
-        """The names outside `prefixes` under which the history may have rows in this scope."""
-        above = {text[:length] for text in (*self.prefixes, self.name) for length in range(1, len(text) + 1)}
-        return sorted(above.difference(self.prefixes))
+    def beginnings(self) -> tuple[str, ...]:
+        """The texts with which the selected names begin."""
+        return (*self.prefixes, self.name) if self.name else self.prefixes
+
+    def includes(self, name: str) -> bool:
+        return name.startswith(self.prefixes) or name == self.name
+
+    def is_beneath(self, prefix: str) -> bool:
+        return any(text.startswith(prefix) for text in self.beginnings)
+
+    def covers(self, claim: Claim) -> bool:
+        return self.includes(claim.name) or (claim.tree and self.is_beneath(claim.name))

@@ -73,14 +73,3 @@ def smallest(items: Iterable[T], count: int, key: Callable[[T], Any]) -> Steps[l
                 del best[count:]
         yield
     return [item for _, item in best]
-
-
-def discard(items: list[Any] | dict[Any, Any]) -> Steps[None]:
-    """Empties a large collection. Freeing all its items at once would hold the GIL for tens of milliseconds."""
-    while items:
-        if isinstance(items, list):
-            del items[-8 * BATCH :]
-        else:
-            for _ in range(min(len(items), BATCH)):
-                items.popitem()
-        yield

@@ -1,13 +1,12 @@
 """Arranges the spans of a period in rows, and merges those that are too short or too many to draw."""
 
-from bisect import insort
-from dataclasses import dataclass
-from itertools import compress
-from operator import itemgetter
+from collections import defaultdict
+from dataclasses import dataclass, field
 
-from lockd.server.reports.memory import Memory
+from lockd.server.reports.refusals import RefusalGroup, causes
+from lockd.server.reports.routine import Total, list_routine
 from lockd.server.reports.source import Selection
-from lockd.server.reports.spans import Claim, Period, Span
+from lockd.server.reports.spans import Claim, Period, Refusal, Span
 from lockd.server.reports.steps import Steps, batches, smallest
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -17,11 +16,14 @@ BARS_MAX = 8_000
 BAR_BYTES = 300
 """A row whose bars are larger than this on average gets fewer of them, so that a response stays below 3 MB."""
 
-ROW_BYTES = 100
-"""The estimated memory for one row, apart from its spans."""
+REFUSALS_MAX = 800
+"""A response has at most this many groups of refused attempts."""
 
-SHARDS = 4
-"""The rows are spread over this many dicts. Growing a single dict to 200,000 rows blocks the node for 10 to 60 ms."""
+ROUTINE_ROWS_MAX = 20
+ROUTINE_COLUMNS = 100
+
+ROW_BYTES = 400
+"""The estimated memory for one row, apart from its spans."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,43 +39,23 @@ class Layout:
     owner: str | None = None
     """The exact owner label to include, which may be empty. None includes all owners."""
 
+    def has_owner(self, owner: str) -> bool:
+        return self.owner in (None, owner) and self.owner_contains in owner.casefold()
 
-class _Lanes:
-    """Assigns either the holds or the waits to rows. A set of locks can be in several rows.
+    def has_name(self, claim: Claim) -> bool:
+        return self.name_contains in claim.name.casefold()
 
-    There can be as many rows as spans, and only one page is shown. So it uses flat lists, not an object for each row.
-    """
 
-    def __init__(self, memory: Memory) -> None:
-        self._memory = memory
-        self._spans: list[Span] = memory.new_list()
-        self._labels: list[str] = memory.new_list()
-        """The label of the row for each of the spans."""
-        self.total_ms: list[dict[str, int]] = [memory.own({}) for _ in range(SHARDS)]
-        """The time of the spans in each row, in the shard that the hash of its label selects."""
+@dataclass(slots=True)
+class _Row:
+    """Collects what belongs to one lock or owner. A set of locks can be in several rows."""
 
-    def __len__(self) -> int:
-        return sum(map(len, self.total_ms))
-
-    def add(self, labels: list[str], spans: list[Span], period: Period) -> None:
-        """Adds each span to the row with the corresponding label."""
-        shards, rows_before = self.total_ms, len(self)
-        for label, time_ms in zip(labels, period.times_of(spans), strict=True):
-            total_ms = shards[hash(label) % SHARDS]
-            total_ms[label] = total_ms.get(label, 0) + time_ms
-        self._labels += labels
-        self._spans += spans
-        self._memory.add(ROW_BYTES * (len(self) - rows_before) + 16 * len(spans))
-
-    def of_rows(self, labels: list[str]) -> Steps[dict[str, list[Span]]]:
-        """Returns the spans of each of these rows."""
-        found: dict[str, list[Span]] = {label: self._memory.new_list() for label in labels}
-        for own, spans in zip(batches(self._labels), batches(self._spans), strict=True):
-            for label, span in zip(own, spans, strict=True):
-                if label in found:
-                    found[label].append(span)
-            yield
-        return found
+    holds: list[Span] = field(default_factory=list)
+    waits: list[Span] = field(default_factory=list)
+    refusals: list[tuple[Refusal, Claim, list[Span]]] = field(default_factory=list)
+    held_ms: int = 0
+    waited_ms: int = 0
+    refused: int = 0
 
 
 @dataclass(slots=True)
@@ -90,33 +72,26 @@ class _Cell:
 
 def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]:
     """Returns one page of the rows of the selected spans."""
-    holds = yield from _lanes(selection, selection.holds, layout)
-    waits = yield from _lanes(selection, selection.waits, layout)
-    shards = list(zip(holds.total_ms, waits.total_ms, strict=True))
-    for held_ms, waited_ms in shards:
-        for labels in batches(waited_ms):
-            held_ms.update({label: 0 for label in labels if label not in held_ms})
-            yield
-
-    ranks = (
-        (-waited_ms.get(label, 0), -time_ms, label)
-        for held_ms, waited_ms in shards
-        for label, time_ms in held_ms.items()
-    )
-    page = (yield from smallest(ranks, layout.offset + layout.limit, tuple))[layout.offset :]
-    labels = [label for _, _, label in page]
-    held, waited = (yield from holds.of_rows(labels)), (yield from waits.of_rows(labels))
-    response = pb.TimelineResponse(total_rows=len(holds))
+    response = pb.TimelineResponse()
+    yield from _add_routine(response, selection, layout)
+    rows = yield from _rows(selection, layout)
+    response.total_rows = len(rows)
+    ranks = ((-row.waited_ms, -row.refused, -row.held_ms, label) for label, row in rows.items())
+    page = [label for *_, label in (yield from smallest(ranks, layout.offset + layout.limit, tuple))[layout.offset :]]
+    columns = min(layout.columns, REFUSALS_MAX // max(1, sum(bool(rows[label].refused) for label in page)))
     lanes: list[tuple[pb.TimelineRow, list[Span]]] = []
-    for minus_waited_ms, minus_held_ms, label in page:
+    for label in page:
+        found = rows[label]
         row = response.rows.add(
             label=label,
-            holds=len(held[label]),
-            held_ms=-minus_held_ms,
-            waits=len(waited[label]),
-            waited_ms=-minus_waited_ms,
+            holds=len(found.holds),
+            held_ms=found.held_ms,
+            waits=len(found.waits),
+            waited_ms=found.waited_ms,
+            refused=found.refused,
         )
-        lanes += [(row, held[label]), (row, waited[label])]
+        row.refusals.extend((yield from _refusal_groups(selection, found, columns)))
+        lanes += [(row, found.holds), (row, found.waits)]
 
     # The short lanes come first, so that the bars that they do not need are left for the long ones.
     lanes.sort(key=lambda lane: len(lane[1]))
@@ -131,39 +106,104 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
     return response
 
 
-def _lanes(selection: Selection, spans: list[Span], layout: Layout) -> Steps[_Lanes]:
-    """Assigns the spans that pass the filters to rows."""
-    lanes = _Lanes(selection.source.memory)
-    for batch in batches(spans):
-        lanes.add(*_labelled(_of_owners(batch, layout), layout), selection.period)
+def _add_routine(response: pb.TimelineResponse, selection: Selection, layout: Layout) -> Steps[None]:
+    """Adds the routine holds to the selection, or else their totals to the response."""
+    period, unix_ms = selection.period, selection.source.calendar.unix_ms
+    parts: defaultdict[str, dict[int, Total]] = defaultdict(dict)
+
+    def add(part: str, total: Total) -> None:
+        holds, held_ms = total.within(*period)
+        from_ms, until_ms = max(total.from_ms, period.from_ms), min(total.until_ms, period.until_ms)
+        column = _column(period, from_ms, ROUTINE_COLUMNS)
+        cell = parts[part].get(column, Total(0, 0, from_ms, until_ms))
+        parts[part][column] = Total(
+            cell.holds + holds, cell.held_ms + held_ms, min(cell.from_ms, from_ms), max(cell.until_ms, until_ms)
+        )
+
+    yield from list_routine(selection, layout.name_contains, add)
+    if layout.offset or layout.owner is not None or layout.owner_contains:
+        return
+    busiest = yield from smallest(
+        parts, ROUTINE_ROWS_MAX, lambda part: -sum(each.holds for each in parts[part].values())
+    )
+    for part in busiest:
+        row = response.routine.add(label=part)
+        for _, cell in sorted(parts[part].items()):
+            row.holds += cell.holds
+            row.held_ms += cell.held_ms
+            row.merged.add(
+                kind=pb.SPAN_HOLD,
+                began_unix_ms=unix_ms(cell.from_ms),
+                ended_unix_ms=unix_ms(cell.until_ms),
+                count=cell.holds,
+                total_ms=cell.held_ms,
+            )
         yield
-    return lanes
 
 
-def _labelled(spans: list[Span], layout: Layout) -> tuple[list[str], list[Span]]:
-    """Returns the label of each row that these spans belong to, and the span for each of those labels."""
-    part = layout.name_contains
-    if layout.by_owner:
-        if part:
-            spans = [span for span in spans if any(part in claim.name.casefold() for claim in span.claims)]
-        return [span.labels.owner for span in spans], spans
-    names = [claim.name for span in spans for claim in span.claims]
-    if len(names) > len(spans):  # A set may have a lock and a tree lock of the same name, which share one row.
-        pairs = [(name, span) for span in spans for name in {claim.name for claim in span.claims}]
-        names, spans = [name for name, _ in pairs], [span for _, span in pairs]
-    if part:
-        matches = [part in name.casefold() for name in names]
-        return list(compress(names, matches)), list(compress(spans, matches))
-    return names, spans
+def _rows(selection: Selection, layout: Layout) -> Steps[dict[str, _Row]]:
+    """Assigns the spans and refusals that pass the filters to rows."""
+
+    def new_row() -> _Row:
+        selection.source.reserve(ROW_BYTES)
+        return _Row()
+
+    rows: defaultdict[str, _Row] = defaultdict(new_row)
+    for hold in selection.holds:
+        for label in _labels(hold, layout):
+            rows[label].holds.append(hold)
+            rows[label].held_ms += hold.time_ms
+        yield
+    for wait in selection.waits:
+        for label in _labels(wait, layout):
+            rows[label].waits.append(wait)
+            rows[label].waited_ms += wait.time_ms
+        yield
+    for refusal in selection.refusals:
+        for label, (claim, holders) in _places(refusal, layout).items():
+            rows[label].refusals.append((refusal, claim, holders))
+            rows[label].refused += refusal.attempts
+        yield
+    return rows
 
 
-def _of_owners(spans: list[Span], layout: Layout) -> list[Span]:
-    """Returns the spans that pass the filters on the owner."""
-    if layout.owner is not None:
-        spans = [span for span in spans if span.labels.owner == layout.owner]
-    if layout.owner_contains:
-        spans = [span for span in spans if layout.owner_contains in span.labels.owner.casefold()]
-    return spans
+def _labels(span: Span, layout: Layout) -> set[str]:
+    """Returns the labels of the rows that a span belongs to."""
+    if not layout.has_owner(span.row.owner):
+        return set()
+    return {span.row.owner if layout.by_owner else claim.name for claim in span.claims if layout.has_name(claim)}
+
+
+def _places(refusal: Refusal, layout: Layout) -> dict[str, tuple[Claim, list[Span]]]:
+    """Returns the labels of the rows that a refusal belongs to, each with the lock and the holds to show there."""
+    places: dict[str, tuple[Claim, list[Span]]] = {}
+    for claim, hold in causes(refusal):
+        owner = hold.row.owner if hold and layout.has_owner(hold.row.owner) else refusal.owner
+        if layout.has_name(claim) and layout.has_owner(owner):
+            _, holders = places.setdefault(owner if layout.by_owner else claim.name, (claim, []))
+            holders += [hold] if hold else []
+    return places
+
+
+def _refusal_groups(selection: Selection, row: _Row, columns: int) -> Steps[list[pb.Refusals]]:
+    """Groups the refusals of a row by the column in which they begin."""
+    groups: dict[int, RefusalGroup] = {}
+    for refusal, claim, holders in row.refusals:
+        column = _column(selection.period, refusal.first_ms, columns)
+        groups.setdefault(column, RefusalGroup(claim, refusal)).add(refusal, holders)
+        yield
+    messages: list[pb.Refusals] = []
+    for column in sorted(groups):
+        message = groups[column].message(selection.source)
+        if message.holds:
+            message.holder.CopyFrom(pb.Span(owner=message.holder.owner, token=message.holder.token))
+        messages.append(message)
+        yield
+    return messages
+
+
+def _column(period: Period, time_ms: int, columns: int) -> int:
+    return (time_ms - period.from_ms) * columns // max(1, period.until_ms - period.from_ms)
 
 
 def _draw(selection: Selection, layout: Layout, row: pb.TimelineRow, spans: list[Span], allowed: int) -> Steps[int]:
@@ -199,7 +239,7 @@ def _draw(selection: Selection, layout: Layout, row: pb.TimelineRow, spans: list
 def _claim_shown(span: Span, label: str, layout: Layout) -> Claim:
     """Returns the claim that represents a span in the row with this label."""
     if layout.by_owner:
-        return next(claim for claim in span.claims if layout.name_contains in claim.name.casefold())
+        return next(filter(layout.has_name, span.claims))
     return next(claim for claim in span.claims if claim.name == label)
 
 
@@ -210,27 +250,24 @@ def _merge(spans: list[Span], period: Period, column_ms: int, bars: int) -> Step
     they begin, and neighbouring columns are joined until the groups fit.
     """
     from_ms, until_ms = period
-    single = yield from _longest(spans, period, column_ms, bars if len(spans) <= bars else bars // 2)
+    count = bars if len(spans) <= bars else bars // 2
+    longest = yield from smallest(spans, count, lambda span: -span.time_ms)
+    single = [span for span in longest if max(span.time_ms, span.ended_ms - span.began_ms) >= column_ms]
     kept = set(single)
     cells: dict[int, _Cell] = {}
-    released = pb.EVENT_RELEASED
     for batch in batches(spans):
         for span in batch:
             if span in kept:
                 continue
-            began_ms = span.began_ms if span.began_ms > from_ms else from_ms
-            ended_ms = span.ended_ms if span.ended_ms < until_ms else until_ms
+            began_ms, ended_ms = max(span.began_ms, from_ms), min(span.ended_ms, until_ms)
             column = (began_ms - from_ms) // column_ms
             cell = cells.get(column)
             if cell is None:
                 cell = cells[column] = _Cell(span, began_ms, ended_ms)
-            if began_ms < cell.began_ms:
-                cell.began_ms = began_ms
-            if ended_ms > cell.ended_ms:
-                cell.ended_ms = ended_ms
+            cell.began_ms, cell.ended_ms = min(cell.began_ms, began_ms), max(cell.ended_ms, ended_ms)
             cell.count += 1
-            cell.total_ms += ended_ms - began_ms
-            if span.end != released and ended_ms < until_ms and span.failed:
+            cell.total_ms += span.time_ms
+            if ended_ms < until_ms and span.failed:
                 cell.failures += 1
         # Joining after each batch gives the same groups as joining at the end, and creates far fewer cells.
         while len(cells) > bars - len(single):
@@ -239,19 +276,6 @@ def _merge(spans: list[Span], period: Period, column_ms: int, bars: int) -> Step
         yield
     single += [cell.first for cell in cells.values() if cell.count == 1]
     return single, [cell for cell in cells.values() if cell.count > 1]
-
-
-def _longest(spans: list[Span], period: Period, least_ms: int, count: int) -> Steps[list[Span]]:
-    """Returns up to `count` spans that last at least `least_ms`, in descending order of their time in the period."""
-    best: list[tuple[int, Span]] = []
-    for batch in batches(spans if count else ()):
-        for span in [span for span in batch if span.ended_ms - span.began_ms >= least_ms]:
-            insort(best, (-period.time_of(span), span), key=itemgetter(0))
-        if len(best) >= count:
-            del best[count:]
-            least_ms = max(least_ms, period.time_of(best[-1][1]) + 1)  # A shorter span cannot displace any of these.
-        yield
-    return [span for _, span in best]
 
 
 def _join_neighbours(cells: dict[int, _Cell]) -> Steps[dict[int, _Cell]]:

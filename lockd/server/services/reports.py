@@ -14,6 +14,7 @@ from lockd.server.reports import steps
 from lockd.server.reports.activity import activity
 from lockd.server.reports.blockers import blockers
 from lockd.server.reports.contention import report
+from lockd.server.reports.coverage import coverage
 from lockd.server.reports.source import Selection, Source
 from lockd.server.reports.spans import Claim, Period, Scope
 from lockd.server.reports.steps import Steps
@@ -45,7 +46,7 @@ class ReportService:
     async def Report(self, message: pb.ReportRequest, caller: Caller) -> pb.ReportResponse:  # noqa: N802 - gRPC's name
         limit = _bounded("limit", message.limit, default=10, most=100)
         scope = self._scope(message.prefix, caller)
-        return await self._over_period(message, scope, caller, lambda selection, _: report(selection, limit))
+        return await self._over_period(message, scope, caller, lambda selection: report(selection, limit))
 
     async def Timeline(self, message: pb.TimelineRequest, caller: Caller) -> pb.TimelineResponse:  # noqa: N802 - gRPC's name
         layout = self._layout(message)
@@ -55,15 +56,12 @@ class ReportService:
             check_name(message.name, self._admission.limits)
             self._admission.policy.check_read(caller.credential, message.name)
         scope = Scope(name=message.name) if message.name else self._scope(message.prefix, caller)
-        return await self._over_period(message, scope, caller, lambda selection, _: timeline(selection, layout))
+        return await self._over_period(message, scope, caller, lambda selection: timeline(selection, layout))
 
     async def Activity(self, message: pb.ActivityRequest, caller: Caller) -> pb.ActivityResponse:  # noqa: N802 - gRPC's name
         buckets = _bounded("buckets", message.buckets, default=120, most=500)
-
-        def compute(selection: Selection, covered: pb.Coverage) -> Steps[pb.ActivityResponse]:
-            return activity(selection, covered.from_unix_ms, covered.until_unix_ms, buckets)
-
-        return await self._over_period(message, self._scope(message.prefix, caller), caller, compute)
+        scope = self._scope(message.prefix, caller)
+        return await self._over_period(message, scope, caller, lambda selection: activity(selection, buckets))
 
     async def Blockers(self, message: pb.BlockersRequest, caller: Caller) -> pb.BlockersResponse:  # noqa: N802 - gRPC's name
         limits, limit = self._admission.limits, _bounded("limit", message.limit, default=10, most=100)
@@ -112,18 +110,18 @@ class ReportService:
         message: PeriodRequest,
         scope: Scope,
         caller: Caller,
-        compute: Callable[[Selection, pb.Coverage], Steps[Response]],
+        compute: Callable[[Selection], Steps[Response]],
     ) -> Response:
         """Computes a response from the spans in this scope and in the request's period."""
         _check_period(message)
 
         def over_period(source: Source) -> Steps[Response]:
-            from_unix_ms, until_unix_ms = _period(message, source.now_unix_ms)
-            covered = source.coverage(from_unix_ms, until_unix_ms)
-            selection = Selection(source, scope, Period(source.clock_ms(from_unix_ms), source.clock_ms(until_unix_ms)))
+            unix_period = _period(message, source.now_unix_ms)
+            selection = Selection(source, scope, Period(*map(source.clock_ms, unix_period)), unix_period)
             yield from selection.load()
-            response = yield from compute(selection, covered)
-            response.coverage.CopyFrom(covered)
+            response = yield from compute(selection)
+            response.coverage.CopyFrom(coverage(selection))
+            yield from selection.clear()
             return response
 
         return await self._compute(caller, over_period)
@@ -136,12 +134,9 @@ class ReportService:
                 await replica.history.write_done.wait()  # Opening a view during a slow write would block the loop.
                 staleness = pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
                 with HistoryView(replica.history) as view:
-                    source = Source(view, replica.state, time.time_ns() // 1_000_000)
-                    try:
-                        await steps.run(source.open(), replica.history.offload)
-                        response = await steps.run(compute(source), replica.history.offload)
-                    finally:
-                        source.memory.release(replica.history.offload)
+                    source = Source(view, replica.state, time.time_ns() // 1_000_000, has_leader=bool(replica.leader))
+                    await steps.run(source.open(), replica.history.offload)
+                    response = await steps.run(compute(source), replica.history.offload)
         self._admission.policy.check_valid(caller.credential)  # The access token may have been revoked meanwhile.
         response.coverage.staleness.CopyFrom(staleness)
         return response

@@ -101,6 +101,23 @@ def fits(page: Page) -> bool:
     return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
 
 
+def split_words(page: Page) -> list[str]:
+    """Returns the words and figures that are broken across lines. Names and other text from users may be."""
+    script = """() => {
+        const found = [], texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT), range = new Range();
+        for (let text; (text = texts.nextNode()); ) {
+            if (text.parentElement.closest(".said, .unseen-text")) continue;
+            for (const word of text.data.matchAll(/[\\w\\u00a0]+/g)) {
+                range.setStart(text, word.index);
+                range.setEnd(text, word.index + word[0].length);
+                if (new Set([...range.getClientRects()].map((box) => box.top)).size > 1) found.push(word[0]);
+            }
+        }
+        return found;
+    }"""
+    return list(page.evaluate(script))
+
+
 def check(page: Page) -> None:
     """Asserts that axe-core finds nothing in either colour scheme, and that the page needs no horizontal scrolling."""
     axe = Axe()
@@ -111,6 +128,7 @@ def check(page: Page) -> None:
     only_colours = "{runOnly: ['cat.color'], rules: {'color-contrast-enhanced': {enabled: false}}}"
     assert page.evaluate(f"axe.run({only_colours}).then(found => found.violations)") == []
     assert fits(page)
+    assert not (words := split_words(page)), f"{page.url} breaks these words: {words}"
 
 
 def enter(page: Page, secret: str) -> None:

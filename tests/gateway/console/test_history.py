@@ -1,14 +1,16 @@
 """Tests the overview, the report and the timeline on a made-up night, in which one job delayed many others."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, urlsplit
 
 import httpx
 import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
-from tests.gateway.console.browsing import ODD_NAMES, Nodes, fits
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, fits, looking, split_words
 from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED, HOUR_MS, Night
+from tests.support.recording import HUNG, write_troubled_night
 
 
 def details(page: Page) -> Locator:
@@ -43,7 +45,6 @@ def test_report_page_ranks_the_worst_blocker_first(page: Page, night: Night) -> 
     expect(page.locator("#names th").first).to_have_text(CULPRIT_LOCK)
     timeouts = [each for each in night.requests if each.granted_ms is None]
     expect(page.locator("#timeouts tr")).to_have_count(min(10, len(timeouts)))
-    expect(page.locator("#coverage")).to_be_hidden()
     first.get_by_role("link").last.click()
     expect(details(page).get_by_role("heading").first).to_have_text(f"{CULPRIT} held {CULPRIT_LOCK} for 40 min")
 
@@ -117,16 +118,20 @@ def test_a_click_on_a_chart_opens_that_time(page: Page, night: Night) -> None:
     assert start < night.until_unix_ms - 3 * HOUR_MS + length / 2 < start + 2 * length < night.until_unix_ms
 
 
-def test_each_page_says_when_the_history_was_thinned(page: Page, night: Night) -> None:
-    def thinned(route: Route) -> None:
+def test_no_page_calls_an_unknown_period_quiet(page: Page, night: Night) -> None:
+    def with_gap(route: Route) -> None:
         found = route.fetch().json()
-        since = {"completeSinceMs": "1", "completeSinceUnixMs": str(night.until_unix_ms - HOUR_MS)}
-        route.fulfill(json=found | since | {"coverage": found.get("coverage", {}) | since | {"complete": False}})
+        gap = {"fromUnixMs": "1000", "untilUnixMs": "2000", "reason": "GAP_EXPIRED"}
+        coverage = found.get("coverage", {}) | {"complete": False, "gaps": [gap]}
+        route.fulfill(json=found | {"completeSinceMs": "1", "coverage": coverage})
 
-    page.route(re.compile(r"/v1/(report|timeline|history)\?"), thinned)
-    for path in ("", "report", f"timeline?name={CULPRIT_LOCK}", f"lock?name={CULPRIT_LOCK}"):
-        page.goto(f"/ui/{path}")
-        expect(page.get_by_text("was thinned")).to_be_visible()
+    page.route(re.compile(r"/v1/(report|timeline|history|activity)\?"), with_gap)
+    for path in ("", "report", "timeline", "lock"):
+        page.goto(f"/ui/{path}?name=unused&from=1000&until=2000")
+        expect(page.locator(".note", has_text="is incomplete")).to_be_visible()
+        assert not re.search(
+            "No holder|No request waited|No holds|no finished|0 in total|0 timeouts", page.inner_text("main")
+        )
     page.unroute_all(behavior="ignoreErrors")
 
 
@@ -170,3 +175,21 @@ def test_links_show_a_freeze_with_many_waiters_and_exactly_one_owner(page: Page,
     expect(labels).to_have_text(["frozen/1"])
     page.locator("#only", has_text="Only job@host:1").get_by_text("Show all owners").dispatch_event("click")
     expect(page).not_to_have_url(re.compile("label="))
+
+
+def test_pages_show_skipped_jobs_and_an_outage_on_a_phone(chromium, tmp_path):
+    with Nodes(tmp_path, 1) as cluster, ThreadPoolExecutor(1) as thread:
+        thread.submit(write_troubled_night, cluster.nodes[1].data).result()
+        cluster.start()
+        cluster.wait_until_healthy()
+        with looking(chromium, cluster.url(), viewport=PHONE) as page:
+            for path, text in (("", "11 attempts"), ("timeline", "11 turned away"), ("report", HUNG)):
+                page.goto(f"/ui/{path}")
+                expect(page.locator("#outages")).to_contain_text("had no leader for 27 min")
+                expect(page.locator("main")).to_contain_text(text)
+                expect(page.locator("#coverage")).to_be_hidden()
+                assert (split_words(page), fits(page)) == ([], True)
+            check(page)
+            page.locator("#refusals a").last.click()
+            expect(details(page)).to_contain_text("11 attempts in this period")
+            expect(page.get_by_role("button", name=f"1 attempt turned away by {HUNG}")).to_have_count(11)

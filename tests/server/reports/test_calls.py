@@ -9,8 +9,7 @@ import pytest
 
 from lockd.gateway.messages import to_json, to_json_in_steps
 from lockd.raft.history import records as stored
-from lockd.raft.history.retention import Retention
-from lockd.server.reports import memory, steps, timeline
+from lockd.server.reports import steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, AUTH, CI, READER, ask
@@ -126,29 +125,6 @@ async def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
         assert CULPRIT in [span.owner for span in rows[0].spans]
 
 
-async def test_thinned_and_dropped_history_is_declared(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.daemon.node.IN_MEMORY", Retention(window=200, recent=1, rows_per_name=2, rows=70))
-    made_up = Night(600, names=16)
-
-    async with running(records=made_up.records(may_thin=True)) as node:
-        await async_eventually(lambda: node.replica.history.head.first > 1)
-        report = await node.call("Report")
-        coverage = report.coverage
-        assert not coverage.complete
-        assert report.totals.holds < 600
-        assert made_up.from_unix_ms < coverage.kept_since_unix_ms < coverage.complete_since_unix_ms
-        since_unix_ms = coverage.complete_since_unix_ms + 1
-        recent = await node.call("Report", from_unix_ms=since_unix_ms)
-        since_ms = since_unix_ms - made_up.from_unix_ms
-        assert recent.coverage.complete
-        assert recent.totals.holds == sum(
-            bool(each.granted_ms) and each.ended_ms >= since_ms for each in made_up.requests
-        )
-        assert not (await node.call("Timeline")).coverage.complete
-        buckets = (await node.call("Activity")).buckets
-        assert [each.complete for each in buckets] == [each.from_unix_ms >= since_unix_ms for each in buckets]
-
-
 async def test_times_stay_right_after_the_cluster_was_down() -> None:
     made_up, records = night(), night().records()
     # The cluster was down for an hour in the middle of the culprit's hold.
@@ -247,7 +223,7 @@ async def test_extreme_but_valid_periods_get_answers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("limit", "message"), [("memory.MEMORY_MAX_BYTES", "MiB of memory"), ("steps.CPU_MAX_S", "s of CPU time")]
+    ("limit", "message"), [("source.MEMORY_MAX_BYTES", "MiB of memory"), ("steps.CPU_MAX_S", "s of CPU time")]
 )
 async def test_a_report_that_exceeds_a_limit_is_refused(
     monkeypatch: pytest.MonkeyPatch, limit: str, message: str
@@ -258,20 +234,6 @@ async def test_a_report_that_exceeds_a_limit_is_refused(
             patch.setattr(f"lockd.server.reports.{limit}", 0)
             await node.call("Report")
         assert (await node.call("Report")).totals.holds == 2_000
-
-
-async def test_a_full_history_fits_the_memory_limit_even_if_no_name_or_owner_repeats(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    made_up, retention = Night(2_000, names=2_000), Retention()
-    made_up.number_owners()
-    most_rows = retention.rows + (retention.recent + 1) * retention.window // 2
-    monkeypatch.setattr(memory, "MEMORY_MAX_BYTES", memory.MEMORY_MAX_BYTES * 2_000 // most_rows)
-
-    async with running(records=made_up.records()) as node:
-        assert (await node.call("Report")).totals.holds == 2_000
-        assert (await node.call("Timeline")).total_rows > 1_900
-        assert (await node.call("Timeline", group_by=pb.BY_OWNER)).total_rows > 1_900
 
 
 async def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
@@ -302,4 +264,3 @@ async def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_t
         for call in waiting:
             call.cancel()
         assert await async_eventually(partial(is_answered, node))
-        await async_eventually(lambda: not started[0].holds)  # Its spans are freed in the background.

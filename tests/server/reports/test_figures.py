@@ -1,17 +1,14 @@
 """Checks the figures of reports against those that a test computes from the requests that it made."""
 
-import gc
 import random
 from collections import Counter
 from collections.abc import Callable
 from functools import cache
 from typing import Any, TypeVar
-from unittest.mock import patch
 
 import pytest
 
 from lockd.machine.commands import Mode, Want
-from lockd.raft.history.records import ROWS
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.activity import activity
 from lockd.server.reports.blame import Blame
@@ -123,22 +120,14 @@ def test_report_matches_the_reference_model(seed: int) -> None:
             )
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("batch", [1, 5])
-def test_the_figures_do_not_depend_on_how_the_rows_are_batched(
-    monkeypatch: pytest.MonkeyPatch, seed: int, batch: int
-) -> None:
-    views = [*views_of(seed), ("db/b", *views_of(seed)[1][1:])]
-    expected = [report_of(story_of(seed), *view) for view in views]
-    monkeypatch.setattr("lockd.raft.history.scan.RECORDS_PER_BATCH", batch)
-    monkeypatch.setattr("lockd.raft.history.scan.SKIP_ROWS", min(batch, 2))
-    monkeypatch.setattr("lockd.server.reports.source.LABELS_REMEMBERED", 2)
-    assert [report_of(story_of(seed), *view) for view in views] == expected
-
-
-def test_the_stories_cover_every_kind_of_figure() -> None:
+def test_the_stories_cover_every_figure_of_holds_and_waits() -> None:
     totals = [report_of(story_of(seed)).totals for seed in SEEDS]
-    assert all(any(getattr(each, field.name) for each in totals) for field in pb.ReportTotals.DESCRIPTOR.fields)
+    fields = {field.name for field in pb.ReportTotals.DESCRIPTOR.fields} - {
+        "refused",
+        "refusal_groups",
+        "outage_wait_ms",
+    }
+    assert all(any(getattr(each, field) for each in totals) for field in fields)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -157,8 +146,7 @@ def test_blockers_match_the_reference_model(seed: int) -> None:
 def test_activity_matches_the_reference_model(seed: int) -> None:
     _, start, stop = view = views_of(seed)[2]
     expected = expected_of(seed, view)
-    period = EPOCH_UNIX_MS + start, EPOCH_UNIX_MS + stop
-    found = computed(story_of(seed), *view, lambda selection: activity(selection, *period, 7)).buckets
+    found = computed(story_of(seed), *view, lambda selection: activity(selection, 7)).buckets
     edges = [bucket.from_unix_ms - EPOCH_UNIX_MS for bucket in found] + [stop]
     assert (len(found), edges[0]) == (7, start)
     for bucket, moments in zip(found, map(range, edges, edges[1:]), strict=True):
@@ -293,60 +281,6 @@ def test_the_work_does_not_multiply_with_the_length_of_a_queue_of_different_sets
         return computed(story, "", 0, story.clock_ms + 1, count)
 
     assert pauses(80) <= 2 * pauses(40)
-
-
-def test_old_rows_of_a_busy_lock_are_skipped_without_losing_the_next_lock() -> None:
-    story = Story()
-    for moment in range(1, 300):
-        story.finish(moment, story.ask(moment, "old", "a"))
-    for name in ("a", "a/b", "b"):
-        story.finish(story.clock_ms + 10, story.ask(story.clock_ms + 5, "new", name))
-    assert (report_of(story, "", 300).totals.holds, report_of(story).totals.holds) == (3, 302)
-
-
-def test_a_set_outside_the_prefix_is_fetched_once_and_old_ones_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
-    story = Story()
-    for moment in range(1, 300):
-        story.finish(moment, story.ask(moment, "old", "a", "db/x"))
-    story.finish(320, story.ask(310, "new", "a", "db/x", "db/y", "db/z"))
-    monkeypatch.setattr("lockd.raft.history.scan.RECORDS_PER_BATCH", 100)
-    with patch.object(HistoryView, "get", autospec=True, side_effect=HistoryView.get) as get:
-        assert report_of(story, "db/", 300).totals.holds == 1
-    assert get.call_count == 2  # The scan fetches the new set, and the newest of the old ones.
-
-
-def test_a_missing_row_of_a_set_does_not_hide_older_ones() -> None:
-    story = Story()
-    for moment in (10, 20, 30):
-        story.finish(moment + 1, story.ask(moment, "job", "a", "db/x"))
-    assert story.history
-    newest = min(key for key in story.history.unwritten if key.startswith(ROWS + b"a"))
-    story.history.put({newest: None}, story.history.head)
-    assert report_of(story, "db/").totals.holds == 2
-
-
-def test_the_garbage_collector_has_nothing_to_visit_for_each_span() -> None:
-    def tracked(selection: Selection) -> Steps[list[object]]:
-        yield
-        spans = selection.holds + selection.waits
-        parts = [part for span in spans for part in (span, span.labels, *span.claims)]
-        return [each for each in (selection.holds, selection.waits, *parts) if gc.is_tracked(each)]
-
-    assert computed(story_of(1), *views_of(1)[0], tracked) == []
-
-
-def test_long_labels_are_stored_once_however_many_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
-    story = Story()
-    for moment in range(1, 20):
-        story.finish(moment, story.ask(moment, f"job{moment % 5}", "a", reason="x" * 500))
-    monkeypatch.setattr("lockd.raft.history.scan.RECORDS_PER_BATCH", 3)
-    monkeypatch.setattr("lockd.server.reports.source.LABELS_REMEMBERED", 2)
-
-    def count(selection: Selection) -> Steps[int]:
-        yield
-        return len({id(span.labels) for span in selection.holds})
-
-    assert computed(story, "", 0, 20, count) == 5
 
 
 @pytest.mark.parametrize(

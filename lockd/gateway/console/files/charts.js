@@ -1,5 +1,6 @@
 // The charts of the overview. They are drawn by uPlot, which the page loads as a global.
 
+import { rangeOf } from "./coverage.js";
 import { h } from "./dom.js";
 import { briefMoment, count, day, fromUntil, timeOfDay } from "./times.js";
 
@@ -39,24 +40,28 @@ function chart(parent, kind, picked) {
   const canvas = h("div", { class: "plot", role: "img", "aria-label": kind.title });
   parent.append(h("figure", { class: "card" }, h("figcaption", {}, kind.title, figure), canvas));
   let buckets = [];
+  let coverage = { complete: true, gaps: [], outages: [] };
+
+  function summary(values) {
+    if (coverage.complete) return kind.summary(values);
+    return values.some(Boolean) ? `${kind.summary(values)} or more` : "unknown";
+  }
 
   function describe({ cursor, data }) {
     const bucket = buckets[cursor.idx];
-    figure.textContent = bucket
-      ? `${timeOfDay(bucket.fromUnixMs)}: ${AVERAGE.format(bucket[kind.field])}${kind.unit}`
-      : buckets.length > 0
-        ? kind.summary(data[1].slice(0, -1))
-        : "";
+    if (!bucket) return void (figure.textContent = buckets.length > 0 ? summary(data[1].slice(0, -1)) : "");
+    const value = `${bucket.complete ? "" : "≥ "}${AVERAGE.format(bucket[kind.field])}${kind.unit}`;
+    figure.textContent = `${timeOfDay(bucket.fromUnixMs)}: ${value}`;
   }
 
-  const hooks = { setCursor: [describe], drawClear: [(plot) => shadeGaps(plot, buckets)] };
+  const hooks = { setCursor: [describe], drawClear: [(plot) => shade(plot, coverage)] };
   const plot = new uPlot({ ...options(kind), width: canvas.clientWidth, hooks }, [[], []], canvas);
   pickRanges(plot, picked);
   new ResizeObserver(() => plot.setSize({ width: canvas.clientWidth, height: HEIGHT })).observe(canvas);
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => plot.redraw());
 
   return (activity) => {
-    buckets = activity.buckets;
+    ({ buckets, coverage } = activity);
     const [from, until] = [activity.coverage.fromUnixMs, activity.coverage.untilUnixMs].map(Number);
     const values = buckets.map((each) => Number(each[kind.field]));
     // The last value is repeated at the end of the period, so that its step has a width.
@@ -67,7 +72,7 @@ function chart(parent, kind, picked) {
     describe(plot);
     const highest = buckets[values.indexOf(Math.max(...values))];
     const when = values.some(Boolean) ? `, highest on ${briefMoment(highest.fromUnixMs)}` : "";
-    canvas.ariaLabel = `${kind.title}, ${fromUntil(from, until)}: ${kind.summary(values)}${when}`;
+    canvas.ariaLabel = `${kind.title}, ${fromUntil(from, until)}: ${summary(values)}${when}`;
   };
 }
 
@@ -98,14 +103,16 @@ function options(kind) {
   };
 }
 
-/** Shades the intervals whose history is incomplete. */
-function shadeGaps(plot, buckets) {
-  const whole = buckets.findLastIndex((each) => !each.complete) + 1;
-  if (!whole) return;
-  const { left, top, height } = plot.bbox;
+/** Shades the gaps in the history, and the outages. */
+function shade(plot, { gaps, outages }) {
+  const { left, top, width, height } = plot.bbox;
+  const position = (time) => Math.max(left, Math.min(left + width, plot.valToPos(time, "x", true)));
   plot.ctx.save();
-  plot.ctx.fillStyle = colour("--faint", "26")();
-  plot.ctx.fillRect(left, top, plot.valToPos(plot.data[0][whole], "x", true) - left, height);
+  for (const each of [...gaps.filter((gap) => gap.reason !== "GAP_REFUSALS"), ...outages]) {
+    const [from, until] = rangeOf(each).map(position);
+    plot.ctx.fillStyle = colour(each.reason ? "--faint" : "--failed", "33")();
+    plot.ctx.fillRect(from, top, Math.max(2, until - from), height);
+  }
   plot.ctx.restore();
 }
 

@@ -6,7 +6,7 @@ import { pager } from "./forms.js";
 import { live } from "./frame.js";
 import { modeOf, slotRanges } from "./modes.js";
 import { outcome, timelineOf } from "./spans.js";
-import { briefMoment, preciseDuration } from "./times.js";
+import { briefMoment, plural, preciseDuration } from "./times.js";
 
 const ROWS = 20;
 const EVERY_MS = 5000;
@@ -32,7 +32,7 @@ export function showHistory(name) {
     const shown = entries.filter((entry) => entry.end !== "EVENT_UNSPECIFIED" || entry.replaces !== "0");
     byId("history-part").hidden = !found;
     byId("history-table").hidden = !shown.length;
-    byId("history-none").hidden = shown.length > 0 || Boolean(found?.next);
+    byId("history-none").hidden = shown.length > 0 || Boolean(found?.next) || Boolean(found && gaps(found));
     put(
       byId("history"),
       shown.map((entry) => line(entry, byToken)),
@@ -48,7 +48,7 @@ export function showHistory(name) {
 function gaps({ completeSinceMs, completeSinceUnixMs }) {
   if (!Number(completeSinceMs)) return "";
   const before = Number(completeSinceUnixMs) ? `History before ${briefMoment(completeSinceUnixMs)}` : "Older history";
-  return `${before} was thinned or dropped, so holds and waits may be missing.`;
+  return `${before} is incomplete, so holds and waits may be missing.`;
 }
 
 /** Describes one side of a conversion or a hand-over. `other` is the hold on the other side, if it is on this page. */
@@ -62,8 +62,8 @@ function replacement(entry, token, other, direction) {
 
 function line(entry, byToken) {
   const { token, replaces, replacedBy, asked } = entry;
-  const [began, waited] = [entry.beganUnixMs, entry.waitedMs].map(Number);
-  const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs);
+  const [began, waited, outage] = [entry.beganUnixMs, entry.waitedMs, entry.outageMs].map(Number);
+  const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs) + outage;
   const span = { ...entry, kind: token === "0" ? "SPAN_WAIT" : "SPAN_HOLD", durationMs: lasted };
   const note = (...text) => h("small", {}, text);
   return h(
@@ -83,6 +83,8 @@ function line(entry, byToken) {
     cell(
       "Outcome",
       replacedBy === "0" ? outcome(span) : replacement(entry, replacedBy, byToken.get(replacedBy), "to"),
+      entry.refused > 0 && note(`turned ${plural(entry.refused, "attempt", "attempts")} away`),
+      outage > 0 && note(`no leader for ${preciseDuration(outage)}`),
       asked &&
         note("asked by ", said(asked.by || asked.byIdentity || "someone"), asked.reason && [": ", said(asked.reason)]),
     ),

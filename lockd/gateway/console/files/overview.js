@@ -3,14 +3,15 @@
 import { take } from "./actions.js";
 import { Problem, scan } from "./api.js";
 import { activityCharts } from "./charts.js";
+import { showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may } from "./frame.js";
 import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
-import { periodPicker, showCoverage } from "./period.js";
-import { timelineOf } from "./spans.js";
+import { periodPicker } from "./period.js";
+import { timelineOf, timelineOfRefusals } from "./spans.js";
 import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
 
 const ROWS = 10;
@@ -74,14 +75,25 @@ function showPast({ report, problem }) {
   byId("report").href = pageUrl("report", period.fields());
   if (problem) return put(byId("delays"), quiet(`The history is not available. ${problem.message}`));
   showCoverage(report.coverage);
-  const lines = report.holders.map(delayLine);
-  put(byId("delays"), lines.length ? lines : quiet("No holder made anyone wait in this period."));
+  const isKnown = !unknownIn(report.coverage).length;
+  const lines = [...report.holders.map(delayLine), ...report.refusals.slice(0, 1).map(refusalLine)];
+  const none = isKnown ? "No holder made anyone wait in this period." : "Not known: the history is incomplete.";
+  put(byId("delays"), lines.length ? lines : quiet(none));
   const failures = [
+    [report.totals.refused, "attempt turned away", "attempts turned away"],
     [report.totals.timeouts, "timeout", "timeouts"],
     [report.totals.expiries, "expiry", "expiries"],
     [report.totals.breaks, "break", "breaks"],
   ];
-  byId("failures").textContent = failures.map((each) => plural(...each)).join(" · ");
+  const known = failures.filter(([many]) => isKnown || Number(many));
+  byId("failures").textContent = known.map((each) => `${isKnown ? "" : "≥ "}${plural(...each)}`).join(" · ");
+}
+
+function refusalLine(group) {
+  const owner = group.holder ? said(group.holder.owner || "an unnamed owner") : "no known holder";
+  const link = h("a", { href: timelineOfRefusals(group) }, owner);
+  const figure = h("strong", { class: "figure" }, plural(group.attempts, "attempt", "attempts"));
+  return line(0, link, ["turned attempts on ", said(group.name), " away"], figure);
 }
 
 function delayLine({ owner, causedWaitMs, worst }) {

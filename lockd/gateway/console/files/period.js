@@ -1,8 +1,7 @@
 // The period that a page describes. Its address has either `last`, such as 6h, or `from` and `until` in Unix ms.
 
-import { byId, h, put } from "./dom.js";
+import { byId, h } from "./dom.js";
 import { fromAddress, setAddress } from "./forms.js";
-import { briefMoment } from "./times.js";
 
 const HOUR_MS = 3_600_000;
 export const LONGEST_MS = 31 * 24 * HOUR_MS;
@@ -74,21 +73,4 @@ export function periodPicker(standard, changed) {
       return last ? { durationMs: RECENT.get(last)[1] } : { fromUnixMs: from, untilUnixMs: until };
     },
   };
-}
-
-/** Returns sentences that say which part of a period's history is missing, or "" if none is. */
-export function gapsIn({ complete, fromUnixMs, completeSinceUnixMs, keptSinceUnixMs }) {
-  if (complete) return "";
-  const [from, whole, kept] = [fromUnixMs, completeSinceUnixMs, keptSinceUnixMs].map(Number);
-  const parts = [];
-  if (kept > from) parts.push(`Nothing that ended before ${briefMoment(kept)} is kept.`);
-  if (whole > Math.max(from, kept)) parts.push(`Until ${briefMoment(whole)}, the history was thinned to a sample.`);
-  return [...parts, "Holds and waits are missing, so the figures are lower bounds."].join(" ");
-}
-
-/** Shows or hides the page's note about missing history. */
-export function showCoverage(coverage) {
-  const gaps = gapsIn(coverage);
-  byId("coverage").hidden = !gaps;
-  put(byId("coverage"), gaps && [h("strong", {}, "The history of this period is incomplete."), ` ${gaps}`]);
 }

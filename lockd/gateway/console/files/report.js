@@ -1,12 +1,13 @@
 // The contention report: who made others wait in a period, on which locks, and what went wrong.
 
 import { scan } from "./api.js";
+import { showCoverage, unknownIn } from "./coverage.js";
 import { byId, cell, gauge, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { button, live } from "./frame.js";
 import { lockLink, ownerLink, pageUrl } from "./links.js";
-import { periodPicker, showCoverage } from "./period.js";
-import { timelineOf } from "./spans.js";
+import { periodPicker } from "./period.js";
+import { timelineOf, timelineOfRefusals, timesOfRefusals } from "./spans.js";
 import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.js";
 
 const [ROWS, ROWS_MAX] = [10, 100];
@@ -33,37 +34,45 @@ function show(report) {
   byId("summary").textContent = fromUntil(Number(coverage.fromUnixMs), Number(coverage.untilUnixMs));
   byId("timeline").href = timeline();
   showCoverage(coverage);
-  put(byId("totals"), tiles(totals));
-  byId("none").hidden = ["waits", "expiries", "breaks"].some((name) => Number(totals[name]));
+  put(byId("totals"), tiles(totals, coverage));
+  const isKnown = !unknownIn(coverage).length && !coverage.outages.length;
+  byId("none").hidden = !isKnown || ["waits", "refused", "expiries", "breaks"].some((name) => Number(totals[name]));
   const most = (rows, field) => Number(rows[0]?.[field]);
   table("holders", report.holders, totals.blockingOwners, (row) =>
     holderRow(row, most(report.holders, "causedWaitMs")),
   );
+  table("refusals", report.refusals, totals.refusalGroups, (row) => refusalRow(row, most(report.refusals, "attempts")));
   table("names", report.names, totals.contendedNames, (row) =>
     contentionRow(row, most(report.names, "waitedMs"), nameLink),
   );
   table("patterns", report.patterns, null, (row) => contentionRow(row, most(report.patterns, "waitedMs"), patternLink));
   for (const part of ["timeouts", "expiries", "breaks"]) table(part, report[part], totals[part], spanRow);
-  const unknown = Number(totals.unattributedMs);
-  byId("unattributed").textContent = unknown
-    ? `For ${preciseDuration(unknown)} of waiting no holder is known, for example during lock delays.`
-    : "";
+  const [outage, unknown] = [Number(totals.outageWaitMs), totals.unattributedMs - totals.outageWaitMs];
+  put(
+    byId("unattributed"),
+    outage > 0 && `For ${preciseDuration(outage)} of waiting the cluster had no leader. `,
+    unknown > 0 && `For ${preciseDuration(unknown)} of waiting no holder is known, for example during lock delays.`,
+  );
 }
 
-function tiles(totals) {
-  const tile = (label, value, kind) =>
-    h("div", { class: `card ${kind ?? ""}` }, h("dt", {}, label), h("dd", {}, value));
-  const failures = (label, many) =>
-    Number(many)
-      ? tile(label, h("a", { href: `#${label.toLowerCase()}-part` }, count(many)), "failed")
-      : tile(label, "0");
+/** Returns the totals. One that a gap in the history affects is shown as a lower bound, and never as zero. */
+function tiles(totals, coverage) {
+  const gaps = unknownIn(coverage);
+  const hasAllWaits = gaps.every((gap) => gap.reason === "GAP_REFUSALS");
+  function tile(label, value, { isExact = hasAllWaits, format = count, kind = "", part } = {}) {
+    const isZero = !Number(value);
+    const text = isExact ? format(value) : isZero ? "unknown" : `≥\u00a0${format(value)}`;
+    const figure = part && !isZero ? h("a", { href: `#${part}-part` }, text) : text;
+    return h("div", { class: `card ${isZero ? "" : kind}` }, h("dt", {}, label), h("dd", {}, figure));
+  }
   return [
-    tile("Time waited", preciseDuration(totals.waitedMs), Number(totals.waitedMs) ? "waited" : ""),
-    tile("Waits", count(totals.waits)),
-    tile("Holds", count(totals.holds)),
-    failures("Timeouts", totals.timeouts),
-    failures("Expiries", totals.expiries),
-    failures("Breaks", totals.breaks),
+    tile("Time waited", totals.waitedMs, { format: preciseDuration, kind: "waited" }),
+    tile("Waits", totals.waits),
+    tile("Holds", totals.holds, { isExact: coverage.complete }),
+    tile("Turned away", totals.refused, { isExact: !gaps.length, kind: "failed", part: "refusals" }),
+    tile("Timeouts", totals.timeouts, { kind: "failed", part: "timeouts" }),
+    tile("Expiries", totals.expiries, { kind: "failed", part: "expiries" }),
+    tile("Breaks", totals.breaks, { kind: "failed", part: "breaks" }),
   ];
 }
 
@@ -84,8 +93,8 @@ function more() {
   return button(`Show up to ${ROWS_MAX}`, showMore, "quiet");
 }
 
-const ranked = (label, ms, most) =>
-  cell(label, h("span", { class: "ranked" }, h("b", {}, preciseDuration(ms)), gauge(ms / most, "waits")));
+const ranked = (label, value, most, format = preciseDuration) =>
+  cell(label, h("span", { class: "ranked" }, h("b", {}, format(value)), gauge(value / most, "waits")));
 
 const began = (span) => h("a", { href: timelineOf(span) }, briefMoment(span.beganUnixMs, true));
 
@@ -108,6 +117,24 @@ function holderRow({ owner, causedWaitMs, holds, worst }, most) {
     ),
     cell("Held for", preciseDuration(worst.durationMs), worst.endedUnixMs === "0" && " so far"),
     cell("From", began(worst)),
+  );
+}
+
+function refusalRow(row, most) {
+  const { holder, holds } = row;
+  return h(
+    "tr",
+    {},
+    h(
+      "th",
+      { scope: "row" },
+      holder ? ownerLink(holder.owner, period.fields()) : "no known holder",
+      holds > 1 && h("small", {}, `in ${count(holds)} holds`),
+    ),
+    ranked("Attempts", row.attempts, most, count),
+    cell("Lock", lockLink(row.name), row.tree && " (tree)", holder?.reason && h("small", {}, said(holder.reason))),
+    cell("Held for", holder && [preciseDuration(holder.durationMs), holder.endedUnixMs === "0" && " so far"]),
+    cell("When", h("a", { href: timelineOfRefusals(row) }, timesOfRefusals(row))),
   );
 }
 

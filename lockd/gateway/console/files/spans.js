@@ -2,6 +2,7 @@
 
 import { said } from "./dom.js";
 import { pageUrl } from "./links.js";
+import { briefMoment, fromUntil } from "./times.js";
 
 export const isWait = (span) => span.kind === "SPAN_WAIT";
 
@@ -55,4 +56,19 @@ export function around({ from, until }) {
 export function timelineOf(span) {
   const locks = span.tree ? { prefix: span.name } : { name: span.name };
   return pageUrl("timeline", { ...locks, by: "owner", ...around(extent(span)), ...selection(span) });
+}
+
+/** Returns the times of the first and the last of some refused attempts, in Unix ms. */
+export const extentOfRefusals = (group) => ({ from: Number(group.firstUnixMs), until: Number(group.lastUnixMs) });
+
+export function timesOfRefusals(group) {
+  const { from, until } = extentOfRefusals(group);
+  return until - from < 1000 ? briefMoment(from, true) : fromUntil(from, until);
+}
+
+/** Returns the address of a timeline that shows some refused attempts, with the hold that was in their way. */
+export function timelineOfRefusals(group) {
+  const locks = group.tree ? { prefix: group.name } : { name: group.name };
+  const hold = group.holder && selection(group.holder);
+  return pageUrl("timeline", { ...locks, ...around(extentOfRefusals(group)), ...hold });
 }

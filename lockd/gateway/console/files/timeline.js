@@ -1,11 +1,12 @@
 // The timeline page. Its address holds the period, the filters, the page of rows and the selected bar.
 
 import { Problem, scan } from "./api.js";
+import { showCoverage } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { fromAddress, searchForm, setAddress } from "./forms.js";
 import { button, live, node } from "./frame.js";
 import { onlyOwner, pageUrl } from "./links.js";
-import { LONGEST_MS, periodPicker, showCoverage } from "./period.js";
+import { LONGEST_MS, periodPicker } from "./period.js";
 import { around, isWait, keyOf, selection } from "./spans.js";
 import { timelineChart } from "./timeline_chart.js";
 import { detailsPanel } from "./timeline_details.js";
@@ -55,7 +56,7 @@ async function load(signal) {
   const found = await scan("timeline", query, signal);
   const owners = found.rows.map((row) => ({ ...row, isOwner: Boolean(by) }));
   const context = by && (name || prefix) && owners.length ? await holdsAbove({ name, prefix }, drawing, signal) : [];
-  const rows = [...context, ...owners];
+  const rows = [...context, ...owners, ...found.routine.map((row) => ({ ...row, isTotal: true, isContext: true }))];
   return { ...found, rows, byOwner: Boolean(by), hold: await selectedHold(rows, drawing, signal) };
 }
 
@@ -101,12 +102,15 @@ function show({ coverage, rows, totalRows, mergedSpans, byOwner, hold }) {
   chart.draw(rows, view, coverage);
   byId("chart").ariaBusy = null;
   byId("none").hidden = rows.length > 0;
+  byId("none").textContent = coverage.gaps.length
+    ? "It is not known whether anything in this period matches."
+    : "No holds or waits match in this period.";
   byId("report").href = pageUrl("report", { prefix: wanted().prefix, ...period.fields() });
   showCoverage(coverage);
   showView();
   const what = byOwner ? plural(totalRows, "owner", "owners") : plural(totalRows, "lock", "locks");
   const merged = Number(mergedSpans) ? ` ${count(mergedSpans)} holds and waits are merged; zoom in to see them.` : "";
-  byId("count").textContent = `${what}, longest total wait first.${merged}`;
+  byId("count").textContent = Number(totalRows) ? `${what}, longest total wait first.${merged}` : "";
   showExactFilters();
   showPages(Math.ceil(totalRows / ROWS));
   restoreSelection(hold);
@@ -147,7 +151,8 @@ function showPages(pages) {
 }
 
 /** Returns the address that a row's label leads to: a lock's row opens its owners, and an owner's row its locks. */
-function rowLink({ label, isOwner, spans }) {
+function rowLink({ label, isOwner, isTotal, spans }) {
+  if (isTotal) return pageUrl("timeline", { prefix: label, ...period.fields() });
   const locks = spans.some((span) => span.tree) ? { prefix: label } : { name: label };
   return pageUrl("timeline", { ...(isOwner ? onlyOwner(label) : { ...locks, by: "owner" }), ...period.fields() });
 }

@@ -3,8 +3,9 @@
 // Each bar is a button, so that it can be focused and read aloud. Positions are set through the `style` property,
 // which the Content-Security-Policy allows although it forbids the attribute.
 
-import { byId, h, said } from "./dom.js";
-import { ending, extent, hasFailed, isWait, keyOf } from "./spans.js";
+import { rangeOf, unknownIn } from "./coverage.js";
+import { byId, h, joined, said } from "./dom.js";
+import { ending, extent, extentOfRefusals, hasFailed, isWait, keyOf, timesOfRefusals } from "./spans.js";
 import { briefMoment, count, day, plural, preciseDuration, timeOfDay } from "./times.js";
 
 const LANE_PX = 22;
@@ -74,13 +75,24 @@ function mergedBar(merged) {
   };
 }
 
+function refusalBar(group) {
+  const others = group.holds > 1 ? ` and ${plural(group.holds - 1, "other hold", "other holds")}` : "";
+  const by = group.holder ? ` by ${group.holder.owner || "an unnamed owner"}${others}` : "";
+  const first = `The first was by ${group.firstOwner || "an unnamed owner"}, for ${group.name}`;
+  return {
+    ...extentOfRefusals(group),
+    isRefusal: true,
+    label: `${plural(group.attempts, "attempt", "attempts")} turned away${by}, ${timesOfRefusals(group)}. ${first}`,
+  };
+}
+
 /** Creates the chart in `root`. `rowLink` returns the address that a row's label leads to. */
 export function timelineChart(root, rowLink) {
   const [axis, grid, list] = ["axis", "grid", "rows"].map(byId);
   const barOf = new WeakMap();
   let rows = []; // The bars of each row, by start time.
   let view = null;
-  let incompleteUntil = 0;
+  let shaded = []; // The gaps in the history, and the outages.
   let blamed = new Set();
   let selected = null;
   let current = null; // The one bar that the Tab key stops at.
@@ -96,7 +108,9 @@ export function timelineChart(root, rowLink) {
 
   function rowElement(row, bars, index) {
     // An owner's waits lead up to its holds, so they share lanes. A lock's queue goes below its holders.
-    const groups = row.isOwner ? [bars] : [bars.filter((bar) => !bar.isWait), bars.filter((bar) => bar.isWait)];
+    const spans = bars.filter((bar) => !bar.isRefusal);
+    const groups = row.isOwner ? [spans] : [spans.filter((bar) => !bar.isWait), spans.filter((bar) => bar.isWait)];
+    groups.push(bars.filter((bar) => bar.isRefusal));
     let top = PADDING_PX;
     for (const group of groups) {
       const lanes = pack(group);
@@ -111,9 +125,11 @@ export function timelineChart(root, rowLink) {
     );
     track.style.minHeight = `${top + PADDING_PX}px`;
     const waited = Number(row.waits) > 0 && h("b", {}, `waited ${preciseDuration(row.waitedMs)}`);
-    const name = said(row.label || "an unnamed owner", { title: row.label });
+    const refused = Number(row.refused) > 0 && h("b", {}, `${count(row.refused)} turned away`);
+    const label = row.isTotal ? `${row.label}… (uncontended)` : row.label || "an unnamed owner";
+    const name = said(label, { title: row.label });
     const link = h("a", { href: rowLink(row), class: row.isOwner ? "" : "name", tabindex: -1 }, name);
-    const totals = h("small", {}, waited, waited && " · ", plural(row.holds, "hold", "holds"));
+    const totals = h("small", {}, joined([waited, refused, plural(row.holds, "hold", "holds")].filter(Boolean), " · "));
     return h("li", { class: row.isContext && "context" }, h("div", { class: "label" }, link, totals), track);
   }
 
@@ -121,7 +137,7 @@ export function timelineChart(root, rowLink) {
     const kinds = ["bar", bar.isWait ? "wait" : "hold", !bar.span && "merged", bar.hasFailed && "failed"];
     const props = {
       type: "button",
-      class: kinds.filter(Boolean).join(" "),
+      class: bar.isRefusal ? "bar refused" : kinds.filter(Boolean).join(" "),
       tabindex: -1,
       title: bar.label,
       "aria-label": bar.label,
@@ -145,9 +161,13 @@ export function timelineChart(root, rowLink) {
         .filter(({ time }) => ((100 - percent(time)) * width) / 100 > TEXT_MIN_PX)
         .map(({ time, text }) => at(h("span", {}, text), time)),
     );
-    const gap = h("div", { class: "gap" });
-    place(gap, view.from, incompleteUntil);
-    grid.replaceChildren(gap, ...marks.map(({ time }) => at(h("i"), time)));
+    const visible = shaded.filter((each) => each.untilUnixMs >= view.from && each.fromUnixMs <= view.until);
+    const bands = visible.map((each) => {
+      const band = h("div", { class: each.reason ? "gap" : "outage" });
+      place(band, ...rangeOf(each));
+      return band;
+    });
+    grid.replaceChildren(...bands, ...marks.map(({ time }) => at(h("i"), time)));
     for (const bar of rows.flat()) {
       bar.element.classList.toggle("narrow", place(bar.element, bar.from, bar.until) * width < TEXT_MIN_PX);
       bar.element.classList.toggle("outside", bar.until < view.from || bar.from > view.until);
@@ -178,11 +198,13 @@ export function timelineChart(root, rowLink) {
   function draw(found, period, coverage) {
     const [before, hadFocus] = [current, root.contains(document.activeElement)];
     rows = found.map((row) =>
-      [...row.spans.map((span) => spanBar(span, row.isOwner)), ...row.merged.map(mergedBar)].sort(
-        (one, other) => one.from - other.from,
-      ),
+      [
+        ...row.spans.map((span) => spanBar(span, row.isOwner)),
+        ...row.merged.map(mergedBar),
+        ...row.refusals.map(refusalBar),
+      ].sort((one, other) => one.from - other.from),
     );
-    incompleteUntil = coverage.complete ? 0 : Number(coverage.completeSinceUnixMs) || period.until;
+    shaded = [...unknownIn(coverage), ...coverage.outages];
     list.replaceChildren(...found.map((row, index) => rowElement(row, rows[index], index)));
     move(period);
     mark();

@@ -1,11 +1,11 @@
 // The panel below the timeline. It describes the selected hold or wait, and who was in the way of a wait.
 
 import { Problem, scan } from "./api.js";
+import { gapsIn } from "./coverage.js";
 import { byId, facts, gauge, h, put, said } from "./dom.js";
 import { button } from "./frame.js";
 import { lockLink } from "./links.js";
 import { modeOf } from "./modes.js";
-import { gapsIn } from "./period.js";
 import { extent, isWait, outcome, timelineOf } from "./spans.js";
 import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.js";
 
@@ -31,6 +31,8 @@ export function detailsPanel({ closed, zoom, blamed }) {
     const list = facts([
       ["When", fromUntil(from, until, true)],
       ["Outcome", outcome(span)],
+      ["Turned away", span.refused > 0 && `${plural(span.refused, "attempt", "attempts")} in this period`],
+      ["Without a leader", span.outageMs > 0 && preciseDuration(span.outageMs)],
       ["Reason", span.reason && said(span.reason)],
       ["Mode", [modeOf(span), others]],
       ["Identity", span.identity && said(span.identity)],
@@ -102,7 +104,7 @@ function blockers({ wait, holders, totalHolders, ahead, totalAhead, unattributed
     ? button("Show more", showMore, "quiet")
     : h("a", { href: timelineOf(wait) }, "See them all on the timeline");
   const queue = ahead.map((each, index) => [index ? ", " : ": ", h("a", { href: timelineOf(each) }, who(each))]);
-  const unknown = Number(unattributedMs);
+  const unknown = unattributedMs - wait.outageMs;
   return [
     holders.length > 0 &&
       h(
@@ -117,6 +119,7 @@ function blockers({ wait, holders, totalHolders, ahead, totalAhead, unattributed
         totalAhead > ahead.length ? ", …" : ".",
       ),
     isCut && hint(totalHolders > holders.length && `${count(totalHolders)} holds were in the way. `, more),
+    wait.outageMs > 0 && hint(`For ${preciseDuration(wait.outageMs)} the cluster had no leader.`),
     (unknown > 0 || !holders.length) &&
       hint(`For ${preciseDuration(unknown)} no holder is known, for example during a lock delay.`),
     !coverage.complete && hint(`The history of this wait is incomplete. ${gapsIn(coverage)}`),

@@ -18,7 +18,7 @@ const UNITS = [
   ["s", 1],
 ];
 
-/** Formats a duration in its two largest units, such as "2 min 5 s", with non-breaking spaces. */
+/** Formats a duration in its two largest units, such as "2 min 5 s". A line can break only between the two. */
 export function duration(ms) {
   const seconds = Math.max(0, Math.round(ms / 1000));
   const first = UNITS.findIndex(([, size]) => seconds >= size);
@@ -30,7 +30,7 @@ export function duration(ms) {
     const rest = Math.floor((seconds % size) / its);
     if (rest) parts.push(`${rest}\u00a0${smaller}`);
   }
-  return parts.join("\u00a0");
+  return parts.join(" ");
 }
 
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });

@@ -1,0 +1,61 @@
+// Says what the history of a period lacks, and when the cluster had no leader.
+
+import { byId, h, put } from "./dom.js";
+import { briefMoment, count, fromUntil, preciseDuration } from "./times.js";
+
+const OUTAGES_SHOWN = 5;
+
+const GAPS = {
+  GAP_EXPIRED: "the history has expired",
+  GAP_MISSING: "this node has no history, or only a sample",
+  GAP_DROPPED: "the least harmful incidents were dropped to save space",
+  GAP_NO_CONTACT: "this node has had no news from a leader",
+  GAP_REFUSALS: "attempts that were turned away were not recorded",
+  GAP_ROUTINE: "some short, uncontended holds remain only as totals",
+  GAP_TOO_MANY: "there are too many short, uncontended holds to draw each one; zoom in to see them",
+};
+
+const isRoutine = (gap) => ["GAP_ROUTINE", "GAP_TOO_MANY"].includes(gap.reason);
+
+/** Returns the start and the end of a gap or an outage. */
+export const rangeOf = (each) => [Number(each.fromUnixMs), Number(each.untilUnixMs)];
+
+/** Returns the gaps in which waits, failures or refusals may be missing. */
+export const unknownIn = (coverage) => coverage.gaps.filter((gap) => !isRoutine(gap));
+
+/** Returns sentences that say which parts of a period's history are missing, or "" if none is. */
+export function gapsIn({ gaps }) {
+  const sentence = (reason) => {
+    const times = gaps.filter((gap) => gap.reason === reason).flatMap(rangeOf);
+    return `From ${fromUntil(times[0], times.at(-1))}, ${GAPS[reason] ?? "some history is missing"}.`;
+  };
+  return [...new Set(gaps.map((gap) => gap.reason))].map(sentence).join(" ");
+}
+
+function outageLine(outage) {
+  const [from, until] = rangeOf(outage);
+  const [what, when] = outage.ongoing
+    ? ["This node has no leader", `. Its last news is from ${briefMoment(from, true)}.`]
+    : [
+        `The cluster ${outage.certain ? "had" : "may have had"} no leader for ${preciseDuration(until - from)}`,
+        `, from ${fromUntil(from, until)}.`,
+      ];
+  return h("li", {}, h("strong", {}, what), when);
+}
+
+/** Shows or hides the page's notes about missing history and outages. */
+export function showCoverage(coverage) {
+  const [gaps, isUnknown] = [gapsIn(coverage), unknownIn(coverage).length > 0];
+  byId("coverage").hidden = !gaps;
+  byId("coverage").className = isUnknown ? "note" : "hint small";
+  put(byId("coverage"), isUnknown && h("strong", {}, "The history of this period is incomplete. "), gaps);
+
+  const length = (outage) => (outage.ongoing ? Infinity : outage.untilUnixMs - outage.fromUnixMs);
+  const longest = coverage.outages.toSorted((one, other) => length(other) - length(one)).slice(0, OUTAGES_SHOWN);
+  const isCut = coverage.totalOutages > longest.length;
+  put(
+    byId("outages"),
+    coverage.outages.filter((outage) => longest.includes(outage)).map(outageLine),
+    isCut && h("li", {}, `These are the longest of ${count(coverage.totalOutages)} outages.`),
+  );
+}
