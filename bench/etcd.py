@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -63,10 +64,15 @@ M = _messages()
 
 
 class Etcd:
-    """A three-node etcd cluster with its data in `folder`. With `is_secured`, both clients and peers use TLS."""
+    """A three-node etcd cluster with its data in `folder`. With `is_secured`, both clients and peers use TLS.
 
-    def __init__(self, folder: Path, *, is_secured: bool = False) -> None:
-        self.folder, self.is_secured = folder, is_secured
+    `under` is a wrapper command, which must turn into the node's process.
+    """
+
+    def __init__(self, folder: Path, *, is_secured: bool = False, under: Sequence[str] = ()) -> None:
+        self.folder, self.is_secured, self._under = folder, is_secured, under
+        self.behind_proxy: dict[int, int] = {}
+        """Maps each peer port that a proxy occupies to the port on which the node listens instead."""
         self.ports = {f"etcd{number}": (free_port(), free_port()) for number in (1, 2, 3)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         folder.mkdir(parents=True)
@@ -77,9 +83,12 @@ class Etcd:
             self.trust = grpc.ssl_channel_credentials(self._authority.ca.read_bytes())
 
     def __enter__(self) -> Self:
-        for name in self.ports:
-            self.start(name)
-        self.wait_until_healthy()
+        with contextlib.ExitStack() as on_failure:
+            on_failure.push(self)
+            for name in self.ports:
+                self.start(name)
+            self.wait_until_healthy()
+            on_failure.pop_all()
         return self
 
     def __exit__(
@@ -89,14 +98,15 @@ class Etcd:
             self.kill(name)
 
     def start(self, name: str) -> None:
-        client, peer = map(self._url, self.ports[name])
+        client_port, peer_port = self.ports[name]
+        client, peer = self._url(client_port), self._url(peer_port)
         cluster = ",".join(f"{each}={self._url(port)}" for each, (_, port) in self.ports.items())
         options = {
             "name": name,
             "data-dir": str(self.folder / name),
             "listen-client-urls": client,
             "advertise-client-urls": client,
-            "listen-peer-urls": peer,
+            "listen-peer-urls": self._url(self.behind_proxy.get(peer_port, peer_port)),
             "initial-advertise-peer-urls": peer,
             "initial-cluster": cluster,
             "quota-backend-bytes": str(QUOTA_BYTES),
@@ -108,7 +118,7 @@ class Etcd:
             options |= {"peer-cert-file": cert, "peer-key-file": key, "peer-trusted-ca-file": str(self._authority.ca)}
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(
-                ["etcd", *(f"--{option}={value}" for option, value in options.items())],
+                [*self._under, "etcd", *(f"--{option}={value}" for option, value in options.items())],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -126,8 +136,9 @@ class Etcd:
     def _url(self, port: int) -> str:
         return f"{'https' if self.is_secured else 'http'}://127.0.0.1:{port}"
 
-    def endpoints(self) -> list[str]:
-        return [f"127.0.0.1:{port}" for port, _ in self.ports.values()]
+    def endpoints(self, *names: str) -> list[str]:
+        """Returns the client addresses of these nodes, or of all."""
+        return [f"127.0.0.1:{self.ports[name][0]}" for name in names or self.ports]
 
     def _statuses(self) -> dict[str, Any]:
         """Returns the status of each node that answers, by its name."""

@@ -51,6 +51,12 @@ def spread(seconds: Sequence[float]) -> str:
     return f"{1000 * statistics.median(seconds):.0f} | {1000 * min(seconds):.0f} | {1000 * max(seconds):.0f}"
 
 
+def with_range(values: Sequence[float], digits: int = 0) -> str:
+    """Formats the median, followed by the minimum and maximum if they differ."""
+    median, low, high = (f"{value:.{digits}f}" for value in (statistics.median(values), min(values), max(values)))
+    return median if low == high else f"{median} ({low} to {high})"
+
+
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Formats a Markdown table."""
     lines = [head, ["---", *["---:"] * (len(head) - 1)], *rows]

@@ -1,11 +1,11 @@
-"""Adapts lockd, etcd and Redis to one interface for bench/compare.py."""
+"""Adapts lockd, etcd and Redis to one interface for the benchmarks."""
 
 import asyncio
 import os
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Protocol, Self
@@ -15,7 +15,7 @@ import redis.asyncio
 from redis.asyncio.lock import Lock as RedisLock
 
 from bench.etcd import Etcd, EtcdClient
-from lockd_client import AsyncLockdClient
+from lockd_client import AsyncLockdClient, LockLost
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.support.cluster import Cluster
@@ -70,21 +70,33 @@ class Lockd(Service):
         self.title = "lockd, one client for all tasks" if is_shared else "lockd, a client each"
         self._cluster, self._is_shared = cluster, is_shared
 
-    def client(self) -> AsyncLockdClient:
+    def client(self, leader: int | None = None) -> AsyncLockdClient:
         """Returns a client that connects to the leader first, which it would otherwise move to by itself."""
-        leader = self._cluster.wait_for_leader()
+        leader = leader or self._cluster.wait_for_leader()
         credentials = self._cluster.secured.credentials() if "tls" in self._cluster.settings else {}
         endpoints = self._cluster.endpoints(leader, *self._cluster.others(leader))
         return AsyncLockdClient(endpoints=endpoints, timeout=CALL_S, **credentials)
 
     @asynccontextmanager
     async def lockers(self, count: int) -> AsyncIterator[list[LockdLocker]]:
-        clients = [self.client() for _ in range(1 if self._is_shared else count)]
+        leader = self._cluster.wait_for_leader()
+        clients = [self.client(leader) for _ in range(1 if self._is_shared else count)]
         sessions = await in_batches([client.open_session(TTL_S) for client in clients])
         own = list(zip(clients, sessions, strict=True))
         yield [LockdLocker(*own[number % len(own)]) for number in range(count)]
         await in_batches([session.close() for session in sessions])
         await in_batches([client.close() for client in clients])
+
+    @asynccontextmanager
+    async def holding(self, name: str, ttl_s: int) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        """Holds and renews a lock, and yields a function that checks whether it is still held."""
+
+        async def is_held() -> bool:
+            return lock.owned and bool((await client.get(name)).holders)
+
+        with suppress(LockLost):
+            async with self.client() as client, client.lock(name, ttl=ttl_s) as lock:
+                yield is_held
 
     def pids(self) -> Mapping[str, int]:
         leader = self._cluster.wait_for_leader()
@@ -134,21 +146,43 @@ class LockdSingleCalls(Service):
 
 
 class EtcdService(Service):
+    """An etcd cluster as a benchmarked service. Its clients spread over all nodes, unless `only_leader` is set."""
+
     title = "etcd, 3 nodes"
 
-    def __init__(self, etcd: Etcd) -> None:
-        self._etcd = etcd
+    def __init__(self, etcd: Etcd, *, only_leader: bool = False) -> None:
+        self._etcd, self._only_leader = etcd, only_leader
+
+    def _endpoints(self) -> list[str]:
+        return self._etcd.endpoints(eventually(self._etcd.leader)) if self._only_leader else self._etcd.endpoints()
 
     @asynccontextmanager
     async def lockers(self, count: int) -> AsyncIterator[list[EtcdClient]]:
-        endpoints = self._etcd.endpoints()
+        endpoints = self._endpoints()
         clients = [EtcdClient(endpoints[number % len(endpoints)], self._etcd.trust) for number in range(count)]
         await in_batches([client.open() for client in clients])
         yield clients
         await in_batches([client.close() for client in clients])
 
+    @asynccontextmanager
+    async def holding(self, name: str, ttl_s: int) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        """Holds and renews a lock, and yields a function that checks whether it is still held."""
+
+        async def is_held() -> bool:
+            return await client.count(name, page=1) > 0
+
+        client = EtcdClient(self._endpoints()[0], self._etcd.trust)
+        await client.open(ttl_s)
+        await client.acquire(name)
+        renewals = asyncio.create_task(client.keep_alive(ttl_s / 3))
+        yield is_held
+        renewals.cancel()
+        with suppress(grpc.RpcError):  # The lease may have expired.
+            await client.close()
+
     def pids(self) -> Mapping[str, int]:
-        return {name: process.pid for name, process in self._etcd.processes.items()}
+        leader = self._etcd.leader()
+        return {"leader" if name == leader else name: process.pid for name, process in self._etcd.processes.items()}
 
 
 class RedisLocker:

@@ -1,0 +1,206 @@
+"""Compares the latency of lockd and etcd with the networks and disks of real deployments.
+
+Each service has three nodes on loopback. Proxies delay the traffic between the nodes, and strace delays their syncs.
+Clients start at the leader, and reach it without delay. Each locks and unlocks a name of its own about twice a second,
+so CPU time matters little. The two services take turns.
+
+zones        a round trip of 2 ms, and syncs of 4 ms
+hard-disks   syncs of 20 ms
+regions      a round trip of 60 ms, and syncs of 4 ms
+slow-leader  a round trip of 2 ms; during the run, the leader's syncs slow down to 200 ms
+"""
+
+import argparse
+import asyncio
+import contextlib
+import math
+import random
+import shutil
+import signal
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import grpc
+import uvloop
+
+from bench.delays import HOST, slow_network, slow_syncs, with_slow_syncs
+from bench.etcd import Etcd
+from bench.figures import load, machine, table, with_range
+from bench.services import EtcdService, Lockd, Locker
+from lockd_client import LockdError
+from tests.support.cluster import Cluster
+
+PAUSE_MAX_S = 1.0
+SLOW_SYNC_MS = 200
+HELD_TTL_S = 10
+RECOVERED_RATIO = 2
+"""A service has recovered once its latency stays within this multiple of the healthy latency."""
+
+
+@dataclass(frozen=True)
+class Deployment:
+    """The time that is added to each round trip between two nodes, and to each sync."""
+
+    round_trip_ms: int
+    sync_ms: int
+
+
+STEADY = {"zones": Deployment(2, 4), "hard-disks": Deployment(0, 20), "regions": Deployment(60, 4)}
+BEFORE_SLOWDOWN = Deployment(2, 0)
+PARTS = (*STEADY, "slow-leader")
+
+
+@dataclass
+class Sample:
+    """The results of one measurement. `pairs` has the second in which each pair ended, and its latency in ms."""
+
+    seconds: int
+    pairs: list[tuple[int, float]] = field(default_factory=list)
+    failures: int = 0
+
+    def median_ms(self, since: float = 0, until: float = math.inf) -> float:
+        """Returns the median latency of the pairs that ended in this period, or infinity if none did."""
+        return statistics.median([ms for second, ms in self.pairs if since <= second < until] or [math.inf])
+
+    def recovery_s(self, limit_ms: float) -> float:
+        """Returns the time after which each second's median is within the limit, or infinity if the last one is not."""
+        slow = [second + 1 for second in range(self.seconds) if self.median_ms(second, second + 1) > limit_ms]
+        return math.inf if self.seconds in slow else max(slow, default=0)
+
+
+@dataclass(frozen=True)
+class Slowdown:
+    """The results before and after a leader's disk turned slow."""
+
+    before: Sample
+    after: Sample
+    lost_lock: bool
+
+
+@contextlib.contextmanager
+def deployed(parent: Path, deployment: Deployment) -> Iterator[tuple[Lockd, EtcdService]]:
+    """Starts a new cluster of each service, with the delays of this deployment."""
+    folder, wrapper = Path(tempfile.mkdtemp(dir=parent)), with_slow_syncs(deployment.sync_ms)
+    cluster, etcd = Cluster(folder / "lockd", under=lambda _: wrapper), Etcd(folder / "etcd", under=wrapper)
+    peer_ports = [*(node.peer_port for node in cluster.nodes.values()), *(port for _, port in etcd.ports.values())]
+    with slow_network(peer_ports, deployment.round_trip_ms) as behind, cluster:
+        etcd.behind_proxy = behind
+        for node in cluster.nodes.values():
+            node.options += ["--peer-listen", f"{HOST}:{behind[node.peer_port]}"]
+        cluster.start()
+        with etcd:
+            cluster.wait_until_healthy()
+            yield Lockd(cluster, is_shared=False), EtcdService(etcd, only_leader=True)
+
+
+async def sample(lockers: Sequence[Locker], seconds: int) -> Sample:
+    """Lets each client lock and unlock at random intervals."""
+    result, began = Sample(seconds), time.monotonic()
+
+    async def work(locker: Locker, name: str) -> None:
+        while time.monotonic() + (pause := random.uniform(0, PAUSE_MAX_S)) < began + seconds:
+            await asyncio.sleep(pause)
+            asked = time.monotonic()
+            try:
+                await locker.acquire(name)
+                await locker.release()
+            except (LockdError, grpc.RpcError):
+                result.failures += 1
+            else:
+                ended = time.monotonic()
+                result.pairs.append((int(ended - began), 1000 * (ended - asked)))
+
+    await asyncio.gather(*(work(locker, f"own/{number}") for number, locker in enumerate(lockers)))
+    return result
+
+
+async def steady_row(folder: Path, part: str, options: argparse.Namespace) -> list[str]:
+    """Measures one deployment, and returns its row of the table."""
+    deployment = STEADY[part]
+    samples: tuple[list[Sample], list[Sample]] = [], []
+    with deployed(folder, deployment) as services:
+        for _ in range(options.rounds):
+            for service, results in zip(services, samples, strict=True):
+                async with service.lockers(options.clients) as lockers:
+                    results.append(await sample(lockers, options.seconds))
+    lockd, etcd = ([each.median_ms() for each in results] for results in samples)
+    return [
+        part,
+        str(2 * (deployment.round_trip_ms + deployment.sync_ms)),
+        with_range(lockd),
+        with_range(etcd),
+        with_range([ours / theirs for ours, theirs in zip(lockd, etcd, strict=True)], digits=2),
+        ", ".join(str(sum(each.failures for each in results)) for results in samples),
+    ]
+
+
+async def slow_down(service: Lockd | EtcdService, options: argparse.Namespace) -> Slowdown:
+    """Slows down the leader's disk while the clients work, and while one more client holds a lock."""
+    async with service.lockers(options.clients) as lockers, service.holding("held", HELD_TTL_S) as is_held:
+        before = await sample(lockers, options.seconds)
+        with slow_syncs(service.pids()["leader"], SLOW_SYNC_MS):
+            after = await sample(lockers, 3 * options.seconds)
+            return Slowdown(before, after, lost_lock=not await is_held())
+
+
+def slowdown_column(rounds: Sequence[Slowdown]) -> dict[str, str]:
+    seconds = rounds[0].after.seconds
+    recoveries = [each.after.recovery_s(RECOVERED_RATIO * each.before.median_ms()) for each in rounds]
+    missed = recoveries.count(math.inf)
+    return {
+        "ms before": with_range([each.before.median_ms() for each in rounds]),
+        f"ms after {2 * seconds // 3} s": with_range([each.after.median_ms(2 * seconds // 3) for each in rounds]),
+        "seconds to recover": f"over {seconds} in {missed} of {len(rounds)} rounds"
+        if missed
+        else with_range(recoveries),
+        "failed calls": str(sum(each.before.failures + each.after.failures for each in rounds)),
+        "lost locks": str(sum(each.lost_lock for each in rounds)),
+    }
+
+
+async def slow_leader_table(folder: Path, options: argparse.Namespace) -> str:
+    """Measures each round on new clusters, because lockd remembers which nodes were slow."""
+    rounds = []
+    for _ in range(options.rounds):
+        with deployed(folder, BEFORE_SLOWDOWN) as services:
+            rounds.append([await slow_down(service, options) for service in services])
+    lockd, etcd = map(slowdown_column, zip(*rounds, strict=True))
+    return table(["slow-leader", "lockd", "etcd"], [[title, lockd[title], etcd[title]] for title in lockd])
+
+
+async def report(folder: Path, options: argparse.Namespace) -> None:
+    parts = options.part or PARTS
+    if rows := [await steady_row(folder, part, options) for part in parts if part in STEADY]:
+        print(table(["ms per pair", "lower bound", "lockd", "etcd", "ratio", "failed calls"], rows), "\n", flush=True)
+    if "slow-leader" in parts:
+        print(await slow_leader_table(folder, options))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
+    )
+    parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--seconds", type=int, default=5, help="per measurement, tripled on a slow leader; default: 5")
+    parser.add_argument("--clients", type=int, default=12, help="default: 12")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
+    options = parser.parse_args()
+    if min(options.rounds, options.seconds, options.clients) < 1:
+        parser.error("rounds, seconds and clients are at least 1")
+    if missing := [name for name in ("etcd", "strace") if shutil.which(name) is None]:
+        parser.error(f"{', '.join(missing)}: not installed; Debian has them in etcd-server and strace")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
+    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
+        print(f"{machine(Path(scratch))}; {load()}\n", flush=True)
+        uvloop.run(report(Path(scratch), options))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
