@@ -1,0 +1,140 @@
+"""Tests what the history keeps when it reaches its limits."""
+
+from lockd.raft.history import filing, jobs
+from lockd.raft.history.pruning import Pruning
+from lockd.raft.history.records import DAY_MS, HISTORY, MINUTE_MS
+from tests.machine.driver import cancel, tree
+from tests.raft.history.recording import Recording
+
+
+def kept(machine: Recording) -> set[int]:
+    return {row.token for row in machine.node.page().rows}
+
+
+def test_busy_application_loses_only_its_own_routine_rows(monkeypatch):
+    monkeypatch.setattr(filing, "BLOCK_BYTES", 500)
+    machine = Recording(routine_bytes=5_000)
+    machine.churn("cron/report", 3)
+    incident = machine.incident("shop/stock", 100)
+    for _ in range(3):
+        machine.churn("shop/order/{}", 100)
+        machine.node.prune()
+    assert {1, 2, 3, *incident, machine.state.scalars.last_token} < kept(machine)
+    assert 3_000 < machine.node.history.summary.routine_bytes <= 5_000
+    assert machine.node.totals("shop/") == (300, 1_500)
+    assert machine.node.unknown() == []
+    assert machine.node.page("cron/").complete_since_ms == 0 < machine.node.page("shop/").complete_since_ms
+
+
+def test_old_routine_rows_remain_as_one_total_per_minute_and_part():
+    machine = Recording()
+    for count in 2, 3:
+        machine.churn("shop/{}", count)
+        machine.node.restart()
+        machine.churn("shop/{}", count)
+        machine.release(machine.hold("shop/a", "mail/b"))
+        machine.sleep(MINUTE_MS)
+    machine.sleep(7 * DAY_MS)
+    machine.node.prune()
+    assert kept(machine) == set()
+    assert [(each.part, each.holds) for each in machine.node.blocks()] == [("", 1), ("", 1), ("shop/", 4), ("shop/", 6)]
+
+
+def test_ids_in_first_parts_leave_room_for_other_applications():
+    machine = Recording(parts=4)
+    machine.churn("user{}/cart", 20)
+    for name in "cron/a", "mail/a", "shop/a":
+        machine.churn(name, 1)
+    holds = {block.part: block.holds for block in machine.node.blocks()}
+    assert holds == {"user0/": 1, "user1/": 1, "user": 18, "cron/": 1, "": 2}
+
+
+def test_least_harmful_incidents_are_dropped_whole_and_their_periods_are_unknown():
+    machine, incidents, starts = Recording(notable_bytes=1_200), {}, {}
+    for wait_ms in 9_000, 100, 5_000, 300, 200:
+        starts[wait_ms] = machine.clock_ms
+        incidents[wait_ms] = machine.incident("db/orders", wait_ms)
+        machine.sleep(2 * MINUTE_MS)
+    machine.node.prune()
+    assert kept(machine) == incidents[9_000] | incidents[5_000]
+    assert machine.node.unknown("db/") == [(starts[ms], starts[ms] + ms + 10, "dropped") for ms in (100, 300, 200)]
+    assert machine.node.unknown("shop/") == []
+
+
+def test_incident_includes_the_holds_beneath_a_tree():
+    machine = Recording(notable_bytes=2_000)
+    first, second = machine.hold("db/a"), machine.hold("db/b")
+    machine.wait(tree("db/"))
+    machine.release(first)
+    machine.release(second, 9_000)
+    machine.release(second + 1)
+    for _ in range(10):
+        machine.incident("db/a", 50)
+    machine.node.prune()
+    assert machine.node.unknown()
+    assert {first, second, second + 1} < kept(machine)
+
+
+def test_worse_incidents_of_a_busy_application_do_not_push_out_those_of_a_quiet_one():
+    machine = Recording(notable_bytes=4_000)
+    quiet = machine.incident("cron/report", 10)
+    for _ in range(30):
+        machine.incident("shop/stock", 5_000)
+    machine.node.prune()
+    assert quiet < kept(machine)
+    assert machine.node.history.summary.notable_bytes <= 4_000
+
+
+def test_incident_that_is_still_going_on_is_dropped_last():
+    machine = Recording(notable_bytes=2_000)
+    machine.hold("db/hung")
+    machine.run(cancel(machine.wait("db/hung")))
+    for _ in range(10):
+        machine.incident("db/orders", MINUTE_MS)
+    machine.node.prune()
+    assert len(machine.node.page("db/hung").rows) == 2
+
+
+def test_endless_incident_keeps_its_newest_rows():
+    machine = Recording(notable_bytes=4_000)
+    first = machine.hold("queue")
+    for token in range(first, 100):
+        machine.wait("queue")
+        machine.release(token)
+    machine.node.prune()
+    assert 60 < min(kept(machine)) < 90
+    assert kept(machine) == set(range(min(kept(machine)), 101))
+
+
+def test_nothing_remains_after_the_time_for_notable_rows():
+    machine = Recording(notable_bytes=1_000)
+    machine.churn("shop/{}", 3)
+    for _ in range(4):
+        machine.incident("db/orders", 100)
+    token = machine.hold("cron/a", "cron/b")
+    machine.attempt("cron/a")
+    machine.fail_over(9_000)
+    machine.release(token, DAY_MS // 2)
+    machine.node.prune()
+    machine.sleep(31 * DAY_MS)
+    machine.node.prune()
+    assert {key[:3] for key, _ in machine.node.view.scan(HISTORY)} == {b"p/h", b"p/i", b"p/c", b"p/o"}
+    assert machine.node.history.summary.parts == {}
+    assert machine.node.unknown() == [(0, machine.clock_ms - 30 * DAY_MS, "expired")]
+
+
+def test_pruning_uses_small_writes_and_can_be_interrupted_after_each(monkeypatch):
+    monkeypatch.setattr(filing, "BLOCK_BYTES", 200)
+    monkeypatch.setattr(jobs, "STEP_RECORDS", 20)
+    machine = Recording(routine_bytes=500, notable_bytes=1_000)
+    machine.churn("shop/{}", 60)
+    node, incidents, writes = machine.node, [machine.incident("db/a", 50) for _ in range(10)], 0
+    while node.run(Pruning(node.history).changes(), most=1):
+        writes += 1
+        assert node.write_sizes[0] < 40
+        node.restart()
+        node.check()
+        tokens = kept(machine)
+        assert all(each <= tokens or not each & tokens for each in incidents)
+        assert node.totals() == (60, 300)
+    assert writes > 5

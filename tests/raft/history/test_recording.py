@@ -1,0 +1,173 @@
+"""Tests which rows are notable, and how refusals and outages are recorded."""
+
+import pytest
+
+from lockd.machine.commands import Mode
+from lockd.raft.history import reading
+from lockd.raft.history.coverage import outages
+from lockd.raft.history.records import DAY_MS, MINUTE_MS
+from lockd.raft.history.summary import Summary
+from lockd.raft.history.view import HistoryView
+from lockd.raft.leader_term import UNUSED_ENTRY_MS
+from tests.machine.driver import break_lock, cancel, convert, lock, shared, shared_tree, slots, tree
+from tests.raft.cluster import Cluster
+from tests.raft.history.recording import Node, Recording
+
+CONFLICTS = [
+    ("db/a", "db/a"),
+    (shared("db/a"), "db/a"),
+    (tree("db/"), shared("db/a")),
+    ("db/a", shared_tree("d")),
+    (slots("gpu", of=1), slots("gpu", of=1)),
+]
+
+
+@pytest.fixture
+def machine() -> Recording:
+    return Recording()
+
+
+def notable_holds(machine: Recording) -> set[int]:
+    return {row.token for row in machine.node.notable() if row.token}
+
+
+def test_long_expired_and_broken_holds_are_notable(machine):
+    machine.release(machine.hold("short"), 9_999)
+    machine.release(long := machine.hold("long"), 10_000)
+    expired = machine.hold("expired", ttl_ms=10)
+    machine.run(break_lock(broken := machine.hold("broken")))
+    machine.sleep(20)
+    assert notable_holds(machine) == {long, expired, broken}
+    assert machine.node.totals() == (1, 9_999)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("held", "wanted"), CONFLICTS)
+def test_hold_is_notable_even_if_its_waiter_has_left(machine, held, wanted, restarts):
+    culprit, bystander = machine.hold(held), machine.hold("other")
+    machine.entry(cancel(machine.wait(wanted)), at=100)
+    if restarts:
+        machine.node.restart()
+    machine.release(culprit, 9_000)
+    machine.release(bystander)
+    machine.release(machine.hold(held))
+    machine.node.sort()
+    assert notable_holds(machine) == {culprit}
+
+
+@pytest.mark.parametrize(("held", "wanted"), CONFLICTS)
+def test_refusal_names_the_hold_in_its_way(machine, held, wanted):
+    culprit = machine.hold(held)
+    machine.hold(shared("bystander"))
+    machine.attempt(wanted, shared("bystander"))
+    assert machine.node.refusals() == [(1, (culprit,))]
+    machine.release(culprit)
+    assert notable_holds(machine) == {culprit}
+
+
+def test_refusal_behind_a_waiter_names_the_hold_in_that_waiters_way(machine):
+    culprit = machine.hold("db/a")
+    machine.wait(tree("db/"))
+    machine.attempt("db/b")
+    assert machine.node.refusals() == [(1, (culprit,))]
+
+
+def test_refusal_during_a_lock_delay_names_no_hold(machine):
+    machine.run(break_lock(machine.hold("a", lock_delay_ms=1_000)))
+    machine.attempt("a")
+    assert machine.node.refusals() == [(1, ())]
+
+
+def test_refused_upgrade_names_only_the_other_reader(machine):
+    own, other = machine.hold("a", mode=Mode.SHARED), machine.hold("a", mode=Mode.SHARED)
+    machine.run(convert(own, "a"))
+    assert machine.node.refusals() == [(1, (other,))]
+
+
+def test_retry_of_a_refused_request_is_not_counted_again(machine):
+    token, first = machine.hold("a"), lock("a")
+    machine.run(first, lock("a", req=first.request))
+    assert machine.node.refusals() == [(1, (token,))]
+
+
+def test_polling_leaves_one_row_per_minute(machine):
+    token = machine.hold("a")
+    for number in range(120):
+        machine.attempt("a", owner=f"cron:{number}")
+        machine.sleep(995)
+        machine.node.check()
+    assert machine.node.refusals() == [(60, (token,))] * 2
+
+
+def test_count_of_refusals_survives_a_restart(machine):
+    token = machine.hold("a")
+    machine.attempt("a")
+    machine.node.restart()
+    machine.attempt("a")
+    assert [row.refused for row in machine.node.page().rows] == [2]
+    machine.release(token)
+    assert [row.refused for row in machine.node.page().rows] == [2]
+
+
+def test_reading_a_period_finds_long_holds_and_skips_later_rows(machine):
+    long, early = machine.hold("long"), machine.incident("a", 100)
+    machine.sleep(2 * MINUTE_MS)
+    machine.incident("a", 100)
+    machine.release(long, DAY_MS)
+    assert {row and row.token for row in reading.notable(machine.node.view, 0, 1_000)} == {long, *early}
+
+
+@pytest.mark.parametrize(
+    ("name", "part"),
+    [("shop/order/7", "shop/"), ("/app/x", "/app/"), ("cache:a", "cache:"), ("order-7", "order"), ("fe09-1c", "")],
+)
+def test_first_part_of_a_name(name, part):
+    assert Summary().part_of(name, 8) == part
+
+
+# -- outages
+
+
+def test_outage_counts_towards_the_waits_and_holds_that_span_it(machine):
+    first, bystander = machine.hold("a"), machine.hold("b")
+    machine.wait("a")
+    machine.sleep(999)
+    machine.fail_over(20_000)
+    machine.release(first, 600)
+    machine.release(bystander)
+    assert [(each.duration_ms, each.is_certain) for each in outages(machine.node.view)] == [(20_000, True)]
+    assert [(row.waited_ms, row.outage_ms) for row in machine.node.page("a").rows] == [(21_600, 0), (0, 20_000)]
+    assert bystander in notable_holds(machine)
+
+
+def test_quick_change_of_leader_is_no_outage(machine):
+    machine.fail_over(450)
+    assert outages(machine.node.view) == []
+
+
+def test_jump_of_the_leaders_wall_clock_is_only_a_possible_outage(machine):
+    machine.hold("a")
+    machine.wall_offset_ms += MINUTE_MS
+    machine.sleep(5)
+    assert [each.is_certain for each in outages(machine.node.view)] == [False]
+    assert machine.node.page().rows[0].outage_ms == 0
+
+
+def test_outage_under_an_older_release_is_a_possible_one(machine):
+    machine.fail_over(20_000)
+    upgraded = Node(machine.state, machine.node.old_records())
+    assert [(each.duration_ms, each.is_certain) for each in outages(upgraded.view)] == [(20_000, False)]
+
+
+def test_idle_time_before_an_outage_does_not_count_as_part_of_it():
+    cluster = Cluster(1)
+    member = cluster.leader
+    cluster.run(32.0)
+    member.kill()
+    cluster.run(20.0)
+    member.boot()
+    cluster.do(range(1))
+    with HistoryView(member.replica.history) as view:
+        (outage,) = outages(view)
+    assert outage.is_certain
+    assert 20_000 <= outage.duration_ms <= 20_000 + UNUSED_ENTRY_MS
