@@ -19,7 +19,7 @@ from lockd.raft.history.records import FOREVER, MINUTE_MS, Row
 from lockd.raft.history.retention import fair_share
 
 FAILED_REQUEST_MS = 10_000
-"""A request that did not get its lock counts as much as this much waiting."""
+"""A request that was refused or timed out counts as much as this much waiting."""
 
 LOST_HOLD_MS = 60_000
 """A hold that expired or was broken counts as much as this much waiting."""
@@ -36,7 +36,7 @@ def harm_of(row: Row) -> int:
     if row.attempts:
         return min(MINUTE_MS, row.attempts * FAILED_REQUEST_MS)  # Fast polling is no worse than waiting.
     if not row.token:
-        return row.ended_ms - row.began_ms + FAILED_REQUEST_MS
+        return row.ended_ms - row.began_ms + FAILED_REQUEST_MS * (row.why == "timed out")
     return row.began_ms - row.asked_ms + LOST_HOLD_MS * (row.end in (EventKind.EXPIRED, EventKind.BROKEN))
 
 

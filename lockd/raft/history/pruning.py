@@ -117,10 +117,10 @@ class _Removal:
         self.records[row.key] = None
         if not row.attempts:
             self.records.update({row_key(name, row.revision): None for name, _ in row.wants})
-        if row.token:
+        if row.has_refused:
             self.records[number_key(REFUSED, row.token)] = None
-            if row.was_blocked:
-                self.records[number_key(WAITS, row.token)] = None
+        if row.asked_ms < row.began_ms:
+            self.records[number_key(WAITS, row.token)] = None
         self.notable_bytes += row.size
         self._revision = max(self._revision, row.revision)
 

@@ -17,6 +17,7 @@ from lockd.raft.history.records import (
     LONG_HOLD_MS,
     MINUTE_MS,
     NOTABLE,
+    REFUSED,
     TIMES,
     WAITS,
     Block,
@@ -128,6 +129,7 @@ def unsorted_row(view: HistoryView, key: bytes) -> Row | None:
     row = _named_row(view, key)
     if row and row.token:
         row.asked_ms = view.number(WAITS, row.token, row.began_ms)
+        row.has_refused = bool(view.number(REFUSED, row.token))
     return row
 
 

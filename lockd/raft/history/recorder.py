@@ -241,7 +241,8 @@ class History:
     def _add_other(self, ended: Ended, size: int) -> None:
         """Adds a notable row, or leaves a hold to sorting.py if its past is not in memory."""
         request, event, token = ended.row, ended.event, ended.event.token
-        size += NUMBER_RECORD_BYTES * (bool(self._refused.pop(token, 0)) + (token in self.waited_since))
+        has_refused = bool(self._refused.pop(token, 0))
+        size += NUMBER_RECORD_BYTES * (has_refused + (token in self.waited_since))
         if 0 < token <= self.last_unseen_token:
             self.filing.records.update([time_record(request.wants, token, event.revision, event.clock_ms)])
             self.has_unsorted = True
@@ -249,7 +250,9 @@ class History:
         times = self.waited_since.pop(token, event.since_ms), event.since_ms, event.clock_ms
         why = "session ended" if ended.with_session else event.reason
         labels = request.owner, request.key.caller, request.reason, why, event.by or event.by_identity
-        self.filing.add_notable(Row(request.wants, token, *times, event.kind, *labels, event.revision, size))
+        self.filing.add_notable(
+            Row(request.wants, token, *times, event.kind, *labels, event.revision, size, has_refused=has_refused)
+        )
 
 
 def _get(store: Store, key: bytes) -> bytes | None:

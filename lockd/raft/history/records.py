@@ -101,6 +101,8 @@ class Row(Struct, array_like=True, gc=False):
     """
     blockers: tuple[int, ...] = ()
     """The fencing tokens of the holds that caused the refusals."""
+    has_refused: bool = False
+    """Whether this is a hold with a record in REFUSED."""
 
     @property
     def was_blocked(self) -> bool:
@@ -109,8 +111,9 @@ class Row(Struct, array_like=True, gc=False):
 
     @property
     def is_notable_alone(self) -> bool:
-        """Whether this ended row is notable, even if it was in nobody's way."""
-        return self.was_blocked or self.end is not EventKind.RELEASED or self.ended_ms - self.began_ms >= LONG_HOLD_MS
+        """Whether this ended row is notable, even if it made nobody wait."""
+        is_long = self.ended_ms - self.began_ms >= LONG_HOLD_MS
+        return is_long or self.was_blocked or self.has_refused or self.end is not EventKind.RELEASED
 
     @property
     def id(self) -> bytes:

@@ -31,7 +31,7 @@ from lockd.raft.history.records import (
 )
 from lockd.raft.history.view import HistoryView
 
-BATCH_NAMES = 10_000
+BATCH_NAMES = 4_000
 """Short holds are compared with the waits of their time in batches of about this many lock names."""
 
 _Entry = tuple[bytes, list[Row]]
@@ -132,7 +132,6 @@ def _compare(view: HistoryView, rows: list[Row], later: list[Row]) -> Generator[
         elif row.token in by_token:
             filed.add(row.revision)
         if row.was_blocked and row.asked_ms < until_ms:
-            contended.update(by_token.keys() & row.blockers)
             yield from incidents.add(row)
         yield
     for token, number in numbers.items():
@@ -141,7 +140,7 @@ def _compare(view: HistoryView, rows: list[Row], later: list[Row]) -> Generator[
         yield
     revisions = {row.revision for row in rows}
     for block in reading.blocks(view, rows[-1].ended_ms, until_ms, ("",)):
-        for brief in block.briefs():
+        for brief in block.briefs() if block.last_revision >= rows[-1].revision else ():
             if brief.revision in revisions:
                 filed.add(brief.revision)
             yield
