@@ -98,11 +98,6 @@ def complete_since_ms(view: HistoryView, prefixes: tuple[str, ...] = ("",)) -> i
     return max(summary.expired_ms, routine_since_ms(view, prefixes), *dropped, *[gap.until_ms for gap in summary.gaps])
 
 
-def kept_since_ms(view: HistoryView) -> int:
-    """Returns the time before which all rows have been deleted for their age, or 0."""
-    return view.summary.expired_ms
-
-
 def outages(view: HistoryView) -> list[Outage]:
     """Returns the outages that have ended, oldest first.
 

@@ -166,7 +166,7 @@ class History:
                         scalars.clock_ms, wall_ms, lost_ms * has_jumped, is_new_leader=scalars.epoch != epoch
                     )
             epoch, clock_ms, wall_ms = scalars.epoch, scalars.clock_ms, entry_wall_ms
-            unused_ms = UNUSED_ENTRY_MS if scalars.version > versions.STEPS else FOREVER
+            unused_ms = UNUSED_ENTRY_MS if scalars.version >= versions.RUNS else FOREVER
             self.summary.entry_interval_ms = IDLE_ENTRY_MS if has_leases else unused_ms
             self._add_waits(applied, clock_ms)
             for refused in applied.refused:

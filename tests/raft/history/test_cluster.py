@@ -171,7 +171,7 @@ def test_history_reports_that_a_hold_ended_with_its_session(locks):
     assert (row.end, row.why, row.session) == (EventKind.RELEASED, "session ended", opened.session)
 
 
-def test_pages_together_have_every_row_once(locks, monkeypatch):
+def test_history_pagination_returns_every_row_once(locks, monkeypatch):
     for name in ("a", "a/b", "b", "é"):
         locks.churn(name, 3)
     held = [locks.take("a", mode=SHARED), locks.take("a", mode=SHARED), locks.take("a/c"), locks.take("é")]
