@@ -18,13 +18,24 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
+from lockd.machine.versions import RUNS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
+from tests.machine.model_runs import JOB_KEEP_MS
 from tests.machine.model_state import Limits
 
 LIMITS = Limits(
-    leases=2, names=3, waiters=1, removals=1, records=3, holders_shown=2, names_per_page=3, mark_ranges=2, quotas=3
+    leases=2,
+    names=3,
+    waiters=1,
+    removals=1,
+    records=3,
+    holders_shown=2,
+    names_per_page=3,
+    mark_ranges=2,
+    quotas=3,
+    runs=1,
 )
 KEEP_MS, GRACE_MS = Model.record_keep_ms, Model.wait_grace_ms
 
@@ -123,6 +134,7 @@ PATCHED = [
     (expiry, "LEASES_PER_ENTRY", LIMITS.leases),
     (expiry, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (expiry, "RECORDS_PER_ENTRY", LIMITS.records),
+    (expiry, "RUNS_PER_ENTRY", LIMITS.runs),
     (queries, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
     (queries, "NAMES_PER_PAGE", LIMITS.names_per_page),
     (dedup, "MARK_RANGES_MAX", LIMITS.mark_ranges),
@@ -194,7 +206,7 @@ class Comparison:
 
     def batch(self, jump_ms: int, commands: list[c.Command]) -> o.Applied:
         epoch, stamp_ms = self.model.scalars.epoch, max(0, self.model.now + jump_ms)
-        return self.apply(c.Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(commands)), epoch)
+        return self.apply(c.Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(commands), wall_ms=self.calls), epoch)
 
     def begin(self) -> None:
         """Starts with two nodes and a long session that holds two locks, so that queues form from the start."""
@@ -376,6 +388,7 @@ class Comparison:
             "session": hold.session,
             "agent": hold.agent,
             "reentrant": True,
+            "once": None,
             "ttl_ms": 0,
         }
         ask = replace(self.new_lock(call), **asked)
@@ -520,6 +533,8 @@ class Comparison:
         assert state.credentials == model.credentials
         assert state.quotas == model.quotas
         assert state.sizes == model.sizes
+        assert state.runs == model.runs
+        assert state.jobs == model.jobs
         world = model.world()
         assert all(is_wanted(state.locks, hold) == world.is_wanted(hold) for hold in world.holds)
 
@@ -544,6 +559,53 @@ class Comparison:
         pending += [delay.until_ms for delay in model.delays.values()]
         assert self.state.next_deadline_ms() == min(pending, default=None)
         assert more_is_due(self.state) == (min(pending, default=model.now) < model.now)
+
+
+class ComparisonWithRuns(Comparison):
+    """Gives most requests a key, and also lists, forgets and limits run records."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = RUNS
+        self.kinds += ["runs"] * 6 + ["finish"] * 6 + ["take_over", "repeat"]
+        self.crowd_kinds += ["finish"] * 2
+
+    def at_the_next_bound(self) -> None:
+        if self.pick(range(8)):
+            super().at_the_next_bound()
+        else:
+            self.batch(JOB_KEEP_MS, [])
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = super().new_lock(call)
+        if self.pick([True, True, False]):
+            keep_ms, period_ms = self.pick([(5, 0), (5, 1_000), (1_000, 0), (KEEP_MS * 3, 2_000)])
+            once = c.Once(self.pick("kkl"), keep_ms, self.pick([0, 0, 0, 1, 2, 3]), period_ms)
+            wants = (c.Want(self.pick(["a/b", "a/b", "é"]), X),)
+            ask = self.locks[ask.request.key] = replace(ask, wants=wants, slots=(), reentrant=False, once=once)
+        return ask
+
+    def new_finish(self, call: c.CallId) -> c.Command:
+        """Releases the last attempt at a run, which may have ended already."""
+        token = self.pick([*[run.token for run in self.model.runs.values()], self.some_token()])
+        return c.Release(call=call, request=self.request(b"unlock"), token=token, succeeded=self.pick([True, False]))
+
+    def new_runs(self, call: c.CallId) -> c.Command:
+        name, key = self.pick(["a/b", "é"]), self.pick(["k", "l", ""])
+        page: dict[str, Any] = {"after": self.pick(["", "", "a/b", "é"]), "limit": self.pick([1, 3])}
+        match self.pick("fffnpjq"):
+            case "n":
+                return c.ListRuns(call=call, name=name, key=key, after_token=self.some_token(), **page)
+            case "p":
+                return c.ListRuns(call=call, prefix=self.pick(["", "a/", "é"]), after_token=self.some_token(), **page)
+            case "j":
+                return c.ListPeriodicJobs(call=call, prefix=self.pick(["", "a/"]), **page)
+            case "q":
+                bounds = self.pick([(), (c.QuotaLimit(c.QuotaResource.RUNS, self.pick([1, 3])),)])
+                whose = self.pick([{"prefix": "a/"}, {"identity": "ann"}])
+                return c.SetQuota(call=call, request=self.request(b"quota"), bounds=bounds, **whose)
+        by_admin = self.pick([False, False, True])
+        return c.ForgetRun(call=call, request=self.request(b"forget"), name=name, key=key, by_admin=by_admin)
 
 
 def without_cycle(answer: o.Answer) -> o.Answer:

@@ -15,7 +15,6 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.tables import Link
-from tests.machine.model_quotas import ModelQuotas
 from tests.machine.model_rules import (
     TREES,
     Knot,
@@ -28,10 +27,11 @@ from tests.machine.model_rules import (
     numbers,
     slots_entry,
 )
-from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, same_lock
+from tests.machine.model_runs import ModelRuns
+from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, run_of, same_lock
 
 
-class Model(ModelQuotas):
+class Model(ModelRuns):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
@@ -56,7 +56,7 @@ class Model(ModelQuotas):
             self.limits.names,
             self.limits.removals if self.is_v7 else self.limits.waiters,
         )
-        self.cut_short = cut_short
+        self.cut_short, self.wall_ms = cut_short, entry.wall_ms
         self.end_due()
         self.serve()
         for command in entry.commands:
@@ -91,7 +91,9 @@ class Model(ModelQuotas):
         late = [waiter for waiter in self.waiters if waiter.until_ms and self.now > waiter.until_ms]
         for waiter in sorted(late, key=lambda waiter: (waiter.until_ms, waiter.arrival))[: self.waiters_left]:
             self.waiters_left -= 1
-            if is_behind and self.is_grantable(waiter):
+            if self.verdict(waiter):
+                self.dismiss(waiter)
+            elif is_behind and self.is_grantable(waiter):
                 self.admit(waiter)
             else:
                 self.leave(waiter, o.TimedOut, "timed out")
@@ -109,6 +111,7 @@ class Model(ModelQuotas):
         forgotten = sorted((mark.until_ms, key) for key, mark in self.marks.items() if self.now > mark.until_ms)
         for _, client in forgotten[: max(0, self.limits.records - len(old))]:
             del self.marks[client]
+        self.expire_runs()
 
     def due_leases(self) -> list[int]:
         late = [lease for lease in self.leases.values() if self.now > lease.deadline_ms and not lease.ending]
@@ -158,6 +161,7 @@ class Model(ModelQuotas):
         if not self.is_v7:
             self.serve_in_passes()
             return
+        self.dismiss_all()
         may_skip = True
         while grantable := list(filter(self.is_grantable, self.waiters)):
             allowed = grantable[:1]
@@ -171,11 +175,28 @@ class Model(ModelQuotas):
             self.admit(allowed[0])
             may_skip = False
 
+    def dismiss_all(self) -> None:
+        """Ends the waits that run records refuse, or as many of them as the state machine had steps for."""
+        while refused := [each for key in sorted(self.runs) for each in self.waiting_for(key) if self.verdict(each)]:
+            if self.cut_short is not None:
+                following = [(answer.key, type(answer.outcome)) for answer in self.cut_short[len(self.answers) :][:1]]
+                refused = [waiter for waiter in refused if (waiter.key, self.verdict(waiter)) in following]
+            if not refused:
+                return
+            self.dismiss(refused[0])
+
+    def dismiss(self, waiter: t.Waiter) -> None:
+        outcome = self.verdict(waiter)
+        assert outcome
+        self.leave(
+            waiter, outcome, "done" if outcome is o.Done else "attempts exhausted", run=self.runs[run_of(waiter)]
+        )
+
     def is_grantable(self, waiter: t.Waiter) -> bool:
         is_alive = not waiter.session or not self.leases[waiter.session].ending
         if self.is_v7 and not waiter.session:
             is_alive = not self.nodes[t.NodeKey(*waiter.call[:2])].ending
-        return is_alive and not self.world().is_blocked(waiter)
+        return is_alive and not self.verdict(waiter) and not self.world().is_blocked(waiter)
 
     def is_first_in_its_queues(self, waiter: t.Waiter) -> bool:
         earlier = [want for other in self.waiters if other.arrival < waiter.arrival for want in other.wants]
@@ -203,6 +224,8 @@ class Model(ModelQuotas):
         shared = {field: getattr(waiter, field) for field in HOLD_AS_WAITER}
         shared["slots"] = tuple(slots._replace(held=self.world().offered(waiter, slots)) for slots in waiter.slots)
         hold = t.Hold(token=self.scalars.last_token, lease=lease, acquired_ms=self.now, by_name=by_name, **shared)
+        if hold.once:
+            hold = self.begin_attempt(hold, hold.once)
         self.holds[hold.token] = hold
         self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=waiter.since_ms)
         return hold
@@ -222,6 +245,8 @@ class Model(ModelQuotas):
 
     def free(self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None) -> None:
         del self.holds[hold.token]
+        if hold.once:
+            self.end_attempt(hold, hold.once)
         if hold.lease and not hold.session:
             del self.leases[hold.lease]
         for key, record in self.records.items():
@@ -242,6 +267,7 @@ class Model(ModelQuotas):
 
     def leave(self, waiter: t.Waiter, outcome: type, why: str, **fields: object) -> None:
         self.waiters.remove(waiter)
+        self.update_reservations()
         self.note(waiter.key, outcome.__name__, **{**names_and_trees(waiter.wants), **fields})
         self.tell(o.EventKind.LEFT, waiter, waiter.wants, why)
         self.answer(waiter.call, self.repeated(self.records[waiter.key]), waiter.key)
@@ -283,6 +309,10 @@ class Model(ModelQuotas):
         if ask.session and not self.session(ask.session, key.caller):
             self.note(key, "SessionEnded")
             return o.SessionEnded()
+        if verdict := self.verdict(ask):
+            return self.settle(key, verdict.__name__, run=self.runs[run_of(ask)])
+        if over := self.over_runs(ask):
+            return over
         who = c.Agent(key.caller, ask.session, ask.agent)
         mine = [hold for hold in self.holds.values() if (hold.key.caller, hold.session, hold.agent) == who]
         mine = [hold for hold in mine if any(is_within(ask.wants[0], held) for held in hold.wants)]
@@ -306,6 +336,7 @@ class Model(ModelQuotas):
             return self.settle(key, "Deadlock")
         self.set(last_arrival=waiter.arrival)
         self.waiters = world.waiters
+        self.update_reservations()
         self.tell(o.EventKind.WAITING, waiter, waiter.wants, waiter.reason)
         self.note(key, "Queued")
         return o.Queued(self.position(waiter))
@@ -442,6 +473,8 @@ class Model(ModelQuotas):
             key=lambda hold: max(outermost_first(want) for want in hold.wants if on(ask.name)(want) or not ask.name),
             reverse=True,
         )
+        if meant and meant[0].once and ask.succeeded and not ask.force:
+            return self.release_succeeded(ask.request.key, meant[0])
         if meant:
             how = (o.EventKind.BROKEN, ask.reason, ask) if ask.force else (o.EventKind.RELEASED, "", None)
             count = self.let_go(meant[0], *how)
@@ -452,6 +485,14 @@ class Model(ModelQuotas):
         names = (name,) if name else ()
         self.note(ask.request.key, "NotHeld", names=names)
         return o.NotHeld(self.conflict(names).holders)
+
+    def release_succeeded(self, key: c.Key, hold: t.Hold) -> o.Outcome:
+        if hold.lease and self.leases[hold.lease].ending:
+            return self.settle(key, "NotHeld")
+        if not self.runs[run_of(hold)].succeeded:
+            self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms)
+        count = self.let_go(hold, o.EventKind.RELEASED, "succeeded")
+        return self.settle(key, "Released", token=hold.token, count=count, run=self.runs[run_of(hold)])
 
     def Cancel(self, ask: c.Cancel) -> None:
         if self.is_answered(ask.key):
@@ -511,6 +552,9 @@ class Model(ModelQuotas):
     def convert(self, ask: c.Convert) -> o.Outcome:
         key = ask.request.key
         old = self.replaceable(ask)
+        if old != "NotHeld" and self.holds[ask.token].once:
+            del self.records[key]
+            return o.Refusal.HAS_KEY
         if isinstance(old, str):
             return self.settle(key, old)
         if too_few := self.too_few(ask.slots, old):
@@ -564,12 +608,14 @@ class Model(ModelQuotas):
     def succeed(self, old: t.Hold, new: t.Hold, reason: str) -> o.Outcome:
         self.set(last_token=self.scalars.last_token + 1)
         token, lease = self.scalars.last_token, self.leases.get(new.lease)
-        self.free(old, o.EventKind.RELEASED, reason)
+        self.free(replace(old, once=None), o.EventKind.RELEASED, reason)  # the attempt continues
         self.amend_event(replaced_by=token)
         if lease:
             self.leases[lease.id] = lease
         hold = replace(new, token=token, replaces=old.token, acquired_ms=self.now, call=None, by_name=False)
         self.holds[token] = hold
+        if hold.once:
+            self.update_run(hold)
         self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=self.now)
         self.amend_event(replaces=old.token)
         self.note(hold.key, "Granted", token=token, count=1)
@@ -651,6 +697,7 @@ HOLD_AS_WAITER = (
     "call",
     "in_use",
     "global_agent",
+    "once",
 )
 WAITER_AS_ACQUIRE = (
     "call",
@@ -663,5 +710,6 @@ WAITER_AS_ACQUIRE = (
     "lock_delay_ms",
     "ttl_ms",
     "slots",
+    "once",
 )
 HOLD_AS_TAKE_OVER = ("session", "agent", "owner", "reason", "metadata", "lock_delay_ms", "heir")

@@ -1,6 +1,6 @@
 """Holds the state of the naive model and answers its reads, with linear searches and no indexes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -24,10 +24,16 @@ class Limits:
     names_per_page: int
     mark_ranges: int
     quotas: int
+    runs: int
 
 
 def names_of(wants: tuple[c.Want, ...]) -> tuple[str, ...]:
     return tuple(want.name for want in wants)
+
+
+def run_of(row: c.Acquire | t.Waiter | t.Hold) -> t.RunKey:
+    """Returns the lock name and the key of a request or hold. The key is empty if it has none."""
+    return row.wants[0].name, row.once.key if row.once else ""
 
 
 def names_and_trees(wants: tuple[c.Want, ...]) -> dict[str, tuple[str, ...]]:
@@ -95,6 +101,8 @@ class ModelState:
         self.credentials: dict[int, t.Credential] = {}
         self.quotas: dict[t.QuotaKey, t.Quota] = {}
         self.sizes: dict[str, t.Size] = {}
+        self.runs: dict[t.RunKey, t.Run] = {}
+        self.jobs: dict[str, t.Job] = {}
         self.answers: list[o.Answer] = []
         self.events: list[o.Event] = []
 
@@ -209,7 +217,13 @@ class ModelState:
             case "NotHeld":
                 return o.NotHeld(self.conflict(record.names).holders)
             case "Released":
-                return o.Released(record.token, record.count)
+                return o.Released(record.token, record.count, record.run)
+            case "Done" if record.run:
+                return o.Done(record.run)
+            case "AttemptsExhausted" if record.run:
+                return o.AttemptsExhausted(record.run)
+            case "RunForgotten":
+                return o.RunForgotten(record.run, bool(record.count))
             case "Deadlock":
                 return o.Deadlock(record.cycle)
             case "UpgradeRefused":
@@ -223,17 +237,23 @@ class ModelState:
 
     def granted(self, hold: t.Hold, waited_ms: int = 0) -> o.Granted:
         wants = hold.wants if hold.slots or hold.replaces else ()
-        return o.Granted(hold.token, self.remaining(hold.lease), waited_ms, hold.count, wants, hold.slots)
+        run = self.runs.get(run_of(hold))
+        return o.Granted(hold.token, self.remaining(hold.lease), waited_ms, hold.count, wants, hold.slots, run)
 
     def used(self, key: t.QuotaKey, bound: c.QuotaLimit) -> o.QuotaUsage:
         """Counts a quota's usage from scratch, over all holds and waiters."""
         if bound.counts is c.QuotaResource.SESSIONS:
             count = len([lease for lease in self.leases.values() if lease.is_session and lease.caller == key.identity])
+        elif bound.counts is c.QuotaResource.RUNS:
+            count = self.count_runs(key, self.runs.values())
         else:
             rows = self.holds.values() if bound.counts is c.QuotaResource.HOLDS else self.waiters
             whose = [row for row in rows if key.identity in ("", row.key.caller)]
             count = len([name for row in whose for name in names_of(row.wants) if name.startswith(key.prefix)])
         return o.QuotaUsage(key.prefix, key.identity, bound.counts, bound.most, count)
+
+    def count_runs(self, key: t.QuotaKey, runs: Iterable[t.Run]) -> int:
+        return len([run for run in runs if key.identity in ("", run.identity) and run.name.startswith(key.prefix)])
 
     def all_used(self, key: t.QuotaKey) -> tuple[o.QuotaUsage, ...]:
         return tuple(self.used(key, bound) for bound in self.quotas[key].bounds) if key in self.quotas else ()
@@ -263,6 +283,8 @@ class ModelState:
                 identity=hold.key.caller,
                 tree=want.name if want.mode in TREES else "",
                 slots=slots_entry(hold, want.name),
+                run_key=run_of(hold)[1],
+                run_attempt=hold.run_attempt,
                 **{field: getattr(hold, field) for field in HOLDER_AS_HOLD},
             )
             for hold, want in sorted(held, key=lambda pair: outermost_first(pair[1]))
@@ -278,6 +300,7 @@ class ModelState:
                 identity=waiter.key.caller,
                 tree=want.name if want.mode in TREES else "",
                 slots=slots_entry(waiter, want.name),
+                run_key=run_of(waiter)[1],
                 **{field: getattr(waiter, field) for field in WAITING_AS_WAITER},
             )
             for position, (waiter, want) in enumerate([place for place in places if matches(place[1])])

@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, Phase, event, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from tests.machine.comparison import Comparison, small_bounds
+from tests.machine.comparison import Comparison, ComparisonWithRuns, small_bounds
 
 LONG_RUNS, STEPS_EACH = settings().max_examples // 2, 100
 STEPS = (
@@ -30,7 +30,7 @@ def bounds():
 def test_machine_matches_the_model_in_long_runs(seed):
     """Long runs reach the states that take many steps to arise."""
     chance = random.Random(seed)
-    comparison = Comparison(chance.choice)
+    comparison = (Comparison if seed % 3 else ComparisonWithRuns)(chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()
@@ -52,7 +52,8 @@ class MachineAndModel(RuleBasedStateMachine):
 
     @initialize(data=st.data())
     def begin(self, data):
-        self.comparison = Comparison(lambda values: data.draw(st.sampled_from(values)))
+        kind = data.draw(st.sampled_from([Comparison, ComparisonWithRuns]))
+        self.comparison = kind(lambda values: data.draw(st.sampled_from(values)))
         self.comparison.begin()
 
     @rule(step=st.sampled_from(STEPS), data=st.data())

@@ -25,7 +25,7 @@ OF_SIZES = {"SetSize", "ListSizes"}
 OF_RUNS = {"ListRuns", "ListPeriodicJobs", "ForgetRun"}
 
 
-def test_every_reason_has_a_code():
+def test_every_error_reason_has_a_grpc_status_code():
     assert set(CODES) == set(Reason)
     assert grpc.StatusCode.OK not in CODES.values()
     assert grpc.StatusCode.DEADLINE_EXCEEDED not in CODES.values(), "gRPC's own, without an answer of ours"
@@ -36,7 +36,7 @@ def brings_an_id(method: Method) -> bool:
     return "request" in method.command_type.__annotations__
 
 
-def test_every_call_is_in_the_table():
+def test_method_table_matches_the_lock_service():
     assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG - OF_SIZES - OF_RUNS
     for name, method in METHODS.items():
         assert SERVICE.methods_by_name[name].output_type is method.response.DESCRIPTOR
@@ -53,7 +53,7 @@ def test_method_tables_of_other_services_match_the_proto(service_name, methods):
         assert brings_an_id(method) == ("request" in service.methods_by_name[name].input_type.fields_by_name)
 
 
-def test_every_operation_of_a_stream_is_one_of_the_calls():
+def test_stream_operations_match_the_unary_methods():
     operations = {field.name: field for field in pb.Operation.DESCRIPTOR.oneofs_by_name["what"].fields}
     results = {field.name: field for field in pb.Result.DESCRIPTOR.oneofs_by_name["what"].fields}
     assert set(operations) == set(BY_FIELD) | {"status"}
@@ -119,14 +119,14 @@ OF_QUOTAS = (o.QuotaSet, o.Quotas)
 """These outcomes are translated in server/services/quotas.py."""
 
 
-def test_every_outcome_is_an_answer_or_an_error():
+def test_every_outcome_maps_to_a_response_or_an_error():
     answered = {type(answer) for answer in ANSWERS}
     elsewhere = {*ERROR_OUTCOMES, *NEVER_TO_CALLERS, *OF_MEMBERS, *OF_QUOTAS}
     assert answered | elsewhere == set(get_args(o.Outcome))
 
 
 @pytest.mark.parametrize("outcome", ANSWERS, ids=lambda outcome: type(outcome).__name__)
-def test_every_answer_fits_its_message(outcome):
+def test_every_response_outcome_can_be_encoded(outcome):
     others = SET_SIZE, LIST_SIZES, LIST_RUNS, LIST_JOBS, FORGET_RUN
     fitting = 0
     for method in (*METHODS.values(), *ACCESS_METHODS.values(), *REGISTRY_METHODS.values(), *others):

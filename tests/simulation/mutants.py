@@ -31,6 +31,7 @@ from tests.simulation.disk import CarelessDisk
 from tests.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compared
 from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.mutants_of_rules import RULES
+from tests.simulation.mutants_of_runs import RUNS
 
 Mutant = Callable[[], AbstractContextManager[None]]
 Mutants = Mapping[str, tuple[Mutant, int]]
@@ -309,6 +310,7 @@ MUTANTS: Mutants = {
     **RULES,
     **MISTAKES,
     **MODES,
+    **RUNS,
 }
 
 HARMLESS: Mutants = {"delayed-begin-epoch": (_begin_epoch_is_delayed, 3)}

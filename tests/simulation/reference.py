@@ -22,6 +22,7 @@ LIMITS = Limits(
     names_per_page=constants.NAMES_PER_PAGE,
     mark_ranges=constants.MARK_RANGES_MAX,
     quotas=constants.QUOTAS_MAX,
+    runs=constants.RUNS_PER_ENTRY,
 )
 
 

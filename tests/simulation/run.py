@@ -31,11 +31,13 @@ from tests.simulation.modes_client import ModesClient, SizeOperator
 from tests.simulation.mutants import HARMLESS, MUTANTS, Mutants
 from tests.simulation.mutants_of_mistakes import MISTAKES
 from tests.simulation.mutants_of_modes import MODES
+from tests.simulation.mutants_of_runs import RUNS
 from tests.simulation.network import Network
 from tests.simulation.node import SimNode
 from tests.simulation.quota_operator import QuotaOperator
 from tests.simulation.referee import Referee, Violation
 from tests.simulation.reference import Reference, tiny_limits
+from tests.simulation.runs_client import Ledger, RunsClient
 from tests.simulation.steering import STEERING
 from tests.simulation.world import Process, World
 
@@ -44,7 +46,9 @@ PATIENCE_S = 60.0
 WITH_QUOTAS = 5
 """One of this many seeds uses quotas."""
 WITHOUT_MODES = 3
-"""One of this many seeds uses only plain locks. The others also use slots, trees, conversions and hand-over."""
+"""One of this many seeds uses only plain locks. The others also use slots, trees, conversions and hand-over,
+and half of them run records.
+"""
 
 WITHOUT_PRE_VOTE = IDENTITY - 1
 """The search for a fault of Raft uses this machine version, which clusters run until their last node is upgraded.
@@ -130,7 +134,8 @@ class Simulation:
         self.referee.founders = members
         self.clients: list[SimClient] = []
         self.dead: set[str] = set()
-        self.uses_modes = False
+        self.uses_modes = self.uses_runs = False
+        self._ledger = Ledger()
         self._tickets: list[int] = []
         self.calm = False
         self.quiet_until = 0.0
@@ -163,7 +168,10 @@ class Simulation:
 
     def _new_client(self) -> None:
         parts = self.world, self.network, self.referee, f"client{len(self.clients) + 1}"
-        self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else SimClient(*parts))
+        if self.uses_runs:
+            self.clients.append(RunsClient(*parts, self._tickets, self._ledger))
+        else:
+            self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else SimClient(*parts))
 
     def _degrade_network(self) -> None:
         self.network.loss, self.network.repeats = self.fault_mix.loss, self.fault_mix.repeats
@@ -498,11 +506,12 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = 
     Operators' mistakes take time from the other faults, so they are left out when searching for any other mutant.
     """
     with mutated({**MUTANTS, **HARMLESS}, mutant, is_control=is_control):
-        if mutant in MODES:
-            return run_simulation(Simulation, seed, nodes, uses_modes=True)
+        if mutant in MODES or mutant in RUNS:
+            return run_simulation(Simulation, seed, nodes, uses_modes=True, uses_runs=mutant in RUNS)
         if mutant and mutant not in MISTAKES:
             return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
-        return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=not mutant and seed % WITHOUT_MODES > 0)
+        workload = 0 if mutant else seed % WITHOUT_MODES
+        return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=workload > 0, uses_runs=workload > 1)
 
 
 @contextlib.contextmanager
@@ -516,11 +525,17 @@ def _hasty_transfers() -> Iterator[None]:
 
 
 def run_simulation(
-    kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0, *, uses_modes: bool = False
+    kind: type[Simulation],
+    seed: int,
+    nodes: int,
+    machine_version: int = 0,
+    *,
+    uses_modes: bool = False,
+    uses_runs: bool = False,
 ) -> Result:
     """Runs one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
-    simulation.uses_modes = uses_modes
+    simulation.uses_modes, simulation.uses_runs = uses_modes, uses_runs
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
         node.priority_max, node.is_truce = simulation.fault_mix.priority_max, lambda: simulation.is_truce

@@ -20,6 +20,10 @@ FIRST_SEEDS = {
     "replacement-in-two-steps": 5,
     "cancel-undoes-replacement": 2,
     "holders-never-pass": 6,
+    "expired-hold-succeeds": 15,
+    "success-in-two-steps": 2,
+    "waiters-ignore-success": 2,
+    "backlog-ignores-success": 9,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

@@ -34,6 +34,7 @@ def test_invariants_hold_in_three_node_simulations() -> None:
         "asked",
     )
     assert min(totals[what] for what in modes) > 0
+    assert min(totals[what] for what in ("runs succeeded", "done", "attempts_exhausted")) > 0
 
 
 @pytest.mark.slow

@@ -1,0 +1,79 @@
+"""Switches off single rules of run records, one at a time."""
+
+import contextlib
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from lockd.machine import attempts, locking
+from lockd.machine import commands as c
+from lockd.machine.dedup import record_run_outcome
+from lockd.machine.outcomes import EventKind, NotHeld, Outcome, Released
+from lockd.machine.tables import Hold, Waiter
+from lockd.machine.transaction import Transaction
+from tests.simulation.mutants_of_rules import Off, patch_handler
+
+
+@contextlib.contextmanager
+def an_expired_hold_records_success() -> Off:
+    """The last attempt records its success even if its hold has ended."""
+
+    def lenient(txn: Transaction, ask: c.Release) -> Outcome:
+        outcome = locking.release(txn, ask)
+        if ask.succeeded and isinstance(outcome, NotHeld):
+            for run in [run for run in txn.state.runs.values() if run.token == ask.token]:
+                txn.state.put_run(replace(run, succeeded=True))
+        return outcome
+
+    with patch_handler(c.Release, lenient):
+        yield
+
+
+@contextlib.contextmanager
+def success_takes_two_steps() -> Off:
+    """The lock passes to the next waiter before the success is recorded."""
+
+    def late(txn: Transaction, ask: c.Release, hold: Hold) -> Outcome:
+        txn.end_hold(hold, EventKind.RELEASED, reason="succeeded")
+        if attempts.run_key(hold) in txn.state.run_index.waiters:
+            txn.grant_waiters()
+        attempts.succeed(txn.state, hold, txn.unix_ms)
+        released = Released(hold.token, 0, txn.state.runs[attempts.run_key(hold)])
+        return record_run_outcome(txn, ask.request, released, token=hold.token)
+
+    with patch.object(locking, "_release_succeeded", late):
+        yield
+
+
+@contextlib.contextmanager
+def waiters_ignore_success() -> Off:
+    """A success is checked only when a request arrives, so those that were already waiting repeat the work."""
+    dismiss = Transaction._dismiss
+
+    def unless_succeeded(self: Transaction, waiter: Waiter) -> bool:
+        return not self.state.runs[attempts.run_key(waiter)].succeeded and dismiss(self, waiter)
+
+    with patch.object(Transaction, "_dismiss", unless_succeeded):
+        yield
+
+
+@contextlib.contextmanager
+def a_backlog_ignores_success() -> Off:
+    """A waiter that is granted ahead of a backlog is not checked against its run record."""
+    grant = Transaction._grant_waiter
+
+    def unchecked(self: Transaction, waiter: Waiter) -> None:
+        with waiters_ignore_success():
+            grant(self, waiter)
+
+    with patch.object(Transaction, "_grant_waiter", unchecked):
+        yield
+
+
+RUNS = {
+    "expired-hold-succeeds": (an_expired_hold_records_success, 3),
+    "success-in-two-steps": (success_takes_two_steps, 3),
+    "waiters-ignore-success": (waiters_ignore_success, 3),
+    "backlog-ignores-success": (a_backlog_ignores_success, 3),
+}
+"""These mutants are merged into MUTANTS in mutants.py."""
