@@ -146,11 +146,15 @@ bench: $(STAMP)  ## measure one lock, fail-over, and what HTTP costs, about two 
 	@$(BIN)/python -m bench.beside --rounds 14
 
 .PHONY: compare
-compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md, under eight minutes; ARGS: --part, --rounds
+compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md, under ten minutes; ARGS: --part, --rounds
 	@$(BIN)/python -m bench.compare $(ARGS)
 
+.PHONY: bench-deployments
+bench-deployments: $(STAMP)  ## compare with etcd across zones and regions and on slow disks, about five minutes; ARGS: --part, --rounds
+	@$(BIN)/python -m bench.deployments $(ARGS)
+
 .PHONY: bench-capacity
-bench-capacity: $(STAMP)  ## measure thousands of idle clients and a frozen leader, about six minutes; ARGS: --part, --clients
+bench-capacity: $(STAMP)  ## measure thousands of idle and waiting clients, about six minutes; ARGS: --part, --clients
 	@$(BIN)/python -m bench.capacity $(ARGS)
 
 .PHONY: bench-many

@@ -57,9 +57,7 @@ ERROR_OUTCOMES: dict[type, Reason] = {
 """These outcomes are reported to callers as errors, with the given reason."""
 
 _PLAIN_OUTCOMES = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
-"""These outcomes end a call and need no redaction, so a batch of them is accounted for in one step (bench/README.md,
-Fast paths).
-"""
+"""These outcomes end a call and need no redaction, so a batch of them is accounted for in one step."""
 
 GENERATED_ID_RECENT_S = 200.0
 """A request ID that this node generated counts as recent for this long, which is less than it takes to expire."""

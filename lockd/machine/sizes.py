@@ -71,7 +71,7 @@ def of_waiter(waiter: Waiter) -> int:
 
 
 def _of_request(row: Hold | Waiter) -> int:
-    if len(row.wants) == 1 and not (row.metadata or row.once):  # the common case (bench/README.md, Fast paths)
+    if len(row.wants) == 1 and not (row.metadata or row.once):  # the common case (bench/README.md)
         texts = f"{row.owner}{row.reason}{row.agent}{row.wants[0].name}"
         if texts.isascii():
             return len(texts) + (_AGENT if row.agent else 0)

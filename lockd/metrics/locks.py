@@ -31,7 +31,7 @@ class LockMetrics:
         self.templates = NameTemplates()
 
     def record(self, events: Sequence[Event]) -> None:
-        """Records one log entry's events, and counts equal observations together (bench/README.md, Fast paths)."""
+        """Records one log entry's events, and counts equal observations together (bench/README.md)."""
         observations: dict[tuple[bool, str, int], int] = defaultdict(int)
         granted, asked, templates = EventKind.GRANTED, EventKind.ASKED, self.templates
         for event in events:

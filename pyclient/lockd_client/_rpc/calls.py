@@ -139,7 +139,7 @@ _RELEASED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
 
 def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAnswer:
     if message.outcome == lockd_pb2.RELEASED and message.released and not message.count:
-        return _RELEASED  # the common case (bench/README.md, Fast paths)
+        return _RELEASED  # the common case (bench/README.md)
     return UnlockAnswer(
         released=message.released,
         outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
