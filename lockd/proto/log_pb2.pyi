@@ -1007,7 +1007,7 @@ class Job(_message.Message):
     def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ...) -> None: ...
 
 class Past(_message.Message):
-    __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at", "slots", "replaces", "replaced_by", "asked")
+    __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at", "slots", "replaces", "replaced_by", "asked", "run_key", "run_attempt", "succeeded")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -1026,6 +1026,9 @@ class Past(_message.Message):
     REPLACES_FIELD_NUMBER: _ClassVar[int]
     REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
     ASKED_FIELD_NUMBER: _ClassVar[int]
+    RUN_KEY_FIELD_NUMBER: _ClassVar[int]
+    RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     token: int
     wants: _containers.RepeatedCompositeFieldContainer[Want]
     owner: str
@@ -1044,35 +1047,10 @@ class Past(_message.Message):
     replaces: int
     replaced_by: int
     asked: Asked
-    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
-
-class PastColumns(_message.Message):
-    __slots__ = ("token", "wants", "owner", "identity", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "at")
-    TOKEN_FIELD_NUMBER: _ClassVar[int]
-    WANTS_FIELD_NUMBER: _ClassVar[int]
-    OWNER_FIELD_NUMBER: _ClassVar[int]
-    IDENTITY_FIELD_NUMBER: _ClassVar[int]
-    REASON_FIELD_NUMBER: _ClassVar[int]
-    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
-    ENDED_MS_FIELD_NUMBER: _ClassVar[int]
-    END_FIELD_NUMBER: _ClassVar[int]
-    WHY_FIELD_NUMBER: _ClassVar[int]
-    BY_FIELD_NUMBER: _ClassVar[int]
-    BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
-    AT_FIELD_NUMBER: _ClassVar[int]
-    token: _containers.RepeatedScalarFieldContainer[int]
-    wants: _containers.RepeatedScalarFieldContainer[bytes]
-    owner: _containers.RepeatedScalarFieldContainer[str]
-    identity: _containers.RepeatedScalarFieldContainer[str]
-    reason: _containers.RepeatedScalarFieldContainer[str]
-    since_ms: _containers.RepeatedScalarFieldContainer[int]
-    ended_ms: _containers.RepeatedScalarFieldContainer[int]
-    end: _containers.RepeatedScalarFieldContainer[int]
-    why: _containers.RepeatedScalarFieldContainer[str]
-    by: _containers.RepeatedScalarFieldContainer[str]
-    by_identity: _containers.RepeatedScalarFieldContainer[str]
-    at: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, token: _Optional[_Iterable[int]] = ..., wants: _Optional[_Iterable[bytes]] = ..., owner: _Optional[_Iterable[str]] = ..., identity: _Optional[_Iterable[str]] = ..., reason: _Optional[_Iterable[str]] = ..., since_ms: _Optional[_Iterable[int]] = ..., ended_ms: _Optional[_Iterable[int]] = ..., end: _Optional[_Iterable[int]] = ..., why: _Optional[_Iterable[str]] = ..., by: _Optional[_Iterable[str]] = ..., by_identity: _Optional[_Iterable[str]] = ..., at: _Optional[_Iterable[str]] = ...) -> None: ...
+    run_key: str
+    run_attempt: int
+    succeeded: bool
+    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., run_key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: bool = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("disk", "node", "part")

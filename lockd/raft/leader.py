@@ -103,7 +103,7 @@ class Leader:
             pipeline.add(self._engine.append(data), data, codec.decode_entry(data), now)
             return
         has_work = self.queue.queues or change or members.is_unsettled or self.wants_checkpoint
-        if not has_work and not needs_clock_entry(state, stamp_ms):
+        if not has_work and not needs_clock_entry(state, stamp_ms, active_term.began_ms):
             return
         taken = self._decide_member_changes(change, self.queue.take(BATCH_BYTES, BATCH_WEIGHT))
         wall_ms = int(1000 * self._settings.wall())

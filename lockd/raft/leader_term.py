@@ -26,12 +26,15 @@ class LeaderTerm:
     term: int
     max_step_s: float
     has_begun: bool = False
+    began_ms: int = 0
+    """The cluster's clock at the start of the term."""
     _reading_ms: float = 0.0
     _read_at: float = 0.0
 
     def begin(self, clock_ms: int, now: float) -> None:
         """Starts the leader's clock at `clock_ms`. Call this when the term's BeginEpoch is applied."""
         self.has_begun, self._reading_ms, self._read_at = True, float(clock_ms), now
+        self.began_ms = clock_ms
 
     def read_clock(self, now: float) -> int:
         """Returns the timestamp for a new entry, in ms. Call this after the entry's commands have arrived."""
@@ -40,10 +43,12 @@ class LeaderTerm:
         return int(self._reading_ms)
 
 
-def needs_clock_entry(state: State, stamp_ms: int) -> bool:
+def needs_clock_entry(state: State, stamp_ms: int, term_began_ms: int) -> bool:
     """Returns whether an entry is needed only to advance the cluster's clock, for example to expire a lease."""
     if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_expire_before(stamp_ms):
         return False
+    if 0 < state.scalars.clock_ms == term_began_ms < stamp_ms:
+        return True  # The history learns of an outage from the first entry after it.
     record_end = state.next_record_expiry_ms()
     if record_end is not None and stamp_ms > record_end + IDLE_ENTRY_MS:
         return True

@@ -42,6 +42,9 @@ class HistoryEntry:
         replaced_by: The fencing token of the hold that this one was converted or handed over to, or 0.
         asked: The request to release the lock, if anyone made one.
         refused: How many attempts to acquire a lock without waiting failed because of this hold.
+        key: The run key, or an empty string if the request had none.
+        attempt: Which attempt at that run this hold was, counting from 1, or 0 for a wait.
+        succeeded: Whether the run had succeeded when this hold ended.
     """
 
     name: str
@@ -67,6 +70,9 @@ class HistoryEntry:
     replaced_by: int = 0
     asked: Asked | None = None
     refused: int = 0
+    key: str = ""
+    attempt: int = 0
+    succeeded: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -158,4 +164,7 @@ def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
             replaced_by=entry.replaced_by,
             asked=translate.asked_in(entry, answer.clock_ms),
             refused=entry.refused,
+            key=entry.key,
+            attempt=entry.run_attempt,
+            succeeded=entry.succeeded,
         )

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from lockd.cli.commands.history import table
 from lockd.cli.periods import moment
+from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
 from tests.support.cluster import running
@@ -68,6 +70,29 @@ def test_at_and_since_filter_history_by_time(endpoint: str) -> None:
     assert "no history for db/main at that time" in result.stderr
     assert len(run(endpoint, "history", "db/main", "--since", "2h").stdout.splitlines()) == 4
     assert "'noon' is not a valid time" in run(endpoint, "history", "db/main", "--at", "noon").stderr
+
+
+def test_history_shows_runs_and_the_attempts_that_they_turned_away() -> None:
+    with InProcessLockd() as node, LockdClient(endpoints=[node.endpoint]) as client:
+
+        @client.run_once("build", key="v1", owner="ci")
+        def build(*, fails: bool) -> None:
+            if fails:
+                assert not client.try_lock("build", ttl=60)
+                raise ConnectionError
+
+        with pytest.raises(ConnectionError):
+            build(fails=True)
+        build(fails=False)
+        entries = client.history("build").entries
+    heading, second, first = table(entries, names=False)
+    assert [(each.key, each.attempt, each.succeeded, each.refused) for each in entries] == [
+        ("v1", 2, True, 0),
+        ("v1", 1, False, 1),
+    ]
+    assert heading.split()[3:7] == ["REFUSED", "TOKEN", "KEY", "ATTEMPT"]
+    assert "succeeded" in second
+    assert "released without success" in first
 
 
 def test_relative_and_absolute_times_are_parsed() -> None:

@@ -27,8 +27,23 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import History, HistoryEntry, LockdClient
 
-_HEADINGS = ("NAME", "START", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON", "ASKED BY")
-_FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON", "ASKED BY")
+_HEADINGS = (
+    "NAME",
+    "START",
+    "HELD FOR",
+    "WAITED",
+    "REFUSED",
+    "TOKEN",
+    "KEY",
+    "ATTEMPT",
+    "MODE",
+    "OWNER",
+    "IDENTITY",
+    "ENDED",
+    "REASON",
+    "ASKED BY",
+)
+_FLEXIBLE = ("OWNER", "NAME", "KEY", "ENDED", "IDENTITY", "REASON", "ASKED BY")
 _SPARE = ("IDENTITY", "REASON", "ASKED BY", "MODE")
 
 
@@ -59,7 +74,8 @@ def history_command(
 
     WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00").
 
-    History is kept for 30 days, or less on a busy cluster.
+    REFUSED counts the attempts that a hold turned away. By default, entries are kept for 30 days, and short holds that
+    were in nobody's way for 7. A busy cluster keeps less.
 
     \b
     Examples:
@@ -84,12 +100,15 @@ def history_command(
     lines = table(found.entries, names=prefix or not name) if found.entries else []
     for line in lines:
         click.echo(line)
+    complete_since = found.complete_since or 0
     if not lines:
-        print_stderr(f"no history{f' for {escaped(name)}' if name else ''}{' at that time' if begin else ''}")
+        what = "no history is kept" if begin < complete_since else "no history"
+        print_stderr(f"{what}{f' for {escaped(name)}' if name else ''}{' at that time' if begin else ''}")
         if name and name.endswith("/") and not prefix:
             print_stderr(f"To include all locks that begin with it:\n  {with_options('--prefix')}")
-    if found.complete_since is not None and found.is_whole and begin < found.complete_since:
-        print_stderr(f"Entries before {local_time(found.complete_since)} may be missing.")
+    reaches_back = found.is_whole or any(each.end and (each.began or 0) < complete_since for each in found.entries)
+    if reaches_back and begin < complete_since:
+        print_stderr(f"Entries before {local_time(complete_since)} may be missing.")
     if lines and is_terminal(sys.stdout):
         if not found.is_whole:
             print_stderr(f"There are more entries. To see them, pass -n {min(10 * limit, 100_000)}.")
@@ -105,7 +124,8 @@ def _by_prefix(client: "LockdClient", prefix: str, limit: int, since: float, unt
     )
     entries = first.entries + tuple(entry for other in others for entry in other.entries)
     is_whole = len(entries) <= limit and all(each.is_whole for each in (first, *others))
-    return replace(first, entries=entries[:limit], is_whole=is_whole)
+    complete_since = max(each.complete_since or 0 for each in (first, *others)) or None
+    return replace(first, entries=entries[:limit], is_whole=is_whole, complete_since=complete_since)
 
 
 def _content(found: "History") -> dict[str, object]:
@@ -123,7 +143,10 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
             local_time(each.began) if each.began is not None else "?",
             duration(each.lasted) if each.token else "",
             duration(each.waited if each.token else each.lasted) if each.waited or not each.token else "",
+            str(each.refused or ""),
             str(each.token or ""),
+            escaped(each.key),
+            str(each.attempt or ""),
             describe_mode(each.mode, is_tree=bool(each.tree), held_slots=each.held_slots) if has_modes else "",
             escaped(each.owner),
             escaped(each.identity),
@@ -145,6 +168,10 @@ def _describe_end(each: "HistoryEntry") -> str:
     if each.replaced_by:
         return f"{escaped(each.why) or 'replaced'}, now token {each.replaced_by}"
     word = str(each.end).lower()
+    if each.succeeded and word == "released":
+        return "succeeded"
     if each.by or each.by_identity:
         word += f" by {escaped(each.by or each.by_identity)}"
+    if each.key:
+        word += " after success" if each.succeeded else " without success"
     return f"{word}: {escaped(each.why)}" if each.why else word

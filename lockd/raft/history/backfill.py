@@ -113,6 +113,7 @@ class _Copy:
             part.newest_ms = max(part.newest_ms, their_part.newest_ms)
             part.counted_ms = max(part.counted_ms, in_gaps(their_part.counted_ms))
             part.dropped_ms = max(part.dropped_ms, in_gaps(their_part.dropped_ms))
+        ours.other_starts |= theirs.other_starts
         ours.expired_ms = max(ours.expired_ms, in_gaps(theirs.expired_ms))
         ours.refusals_since_ms = max(ours.refusals_since_ms, in_gaps(theirs.refusals_since_ms))
         ours.pruned_revision = max(ours.pruned_revision, min(theirs.pruned_revision, last.end - 1))

@@ -29,7 +29,7 @@ class RowWriter:
         """Adds the records of an ended hold or wait, and returns their size in bytes."""
         row, event, stored = ended.row, ended.event, self._stored
         name, mode = row.wants[0]
-        is_plain = len(row.wants) == 1 and mode is _EXCLUSIVE and event.kind is not _BROKEN
+        is_plain = len(row.wants) == 1 and mode is _EXCLUSIVE and event.kind is not _BROKEN and not row.once
         if type(row) is Hold and (row.replaces or row.asked or event.replaced_by):
             is_plain = False
         labels = row.owner, row.key.caller, row.session, row.reason, event.kind, event.reason, ended.with_session
@@ -94,8 +94,10 @@ def _stored_row(ended: Ended) -> pb.Past:
     if len(row.wants) > 1 or row.wants[0].mode is not Mode.EXCLUSIVE:
         stored.wants.extend(pb.Want(name=name, mode=STORED_MODES[mode]) for name, mode in row.wants)
         stored.slots.extend(pb.Slots(**slots._asdict()) for slots in row.slots)
+    if row.once:
+        stored.run_key, stored.succeeded = row.once.key, ended.succeeded
     if isinstance(row, Hold):
-        stored.replaces, stored.replaced_by = row.replaces, event.replaced_by
+        stored.replaces, stored.replaced_by, stored.run_attempt = row.replaces, event.replaced_by, row.run_attempt
         if row.asked:
             stored.asked.CopyFrom(pb.Asked(**asdict(row.asked)))
     if event.kind is EventKind.BROKEN:

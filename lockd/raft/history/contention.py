@@ -2,6 +2,7 @@
 
 from collections import Counter, deque
 from collections.abc import Iterator
+from itertools import islice
 from typing import Generic, TypeVar
 
 from msgspec import Struct
@@ -13,6 +14,9 @@ from lockd.machine.wants import SHARED_MODES, TREE_MODES
 from lockd.raft.history.records import LONG_HOLD_MS
 
 T = TypeVar("T")
+
+EXAMINED_MAX = 32
+"""A tree lock with more recently wanted names beneath it counts as having been in the way, without a look at each."""
 
 FORGOTTEN_MAX = 1_000
 """At most this many wants are forgotten at a time, in addition to one for each new want."""
@@ -54,6 +58,9 @@ class WantMap(Generic[T]):
     def may_contend(self, want: Want) -> bool:
         """Returns False only if nothing contends with the want. This is cheaper than contending()."""
         return want.name in self._by_name or want.mode in TREE_MODES or bool(self._tree_lengths)
+
+    def has_many_beneath(self, prefix: str) -> bool:
+        return any(islice(self._names.starting_with(prefix), EXAMINED_MAX, None))
 
     def contending(self, want: Want) -> Iterator[T]:
         """Yields the value of each want that contends with this one."""
@@ -115,6 +122,8 @@ class Demands:
         """Returns whether a contending request waited or was refused during a short hold that has just ended."""
         for want in hold.wants:
             if self._wanted.may_contend(want):
+                if want.mode in TREE_MODES and self._wanted.has_many_beneath(want.name):
+                    return True
                 for demand in self._wanted.contending(want):
                     if demand.waiters or demand.last_ms >= hold.acquired_ms:
                         return True

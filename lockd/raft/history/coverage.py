@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 from lockd.raft.history.recorder import WALL_DRIFT_MS
 from lockd.raft.history.records import (
     DROPPED,
+    FOREVER,
     HOUR_MS,
     MINUTE_MS,
     OUTAGES,
@@ -40,11 +41,11 @@ class Calendar:
 
     def __init__(self, view: HistoryView, now_unix_ms: int) -> None:
         """Loads the readings. If there are none, the last log entry is taken to be from `now_unix_ms`."""
-        stored = ((number_of(key), decode_number(data)) for key, data in view.scan(WALL))
-        readings = [reading for reading in stored if reading[1]] or [(view.head.clock_ms, now_unix_ms)]
+        readings = [(at, at + offset) for at, offset in _corrected(_offsets(view)).items()]
+        readings = readings or [(view.head.clock_ms, now_unix_ms)]
         self._starts = [clock_ms for clock_ms, _ in readings]
         self._offsets = [unix_ms - clock_ms for clock_ms, unix_ms in readings]
-        # A wall clock can be set back, so the running maximum is needed to keep this list sorted.
+        # A wall clock can drift back, so the running maximum is needed to keep this list sorted.
         ends = (unix_ms + following - clock_ms for (clock_ms, unix_ms), (following, _) in pairwise(readings))
         self._unix_ends = list(accumulate(ends, max))
 
@@ -104,9 +105,43 @@ def outages(view: HistoryView) -> list[Outage]:
     Older releases recorded none. For their time, every jump between two readings of the wall clock is a possible one.
     """
     found = {number_of(key): decode_outage(data) for key, data in view.scan(OUTAGES)}
-    readings = [(number_of(key), decode_number(data)) for key, data in view.scan(WALL)]
-    for (before_ms, before_unix_ms), (clock_ms, unix_ms) in pairwise(readings):
-        lost_ms = (unix_ms - before_unix_ms) - (clock_ms - before_ms)
-        if before_unix_ms and lost_ms > WALL_DRIFT_MS and clock_ms <= view.summary.refusals_since_ms:
-            found.setdefault(clock_ms, Outage(clock_ms, unix_ms - lost_ms, unix_ms, is_certain=False))
+    recorded = _offsets(view)
+    offsets = _corrected(recorded)
+    for before, at in pairwise(offsets):
+        was_corrected = (offsets[before], offsets[at]) != (recorded[before], recorded[at])
+        if was_corrected if at in found else at <= view.summary.refusals_since_ms:
+            is_same_jump = offsets[at] - offsets[before] == recorded[at] - recorded[before]
+            if (outage := found.pop(at, None)) and is_same_jump:
+                start = outage.from_unix_ms + offsets[at] - recorded[at]
+                found[at] = Outage(at, start, start + outage.duration_ms, outage.is_certain)
+            elif offsets[at] - offsets[before] > WALL_DRIFT_MS:
+                found[at] = Outage(at, at + offsets[before], at + offsets[at], is_certain=False)
     return [outage for _, outage in sorted(found.items()) if outage.duration_ms]
+
+
+def _offsets(view: HistoryView) -> dict[int, int]:
+    """Returns how far the leader's wall clock was ahead of the cluster's clock at each reading."""
+    readings = [(number_of(key), decode_number(data)) for key, data in view.scan(WALL)]
+    return {clock_ms: unix_ms - clock_ms for clock_ms, unix_ms in readings if unix_ms}
+
+
+def _corrected(recorded: dict[int, int]) -> dict[int, int]:
+    """Corrects the offsets of wall clocks that were wrong.
+
+    A true offset only grows, with each outage. Where one falls, the clock either before or after was wrong. The present
+    clock is trusted, and otherwise the one that was in use for longer.
+    """
+    times, offsets = [*recorded, FOREVER], list(recorded.values())
+    for index in range(1, len(offsets)):
+        before, after = offsets[index - 1], offsets[index]
+        if before - after > WALL_DRIFT_MS:
+            first, end, middle = index - 1, index + 1, (before + after) // 2
+            while first and offsets[first - 1] > middle:
+                first -= 1
+            while end < len(offsets) and offsets[end] < middle:
+                end += 1
+            if times[index] - times[first] < times[end] - times[index]:
+                offsets[first:index] = [offset - before + after for offset in offsets[first:index]]
+            else:
+                offsets[index:end] = [offset - after + before for offset in offsets[index:end]]
+    return dict(zip(recorded, offsets, strict=True))

@@ -4,8 +4,20 @@ from msgspec import Struct
 
 from lockd.machine.commands import Want
 from lockd.machine.outcomes import EventKind, Refused
-from lockd.raft.history.records import MINUTE_MS, Block, Brief, Changes, Row, encode, number_key
+from lockd.raft.history.records import (
+    LENGTH_CLASSES,
+    MINUTE_MS,
+    Block,
+    Brief,
+    Changes,
+    Row,
+    decode_row,
+    encode,
+    notable_key,
+    number_key,
+)
 from lockd.raft.history.summary import Summary
+from lockd.raft.ports import Store
 
 BLOCK_BYTES = 16 * 1024
 """A block is full when its rows take this many bytes. Until then, it is written again whenever it has grown."""
@@ -53,7 +65,10 @@ class Filing:
         part = self._summary.part_of(names[0], self._parts_max)
         if len(wants) > 1:
             names = tuple([name for name, _ in wants])
-            part = part if all(name.startswith(part) for name in names) else ""
+            if not (part and all(name.startswith(part) for name in names)):
+                part = ""
+                for name in names:
+                    self._summary.note_other(name)
         key = part, ended_ms // MINUTE_MS, revision <= self._summary.inherited_revision
         block = self._blocks.get(key)
         if block is None or block.row_bytes >= BLOCK_BYTES:
@@ -75,6 +90,15 @@ class Filing:
         refusals.row.attempts += 1
         refusals.row.ended_ms = clock_ms
         self._changed[refusals] = None
+
+    def reopen_refusals(self, store: Store, clock_ms: int) -> None:
+        """Loads the refusals that ended at this time, because a new row in the same millisecond would replace them."""
+        for length_class in range(len(LENGTH_CLASSES)):
+            for key, data in store.scan(notable_key(length_class, clock_ms)):
+                if (row := decode_row(data)).attempts:
+                    self._refusals[clock_ms // MINUTE_MS, row.wants, row.identity, row.blockers] = _OpenRefusals(
+                        row, key
+                    )
 
     def encode_open(self, clock_ms: int) -> None:
         """Adds the records of the blocks and refusals that have changed, and forgets those that cannot grow."""

@@ -10,6 +10,7 @@ from array import array
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator
 from heapq import heappop, heappush
+from itertools import chain
 
 from lockd.machine.commands import Want
 from lockd.machine.outcomes import EventKind
@@ -23,6 +24,9 @@ FAILED_REQUEST_MS = 10_000
 
 LOST_HOLD_MS = 60_000
 """A hold that expired or was broken counts as much as this much waiting."""
+
+YOUNG_ROWS = 50
+"""An incident that is still going on and has at most this many rows is kept first, because its harm is yet to come."""
 
 HARM_BITS = 10
 """Harm is compared to this many significant bits, so that incidents can be ordered without one long sort."""
@@ -53,6 +57,8 @@ class Incidents:
         """The rows that had begun when the last added row ended: those that were not blocked, and those that were."""
         self._starts: list[tuple[int, int, bool, tuple[Want, ...]]] = []
         self._added = 0
+        self._ongoing = 0
+        """The incidents with lower numbers include a current hold or waiter."""
 
     def __len__(self) -> int:
         return len(self._parents)
@@ -82,7 +88,9 @@ class Incidents:
             self._parents.append(incident)
             for column in self.rows, self.sizes, self._harms:
                 column.append(0)
-        self._count(incident, 1, row.size, harm_of(row) if row.end else FOREVER)
+        self._count(incident, 1, row.size, harm_of(row))
+        if not row.end:
+            self._ongoing = len(self)
         groups = self._groups[was_blocked]
         for want in row.wants:
             heappush(groups.get(want) or groups.add(want, []), (-row.asked_ms, incident))
@@ -123,27 +131,40 @@ class Incidents:
         self._harms[incident] = min(FOREVER, self._harms[incident] + harm)
 
     def fit(self, space: int, parts: list[str]) -> Generator[None, None, "array[int]"]:
-        """Returns how many bytes of each incident to keep so that all fit in `space`. `parts` has the part of each.
+        """Returns how many bytes of each incident to keep so that they fit in `space`. `parts` has the part of each.
 
-        The least harmful go first, and the oldest among equals. A part that is within its fair share of half the space
-        loses nothing. An incident is shortened only if it is still going on, or does not fit even alone.
+        Half of the space is reserved for the parts in fair shares, and the rest is common. Incidents take their room
+        in order of harm, the newest first among equals. A large one may overdraw the space by an eighth to stay whole.
+        One that could never fit, or is still going on, is shortened instead of dropped.
         """
         kept, used = self.sizes[:], Counter[str]()
-        by_harm: defaultdict[int, array[int]] = defaultdict(lambda: array("i"))
-        for incident in reversed(range(len(self))):
+        by_rank: defaultdict[int, array[int]] = defaultdict(lambda: array("i"))
+        for incident in range(len(self)):
             if kept[incident]:
                 used[parts[incident]] += kept[incident]
-                shift = max(0, self._harms[incident].bit_length() - HARM_BITS)
-                by_harm[self._harms[incident] >> shift << shift].append(incident)
+                by_rank[self._rank(incident)].append(incident)
             yield
-        excess, share = used.total() - space, fair_share(used.values(), space // 2)
-        for harm in sorted(by_harm):
-            for incident in by_harm[harm]:
-                part, size = parts[incident], kept[incident]
-                if excess > 0 and used[part] > share:
-                    dropped = min(size, excess, used[part] - share) if harm == FOREVER or size > space else size
-                    kept[incident] -= dropped
-                    used[part] -= dropped
-                    excess -= dropped
-                yield
+        share = fair_share(used.values(), space // 2)
+        reserved = {part: min(size, share) for part, size in used.items()}
+        common = all_common = space - sum(reserved.values())
+        shortened: list[int] = []
+        for incident in chain.from_iterable(by_rank[rank] for rank in sorted(by_rank, reverse=True)):
+            part, size = parts[incident], kept[incident]
+            room = reserved[part] + max(0, common)
+            if size > room + (space // 8 if size > space // 2 and common >= 0 else 0):
+                kept[incident] = 0
+                if incident < self._ongoing or size > share + all_common:
+                    kept[incident] = room // 2  # This leaves room for lesser incidents.
+                    shortened.append(incident)
+            common -= max(0, kept[incident] - reserved[part])
+            reserved[part] = max(0, reserved[part] - kept[incident])
+            yield
+        if shortened:
+            kept[shortened[0]] += max(0, common + sum(reserved.values()))
         return kept
+
+    def _rank(self, incident: int) -> int:
+        if incident < self._ongoing and self.rows[incident] <= YOUNG_ROWS:
+            return FOREVER
+        shift = max(0, self._harms[incident].bit_length() - HARM_BITS)
+        return self._harms[incident] >> shift << shift

@@ -1,6 +1,7 @@
 """Backfills, sorts and prunes the history in the background, one job at a time."""
 
 import asyncio
+import struct
 from collections.abc import AsyncIterator, Callable, Coroutine
 from math import inf
 
@@ -81,8 +82,9 @@ class Maintenance:
                 await self._write(job)
             if self._pruning.is_due:
                 await self._write(self._pruning.changes())
-        except CodecError as error:  # Locks do not depend on the history, so the node carries on.
-            log.error("history not maintained", reason=str(error))
+        except (CodecError, struct.error, ArithmeticError, LookupError, TypeError, ValueError) as error:
+            # Locks do not depend on the history, and all nodes have the same rows. Only a failing store stops the node.
+            log.error("history not maintained", reason=repr(error))
             self._poll_at += RETRY_DAMAGED_S
         finally:
             self._busy = False

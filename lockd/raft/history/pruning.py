@@ -90,7 +90,7 @@ class Pruning:
 
     def _incidents_job(self, view: HistoryView, retention: Retention) -> jobs.Job:
         state = self._history.state
-        current = reading.current(view, list(state.holds.values()), list(state.waiters.values()), FOREVER)
+        current = reading.current(view, list(state.holds.values()), list(state.waiters.values()), view.head.clock_ms)
         return _drop_incidents(view, retention, current)
 
 
@@ -213,6 +213,10 @@ class _DroppedRows(_Removal):
         super().__init__()
         self._view, self._parts_max = view, parts_max
         self._written: dict[bytes, bytes] = {}
+
+    def _apply(self, history: History) -> None:
+        history.summary.other_starts |= self._view.summary.other_starts
+        super()._apply(history)
 
     def drop(self, rows: list[Row]) -> None:
         periods: defaultdict[tuple[str, int], Periods] = defaultdict(list)

@@ -86,11 +86,15 @@ class HistoryRow:
     replaces: int = 0
     replaced_by: int = 0
     asked: Asked | None = None
+    run_key: str = ""
+    run_attempt: int = 0
+    succeeded: bool = False
 
     @property
     def size(self) -> int:
         """Estimates the bytes that the row takes in a response."""
-        texts = [self.owner, self.identity, self.reason, self.why, self.by, *[name for name, _ in self.wants]]
+        texts = [self.owner, self.identity, self.reason, self.why, self.by, self.run_key]
+        texts += [name for name, _ in self.wants]
         if self.asked:
             texts += self.asked.reason, self.asked.by
         return len("".join(texts).encode()) + 2 * sum([len(slots.held) for slots in self.slots])
@@ -149,6 +153,8 @@ def _current_row(hold: Hold, cursor: Cursor) -> HistoryRow:
         slots=hold.slots,
         replaces=hold.replaces,
         asked=hold.asked,
+        run_key=hold.once.key if hold.once else "",
+        run_attempt=hold.run_attempt,
     )
 
 
@@ -243,6 +249,9 @@ class _PageReader:
             replaces=stored.replaces,
             replaced_by=stored.replaced_by,
             asked=Asked(asked.reason, asked.by, asked.by_identity, asked.since_ms) if asked else None,
+            run_key=stored.run_key,
+            run_attempt=stored.run_attempt,
+            succeeded=stored.succeeded,
             ended_wall_ms=self._wall(stored.ended_ms),
         )
 

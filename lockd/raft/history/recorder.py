@@ -65,9 +65,10 @@ class History:
         """The entries whose rows will be made at the next tick, or when the history is read."""
         try:
             self._head, self.summary = _load(store)
+            self.filing = Filing(self.summary, retention.parts)
+            self.filing.reopen_refusals(store, self._head.clock_ms)
         except (struct.error, ValueError, CodecError) as error:
             raise JournalCorrupt(f"the history's head is damaged: {error}") from error
-        self.filing = Filing(self.summary, retention.parts)
         self._rows = RowWriter()
         self._last_outage_ms = 0
         self._writing: Changes = {}

@@ -11,6 +11,9 @@ PART_LENGTH_MAX = 64
 
 OLD_RELEASES_KEEP_MS = 30 * DAY_MS
 
+OTHER_STARTS_MAX = 1_000
+
+_START = re.compile(r"\D{0,2}.?", re.DOTALL)
 _FIRST_WORD = re.compile(r"[^\W\d_]*")
 
 
@@ -55,6 +58,8 @@ class Summary(Struct, array_like=True):
     """Refusals before this time are unknown, because an older release did not record them."""
     entry_interval_ms: int = FOREVER
     """The time after the last entry within which a working leader appends another."""
+    other_starts: set[str] = field(default_factory=set)
+    """Every name in the empty part starts with one of these, so what that part lacks does not concern other names."""
 
     def copy(self) -> "Summary":
         return decode_summary(encode(self))
@@ -80,18 +85,30 @@ class Summary(Struct, array_like=True):
         if not part or len(parts) >= (limit // 2 if any(map(str.isdigit, part)) else limit):
             word = _FIRST_WORD.match(name, 0, PART_LENGTH_MAX)
             part = word[0] if word else ""
-            is_hex = not part.strip("abcdefABCDEF")
+            is_hex = not part.strip("abcdefABCDEF") and name[len(part) : len(part) + 1].isdigit()
             if part not in parts and (is_hex or len(parts) >= limit):
                 part = ""
+        if not part:
+            self.note_other(name)
         self.part(part)
         return part
 
+    def note_other(self, name: str) -> None:
+        """Notes that the empty part has this name."""
+        match = _START.match(name)
+        if match and match[0] not in self.other_starts:
+            self.other_starts.add(match[0] if len(self.other_starts) < OTHER_STARTS_MAX else "")
+
     def parts_under(self, prefixes: tuple[str, ...]) -> dict[str, Part]:
         """Returns the parts that can have names with one of these prefixes, or tree locks above them."""
+
+        def is_related(start: str) -> bool:
+            return start.startswith(prefixes) or any(prefix.startswith(start) for prefix in prefixes)
+
         return {
             name: part
             for name, part in sorted(self.parts.items())
-            if name.startswith(prefixes) or any(prefix.startswith(name) for prefix in prefixes)
+            if any(map(is_related, [name] if name else self.other_starts))
         }
 
     def inherit(self, head: Head, complete_since_ms: int) -> None:

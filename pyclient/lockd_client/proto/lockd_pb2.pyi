@@ -984,7 +984,7 @@ class HistoryResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[HistoryEntry, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., complete_since_ms: _Optional[int] = ..., complete_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class HistoryEntry(_message.Message):
-    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked", "refused", "outage_ms")
+    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked", "refused", "outage_ms", "key", "run_attempt", "succeeded")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
@@ -1011,6 +1011,9 @@ class HistoryEntry(_message.Message):
     ASKED_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     OUTAGE_MS_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     others: _containers.RepeatedCompositeFieldContainer[Want]
@@ -1037,7 +1040,10 @@ class HistoryEntry(_message.Message):
     asked: Asked
     refused: int
     outage_ms: int
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ...) -> None: ...
+    key: str
+    run_attempt: int
+    succeeded: bool
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: bool = ...) -> None: ...
 
 class ReportRequest(_message.Message):
     __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "limit")

@@ -3,6 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from lockd.machine.commands import Slots, Want
 from lockd.raft.history.records import MINUTE_MS
 from lockd.server.reports.blame import Blame
 from lockd.server.reports.source import Selection, Source
@@ -10,7 +11,7 @@ from lockd.server.reports.spans import Period, Scope
 from tests.machine.driver import break_lock, exclusive, lock, shared, shared_tree, slots, tree, unlock
 from tests.raft.history.recording import START_UNIX_MS, Node, Recording
 
-WANTS = [
+WANTS: list[Want | Slots] = [
     *[mode(name) for mode in (exclusive, shared) for name in ("db/a", "db/b", "ex/a")],
     *[mode(prefix) for mode in (tree, shared_tree) for prefix in ("d", "db/a", "ex/")],
     *[slots("ex/gpu", take, of=3) for take in (1, 1, 2)],

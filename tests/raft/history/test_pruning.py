@@ -1,5 +1,7 @@
 """Tests what the history keeps when it reaches its limits."""
 
+import pytest
+
 from lockd.raft.history import filing, jobs
 from lockd.raft.history.pruning import Pruning
 from lockd.raft.history.records import DAY_MS, HISTORY, MINUTE_MS
@@ -85,7 +87,7 @@ def test_worse_incidents_of_a_busy_application_do_not_push_out_those_of_a_quiet_
     assert machine.node.history.summary.notable_bytes <= 4_000
 
 
-def test_incident_that_is_still_going_on_is_dropped_last():
+def test_incident_that_has_just_begun_is_dropped_last():
     machine = Recording(notable_bytes=2_000)
     machine.hold("db/hung")
     machine.run(cancel(machine.wait("db/hung")))
@@ -95,15 +97,36 @@ def test_incident_that_is_still_going_on_is_dropped_last():
     assert len(machine.node.page("db/hung").rows) == 2
 
 
-def test_endless_incident_keeps_its_newest_rows():
+@pytest.mark.parametrize("other_wait_ms", [1, MINUTE_MS])
+def test_endless_incident_keeps_its_newest_rows_and_leaves_room_for_others(other_wait_ms):
     machine = Recording(notable_bytes=4_000)
+    other = machine.incident("queue", other_wait_ms)
     first = machine.hold("queue")
     for token in range(first, 100):
         machine.wait("queue")
         machine.release(token)
     machine.node.prune()
-    assert 60 < min(kept(machine)) < 90
-    assert kept(machine) == set(range(min(kept(machine)), 101))
+    oldest = min(kept(machine) - other)
+    assert 60 < oldest < 90
+    assert kept(machine) == {*other, *range(oldest, 101)}
+
+
+def test_large_harmful_incident_is_kept_before_many_small_ones():
+    machine = Recording(notable_bytes=10_000)
+    large = machine.incident("db/orders", MINUTE_MS, waiters=45)
+    for _ in range(20):
+        machine.incident("web/a", 1)
+    machine.node.prune()
+    assert large < kept(machine)
+    assert machine.node.unknown("web/")
+
+
+def test_pruning_names_without_a_part_does_not_concern_other_prefixes():
+    machine = Recording(routine_bytes=0)
+    machine.release(machine.hold("accounts/1", "orders/1"))
+    machine.churn("c{}f3", 2)
+    machine.node.prune()
+    assert machine.node.page("cron/").complete_since_ms == 0 < machine.node.page("orders/").complete_since_ms
 
 
 def test_nothing_remains_after_the_time_for_notable_rows():

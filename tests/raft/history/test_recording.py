@@ -4,14 +4,14 @@ import pytest
 
 from lockd.machine.commands import Mode
 from lockd.raft.history import reading
-from lockd.raft.history.coverage import outages
+from lockd.raft.history.coverage import Calendar, outages
 from lockd.raft.history.records import DAY_MS, MINUTE_MS
 from lockd.raft.history.summary import Summary
 from lockd.raft.history.view import HistoryView
 from lockd.raft.leader_term import UNUSED_ENTRY_MS
 from tests.machine.driver import break_lock, cancel, convert, lock, shared, shared_tree, slots, tree
 from tests.raft.cluster import Cluster
-from tests.raft.history.recording import Node, Recording
+from tests.raft.history.recording import START_UNIX_MS, Node, Recording
 
 CONFLICTS = [
     ("db/a", "db/a"),
@@ -103,7 +103,8 @@ def test_count_of_refusals_survives_a_restart(machine):
     token = machine.hold("a")
     machine.attempt("a")
     machine.node.restart()
-    machine.attempt("a")
+    machine.run(lock("a"))
+    assert machine.node.refusals() == [(2, (token,))]
     assert [row.refused for row in machine.node.page().rows] == [2]
     machine.release(token)
     assert [row.refused for row in machine.node.page().rows] == [2]
@@ -153,6 +154,19 @@ def test_jump_of_the_leaders_wall_clock_is_only_a_possible_outage(machine):
     assert machine.node.page().rows[0].outage_ms == 0
 
 
+@pytest.mark.parametrize("error_ms", [DAY_MS, -DAY_MS])
+def test_leader_with_a_wrong_clock_causes_no_outage_and_hides_no_period(machine, error_ms):
+    machine.sleep(10 * MINUTE_MS)
+    machine.fail_over(error_ms)
+    machine.sleep(MINUTE_MS)
+    machine.fail_over(-error_ms)
+    machine.sleep(10 * MINUTE_MS)
+    machine.fail_over(20_000)
+    calendar, times = Calendar(machine.node.view, 0), [5 * MINUTE_MS, 15 * MINUTE_MS]
+    assert [calendar.clock_ms(START_UNIX_MS + each) for each in times] == times
+    assert [each.duration_ms for each in outages(machine.node.view)] == [20_000]
+
+
 def test_outage_under_an_older_release_is_a_possible_one(machine):
     machine.fail_over(20_000)
     upgraded = Node(machine.state, machine.node.old_records())
@@ -166,7 +180,7 @@ def test_idle_time_before_an_outage_does_not_count_as_part_of_it():
     member.kill()
     cluster.run(20.0)
     member.boot()
-    cluster.do(range(1))
+    cluster.run(1.0)
     with HistoryView(member.replica.history) as view:
         (outage,) = outages(view)
     assert outage.is_certain
