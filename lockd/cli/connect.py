@@ -123,6 +123,8 @@ def _invalid_argument_message(rejection: str) -> str:
     problem = re.sub(r"^wants\[(\d+)\]\.name", lambda match: f"lock {int(match[1]) + 1}'s name", problem)
     problem = re.sub(r"^wants has", "the command has", problem)
     problem = re.sub(r"^(?=(owner|reason|heir) )", "--", problem)
+    if context.command.name == "run" and problem.startswith("key is given without cert"):
+        problem += ". --key is for TLS; to run a command once for each key, use --once KEY"
     explained = explain_range(arguments_of(context), rejection, command_name=context.command_path.partition(" ")[2])
     return explained or f"refused, and nothing was changed: {escaped(problem)}"
 

@@ -42,8 +42,8 @@ STDIN = "-"
 @cluster_options_without_timeout
 @timeout_option(TIMEOUT_S, "How long to wait for a node to respond, or to send the next part of the backup.")
 def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> None:
-    """Save a consistent snapshot of the locks, waiters, sessions and access tokens to FILE. The nodes keep serving.
-    Requires the admin role.
+    """Save a consistent snapshot of the locks, waiters, sessions, run records and access tokens to FILE. The nodes keep
+    serving. Requires the admin role.
 
     The backup comes from the first node that can reach the leader. If none can, the backup may lack the latest changes.
     The command then prints a warning, and keeps the previous FILE under another name.
@@ -199,6 +199,8 @@ def _next_steps(
     found: "Backup", others: list[int], first_token: int, grace_s: float, without_tokens: bool
 ) -> Iterator[str]:
     yield f"Held locks stay held, and their leases restart. New fencing tokens start at {first_token}."
+    if found.header.runs:
+        yield "Work that succeeded after the backup has no run record, and may run again: see `lockd runs list`."
     if found.header.tokens and not without_tokens:
         yield "Access tokens that were revoked after the backup are valid again: see `lockd token list`."
     yield ""
@@ -223,5 +225,7 @@ def _summary(found: "Backup") -> str:
 
 def _counts(head: "BackupHeader") -> str:
     counts = {"lock": head.locks, "waiter": head.waiters, "lease": head.leases, "access token": head.tokens}
+    if head.runs:
+        counts["run record"] = head.runs
     parts = [counted(count, noun) for noun, count in counts.items()]
     return f"{', '.join(parts[:-1])} and {parts[-1]}"

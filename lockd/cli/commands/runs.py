@@ -16,7 +16,7 @@ from lockd.cli.output.hints import note_wildcard, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.runs import state_of, time_of
 from lockd.cli.output.terminal import print_stderr, print_table
-from lockd.cli.output.text import duration
+from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import NAME, TEXT
 from lockd.escape import escaped
 
@@ -48,7 +48,8 @@ def runs_command() -> None:
 def list_command(prefix: str, limit: int | None, output: str, as_data: bool, cluster: Cluster, timeout: float) -> None:
     """List the run records, or those whose names begin with PREFIX. The newest record of each name comes first.
 
-    Each row describes the last attempt. WHEN is the time at which it ended or, if it is running, began.
+    Each row describes the last attempt. WHEN is the time at which it ended or, if it is running, began. On a
+    terminal, long keys are shortened. Append `| cat` to see them in full.
     """
     with connected(cluster, timeout) as client:
         prefixes = visible_prefixes_with_note(client, prefix)
@@ -56,7 +57,13 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
     if as_data or output == "json":
         click.echo(as_json({"runs": [asdict(record) for record in records]}))
     elif records:
-        print_table(_RUN_HEADINGS, map(_run_row, records), flexible=("NAME", "OWNER"), spare=("EXPIRES IN", "TOOK"))
+        print_table(
+            _RUN_HEADINGS,
+            map(_run_row, records),
+            flexible=("KEY", "NAME"),
+            last_resort=("OWNER",),
+            spare=("EXPIRES IN", "TOOK"),
+        )
     else:
         print_stderr("there are no matching run records" if prefix else "there are no run records")
         note_wildcard(prefix, "runs list")
@@ -121,7 +128,7 @@ def _run_row(record: "RunRecord") -> tuple[str, ...]:
         escaped(record.key),
         state_of(record),
         str(record.attempts),
-        time_of(record),
+        local_time(record.ended or record.began),
         "" if record.ended is None else duration(max(0.0, record.ended - record.began)),
         escaped(record.owner),
         "" if record.expires_in is None else duration(record.expires_in),

@@ -1,6 +1,6 @@
 """Supports `synchronized()`, `run_once()` and `elect()`, which create lock objects on the caller's behalf."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, isgenerator, isgeneratorfunction
 from typing import Any, TypedDict, TypeVar
@@ -48,13 +48,18 @@ def run_once_ttl(at_least: float | timedelta | None) -> float:
     return 30.0 if at_least is None else min(30.0, max(10.0, seconds(at_least, "at_least")))
 
 
-def check_once_arguments(at_least: object, **for_records: object) -> None:
+def check_once_arguments(at_least: object, options: Iterable[str], **for_records: object) -> None:
     """Raises InvalidArgument unless `run_once()` got either `at_least` or the arguments for a run record."""
     given = [name for name, value in for_records.items() if value is not None]
     if at_least is not None and given:
         raise InvalidArgument(f"at_least and {given[0]} cannot be combined: use key or every instead of at_least")
     if at_least is None and not {"key", "every"}.intersection(given):
         raise InvalidArgument("run_once() requires key, every or at_least")
+    if at_least is None and (others := sorted(set(options) - RunOnceOptions.__optional_keys__)):
+        allowed = ", ".join(RunOnceOptions.__annotations__)
+        raise InvalidArgument(
+            f"{others[0]} cannot be used with key or every, whose exclusive lock takes only {allowed}"
+        )
 
 
 def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:

@@ -10,7 +10,9 @@ from lockd_client.errors import (
     LockLost,
     NotOwned,
     OutcomeUnknown,
+    PermissionDenied,
     SuccessNotRecorded,
+    Unauthenticated,
     Unavailable,
 )
 from lockd_client.proto import lockd_pb2
@@ -18,6 +20,7 @@ from lockd_client.values import RequestId, State
 
 RETRY_MAX_S = 60.0
 """After the client's timeout, a caller waits at most this much longer for its success to be recorded."""
+_DENIED = (PermissionDenied, Unauthenticated)
 
 
 class RecordingLockState(LockState):
@@ -36,7 +39,7 @@ class RecordingLockState(LockState):
         except LockdError as error:
             is_lost = isinstance(error, LockLost)
             why = f"The lock {run.name!r} was lost first." if is_lost else error.last_error or str(error)
-            reason = "" if is_lost else OutcomeUnknown.default_reason
+            reason = "" if is_lost or isinstance(error, _DENIED) else OutcomeUnknown.default_reason
             raise SuccessNotRecorded(why, reason=reason, endpoints=error.endpoints) from error
 
     def _record_success(self) -> Flow[None]:
@@ -57,6 +60,8 @@ class RecordingLockState(LockState):
             try:
                 is_recorded = yield _success(token, request, timeout).issued_at(lease.opened)
                 break
+            except _DENIED:
+                raise
             except LockdError as error:
                 # With a new id, a success that is already recorded would look like a lost lock.
                 request = error.request if isinstance(error, OutcomeUnknown) else request

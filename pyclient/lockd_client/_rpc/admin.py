@@ -101,7 +101,7 @@ def set_quota(
         runs=runs,
     )
     if runs is not None and (yield status()).machine_version < RUNS_VERSION:
-        raise Unsupported("A limit on run records needs a newer lockd.")
+        raise Unsupported("a limit on run records needs a newer lockd on every node")
     quota: Quota = yield Call(
         methods.SET_QUOTA, message, lambda answer, _: translate.quota(answer.quota), Repeat.SAFE, needs_id=True
     )

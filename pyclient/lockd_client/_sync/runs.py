@@ -79,7 +79,9 @@ class _Runs:
         Raises:
             InvalidArgument: An argument is invalid, or the function would run after the lock is released.
         """
-        check_once_arguments(at_least, key=key, every=every, timezone=timezone, keep=keep, attempts=attempts, wait=wait)
+        check_once_arguments(
+            at_least, options, key=key, every=every, timezone=timezone, keep=keep, attempts=attempts, wait=wait
+        )
         lease = run_once_ttl(at_least) if ttl is None else ttl
         skipping = AlreadyDone if at_least is None else LockTimeout
 

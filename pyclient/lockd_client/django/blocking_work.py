@@ -96,16 +96,16 @@ class ViewLock(AsyncLock):
             _holds.set((*_open_holds(), self._calls))
         return acquired
 
-    async def release(self) -> None:
+    async def release(self, *, succeeded: bool = False) -> None:
         calls = self._calls
         if calls is None or self._holding.count > 1:
-            return await super().release()
+            return await super().release(succeeded=succeeded)
         try:
             # A block that ends normally may have started background work on purpose.
             await calls.wait(only_cancelled=sys.exc_info()[1] is None)
         finally:
             calls.is_open, self._calls = False, None
-            await super().release()
+            await super().release(succeeded=succeeded)
 
 
 class ViewClient(AsyncLockdClient):
