@@ -109,6 +109,7 @@ def test_only_the_expected_commands_lack_the_output_option() -> None:
     ]
     assert without == [
         "run",
+        "runs",
         "slots",
         "serve",
         "certs",

@@ -1,11 +1,11 @@
 """Runs the command lines, systemd units and pipelines of docs/recipes.md, with stubs for the reader's programs."""
 
 import configparser
+import os
 import re
 import shlex
 import subprocess
 import sys
-import types
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -54,7 +54,7 @@ class Hosts:
     def starts(self, command: str, **environment: str) -> Started:
         """Starts a command line on one of the hosts."""
         here = command.replace("/usr/local/bin/", f"{self._folder}/").replace("./", f"{self._folder}/")
-        path = {"PATH": f"{self._folder}:/usr/bin:/bin", "PYTHONPATH": FOLDERS}
+        path = {"PATH": f"{self._folder}:/usr/bin:/bin", "PYTHONPATH": FOLDERS, "TZ": os.environ["TZ"]}
         env = path | {"LOG": str(self._log), "END": str(self._end), "LOCKD_ENDPOINTS": self._lockd.endpoint}
         return Started(cast(FakeNode, self._lockd), "sh", "-c", here, env=env | environment)
 
@@ -83,7 +83,7 @@ def cron_lines() -> list[str]:
 
 @pytest.mark.slow
 def test_cron_runs_the_report_on_one_host_and_the_other_is_silent(hosts: Hosts) -> None:
-    report = cron_lines()[0]
+    report = cron_lines()[1]
     hosts.program("report")
     hosts.finish()
     with hosts.starts(report) as first:
@@ -94,9 +94,8 @@ def test_cron_runs_the_report_on_one_host_and_the_other_is_silent(hosts: Hosts) 
 
 
 def test_cron_runs_a_backup_that_is_not_done_yet(hosts: Hosts, lockd_client: LockdClient) -> None:
-    backup = cron_lines()[1]
+    backup = cron_lines()[0]
     hosts.program("make-backup")
-    hosts.program("backup-of-today-exists", "#!/bin/sh\ngrep -q ends $LOG\n")
     with hosts.starts(backup) as first, hosts.starts(backup) as second:
         waits(lockd_client, "cron/backup", 1)
         hosts.finish()
@@ -117,7 +116,7 @@ def test_systemd_timer_example_runs_the_job_once_and_succeeds_on_both_hosts(host
     hosts.finish()
     with hosts.starts(service["ExecStart"]) as first, hosts.starts(service["ExecStart"]) as second:
         codes = {first.end()[0], second.end()[0]}
-    assert codes == {0, int(service["SuccessExitStatus"])}
+    assert codes == {0}
     assert hosts.log() == ["begins report ", "ends"]
 
 
@@ -144,40 +143,6 @@ def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lock
             hosts.finish()
             assert [process.end()[0] for process in (first, second, third)] == [0, 0, 0]
     assert hosts.log() == ["begins deploy.sh ", "ends"] * 3
-
-
-class Retry(Exception):
-    """Stands in for Celery's exception of the same name."""
-
-
-def test_a_celery_task_is_repeated_while_another_has_the_lock(
-    lockd_server: InProcessLockd, lockd_client: LockdClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    celery = types.ModuleType("celery")
-
-    class Celery:
-        def __init__(self, *_: str, **__: str) -> None: ...
-
-        def task(self, **_: object) -> Any:
-            return lambda function: function
-
-    class Task:
-        def retry(self, countdown: float) -> Retry:
-            return Retry(countdown)
-
-    celery.Celery = Celery  # type: ignore[attr-defined]
-    monkeypatch.setitem(sys.modules, "celery", celery)
-    written: list[tuple[str, int]] = []
-    names: dict[str, Any] = {"write_prices": lambda supplier, fence: written.append((supplier, fence))}
-    page = blocks("Celery tasks", "python")[0].replace('endpoints=["db1", "db2", "db3"]', "")
-    exec(page, names)  # the page's own code
-    with lockd_client.lock("import-prices/acme"):
-        with pytest.raises(Retry):
-            names["import_prices"](Task(), "acme")
-        names["import_prices"](Task(), "other")
-    names["import_prices"](Task(), "acme")
-    names["client"].close()
-    assert [supplier for supplier, _ in written] == ["other", "acme"]
 
 
 @pytest.mark.slow
@@ -245,3 +210,17 @@ def test_each_job_gets_its_own_gpu(hosts: Hosts) -> None:
         assert sorted(hosts.log()) == ["begins train 0", "begins train 1"]
         hosts.finish()
         assert (first.end()[0], second.end()[0]) == (0, 0)
+
+
+@pytest.mark.slow
+def test_batch_jobs_align_after_one_of_them_has_built_the_index(hosts: Hosts, lockd_client: LockdClient) -> None:
+    script = (DOCS / "batch.md").read_text().split("```bash\n")[1].partition("```")[0]
+    hosts.program("build-index")
+    hosts.program("align")
+    job = {"RELEASE": "110", "SLURM_ARRAY_TASK_ID": "7"}
+    with hosts.starts(script, **job) as first, hosts.starts(script, **job) as second:
+        waits(lockd_client, "index/GRCh38", 1)
+        hosts.finish()
+        assert (first.end()[0], second.end()[0]) == (0, 0)
+    assert hosts.log()[:2] == ["begins build-index 110", "ends"]
+    assert sorted(hosts.log()[2:]) == ["begins align 110 7"] * 2 + ["ends"] * 2

@@ -32,6 +32,11 @@ def test_a_released_node_rejects_the_new_modes_and_grants_nothing(tmp_path: Path
                 lambda: client.ask("held"),
                 lambda: client.set_size("a", 2),
                 client.list_sizes,
+                client.run_lock("a", "key").acquire,
+                client.run_lock("a", every=60).acquire,
+                lambda: list(client.runs()),
+                lambda: client.forget_run("a", "key"),
+                lambda: client.set_quota(prefix="a", runs=1),
             ]
             for call in calls:
                 with pytest.raises(Unsupported, match="Upgrade all nodes first"):

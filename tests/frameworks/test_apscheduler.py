@@ -17,7 +17,8 @@ HOSTS = 3
 def test_one_of_three_schedulers_writes_each_report(lockd_server: InProcessLockd) -> None:
     """The schedulers fire every real second, but lockd's clock moves only when the test advances it."""
     (example,) = examples("recipes.md", "Scheduled Python functions")
-    example = example.replace("db1,db2,db3", lockd_server.endpoint).replace("hour=2", 'second="*"')
+    example = example.replace("db1,db2,db3", lockd_server.endpoint).replace("hour=4", 'second="*"')
+    example = example.replace("days=1", "minutes=1")
     assert "db1" not in example
     reports: list[str] = []
     calls: list[list[Any]] = [[] for _ in range(HOSTS)]
@@ -34,7 +35,7 @@ def test_one_of_three_schedulers_writes_each_report(lockd_server: InProcessLockd
             eventually(partial(have_all_called, max(map(len, calls)) + 2))
             assert len(reports) == expected
             if expected == 1:
-                lockd_server.advance(51)
+                lockd_server.advance(60)
     finally:
         for host in hosts:
             host["scheduler"].shutdown()

@@ -1,0 +1,152 @@
+"""Tests `lockd run --once`, `lockd run --every` and `lockd runs` against an in-process node."""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from lockd_client import clock
+from tests.cli.command import Process, run
+from tests.cli.completing import answered
+from tests.cli.stacks import MAIN
+
+SHOW = ("--", "sh", "-c", 'echo "$LOCKD_RUN_KEY $LOCKD_ATTEMPT"')
+UNTIL_INPUT_ENDS = ("--", "sh", "-c", "echo; cat")
+
+
+@pytest.fixture
+def lockd(lockd_server):
+    return partial(run, lockd_server.endpoint)
+
+
+def test_command_runs_until_it_succeeds_and_is_then_skipped(lockd, capfd):
+    once = ("run", "index", "--once", "v1", "--owner", "ann")
+    assert lockd(*once, "--", "sh", "-c", "exit 3").exit_code == 3
+    results = [lockd(*once, *options, *SHOW) for options in ([], ["--no-wait"], ["--quiet"])]
+    assert [result.exit_code for result in results] == [0, 0, 0]
+    assert capfd.readouterr().out == "v1 2\n"
+    assert results[1].stderr.startswith("lockd: index (key v1) is already done: attempt 2 by ann succeeded at 20")
+    assert results[2].stderr == ""
+    assert re.search(r"^index +v1 +succeeded +2 .* ann ", lockd("runs", "list").stdout, re.MULTILINE)
+    assert "v1: attempt 2 by ann succeeded at" in lockd("explain", "index").stdout
+    (record,) = json.loads(lockd("runs", "list", "ind", "--json").stdout)["runs"]
+    assert json.loads(lockd("explain", "index", "-o", "json").stdout)["runs"] == [record]
+    assert record["expires_in"] == pytest.approx(30 * 86_400, abs=1)
+
+
+def test_exhausted_attempts_fail_loudly_with_a_command_that_resets_them(lockd):
+    once = ("run", "index", "--once=-v 1", "--attempts", "1", "--quiet", "-E", "0", "--")
+    lockd(*once, "false")
+    refused = lockd(*once, "true")
+    assert refused.exit_code == 1
+    assert "true was not run, because index (key -v 1) has no attempts left" in refused.stderr
+    forget = shlex.split(refused.stderr.rpartition(": lockd ")[2])
+    assert [lockd(*forget).exit_code for _ in range(2)] == [0, 1]
+    assert lockd(*once, "true").exit_code == 0
+
+
+def test_running_work_is_neither_skipped_nor_forgotten(lockd, lockd_server, lockd_client):
+    with lockd_client.run_lock("index", "v1", owner="ann"):
+        assert lockd("run", "index", "--once", "v1", "-n", "-E", "9", "--", "true").exit_code == 9
+        refused = lockd("runs", "forget", "index", "v1")
+        assert (refused.exit_code, "ann is running attempt 1" in refused.stderr) == (1, True)
+    assert answered(lockd_server.endpoint, "runs", "forget", "i") == ["index"]
+    assert answered(lockd_server.endpoint, "runs", "forget", "index", "") == ["v1"]
+
+
+def test_periodic_job_is_listed_until_it_is_retired(lockd):
+    assert lockd("run", "backup", "--every", "1w", "--timezone", "Asia/Tokyo", "--", "true").exit_code == 0
+    assert re.search(r"^backup +7d +succeeded +1 +20", lockd("runs", "jobs").stdout, re.MULTILINE)
+    assert [lockd("runs", "forget", "backup", *job).exit_code for job in ([], ["--job"], ["--job"])] == [64, 0, 1]
+    assert json.loads(lockd("runs", "jobs", "--json").stdout) == {"jobs": []}
+
+
+def test_waiter_says_that_its_period_has_ended(lockd, lockd_server, lockd_client, monkeypatch):
+    monkeypatch.setattr(clock, "_unix_offset", 55 - clock.now())
+    with lockd_client.lock("job", owner="ann"), ThreadPoolExecutor(1) as pool:
+        pool.submit(lockd_server.until_waiting, "job")
+        pool.submit(lockd_server.advance, 6)
+        result = lockd("run", "job", "--every", "1m", "--", "true")
+    assert result.exit_code == 1
+    assert "the period 1970-01-01T00:00Z/1m ended during the wait\njob is held by ann" in result.stderr
+
+
+def test_quota_refuses_only_new_keys(lockd):
+    assert lockd("quota", "set", "--prefix", "ci/", "--runs", "1").exit_code == 0
+    assert [lockd("run", "ci/a", "--once", key, "--", "true").exit_code for key in "aba"] == [0, 69, 0]
+    assert lockd("quota", "list").stdout.split() == ["PREFIX", "RUNS", "ci/", "1", "of", "1"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--at-least", "0.2"]])
+def test_take_over_records_the_success(lockd_server, lockd_client, options):
+    with lockd_client.run_lock("index", "v1") as lock:
+        ticket = lock.detach(60)
+    with Process(lockd_server, "run", "--take-over", str(ticket), *options, *SHOW) as process:
+        assert process.end() == (0, "v1 1\n", "")
+    assert lockd_client.run_record("index", "v1").succeeded
+
+
+@pytest.mark.slow
+def test_success_after_a_broken_lock_is_reported_as_not_recorded(lockd_server, lockd_client):
+    once = ("run", "index", "--once", "v1", "--ttl", "1h")
+    with Process(lockd_server, *once, *UNTIL_INPUT_ENDS, stdin=subprocess.PIPE) as process:
+        process.line()
+        lockd_client.break_hold(lockd_client.holders("index")[0].token, reason="stuck", owner="bob")
+        code, _, stderr = process.end()
+    assert code == 75
+    assert "sh succeeded, but its success was not recorded, so it may run again: the lock index was" in stderr
+    assert not lockd_client.run_record("index", "v1").succeeded
+
+
+@pytest.mark.slow
+def test_terminated_command_is_a_failed_attempt(lockd_server, lockd_client):
+    with Process(lockd_server, "run", "index", "--once", "v1", "--", "sh", "-c", "echo; exec sleep 600") as process:
+        process.line()
+        process.popen.terminate()
+        assert process.end()[0] == 143
+    record = lockd_client.run_record("index", "v1")
+    assert (record.succeeded, record.running) == (False, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key", "code", "message"), [("v1", 0, "already done"), ("v2", 1, "would cause a deadlock")])
+def test_nested_run_of_the_same_name_passes_only_if_its_work_is_done(lockd_server, lockd_client, key, code, message):
+    with lockd_client.run_lock("index", "v1"):
+        pass
+    inner = (sys.executable, "-c", MAIN, "run", "index", "--once", key, *SHOW)
+    # Without a place for the marker file, the inner run is an agent of its own.
+    with Process(lockd_server, "run", "index", "--", *inner, env={"TMPDIR": "/nonexistent"}) as process:
+        exit_code, stdout, stderr = process.end()
+    assert (exit_code, stdout, message in stderr) == (code, "", True)
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "message"),
+    [
+        ("--once ''", 65, "the key of --once is empty; it must be 1 to 256 bytes"),
+        ("--every 7h", 65, "--every must divide a day"),
+        ("--every 0", 65, "--every must be more than 0"),
+        ("--every 1d --timezone Mars", 65, "--timezone must be UTC or a name"),
+        ("--every 1d --keep 1h", 65, "--keep is 1h; it must be at least the period of 1d"),
+        ("--once a --attempts 0", 65, "--attempts must be from 1"),
+        ("--once a --shared", 64, "--once and --shared cannot be combined"),
+        ("--once a --slot-of b=2", 64, "--once and --slot-of cannot be combined"),
+        ("--once a --take-over 1", 64, "--once and --take-over cannot be combined"),
+        ("--once a --every 1d", 64, "--once and --every cannot be combined"),
+        ("--every 1d --at-least 50", 64, "--every and --at-least cannot be combined"),
+        ("--once a other", 64, "--once takes one NAME, not 2"),
+        ("--once a --timezone UTC", 64, "--timezone requires --every"),
+        ("--key v1", 65, "use --once KEY"),
+        ("--attempts 2", 64, "--attempts requires --once or --every"),
+    ],
+)
+def test_invalid_options_are_refused_before_connecting(options, code, message):
+    result = run(None, "run", "job", *shlex.split(options), "--", "true")
+    assert result.exit_code == code
+    assert message in result.stderr

@@ -1,0 +1,245 @@
+"""Tests `run_once()` with a key or a period, and `run_lock()`, against an in-process node."""
+
+import asyncio
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
+
+import pytest
+
+from lockd_client import (
+    AlreadyDone,
+    AttemptsExhausted,
+    HoldBusy,
+    InvalidArgument,
+    LockdClient,
+    LockLost,
+    LockTimeout,
+    NotOwned,
+    SuccessNotRecorded,
+    clock,
+    current_run,
+)
+from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.examples import examples
+
+DAY_S = 86_400
+
+
+@pytest.fixture
+def pool(lockd_server):
+    with ThreadPoolExecutor() as pool:
+        yield pool
+        lockd_server.close()  # This ends the calls of a failed test.
+
+
+@pytest.fixture
+def monday(lockd_server, monkeypatch):
+    """Sets the clients' time of day to one second after the start of Monday, 1 January 2024, in UTC."""
+    monkeypatch.setattr(clock, "_unix_offset", 1_704_067_201 - clock.now())
+
+
+def test_function_runs_until_it_succeeds_once_for_each_key(lockd_client):
+    @lockd_client.run_once("index", key=lambda version: version, owner="ann")
+    def build(version):
+        if (current_run().key, current_run().attempt) == ("v1", 1):
+            raise OSError("disk full")
+        return current_run().attempt
+
+    with pytest.raises(OSError, match="disk full"):
+        build("v1")
+    assert [build("v1"), build("v1"), build(version="v2")] == [2, None, 1]
+    found = {run.key: (run.succeeded, run.attempts, run.owner) for run in lockd_client.runs("ind")}
+    assert found == {"v1": (True, 2, "ann"), "v2": (True, 1, "ann")}
+    assert [lockd_client.forget_run("index", "v2") for _ in range(2)] == [True, False]
+    assert build("v2") == 1
+    with pytest.raises(NotOwned, match="only inside"):
+        current_run()
+    with pytest.raises(InvalidArgument, match="key must be a str, not None"):
+        build(None)
+
+
+async def test_waiter_takes_over_from_a_cancelled_task_and_the_rest_skip(lockd_server):
+    started = asyncio.Event()
+
+    @lockd_server.async_client().run_once("index", key="v1")
+    async def build():
+        started.set()
+        if current_run().attempt == 1:
+            await asyncio.Future()
+        return current_run().attempt
+
+    first = asyncio.create_task(build())
+    await started.wait()
+    others = asyncio.gather(*(build() for _ in range(5)))
+    await asyncio.to_thread(lockd_server.until_waiting, "index", 5)
+    first.cancel()
+    assert [result for result in await others if result is not None] == [2]
+
+
+async def test_client_for_django_views_records_success(lockd_server):
+    from lockd_client.django.blocking_work import ViewClient
+
+    async with ViewClient(lockd_server.endpoint) as client:
+        async with client.run_lock("index", "v1"):
+            pass
+        assert [record.succeeded async for record in client.runs()] == [True]
+
+
+def test_running_or_exhausted_work_is_not_mistaken_for_done(lockd_server, lockd_client):
+    build = lockd_server.client().run_once("index", key="v1", attempts=1, wait=0)(pytest.fail)
+    lock = lockd_client.run_lock("index", "v1")
+    lock.acquire()
+    with pytest.raises(LockTimeout):
+        build()
+    with pytest.raises(HoldBusy, match="The work is running"):
+        lockd_client.forget_run("index", "v1")
+    lock.release()
+    assert (lock.key, lock.attempt) == ("", 0)
+    with pytest.raises(AttemptsExhausted, match="Attempt 1 of 'index' with key 'v1'") as refusal:
+        build()
+    assert pickle.loads(pickle.dumps(refusal.value)).record.attempts == 1
+
+
+def test_already_done_from_inside_the_function_is_a_failure(lockd_client):
+    inner = pickle.loads(pickle.dumps(lockd_client.run_lock("inner", "v1")))
+    with inner:
+        pass
+    with pytest.raises(AlreadyDone):
+        lockd_client.run_once("outer", key="v1")(inner.acquire)()
+    assert not lockd_client.run_record("outer", "v1").succeeded
+
+
+def test_record_expires_after_keep(lockd_server, lockd_client):
+    build = lockd_client.run_once("index", key="v1", keep=60)(lambda: "built")
+    assert build() == "built"
+    lockd_server.advance(59)
+    assert build() is None
+    lockd_server.advance(2)
+    assert build() == "built"
+
+
+@pytest.mark.parametrize("noticed", [False, True])
+def test_lost_lock_records_no_success(lockd_server, lockd_client, noticed):
+    @lockd_client.run_once("index", key="v1")
+    def build():
+        return lockd_server.lose(current_run()) if noticed else lockd_server.expire("index")
+
+    with pytest.raises(SuccessNotRecorded, match="succeeded, but its success was not recorded") as failure:
+        build()
+    assert isinstance(failure.value.__cause__, LockLost)
+    assert not failure.value.is_unknown
+    eventually(lambda: not lockd_client.is_locked("index"))
+    assert not lockd_client.run_record("index", "v1").succeeded
+
+
+def release_during_partition(lockd_server, client, pool):
+    lock = client.run_lock("index", "v1", ttl=30)
+    lock.acquire()
+    lockd_server.partition(client)
+    release = pool.submit(lock.release, succeeded=True)
+    lockd_server.until_asking(client)
+    lockd_server.advance(11)
+    lockd_server.until_asking(client)
+    return release
+
+
+def test_success_is_recorded_after_an_outage_that_outlasts_the_timeout(lockd_server, lockd_client, pool):
+    release = release_during_partition(lockd_server, lockd_client, pool)
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(5)
+    release.result(TIMEOUT_S)
+    assert lockd_client.run_record("index", "v1").succeeded
+
+
+def test_success_is_reported_as_unknown_after_an_outage_that_outlasts_the_lease(lockd_server, lockd_client, pool):
+    release = release_during_partition(lockd_server, lockd_client, pool)
+    lockd_server.advance(30)
+    with pytest.raises(SuccessNotRecorded, match="succeeded, but it is not known whether") as failure:
+        release.result(TIMEOUT_S)
+    assert failure.value.is_unknown
+
+
+def test_receiver_of_a_hand_over_records_the_success(lockd_client):
+    with lockd_client.run_lock("index", "v1") as lock:
+        with pytest.raises(InvalidArgument, match="cannot be converted"):
+            lock.downgrade()
+        ticket = lock.detach(60)
+    assert lockd_client.run_record("index", "v1").running
+    with lockd_client.take_over(ticket, owner="bob") as taken:
+        assert (taken.key, taken.attempt) == ("v1", 1)
+    record = lockd_client.run_record("index", "v1")
+    assert (record.succeeded, record.attempts, record.owner) == (True, 1, "bob")
+
+
+@pytest.mark.usefixtures("monday")
+def test_waiter_gives_up_when_its_period_ends(lockd_server, lockd_client, pool):
+    job = lockd_server.client().run_once("job", every=20)(lambda: current_run().key)
+    with lockd_client.run_lock("job", every=20):
+        waiter = pool.submit(job)
+        lockd_server.until_waiting("job")
+        lockd_server.advance(18)
+        assert lockd_server.waiters("job")
+        lockd_server.advance(2)
+        with pytest.raises(LockTimeout, match="is held by .* The period 2024-01-01T00:00:00Z/20s has ended"):
+            waiter.result(TIMEOUT_S)
+    assert [job(), job()] == ["2024-01-01T00:00:20Z/20s", None]
+
+
+@pytest.mark.usefixtures("monday")
+def test_weekly_job_adapts_its_wait_to_the_limit_of_the_node(lockd_client, monkeypatch):
+    monkeypatch.setattr("lockd_client._core.periodic_hold.DAY_S", 5 * DAY_S)
+    with lockd_client.run_lock("job", every=7 * DAY_S, timezone="UTC") as lock:
+        assert lock.key == "2024-01-01/7d"
+
+
+@pytest.mark.usefixtures("monday")
+def test_wait_continues_after_each_step_until_the_period_ends(lockd_server, lockd_client, pool, monkeypatch):
+    monkeypatch.setattr("lockd_client._core.periodic_hold.DAY_S", 5)
+    with lockd_client.lock("job"):
+        waiter = pool.submit(lockd_server.client().run_once("job", every=60)(lambda: "ran"))
+        lockd_server.until_waiting("job")
+        lockd_server.advance(6)
+        lockd_server.until_waiting("job")
+    assert waiter.result(TIMEOUT_S) == "ran"
+
+
+def test_examples_of_the_manual_run_their_work_once(lockd_server, capsys):
+    page = {name: Mock() for name in ("remove_partial_index", "write_index", "make_backup", "migrate")}
+    decorators, block = examples("once.md", "In Python")
+    exec(decorators, page)
+    with page["client"]:
+        for _ in range(2):
+            for _ in range(2):
+                page["build_index"]("abc")
+                page["backup"]()
+            exec(block, page)
+            lockd_server.advance(DAY_S)
+    assert [page[name].call_count for name in ("write_index", "make_backup", "migrate")] == [1, 2, 1]
+    assert "migrated by" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({}, "requires key, every or at_least"),
+        ({"key": ""}, "key is empty; it must be 1 to 256 bytes"),
+        ({"key": "é" * 129}, "key has 258 bytes"),
+        ({"key": 7}, "key must be a str, not int"),
+        ({"key": "a", "every": 60}, "key and every cannot be combined"),
+        ({"key": "a", "at_least": 60}, "at_least and key cannot be combined"),
+        ({"key": "a", "shared": True}, "shared cannot be used with key or every"),
+        ({"key": "a", "timezone": "UTC"}, "timezone requires every"),
+        ({"key": "a", "attempts": 0}, "attempts must be from 1"),
+        ({"key": "a", "keep": 0}, "keep must be more than 0"),
+        ({"key": "a", "keep": 4000 * DAY_S}, "at most 3650d"),
+        ({"every": 420}, "every must divide a day, .* not 7m"),
+        ({"every": 2 * DAY_S}, "or be a week"),
+        ({"every": 0.5}, "whole number of seconds"),
+        ({"every": 60, "keep": 59}, "at least the period of 1m"),
+        ({"every": DAY_S, "timezone": "Europe"}, "timezone must be UTC or a name"),
+    ],
+)
+def test_invalid_arguments_are_refused_when_the_function_is_decorated(arguments, message):
+    with LockdClient("127.0.0.1:1") as client, pytest.raises(InvalidArgument, match=message):
+        client.run_once("job", **arguments)

@@ -1,0 +1,10 @@
+"""Runs `make one-build` with a few callers."""
+
+import pytest
+
+from tests.integration.one_build import check_one_build
+
+
+@pytest.mark.slow
+async def test_callers_get_one_build_despite_failed_builders_and_a_dead_leader(tmp_path):
+    await check_one_build(tmp_path, callers=30)
