@@ -46,7 +46,7 @@ _END = b"\nlockd backup end "
 _DIGITS = 64
 _END_BYTES = len(_END) + _DIGITS + 1
 
-_COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c", "runs": b"u"}
+_COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c", "runs": b"o"}
 _SCALARS, _WAITERS = STATE + b"s", STATE + b"w"
 
 
@@ -117,7 +117,12 @@ def _version_needed(view: View) -> int:
     Earlier releases can then check and restore a backup that uses no newer feature, which is also the way back to them
     after an upgrade. Version 5 added only the cluster ID, which every restore replaces.
     """
-    return max(_version_of(change.value) for change in decode_records(view.scan(STATE)))
+    needed = 0
+    for change in decode_records(view.scan(STATE)):
+        needed = max(needed, _version_of(change.value))
+        if needed == VERSION:
+            break
+    return needed
 
 
 def _version_of(row: t.Value | None) -> int:

@@ -12,6 +12,7 @@ import itertools
 import os
 import random
 import signal
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
@@ -146,11 +147,12 @@ class Node:
         clock: Clock | None = None,
         options: ServerOptions = CONNECTIONS,
         cpu: Callable[[], float] = float,
+        wall: Callable[[], float] = time.time,
     ) -> None:
         """Builds the node without starting it. Raises CertificateError if its certificates cannot be used.
 
         `clock` defaults to the system clock, and `options` are the gRPC options for client connections. `cpu` is the
-        clock of cpu_time.py.
+        clock of cpu_time.py, and `wall` returns the Unix time.
         """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
@@ -177,13 +179,13 @@ class Node:
             clock=clock or SystemClock(),
             rng=rng,
             offload=offload,
-            settings=_settings(config, cpu),
+            settings=_settings(config, cpu, wall),
             authorizer=self._policy.authorize_proposal,
         )
         self._tls = _server_tls(config, self._reloader.material)
         client_certs = self._tls.client_certs if self._tls else None
         self.services = Services(
-            config, self.replica, self._policy, self._is_node, self._reloader.expires, client_certs
+            config, self.replica, self._policy, self._is_node, self._reloader.expires, client_certs, wall
         )
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.ready)
         self._reconnecting: asyncio.Task[None] | None = None
@@ -438,7 +440,7 @@ def _preferences(config: Config) -> Preferences:
     return Preferences({node.id: node.priority for node in config.nodes}, config.slow_leader_steps_aside)
 
 
-def _settings(config: Config, cpu: Callable[[], float]) -> Settings:
+def _settings(config: Config, cpu: Callable[[], float], wall: Callable[[], float]) -> Settings:
     timing, limits = config.timing, config.limits
     # Delayed renewals count as calls in progress, and must leave room for their caller's other calls.
     delayed_max = min(RenewalDelay().count_max, limits.calls_per_caller_max // 2, limits.stream_operations_max // 2)
@@ -451,6 +453,7 @@ def _settings(config: Config, cpu: Callable[[], float]) -> Settings:
         renewal_delay=RenewalDelay(timing.renewal_delay_max_ms / 1000, delayed_max),
         preferences=_preferences(config),
         cpu_clock=cpu,
+        wall=wall,
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
         history=_retention(config),

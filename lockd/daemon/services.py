@@ -1,7 +1,6 @@
 """Creates the services that answer a node's clients, and wires them to the replica and the metrics."""
 
 import socket
-import time
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from functools import partial
@@ -70,11 +69,12 @@ class Services:
         is_node: Callable[[frozenset[str]], bool],
         expires: Callable[[], datetime | None],
         client_certs: ClientCertTracker | None,
+        wall: Callable[[], float],
     ) -> None:
         """Creates all services of a node on top of its replica.
 
         `is_node` checks whether a certificate's names belong to a member, and `expires` returns when this node's
-        certificate expires. `client_certs` is None without TLS.
+        certificate expires. `client_certs` is None without TLS. `wall` returns the Unix time.
         """
         limits = config.limits
         self.admission = Admission(replica, limits, policy)
@@ -110,10 +110,10 @@ class Services:
                 self.watches,
                 Overview(self.admission),
                 SizeService(self.admission),
-                RunService(self.admission, time.time),
+                RunService(self.admission, wall),
                 SearchService(self.admission),
                 HistoryService(self.admission),
-                ReportService(self.admission),
+                ReportService(self.admission, wall),
             ),
             _LOCKD["AccessService"]: (UnaryService(self.admission, ACCESS_METHODS),),
             _LOCKD["QuotaService"]: (QuotaService(self.admission),),
@@ -141,7 +141,7 @@ class Services:
                 open={"Stream": self.streams.count, "Watch": self.watches.count},
                 state_bytes_max=limits.state_bytes_max,
                 runs_max=limits.runs_max,
-                wall=time.time,
+                wall=wall,
                 expires=expires,
                 disk=self.disk,
             )

@@ -298,14 +298,15 @@ def quotas(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Fin
     found = {(quota.prefix, quota.identity): quota for status in statuses for quota in status.quotas}
     for (prefix, identity), quota in sorted(found.items()):
         subject, option = escaped(prefix or identity), "--prefix" if prefix else "--identity"
-        for field in ("holds", "waiters", "sessions"):
+        for field in ("holds", "waiters", "sessions", "runs"):
             if quota_limit := getattr(quota, field):
                 what = "is used up" if quota_limit.used >= quota_limit.most else "is nearly used up"
+                listing = suggest("runs list" if field == "runs" else "list", prefix)
                 command = suggest("quota set", options=f"{option} {shell_word(prefix or identity)} --{field} N")
                 yield Finding(
                     "quotas",
                     f"the quota for {subject} {what}: {quota_limit.used} of {quota_limit.most} {field}",
-                    f"Find out who uses it ({suggest('list', prefix)}), or raise it: {command}",
+                    f"Find out who uses it ({listing}), or raise it: {command}",
                 )
 
 

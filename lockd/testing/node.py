@@ -16,6 +16,7 @@ from lockd.daemon.node import Node
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.testing.manual_clock import ManualClock, ManualClockLoop
 from lockd.testing.proxy import HOST, TcpProxy
+from lockd_client.clock import unix_time
 
 T = TypeVar("T")
 
@@ -187,7 +188,14 @@ class NodeThread:
             config = _config(main.port)
             with _preserve_fd_limit():
                 self._node = Node(
-                    config, MemoryStore(), MemorySnapshots(), worker, lambda: config, clock=self._clock, options=()
+                    config,
+                    MemoryStore(),
+                    MemorySnapshots(),
+                    worker,
+                    lambda: config,
+                    clock=self._clock,
+                    options=(),
+                    wall=unix_time,
                 )
             running = self._loop.create_task(self._node.run())
             try:

@@ -156,6 +156,30 @@ groups:
             At 100%, new requests are rejected with QUOTA_REACHED, but existing locks can still be renewed and released.
             Use lockd list to see the holders, and lockd quota set to raise the quota.
 
+      - alert: LockdPeriodicJobOverdue
+        # A node that is cut off from the others has not seen the latest successes, so this takes the minimum.
+        expr: min by (job, name) (lockd_periodic_job_overdue_seconds) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The periodic job {{ $labels.name }} has been overdue for {{ $value | humanizeDuration }}"
+          description: >-
+            The job fails, hangs or is no longer started. Use lockd explain NAME to see its holder and its last
+            attempts. If the job was retired, remove it with lockd runs forget NAME --job.
+
+      - alert: LockdRunRecordsNearlyFull
+        expr: >-
+          max by (job) (lockd_run_records / (lockd_run_records_max > 0)) > 0.8
+          or max by (job) (2 * lockd_run_records_size_bytes / lockd_state_size_max_bytes) > 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its room for run records"
+          description: >-
+            At 100%, work with a new key is refused, including the next run of every periodic job. Use lockd runs list
+            to see whose records these are. Keep them for a shorter time, set a quota, or raise limits.runs_max and
+            limits.state_bytes_max in cluster.yml.
+
       - alert: LockdLeasesExpire
         expr: >-
           max by (job) (increase(lockd_lock_events_total{event="expired"}[30m])) > 10

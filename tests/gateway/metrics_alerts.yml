@@ -31,6 +31,11 @@ tests:
       - {series: 'lockd_quota_max{job="lockd", instance="db1", prefix="ci/", identity="", counted="holds"}', values: '10x120'}
       - {series: 'lockd_quota_used{job="lockd", instance="db1", prefix="old/", identity="", counted="holds"}', values: '1x120'}
       - {series: 'lockd_quota_max{job="lockd", instance="db1", prefix="old/", identity="", counted="holds"}', values: '0x120'}
+      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db1", name="cron/backup"}', values: '0x120'}
+      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db2", name="cron/backup"}', values: '0+30x120'}
+      - {series: 'lockd_run_records{job="lockd", instance="db1"}', values: '5x120'}
+      - {series: 'lockd_run_records_max{job="lockd", instance="db1"}', values: '10x120'}
+      - {series: 'lockd_run_records_size_bytes{job="lockd", instance="db1"}', values: '50x120'}
     promql_expr_test:
       - {expr: 'count(ALERTS)', eval_time: 1h, exp_samples: []}
 
@@ -62,6 +67,8 @@ tests:
       - {series: 'lockd_state_size_max_bytes{job="lockd", instance="db2"}', values: '1000x120'}
       - {series: 'lockd_quota_used{job="lockd", instance="db2", prefix="", identity="ann", counted="sessions"}', values: '10x120'}
       - {series: 'lockd_quota_max{job="lockd", instance="db2", prefix="", identity="ann", counted="sessions"}', values: '10x120'}
+      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db2", name="cron/backup"}', values: '0+30x120'}
+      - {series: 'lockd_run_records_size_bytes{job="lockd", instance="db2"}', values: '450x120'}
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 1h
@@ -76,8 +83,10 @@ tests:
           - {labels: '{alertname="LockdNodeDown"}', value: 1}
           - {labels: '{alertname="LockdNotReady"}', value: 1}
           - {labels: '{alertname="LockdPeerLags"}', value: 1}
+          - {labels: '{alertname="LockdPeriodicJobOverdue"}', value: 1}
           - {labels: '{alertname="LockdQuotaNearlyUsed"}', value: 1}
           - {labels: '{alertname="LockdReplicasDiverged"}', value: 1}
+          - {labels: '{alertname="LockdRunRecordsNearlyFull"}', value: 1}
           - {labels: '{alertname="LockdSlowCalls"}', value: 1}
           - {labels: '{alertname="LockdSlowDisk"}', value: 1}
           - {labels: '{alertname="LockdStateFull"}', value: 1}

@@ -50,6 +50,7 @@ KINDS: dict[str, Callable[[], list[c.Command]]] = {
     "holds with texts beyond ASCII": lambda: [lock(text(12), reason="𝄞" + text(400))],
     "holds with much metadata": lambda: [lock(text(9), metadata=tuple((text(9), text(9)) for _ in range(90)))],
     "sets": lambda: [lock(*(text(12) for _ in range(64)))],
+    "runs": lambda: [lock(text(50), once=c.Once(text(64), 1_000, period_ms=1_000), owner=text(20))],
     "waits": waiting,
     "sessions": lambda: [open_session(owner=text(20))],
     "requests that were refused": refused,

@@ -13,7 +13,7 @@ from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken
 from lockd.machine.state import State
 from lockd.machine.transaction import holders
-from lockd.machine.versions import MODES
+from lockd.machine.versions import MODES, RUNS
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.codec import MODES_MARKER, STATE, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
@@ -77,6 +77,19 @@ async def test_a_restored_cluster_keeps_sizes_slots_trees_asks_and_tickets():
     assert [(holder.tree, holder.asked and holder.asked.reason) for holder in holders(state, "db/1", 9)] == [
         ("db/", "deploy")
     ]
+
+
+async def test_a_restored_cluster_keeps_run_records_and_periodic_jobs():
+    async with running() as node:
+        for key in "monday", "tuesday":
+            grant = await node.lock("a", mode=pb.ONCE, key=key, period_ms=1_000)
+            await node.unlock(token=grant.token, succeeded=key == "monday")
+        backup, original = await taken(node), node.replica.state
+    assert (backup.header.machine, backup.header.runs) == (RUNS, 2)
+    rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
+    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
+    assert (state.runs, state.jobs) == (original.runs, original.jobs)
 
 
 async def test_backup_progress_runs_from_zero_to_the_record_total():

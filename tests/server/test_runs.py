@@ -116,11 +116,19 @@ async def test_a_full_table_refuses_only_new_keys():
         assert (await succeed(node, key="new")).succeeded
 
 
+async def test_brief_records_leave_a_tenth_of_the_table_to_periodic_jobs():
+    async with running(runs_max=10) as node:
+        for number in range(9):
+            await succeed(node, key=str(number), keep_ms=TTL_MS)
+        assert "the rest is reserved" in (await refused(node, "Lock", **ONCE, keep_ms=TTL_MS)).message
+        assert (await succeed(node, keep_ms=TTL_MS, period_ms=1_000)).succeeded
+
+
 async def test_records_leave_half_of_the_memory_limit_to_locks():
     async with running(state_bytes_max=2**20) as node:
         await succeed(node)
         node.replica.state.run_bytes = 2**19
-        assert "half of state_bytes_max" in (await refused(node, "Lock", **ONCE | {"key": "new"})).message
+        assert "50% of state_bytes_max" in (await refused(node, "Lock", **ONCE | {"key": "new"})).message
         assert (await node.lock("a")).acquired
 
 

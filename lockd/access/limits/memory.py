@@ -67,10 +67,12 @@ class MemoryLimit:
         )
         raise Refused(Reason.LIMIT_REACHED, message, limit=LIMIT)
 
-    def check_new_run(self, state: State) -> None:
-        """Raises Refused if run records and periodic jobs have used up their share of the limit."""
-        if self._bytes_max and state.run_bytes >= RUNS_FRACTION * self._bytes_max:
-            raise runs_full(f"run records use {state.run_bytes // _MIB} MiB, which is their half of {LIMIT}")
+    def check_new_run(self, state: State, share: float) -> None:
+        """Raises Refused if run records and periodic jobs have used up this share of their part of the limit."""
+        if self._bytes_max and state.run_bytes >= share * RUNS_FRACTION * self._bytes_max:
+            raise runs_full(
+                f"run records use {state.run_bytes // _MIB} MiB; the limit is {share * RUNS_FRACTION:.0%} of {LIMIT}"
+            )
 
 
 def runs_full(problem: str) -> Refused:

@@ -15,7 +15,7 @@ from lockd.access.limits.slots import check_limit, check_share, limit_reached
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits
 from lockd.machine import commands as c
-from lockd.machine.constants import MARK_RANGES_MAX, RECORD_KEEP_MS
+from lockd.machine.constants import DAY_MS, MARK_RANGES_MAX, RECORD_KEEP_MS
 from lockd.machine.state import State
 
 BUCKET_S = 10.0
@@ -25,6 +25,11 @@ KEPT_BUCKETS = int(RECORD_KEEP_MS / 1000 / BUCKET_S) + 1
 
 CONNECTIONS_MIN = 1000
 """Counters of anonymous connections are first swept at this number, and then at twice the number that survived."""
+
+BRIEF_RUNS_SHARE = 0.9
+"""Run records that are kept for less than a day, and have no period, are refused once this share of the room is used.
+A busy task queue then cannot stop the nightly jobs.
+"""
 
 _RECORDED = frozenset(kind for kind, rule in RULES.items() if rule.is_recorded)
 _RECORDS_PER_MARK_MAX = 1 + MARK_RANGES_MAX
@@ -142,7 +147,11 @@ class CallerLimits:
             raise runs_full(f"{len(state.runs)} of {limit} run records are kept")
         if once.period_ms and name not in state.jobs and len(state.jobs) >= limit:
             raise runs_full(f"{len(state.jobs)} of {limit} periodic jobs are kept")
-        self._memory.check_new_run(state)
+        share = 1.0 if once.period_ms or once.keep_ms >= DAY_MS else BRIEF_RUNS_SHARE
+        if len(state.runs) >= share * limit:
+            reserved = "the rest is reserved for periodic jobs and for records that are kept for a day or more"
+            raise runs_full(f"{len(state.runs)} of {limit} run records are kept, and {reserved}")
+        self._memory.check_new_run(state, share)
 
     def _check_records(self, caller: Caller, limit: int) -> None:
         state = self._replica.state

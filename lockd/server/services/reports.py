@@ -1,7 +1,6 @@
 """Implements Report, Timeline, Blockers and Activity, which summarise a period of this node's history."""
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -38,8 +37,8 @@ PeriodRequest = pb.ReportRequest | pb.TimelineRequest | pb.ActivityRequest
 class ReportService:
     """Serves the four calls. Each raises Refused if its request is invalid or not allowed, or exceeds a limit."""
 
-    def __init__(self, admission: Admission) -> None:
-        self._admission = admission
+    def __init__(self, admission: Admission, wall: Callable[[], float]) -> None:
+        self._admission, self._wall = admission, wall
         self._slots = FairSlots("reports", CALLS_MAX)
         self._turn = asyncio.Lock()
 
@@ -134,7 +133,7 @@ class ReportService:
                 await replica.history.write_done.wait()  # Opening a view during a slow write would block the loop.
                 staleness = pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
                 with HistoryView(replica.history) as view:
-                    source = Source(view, replica.state, time.time_ns() // 1_000_000, has_leader=bool(replica.leader))
+                    source = Source(view, replica.state, int(1000 * self._wall()), has_leader=bool(replica.leader))
                     await steps.run(source.open(), replica.history.offload)
                     response = await steps.run(compute(source), replica.history.offload)
         self._admission.policy.check_valid(caller.credential)  # The access token may have been revoked meanwhile.

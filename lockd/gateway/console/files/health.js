@@ -49,7 +49,8 @@ function diskText(nodes) {
 
 /** Describes the quotas of a status, which lists only those that are nearly or completely used. */
 function quotaText(quotas) {
-  const isFull = (quota) => [quota.holds, quota.waiters, quota.sessions].some((each) => each && each.used >= each.most);
+  const isFull = (quota) =>
+    [quota.holds, quota.waiters, quota.sessions, quota.runs].some((each) => each && each.used >= each.most);
   const full = quotas.filter(isFull).length;
   if (full) return `${count(full)} used up`;
   return quotas.length ? `${count(quotas.length)} nearly used up` : "within limits";

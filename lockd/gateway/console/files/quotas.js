@@ -8,7 +8,7 @@ import { button, dialog, field, isBound, isOperator, live, may, node, tell } fro
 import { lockLink, pageUrl } from "./links.js";
 import { count } from "./times.js";
 
-const LIMITS = { holds: "Held locks", waiters: "Waiters", sessions: "Sessions" };
+const LIMITS = { holds: "Held locks", waiters: "Waiters", sessions: "Sessions", runs: "Run records" };
 const EVERY_MS = 5000;
 const ROWS = 50;
 

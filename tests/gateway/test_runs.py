@@ -1,0 +1,36 @@
+"""Tests run records and periodic jobs over HTTP and in the metrics."""
+
+from unittest.mock import patch
+
+from lockd.metrics import runs
+from tests.server.modes import AUTH, OPS, TEAM
+from tests.support.metrics import metrics, until
+from tests.support.node import running_with_http
+
+
+async def test_a_run_is_recorded_listed_and_forgotten_over_http():
+    async with running_with_http() as (_, http):
+        record = {"name": "cron/backup", "key": "a/b c"}
+        lock = {**record, "mode": "ONCE", "periodMs": 86_400_000}
+        token = (await http.post("/v1/lock", json=lock)).json()["token"]
+        run = (await http.post("/v1/unlock", json={"token": token, "succeeded": True})).json()["run"]
+        done = (await http.post("/v1/lock", json=lock)).json()
+        assert (done["outcome"], done["run"]) == ("DONE", run)
+        assert (await http.get("/v1/runs", params=record)).json()["runs"] == [run]
+        assert (await http.get("/v1/periodic-jobs")).json()["jobs"][0]["lastSuccess"] == run
+        assert (await http.delete("/v1/runs", params=record)).json()["forgotten"]
+        assert (await http.delete("/v1/runs?name=cron/backup&job=true")).json()["forgotten"]
+        assert (await http.post("/v1/lock", json=lock)).json()["acquired"]
+
+
+async def test_the_most_overdue_visible_jobs_get_the_limited_series():
+    async with running_with_http(auth=AUTH) as (_, http):
+        http.headers["Authorization"] = f"Bearer {OPS}"
+        for name, period_ms in ("a", 86_400_000), ("b", 1), ("db/team/c", 1):
+            await http.post("/v1/lock", json={"name": name, "mode": "ONCE", "key": "k", "periodMs": period_ms})
+        with patch.object(runs, "JOBS_MAX", 1):
+            found = await until(http, "lockd_periodic_jobs_overdue", 2)
+            restricted = await metrics(http, {"Authorization": f"Bearer {TEAM}"})
+        assert found.by("lockd_periodic_job_overdue_seconds", "name").keys() == {"b"}
+        assert restricted.by("lockd_periodic_job_overdue_seconds", "name").keys() == {"db/team/c"}
+        assert "lockd_run_records" not in restricted.samples

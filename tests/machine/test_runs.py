@@ -1,0 +1,167 @@
+"""Tests run records and periodic jobs in the state machine."""
+
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from lockd.machine import commands as c
+from lockd.machine import expiry, transaction
+from lockd.machine import outcomes as o
+from lockd.machine.apply import validation_error
+from lockd.machine.constants import JOB_KEEP_MS, RECORD_KEEP_MS
+from lockd.raft.leader_term import UNUSED_ENTRY_MS, needs_clock_entry
+from tests.machine.driver import (
+    Machine,
+    again,
+    break_lock,
+    call,
+    cancel,
+    granted,
+    lock,
+    read_lock,
+    request,
+    take_over,
+    unlock,
+)
+
+KEEP_MS = 1_000
+ONCE = c.Once("k", KEEP_MS)
+
+
+def succeed(token: int) -> c.Release:
+    return replace(unlock(token), succeeded=True)
+
+
+def forget(key: str = "k") -> c.ForgetRun:
+    return c.ForgetRun(call=call(), request=request(), name="a", key=key)
+
+
+def limit_runs(most: int) -> c.SetQuota:
+    return c.SetQuota(call=call(), request=request(), prefix="a", bounds=(c.QuotaLimit(c.QuotaResource.RUNS, most),))
+
+
+def test_success_dismisses_only_the_waiters_with_its_key_even_behind_others():
+    m = Machine()
+    token = m.hold("a", once=ONCE)
+    other, plain, same = m.wait("a", once=c.Once("other", KEEP_MS)), m.wait("a"), m.wait("a", once=ONCE)
+    m.run(succeed(token))
+    assert [type(m.last_answer(each)) for each in (other, plain, same)] == [o.Granted, o.Queued, o.Done]
+    assert isinstance(m.run(lock("a", once=ONCE, wait_ms=-1)), o.Done)
+
+
+@pytest.mark.parametrize("end", ["expired", "broken", "session is ending"])
+def test_a_hold_that_is_not_current_records_no_success(end):
+    m = Machine()
+    token = m.hold("a", once=ONCE, session=m.session(100))
+    for _ in range(2 * (end == "session is ending")):
+        m.wait("a", session=1)
+    if end == "broken":
+        m.run(break_lock(token))
+    with patch.object(transaction, "REMOVALS_PER_ENTRY", 1):
+        assert isinstance(m.run(succeed(token), at=0 if end == "broken" else 101), o.NotHeld)
+    assert m.state.holds[m.hold("a", once=ONCE)].run_attempt == 2
+
+
+def test_a_backlog_of_waiters_gets_done_despite_restarts_timeouts_and_a_short_keep():
+    m = Machine()
+    token = m.hold("a", once=c.Once("k", 1))
+    waiters = [m.wait("a", once=ONCE, wait_ms=-1 if number else 25) for number in reversed(range(30))]
+    with patch.object(transaction, "STEPS_PER_ENTRY", 4):
+        m.run(succeed(token))
+        assert len(m.state.waiters) == 25
+        while m.state.scalars.has_backlog:
+            m.restart()
+            assert len(m.entry(at=m.clock_ms + 10).answers) <= 6
+    assert {type(m.last_answer(each)) for each in waiters} == {o.Done}
+
+
+def test_each_waiter_gives_up_at_its_own_limit_on_attempts():
+    m = Machine()
+    token = m.hold("a", once=ONCE)
+    waiters = [m.wait("a", once=c.Once("k", KEEP_MS, most)) for most in (2, 2, 0, 1)]
+    m.run(unlock(token))
+    assert [type(m.last_answer(each)) for each in waiters] == [o.Granted, o.Queued, o.Queued, o.AttemptsExhausted]
+    m.run(unlock(token + 1))
+    assert [type(m.last_answer(each)) for each in waiters[1:3]] == [o.AttemptsExhausted, o.Granted]
+
+
+def test_a_record_expires_after_the_end_of_its_last_attempt():
+    m = Machine()
+    m.run(unlock(m.hold("a", once=ONCE)))
+    m.run(succeed(m.hold("a", once=ONCE)), at=5 * KEEP_MS)
+    done: Any = m.run(lock("a", once=ONCE), at=6 * KEEP_MS)
+    assert (done.run.succeeded, done.run.attempts) == (True, 2)
+    m.entry(at=6 * KEEP_MS + 1)
+    assert (m.state.runs, m.state.run_bytes) == ({}, 0)
+
+
+def test_records_cause_extra_entries_only_while_too_many_are_overdue():
+    m = Machine()
+    keep_ms = 2 * RECORD_KEEP_MS
+    for name in "abc":
+        m.run(succeed(m.hold(name, once=c.Once("k", keep_ms))))
+    for node in list(m.state.nodes):
+        m.state.drop_node(node)
+    m.entry(at=keep_ms)
+    assert not needs_clock_entry(m.state, keep_ms + UNUSED_ENTRY_MS - 1)
+    with patch.object(expiry, "RUNS_PER_ENTRY", 2):
+        m.entry(at=keep_ms + UNUSED_ENTRY_MS)
+    assert len(m.state.runs) == 1
+    assert needs_clock_entry(m.state, m.clock_ms)
+
+
+def test_retries_repeat_their_answers_after_the_record_was_forgotten():
+    m = Machine()
+    first = lock("a", once=ONCE)
+    assert m.run(first) == m.run(again(first))
+    commands: list[Any] = [succeed(1), lock("a", once=ONCE), forget()]
+    answers = [m.run(command) for command in commands]
+    m.run(unlock(m.hold("a", once=ONCE)))
+    m.restart()
+    assert [m.run(again(command)) for command in commands] == answers
+    assert not m.state.runs["a", "k"].succeeded
+
+
+def test_a_hand_over_continues_the_attempt():
+    m = Machine()
+    token = m.hold("a", once=ONCE)
+    waiter = m.wait("a", once=c.Once("k", KEEP_MS, max_attempts=1))
+    m.run(take_over(token, owner="worker"))
+    assert isinstance(m.run(succeed(token)), o.NotHeld)
+    assert m.run(forget()) == o.RunForgotten(m.state.runs["a", "k"], forgotten=False)
+    released: Any = m.run(succeed(token + 1))
+    assert (released.run.attempts, released.run.owner) == (1, "worker")
+    assert m.last_answer(waiter) == o.Done(released.run)
+
+
+def test_a_waiter_reserves_its_record_in_the_quota_until_it_leaves():
+    m = Machine()
+    m.hold("a")
+    waiter = m.wait("a", once=ONCE)
+    m.run(limit_runs(1))
+    assert isinstance(m.run(lock("ab", once=ONCE)), o.OverQuota)
+    assert m.run(c.ListRuns(call=call())) == o.RunPage(())
+    m.run(cancel(waiter))
+    assert granted(m.run(lock("ab", once=ONCE)))
+
+
+def test_a_periodic_job_outlives_its_records_and_still_counts_towards_the_quota():
+    m = Machine()
+    m.run(limit_runs(1))
+    m.run(succeed(m.hold("a", once=c.Once("monday", KEEP_MS, period_ms=500))))
+    m.entry(at=JOB_KEEP_MS)
+    tuesday = c.Once("tuesday", KEEP_MS, period_ms=500)
+    assert isinstance(m.run(lock("ab", once=tuesday)), o.OverQuota)
+    m.run(unlock(m.hold("a", once=tuesday)))
+    job = m.state.jobs["a"]
+    assert (job.success and job.success.key, job.last.key, job.overdue_unix_ms) == ("monday", "tuesday", 750)
+    m.entry(at=2 * JOB_KEEP_MS + 1)
+    assert not m.state.jobs
+
+
+def test_an_invalid_key_from_a_peer_does_not_enter_the_log():
+    invalid = c.Once("", 1), c.Once("k", 0), c.Once("k", 2**63), c.Once("k", 1, period_ms=7)
+    for command in read_lock("a", once=ONCE), lock("a", "b", once=ONCE), *[lock("a", once=each) for each in invalid]:
+        assert validation_error(command).startswith("once")
