@@ -60,7 +60,7 @@ FLOORS = {
         tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools<2.7"),
         tests=(
             *("cli", "config", "daemon", "adapters", "fence", "gateway", "pki", "server", "testing"),
-            *("frameworks/test_celery.py", "frameworks/test_django.py"),
+            *("frameworks/celery_in_process", "frameworks/test_django.py"),
         ),
         sample=(
             *("cli/test_certs.py", "daemon/test_systemd.py", "adapters/test_redis_lock.py", "fence/test_sql.py"),

@@ -43,6 +43,10 @@ def render(document, renderer):
     work(f"renderer-{renderer}", document)
 
 
+def write_report():
+    work("report", "report")
+
+
 def reindex(product):
     work(product, product)
 """
@@ -178,24 +182,49 @@ def test_one_beat_sends_and_another_takes_over_when_it_is_killed(celery: Process
         observer.unlock(marker.token)
 
 
-def test_run_once_drops_the_second_beats_copy(celery: Processes, observer: LockdClient) -> None:
-    celery.project.append(
-        "tasks.py",
-        """
-from lockd_client.celery import get_client
+UNRULY = """
+import os, time
 from witness import record
 
-@app.task
-@get_client(app).run_once("report", at_least=600)
-def report():
-    record("reports", "written")
+@app.task(base=UniqueTask, lock_ttl=2, lock_retry_delay=0.5, run_attempts=2)
+def crash():
+    record("crashes", "begun")
+    os.kill(os.getpid(), 9)
 
-app.conf.beat_scheduler = "celery.beat:Scheduler"
-app.conf.beat_schedule = {"report": {"task": "tasks.report", "schedule": 1}}
-""",
-    )
-    worker, beats = celery.worker(), [celery.beat() for _ in range(2)]
-    eventually(lambda: all("Sending due task report" in celery.log(beat) for beat in beats))
-    eventually(lambda: celery.log(worker).count("succeeded") >= 4)
-    assert celery.project.records("reports") == [["written"]]
-    observer.unlock(observer.holders("report")[0].token)
+@app.task(base=UniqueTask, lock_ttl=600, unique_name="hang/{how}")
+def hang(how):
+    record("hanging", how)
+    time.sleep(600)
+
+app.conf.worker_enable_remote_control = True
+"""
+
+UNRULY_SENDER = """
+import tasks
+
+tasks.crash.delay()
+tasks.hang.apply_async(["time-limit"], time_limit=5)
+tasks.hang.apply_async(["countdown"], task_id="countdown", countdown=600)
+tasks.hang.apply_async(["terminated"], task_id="terminated")
+tasks.correct_prices.delay("acme", "correction")
+for _ in range(2):
+    tasks.report.delay()
+"""
+
+
+def test_tasks_that_crash_hang_or_are_revoked_end_and_can_be_queued_again(celery: Processes, observer: LockdClient):
+    project = celery.project
+    project.append("tasks.py", UNRULY)
+    project.append("unruly.py", UNRULY_SENDER)
+    project.append("revoke.py", "import tasks; tasks.app.control.terminate(['countdown', 'terminated'], signal='KILL')")
+    project.run("unruly")
+    worker = celery.worker()
+    eventually(lambda: ["terminated"] in project.records("hanging"))
+    project.run("revoke")
+    eventually(lambda: "AttemptsExhausted" in celery.log(worker))
+    eventually(lambda: not [each for each in observer.list() if each.name.endswith("/queued")])
+    eventually(lambda: celery.log(worker).count("succeeded in") == 3)
+    assert len(project.records("crashes")) == 2
+    assert sorted(project.records("done")) == [["acme", "correction"], ["report", "report"]]
+    for holder in observer.list():  # These are the locks of the killed processes.
+        observer.unlock(holder.token)

@@ -11,6 +11,7 @@ from typing import Any
 import django
 import pytest
 from asgiref.sync import sync_to_async
+from celery import Celery
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError, call_command
@@ -19,6 +20,7 @@ from django.test import override_settings
 
 from lockd.testing import InProcessLockd
 from lockd_client import DeadlockError, InvalidArgument, LockdClient, LockLost, LockTimeout, Unavailable
+from lockd_client.celery import UniqueTask
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
@@ -67,6 +69,20 @@ def rows() -> int:
 
 
 # ---- settings
+
+
+def test_celery_task_uses_the_setting_and_can_wait_for_the_commit(other: LockdClient) -> None:
+    app, held = Celery(broker="memory://", set_as_current=False, fixups=[], task_always_eager=True), []
+
+    @app.task(base=UniqueTask, lock_name="{name}", shared=False)
+    def job(name):
+        held.append(other.is_locked(name))
+
+    with transaction.atomic():
+        job.delay_on_commit("a")
+        job.apply_async_on_commit(["b"])
+        assert held == []
+    assert held == [True, True]
 
 
 def test_the_clients_are_shared_and_follow_the_settings(server: InProcessLockd) -> None:

@@ -1,6 +1,8 @@
 """Creates a Celery application's client from its settings."""
 
 import inspect
+import os
+import sys
 import weakref
 from typing import Any
 
@@ -18,13 +20,18 @@ def get_client(app: Any) -> LockdClient:
     """Return the client that the tasks of a Celery application share.
 
     Args:
-        app: The application. Its setting `lockd_options` has the keyword arguments of `LockdClient`.
+        app: The application. Its setting `lockd_options` has the keyword arguments of `LockdClient`. Without
+            it, a Django project that has the setting `LOCKD` uses the same client as its views.
 
     Raises:
         InvalidArgument: The setting is invalid.
     """
     client = _clients.get(app)
     if client is None:
+        if not app.conf.get("lockd_options") and _has_django_setting():
+            from lockd_client.django import clients  # Django is optional.
+
+            return clients.get_client()
         options, known = app.conf.get("lockd_options") or {}, inspect.signature(LockdClient).parameters
         if not isinstance(options, dict):
             raise InvalidArgument('lockd_options must be a dict, as in {"endpoints": ["db1:2080"]}')
@@ -38,3 +45,10 @@ def get_client(app: Any) -> LockdClient:
 def prefix(app: Any) -> str:
     """Returns the prefix of the lock names that this package chooses."""
     return str(app.conf.get("lockd_prefix", DEFAULT_PREFIX))
+
+
+def _has_django_setting() -> bool:
+    conf = sys.modules.get("django.conf")
+    if conf is None or not (conf.settings.configured or os.environ.get(conf.ENVIRONMENT_VARIABLE)):
+        return False
+    return hasattr(conf.settings, "LOCKD")

@@ -1,24 +1,26 @@
-"""Defines the base class of Celery tasks that are queued only once.
+"""Defines the base class of Celery tasks that are queued only once."""
 
-A second lock, the marker, is held from the moment a task is queued. The sender detaches it and puts the ticket into the
-message, and the worker takes it over. Mutual exclusion never depends on the marker, so when something goes wrong with
-it, the worst result is a duplicate that runs later.
-"""
-
-import hashlib
-import json
 import logging
+import math
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any
 
-from celery import signals, uuid
-from celery.exceptions import SoftTimeLimitExceeded
-from kombu.utils import json as kombu_json
+from celery import signals, states, uuid
+from celery.exceptions import TimeLimitExceeded, WorkerLostError
 
-from lockd_client import Lock, LockdError, LockLost, LockTimeout, Slots
+from lockd_client import Holder, Lock, LockLost, LockTimeout, PermissionDenied, Slots, Unsupported
+from lockd_client.celery import _revocations
+from lockd_client.celery._delivery import MESSAGE_ID, Delivery, record_name
+from lockd_client.celery._markers import Marker
+from lockd_client.celery._names import digest, fitted
+from lockd_client.celery._outages import circuit_breaker
+from lockd_client.celery._queued import Doubts, QueuedMessage, timestamp
+from lockd_client.celery._results import has_result
+from lockd_client.celery._versions import require_records
 from lockd_client.celery.clients import TEMPORARY, get_client, prefix
 from lockd_client.celery.locked_task import Args, Kwargs, LockedTask
 
@@ -26,20 +28,20 @@ TICKET = "lockd_ticket"
 """The message header that carries the ticket, as a string because brokers limit the size of numbers."""
 TICKET_NAME = "lockd_ticket_name"
 """The message header with the name of the marker. Older senders omit it, and the worker then computes the name."""
-TASK_ID = "task_id"
-"""The key in the marker's metadata that tells duplicates which task they have joined."""
-DIGEST_BYTES = 16
-_WORKFLOW_OPTIONS = ("chain", "chord", "group_id", "link", "parent_id")
+HEAD_START_S = 1.0
+"""A copy of a message that may be lost is due this long after the original."""
+_LINK_OPTIONS = ("chain", "chord", "group_id", "link")
 
 _log = logging.getLogger("lockd_client.celery")
 _marker: ContextVar[tuple[str, Lock] | None] = ContextVar("lockd_marker", default=None)
 """The ID of the running task and its marker."""
+_doubts = Doubts()
 
 
 class UniqueTask(LockedTask):
     """A `LockedTask` that is not queued again while an equal call is queued or running.
 
-    For a duplicate, `delay()` and `apply_async()` send nothing, and return the `AsyncResult` of the earlier call. A
+    For a duplicate, `delay()` and `apply_async()` log the call, and return the `AsyncResult` of the earlier call. A
     task that is part of a workflow, or is given a `task_id`, is always sent, because its own result is needed.
     """
 
@@ -61,10 +63,9 @@ class UniqueTask(LockedTask):
         """
         if name := self._format("unique_name", args, kwargs):
             return name
-        # The round trip makes a sender's tuples and integer keys look as they do in the worker.
-        text = json.dumps(json.loads(kombu_json.dumps(self._arguments(args, kwargs))), sort_keys=True)
-        digest = hashlib.blake2b(text.encode(), digest_size=DIGEST_BYTES).hexdigest()
-        return f"{prefix(self.app)}task/{self.name}/{digest}"
+        if dump := getattr(self, "_dump_pydantic_arguments", None):  # The worker receives models as dicts.
+            args, kwargs = dump(args, kwargs)
+        return f"{prefix(self.app)}task/{self.name}/{digest(self._arguments(args, kwargs))}"
 
     def get_lock_name(self, args: Args, kwargs: Kwargs) -> str:
         """Return `lock_name` if it or `lock_slots` is set, and otherwise the unique name.
@@ -80,129 +81,217 @@ class UniqueTask(LockedTask):
     def _locks_for(self, args: Args, kwargs: Kwargs) -> list[str | Slots]:
         """Adds the unique name, so that equal calls exclude each other whatever other lock the task takes."""
         locks, name = super()._locks_for(args, kwargs), self.get_unique_name(args, kwargs)
-        return locks if name == self.get_lock_name(args, kwargs) else [*locks, name]
+        return locks if name == self.get_lock_name(args, kwargs) else [*locks, fitted(name)]
+
+    def _marker_for(self, args: Any, kwargs: Any) -> Marker:
+        """Returns the marker of a call. Its name includes the task's, so that different tasks are never duplicates."""
+        name = self.get_unique_name(tuple(args or ()), dict(kwargs or {}))
+        if not name.startswith(f"{prefix(self.app)}task/{self.name}/"):
+            name = f"{name}/{self.name}"
+        return Marker(get_client(self.app), fitted(f"{name}/queued"), self.lock_ttl)
+
+    def _ticket_of(self, request: Any) -> tuple[Marker, int]:
+        """Returns the marker of a message, and its ticket, which is 0 if there is none."""
+        headers = request.headers or {}
+        if TICKET not in headers:
+            return self._marker_for(request.args, request.kwargs), 0
+        name = headers.get(TICKET_NAME) or f"{self.get_unique_name(tuple(request.args), request.kwargs)}/queued"
+        return Marker(get_client(self.app), name, self.lock_ttl), int(headers[TICKET])
+
+    def _labels(self, message: QueuedMessage) -> dict[str, Any]:
+        return {"reason": self._reason(message.task_id), "metadata": message.metadata()}
 
     # ---- in the sender
 
-    def apply_async(self, args: Any = None, kwargs: Any = None, task_id: str | None = None, **options: Any) -> Any:
-        """Queue the task unless an equal call is queued or running, and return the result of whichever is queued."""
-        if self.app.conf.task_always_eager:
-            return super().apply_async(args, kwargs, task_id, **options)
-        headers = dict(options.pop("headers", None) or {})
-        received, name = int(headers.pop(TICKET, 0)), headers.pop(TICKET_NAME, "")
-        if task_id is not None and task_id == self.request.id:  # The task retries, or waits for its lock.
-            ticket, name = self._detach_for_retry(task_id) or (received, name)
-        else:
-            is_awaited = task_id is not None or any(options.get(each) is not None for each in _WORKFLOW_OPTIONS)
-            task_id, ticket = task_id or uuid(), 0
-            try:
-                with self._new_marker(tuple(args or ()), kwargs or {}, task_id) as marker:
-                    ticket, name = self._detach(marker)
-            except LockTimeout as error:
-                earlier = error.holder.metadata.get(TASK_ID) if error.holder else None
-                if earlier and not is_awaited:
-                    return self.AsyncResult(earlier)
-            except (LockLost, *TEMPORARY) as error:
-                _log.warning("Queueing %s[%s] without checking for a duplicate: %s", self.name, task_id, error)
-        if not ticket:
-            return super().apply_async(args, kwargs, task_id, headers=headers, **options)
-        name = name or self._marker_name(tuple(args or ()), kwargs or {})
-        headers |= {TICKET: str(ticket), TICKET_NAME: name}
+    def _queue(self, args: Any, kwargs: Any, options: Kwargs, *, is_repeatable: bool) -> Any:
+        if self.typing and hasattr(self, "__header__"):
+            self.__header__(*args or (), **kwargs or {})  # A duplicate with wrong arguments is an error too.
+        has_id = options["task_id"] is not None
+        is_current = has_id and options["task_id"] == self.request.id  # The task retries, or waits for its lock.
+        if is_current and is_repeatable and self._held_marker() is None:
+            return self._publish_postponed(args, kwargs, options)
+        is_awaited = is_current or (has_id and not is_repeatable) or _is_in_workflow(options)
+        options["task_id"] = options["task_id"] or uuid()
+        for header in (TICKET, TICKET_NAME):
+            options["headers"].pop(header, None)
+        marker, message, ticket = self._marker_for(args, kwargs), self._describe(args, kwargs, options), 0
         try:
-            result = super().apply_async(args, kwargs, task_id, headers=headers, **options)
+            with circuit_breaker(marker.client, marker.name):
+                try:
+                    ticket = self._new_ticket(marker, message)
+                except LockTimeout as error:
+                    if is_awaited or error.holder is None:
+                        raise
+                    if (result := self._join(error.holder, args, kwargs, options)) is not None:
+                        return result
+                    marker.free(QueuedMessage.of(error.holder).task_id)
+                    ticket = self._new_ticket(marker, message)
+        except LockTimeout:
+            _log.debug("Queueing %s[%s] although %r is held.", self.name, message.task_id, marker.name)
+        except (LockLost, *TEMPORARY) as error:
+            _log.warning("Queueing %s[%s] without checking for a duplicate: %s", self.name, message.task_id, error)
+        if not ticket:
+            return self._publish(args, kwargs, options)
+        options["headers"] |= {TICKET: str(ticket), TICKET_NAME: marker.name}
+        try:
+            result = self._publish(args, kwargs, options)
         except BaseException:
-            self._discard(ticket, name)
+            marker.free(message.task_id)
             raise
         # The long lease begins only now, so that a sender that dies before it has published blocks the task briefly.
-        with _optional("extend", self.name):
-            client = get_client(self.app)
-            if ticket != received or client.check_token(name, ticket):  # A received ticket may be another cluster's.
-                client.renew(ticket, self.queue_ttl)
+        with marker.logging_errors("extend"), circuit_breaker(marker.client, marker.name):
+            marker.client.renew(ticket, self.queue_ttl)
         return result
 
-    def _marker_name(self, args: Args, kwargs: Kwargs) -> str:
-        return f"{self.get_unique_name(args, kwargs)}/queued"
+    def _publish_postponed(self, args: Any, kwargs: Any, options: Kwargs) -> Any:
+        """Publishes a message that has not started, which keeps its ticket."""
+        result = self._publish(args, kwargs, options)
+        marker, ticket = self._ticket_of(self.request)
+        with marker.logging_errors("extend"), circuit_breaker(marker.client, marker.name):
+            if ticket and marker.client.check_token(marker.name, ticket):  # It may be another cluster's.
+                marker.client.renew(ticket, self.queue_ttl)
+        return result
 
-    def _new_marker(self, args: Args, kwargs: Kwargs, task_id: str) -> Lock:
-        name = self._marker_name(args, kwargs)
-        return get_client(self.app).lock(name, self.lock_ttl, wait=0, **self._labels(task_id))
+    def _describe(self, args: Any, kwargs: Any, options: Kwargs) -> QueuedMessage:
+        options = self._get_exec_options() | options
+        route = (options.get("router") or self.app.amqp.router).route(dict(options), self.name, args, kwargs, self)
+        is_linked = options["link_error"] or any(options.get(each) for each in _LINK_OPTIONS)
+        return QueuedMessage(
+            task_id=str(options["task_id"]),
+            message_id="" if is_linked else options["headers"][MESSAGE_ID],
+            queue=getattr(route.get("queue"), "name", ""),
+            eta=timestamp(options.get("countdown") or options.get("eta"), 0.0),
+            expires=timestamp(options.get("expires"), math.inf),
+        )
 
-    def _detach(self, marker: Lock) -> tuple[int, str]:
-        """Returns a ticket for the marker, and the marker's name."""
-        ((name, _),) = marker.names
-        return marker.detach(self.lock_ttl, heir=self.worker_identity), name
+    def _new_ticket(self, marker: Marker, message: QueuedMessage) -> int:
+        """Returns a ticket for the marker, or raises LockTimeout. A task that retries passes its own marker on."""
+        labels, held = self._labels(message), None
+        own = self._held_marker() if message.task_id == self.request.id else None
+        if own is not None and own.names[0][0] == marker.name:  # A retry can have other arguments.
+            held = marker.take_over(marker.detach(own, None), labels)
+        return marker.detach(held or marker.acquire(labels), self.worker_identity)
 
-    def _detach_for_retry(self, task_id: str) -> tuple[int, str] | None:
-        """Detaches the marker of the running task. A task that has not started keeps the ticket of its message."""
-        running = _marker.get()
-        if running is not None and running[0] == task_id and running[1].owned:
-            with _optional("hand over", self.name):
-                return self._detach(running[1])
-        return None
+    def _join(self, holder: Holder, args: Any, kwargs: Any, options: Kwargs) -> Any:
+        """Returns the result of the call that holds the marker, or None if that call may never run."""
+        earlier = QueuedMessage.of(holder)
+        if (
+            not earlier.task_id
+            or earlier.expires <= max(time.time(), earlier.eta)
+            or _revocations.was_revoked_here(earlier.task_id)
+            or has_result(self, earlier.task_id)
+        ):
+            return None
+        with self.app.producer_or_acquire(options["producer"]) as producer:
+            may_be_lost = _doubts.may_be_lost(producer, earlier, holder.age)
+        if may_be_lost and not self._send_copy(holder, args, kwargs, options):
+            return None
+        if earlier.task_id == self.request.id:
+            _log.warning(
+                "Dropping a duplicate call from %s[%s] to itself. To queue it, set queue_while_running=True.",
+                self.name,
+                earlier.task_id,
+            )
+        else:
+            _log.info("Dropping a call as a duplicate of %s[%s].", self.name, earlier.task_id)
+        return self.AsyncResult(earlier.task_id)
+
+    def _send_copy(self, holder: Holder, args: Any, kwargs: Any, options: Kwargs) -> bool:
+        """Sends a stand-in for a message that may be lost. Returns False if the call needs a message of its own."""
+        earlier = QueuedMessage.of(holder)
+        if not self.record_ttl:
+            return True  # Without run records, both copies would run.
+        try:
+            require_records(client := get_client(self.app))
+            records = list(client.runs(name=record_name(self.app, earlier.task_id)))
+        except (Unsupported, PermissionDenied):
+            return True
+        if not earlier.message_id or any(each.succeeded and each.key == earlier.message_id for each in records):
+            return False
+        headers = {MESSAGE_ID: earlier.message_id, TICKET: str(holder.token), TICKET_NAME: holder.name}
+        changes = {
+            "task_id": earlier.task_id,
+            "headers": options["headers"] | headers,
+            "countdown": max(earlier.eta - time.time(), 0) + HEAD_START_S,
+            "eta": None,
+            "expires": None,  # A copy that expired would revoke the original too.
+        }
+        self._publish(args, kwargs, options | changes)
+        _doubts.note_copy(earlier)
+        return True
 
     # ---- in the worker
 
-    def _run_message(self, args: Args, kwargs: Kwargs) -> Any:
+    @contextmanager
+    def _handling(self, delivery: Delivery) -> Iterator[None]:
         task_id = self.request.id
-        marker = None
-        with _optional("take over", self.name):
-            try:
-                marker = self._take_over(*self._ticket_of(self.request), task_id)
-            except (SoftTimeLimitExceeded, *TEMPORARY) as error:
-                self._postpone(error)  # Running now would leave the ticket held, and later calls would be dropped.
-        if self.queue_while_running:
-            if marker is not None:
-                with _optional("release", self.name):
-                    marker.release()
-            return super()._run_message(args, kwargs)
-        with _optional("acquire", self.name), suppress(LockTimeout):
-            marker = marker or self._new_marker(args, kwargs, task_id).__enter__()
-        token = _marker.set(None if marker is None else (task_id, marker))
+        (marker, ticket), labels, held = self._ticket_of(self.request), self._labels(QueuedMessage(str(task_id))), None
+        # Running while lockd is unreachable would leave the ticket held, and later calls would be dropped.
+        with marker.logging_errors("take over"), delivery.postponing():
+            held = marker.take_over(ticket, labels)
+        token = _marker.set(None if held is None else (task_id, held))
         try:
-            return super()._run_message(args, kwargs)
+            delivery.start()
+            if held is not None and self.queue_while_running:
+                marker.release(held)
+            elif held is None and not self.queue_while_running:
+                with marker.logging_errors("acquire"), suppress(LockTimeout):
+                    held = marker.acquire(labels)
+                    _marker.set((task_id, held))
+            yield
         finally:
             _marker.reset(token)
-            if marker is not None:
-                with _optional("release", self.name):
-                    marker.release()
+            if held is not None:
+                marker.release(held)
 
-    def _ticket_of(self, request: Any) -> tuple[int, str]:
-        """Returns the ticket in a message, which is 0 if there is none, and the name that it must hold."""
-        headers = request.headers or {}
-        name = headers.get(TICKET_NAME) or self._marker_name(tuple(request.args or ()), request.kwargs or {})
-        return int(headers.get(TICKET, 0)), name
+    def _held_marker(self) -> Lock | None:
+        running = _marker.get()
+        return running[1] if running is not None and running[0] == self.request.id and running[1].owned else None
 
-    def _take_over(self, ticket: int, name: str, task_id: str) -> Lock | None:
-        """Returns the marker, or None if there is no ticket, it has expired, or an earlier delivery has used it."""
-        if ticket:
-            with suppress(LockLost):
-                marker = get_client(self.app).take_over(ticket, self.lock_ttl, name=name, **self._labels(task_id))
-                return marker.__enter__()
-        return None
+    def _finish(self, delivery: Delivery | None, state: str | None) -> None:
+        """Also frees the marker of a message that ended before its body, for example in `before_start()`."""
+        super()._finish(delivery, state)
+        if state != states.RETRY and not (delivery and delivery.is_settled):
+            self._free_marker(self.request)
 
-    def _discard(self, ticket: int, name: str) -> None:
-        """Frees the marker of a ticket. It is taken over first, because it may belong to another identity."""
-        with _optional("release", self.name):
-            if marker := self._take_over(ticket, name, ""):
-                marker.release()
-
-    def _labels(self, task_id: str) -> dict[str, Any]:
-        return {"reason": self._reason(task_id), "metadata": {TASK_ID: task_id}}
+    def _free_marker(self, request: Any) -> None:
+        marker, _ = self._ticket_of(request)
+        marker.free(str(request.id))
 
 
-@contextmanager
-def _optional(action: str, task_name: str) -> Iterator[None]:
-    """Logs a failed call about a marker, which must not make the task fail."""
-    try:
-        yield
-    except LockdError as error:
-        _log.warning("Could not %s the lock that marks %s as queued: %s", action, task_name, error)
+def _is_in_workflow(options: Kwargs) -> bool:
+    return any(options.get(each) is not None for each in (*_LINK_OPTIONS, "parent_id"))
+
+
+# ---- in the worker's main process
+
+
+def _on_received(request: Any, **_: object) -> None:
+    if isinstance(request.task, UniqueTask):
+        _revocations.drop_when_revoked(request)
 
 
 def _on_revoked(sender: Any = None, request: Any = None, **_: object) -> None:
-    """Frees the marker of a message that a worker drops because it was revoked or has expired."""
+    """Frees the marker of a task that was revoked or terminated, or has expired."""
     if isinstance(sender, UniqueTask) and request is not None:
-        sender._discard(*sender._ticket_of(request))
+        sender._free_marker(request)
 
 
+def _on_failure(sender: Any, task_id: str, exception: object, args: Any, kwargs: Any, **_: object) -> None:
+    """Frees the marker of a task whose process was killed, and which will not be delivered again."""
+    if isinstance(sender, UniqueTask) and isinstance(exception, TimeLimitExceeded | WorkerLostError):
+        sender._marker_for(args, kwargs).free(task_id)
+
+
+def _on_discarded(sender: Any, message: Any, **_: object) -> None:
+    """Frees the marker of a message that is invalid, or whose task this worker does not know."""
+    headers = message.headers or {}
+    if TICKET_NAME in headers:
+        Marker(get_client(sender.app), headers[TICKET_NAME]).free(headers.get("id", ""))
+
+
+signals.task_received.connect(_on_received)
 signals.task_revoked.connect(_on_revoked)
+signals.task_failure.connect(_on_failure)
+signals.task_unknown.connect(_on_discarded)
+signals.task_rejected.connect(_on_discarded)

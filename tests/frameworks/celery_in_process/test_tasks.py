@@ -1,9 +1,7 @@
-"""Tests lockd_client.celery in this process, by passing messages from an in-memory broker to Celery's own tracer."""
+"""Tests the locking of LockedTask and UniqueTask."""
 
 import subprocess
 import sys
-import uuid
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,7 +9,6 @@ from typing import Any
 
 import pytest
 from celery import Celery, chain, group
-from celery.app import trace
 from celery.exceptions import Reject, SoftTimeLimitExceeded
 from celery.worker.request import Request
 from kombu.exceptions import OperationalError
@@ -20,78 +17,9 @@ from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, Unavailable
 from lockd_client._core.hold_changes import TicketState
 from lockd_client._core.lock_state import LockState
-from lockd_client.celery import LockedTask, SingleScheduler, UniqueTask, get_client
+from lockd_client.celery import LockedTask, UniqueTask, get_client
+from tests.frameworks.celery_in_process.broker import Broker, break_publishing, make_unreachable
 from tests.support.cluster import running
-
-
-class Broker:
-    """An application with an in-memory queue, whose messages a test delivers one at a time."""
-
-    def __init__(self, endpoint: str) -> None:
-        self.app = Celery(broker="memory://", backend="cache+memory://", set_as_current=False, fixups=[])
-        self.app.conf.update(lockd_options={"endpoints": endpoint}, task_default_queue=uuid.uuid4().hex)
-        self.connection = self.app.connection_for_read()
-
-    def task(self, base: type, **options: Any) -> Any:
-        def decorate(function: Any) -> Any:
-            function.__name__ = "job"  # Celery cannot make a task of a function named <lambda>.
-            return self.app.task(base=base, bind=True, shared=False, lazy=False, name="job", **options)(function)
-
-        return decorate
-
-    def take(self) -> list[Any]:
-        """Removes and returns the queued messages."""
-        channel = self.connection.default_channel
-        return list(iter(lambda: channel.basic_get(self.app.conf.task_default_queue, no_ack=True), None))
-
-    def deliver(self, message: Any) -> Any:
-        """Runs a message as a worker does, and returns its AsyncResult."""
-        request = Request(message, app=self.app)
-        request.execute()
-        return self.app.AsyncResult(request.id)
-
-    def deliver_all(self) -> list[str]:
-        return [self.deliver(message).state for message in self.take()]
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[InProcessLockd]:
-    trace._install_stack_protection()  # as a worker does
-    with InProcessLockd() as server:
-        yield server
-    trace.reset_worker_optimizations()
-
-
-@pytest.fixture
-def other(server: InProcessLockd) -> Iterator[LockdClient]:
-    with server.client() as client:
-        yield client
-
-
-@pytest.fixture
-def broker(server: InProcessLockd, other: LockdClient) -> Iterator[Broker]:
-    broker = Broker(server.endpoint)
-    yield broker
-    get_client(broker.app).close()
-    broker.connection.release()
-    broker.app.close()
-    assert list(other.list()) == []
-
-
-def make_unreachable(monkeypatch: pytest.MonkeyPatch, state: type = LockState, error: type = Unavailable) -> None:
-    def acquire(*_: object, **__: object) -> Any:
-        yield from ()
-        raise error
-
-    monkeypatch.setattr(state, "acquire", acquire)
-
-
-def break_publishing(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
-    def send_task(*_: object, **__: object) -> None:
-        raise OperationalError("the broker is down")
-
-    monkeypatch.setattr(broker.app, "send_task", send_task)
-
 
 # ---- LockedTask
 
@@ -127,7 +55,7 @@ def test_slots_limit_the_tasks_and_a_redelivered_message_waits(broker: Broker) -
     first, second, third = broker.take()
     deliveries = [[first, second], [third]]  # While the first runs, and then while the second runs too.
     broker.deliver(first)
-    assert states == ["RETRY", "RETRY", "SUCCESS"]
+    assert states == ["PENDING", "RETRY", "SUCCESS"]
     assert [result.result for result in results[:2]] == [[0], [1]]
 
 
@@ -209,7 +137,7 @@ def test_one_more_call_can_be_queued_while_the_task_runs(broker: Broker) -> None
     assert broker.deliver_all() == ["SUCCESS"]
 
 
-def test_duplicates_stay_out_while_the_task_is_postponed_or_retried(broker: Broker, other: LockdClient) -> None:
+def test_duplicates_are_not_queued_while_the_task_is_postponed_or_retried(broker: Broker, other: LockdClient) -> None:
     @broker.task(UniqueTask, unique_name="a", autoretry_for=(KeyError,))
     def job(self: Any) -> None:
         if not self.request.retries:
@@ -224,7 +152,7 @@ def test_duplicates_stay_out_while_the_task_is_postponed_or_retried(broker: Brok
 
 
 def test_a_message_runs_even_if_its_ticket_has_expired_or_was_used(broker: Broker, server: InProcessLockd) -> None:
-    job = broker.task(UniqueTask, unique_name="a", queue_ttl=100)(lambda self: len(server.holders("a/queued")))
+    job = broker.task(UniqueTask, unique_name="a", queue_ttl=100)(lambda self: len(server.holders("a/job/queued")))
     first = job.delay()
     server.advance(90)
     assert job.delay().id == first.id
@@ -273,7 +201,9 @@ def test_an_expired_message_leaves_nothing_locked(broker: Broker) -> None:
     assert broker.deliver_all() == ["REVOKED"]
 
 
-def test_a_duplicate_is_sent_in_a_workflow_or_without_lockd(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deduplication_is_skipped_in_a_group_or_while_lockd_is_unreachable(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     job = broker.task(UniqueTask)(lambda self: None)
     group([job.s(), job.s()], app=broker.app).delay()
     with monkeypatch.context() as patch:
@@ -283,7 +213,9 @@ def test_a_duplicate_is_sent_in_a_workflow_or_without_lockd(broker: Broker, monk
 
 
 @pytest.mark.slow
-def test_a_worker_with_another_access_token_takes_over(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_worker_with_another_access_token_takes_over_a_unique_tasks_lock(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     tokens = [{"name": name, "role": "lock"} for name in ("web", "workers")]
     with running(tmp_path, 1, tls="none", auth={"tokens": [{"name": "admin", "role": "admin"}, *tokens]}) as cluster:
         web, worker = Broker(cluster.endpoints()[0]), Broker(cluster.endpoints()[0])
@@ -300,41 +232,6 @@ def test_a_worker_with_another_access_token_takes_over(tmp_path: Path, caplog: p
             assert worker.deliver_all() == ["SUCCESS"]
             assert list(client.list()) == []
     assert [record.getMessage() for record in caplog.records if record.name == "lockd_client.celery"] == []
-
-
-# ---- beat
-
-
-def test_a_standby_does_not_repeat_what_the_active_beat_sent(
-    broker: Broker, server: InProcessLockd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    time = datetime(2030, 1, 1, tzinfo=UTC)
-    monkeypatch.setattr(Celery, "now", lambda _: time)
-    broker.app.conf.beat_schedule = {"hourly": {"task": "job", "schedule": 3600}}
-    one, two = (SingleScheduler(broker.app, schedule_filename=str(tmp_path / name)) for name in "ab")
-
-    def sent_by(*beats: Any) -> list[int]:
-        counts = []
-        for beat in beats:
-            while not beat.tick():
-                pass
-            counts.append(len(broker.take()))
-        return counts
-
-    time += timedelta(hours=1)
-    assert sent_by(one, two) == [1, 0]
-    server.lose(one._lock)
-    server.expire("celery/beat")
-    assert sent_by(two, one) == [0, 0]
-    time += timedelta(hours=1)
-    assert sent_by(one, two) == [0, 1]
-    two.close()
-    time += timedelta(hours=1)
-    with monkeypatch.context() as patch:
-        make_unreachable(patch)
-        assert sent_by(one) == [0]
-    assert sent_by(one) == [1]
-    one.close()
 
 
 # ---- extras

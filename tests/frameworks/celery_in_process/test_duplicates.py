@@ -1,0 +1,141 @@
+"""Tests that a call is dropped only as the duplicate of a call to the same task that can still run."""
+
+import logging
+import threading
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from celery import signals
+from celery.exceptions import Ignore, Reject
+
+from lockd_client import LockdClient, Unavailable, Unsupported
+from lockd_client.celery import UniqueTask
+from tests.frameworks.celery_in_process.broker import refuse_records
+from tests.support.eventually import eventually
+
+
+@pytest.fixture
+def runs():
+    return []
+
+
+@pytest.fixture
+def job(broker, runs):
+    return broker.task(UniqueTask)(lambda self, what=None: runs.append(what))
+
+
+def test_different_tasks_with_one_unique_name_both_run(broker):
+    jobs = [broker.task(UniqueTask, name, unique_name="{who}")(lambda self, who: self.name) for name in "ab"]
+    results = [job.delay(7) for job in jobs]
+    broker.deliver_all()
+    assert [result.result for result in results] == ["a", "b"]
+
+
+def test_dropped_call_is_logged_and_a_call_from_the_task_itself_is_a_warning(broker, caplog):
+    caplog.set_level(logging.INFO, "lockd_client.celery")
+    job = broker.task(UniqueTask)(lambda self: self.apply_async(countdown=1).id)
+    first, _ = job.delay(), job.delay()
+    broker.deliver_all()
+    logged = [each for each in caplog.records if each.name == "lockd_client.celery"]
+    assert [(each.levelname, first.id in each.getMessage()) for each in logged] == [("INFO", True), ("WARNING", True)]
+
+
+@pytest.mark.parametrize("end", ["revoked here", "revoked elsewhere", "expired", "unknown task", "invalid"])
+def test_call_is_queued_after_the_earlier_one_has_ended_without_running(broker, job, runs, end):
+    first = job.apply_async(expires=datetime.now(UTC) - timedelta(seconds=1) if end == "expired" else None)
+    (message,) = broker.take()
+    if end == "revoked here":
+        first.revoke()
+    elif end == "revoked elsewhere":
+        job.backend.mark_as_revoked(first.id)
+    elif end != "expired":
+        (signals.task_rejected if end == "invalid" else signals.task_unknown).send(sender=broker, message=message)
+    assert job.delay().id == job.delay().id != first.id
+    assert (broker.deliver_all(), runs) == (["SUCCESS"], [None])
+
+
+@pytest.mark.parametrize("where", ["before_start", "run"])
+@pytest.mark.parametrize("error", [KeyError, Ignore, Reject])
+def test_marker_is_freed_however_the_task_ends(broker, other, where, error):
+    def fail(*_):
+        raise error
+
+    options = {"before_start": fail} if where == "before_start" else {}
+    broker.task(UniqueTask, **options)(fail).delay()
+    broker.deliver_all()
+    assert list(other.list()) == []
+
+
+def test_calls_after_a_purge_run(broker, job, runs, server):
+    for number in range(3):
+        job.delay(number)
+    server.advance(1)
+    assert broker.app.control.purge() == 3
+    results = [job.delay(number) for number in (0, 1, 2, 0, 1, 2)]
+    assert (broker.deliver_all(), runs) == (["SUCCESS"] * 3, [0, 1, 2])
+    assert all(result.successful() for result in results)
+
+
+def test_lost_message_is_sent_again_even_if_its_queue_is_never_empty(broker, job, runs, server):
+    job.delay("lost")
+    broker.take()
+    job.delay("other")
+    server.advance(121)
+    job.delay("lost")
+    broker.deliver_all()
+    assert runs == ["other", "lost"]
+
+
+def test_message_that_waits_in_a_worker_gets_few_copies_and_runs_once(broker, job, runs):
+    first = job.apply_async(countdown=600)
+    messages = broker.take()
+    for _ in range(20):
+        assert job.delay().id == first.id
+        messages += broker.take()
+    assert 1 < len(messages) < 10
+    assert min(message.headers["eta"] for message in messages) == messages[0].headers["eta"]
+    for message in reversed(messages):
+        broker.deliver(message)
+    assert runs == [None]
+
+
+def test_no_copy_stands_in_for_a_message_with_a_callback(broker, job, runs):
+    first = job.apply_async(link=job.si("callback"))
+    (message,) = broker.take()
+    assert job.delay().id != first.id
+    broker.deliver_all()
+    broker.deliver(message)
+    broker.deliver_all()
+    assert runs == [None, None, "callback"]
+
+
+def test_no_copy_is_sent_if_the_cluster_has_no_records(broker, job, monkeypatch):
+    refuse_records(monkeypatch, Unsupported)
+    first = job.delay()
+    (message,) = broker.take()
+    assert (job.delay().id, broker.take()) == (first.id, [])
+    broker.deliver(message)
+
+
+def test_retry_with_other_arguments_keeps_out_only_calls_with_those(broker):
+    job = broker.task(UniqueTask)(lambda self, page: page if page == 2 else self.retry(args=(2,)))
+    first = job.delay(1)
+    broker.deliver_all()
+    assert job.delay(2).id == first.id != job.delay(1).id
+    assert broker.deliver_all() + broker.deliver_all() == ["SUCCESS", "RETRY", "SUCCESS"]
+
+
+def test_only_the_first_call_waits_for_lockd_during_an_outage(broker, job, monkeypatch):
+    waited = []
+
+    def time_out(*_, **__):
+        waited.append(threading.current_thread())
+        raise Unavailable
+
+    with monkeypatch.context() as patch:
+        for method in ("lock", "is_locked"):
+            patch.setattr(LockdClient, method, time_out)
+        assert len({job.delay().id for _ in range(4)}) == 4
+    assert waited.count(threading.current_thread()) == 1
+    eventually(lambda: job.delay().id == job.delay().id)
+    assert set(broker.deliver_all()) == {"SUCCESS"}

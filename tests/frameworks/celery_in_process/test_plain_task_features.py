@@ -1,0 +1,103 @@
+"""Tests that locked tasks accept the base classes, arguments and options that plain tasks accept."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import wraps
+
+import pytest
+from celery import Task
+
+from lockd_client.celery import LockedTask, UniqueTask
+
+
+class InContext(Task):
+    def __call__(self, *args, **kwargs):
+        return ["context", self.run(*args, **kwargs)]
+
+
+class Derived(UniqueTask):
+    __call__ = InContext.__call__
+
+
+class MixinFirst(InContext, UniqueTask):
+    pass
+
+
+class MixinLast(UniqueTask, InContext):
+    pass
+
+
+class Conditional(Derived):
+    def __call__(self, depth):
+        return super().__call__(depth) if depth else ["context", self.run(depth)]
+
+
+@pytest.mark.parametrize("base", [Derived, MixinFirst, MixinLast, Conditional, "annotation"])
+def test_class_that_overrides_call_keeps_its_lock(broker, other, base):
+    if base == "annotation":
+        base, broker.app.conf.task_annotations = UniqueTask, {"job": {"__call__": InContext.__call__}}
+
+    @broker.task(base, lock_name="level/{depth}")
+    def job(self, depth):
+        return [self.lock.names[0][0], *(self(depth - 1) if depth else ())]
+
+    result = job.delay(1)
+    with other.lock("level/1"):
+        assert broker.deliver_all() == ["RETRY"]
+    broker.deliver_all()
+    assert result.result == job(1) == job.apply((1,)).result == ["context", ["level/1", "context", ["level/0"]]]
+
+
+def test_override_that_delegates_can_supply_the_argument_that_names_the_lock(broker):
+    class ForTenant(LockedTask):
+        def __call__(self):
+            return super().__call__(tenant="acme")
+
+    result = broker.task(ForTenant, lock_name="{tenant}", typing=False)(lambda self, tenant: self.lock.names).delay()
+    broker.deliver_all()
+    assert result.result == [["acme", False]]
+
+
+@dataclass
+class Order:
+    number: int
+
+
+@pytest.mark.parametrize(
+    ("value", "equal", "different"),
+    [({0, 8}, {8, 0}, {0}), (Order(1), Order(1), Order(2)), ({(1, 2): 3j}, {(1, 2): 3j}, {(1, 2): 4j})],
+)
+def test_pickled_arguments_are_compared_and_survive_a_postponement(broker, other, value, equal, different):
+    broker.app.conf.accept_content = ["json", "pickle"]
+    runs = []
+    job = broker.task(UniqueTask, lock_name="a")(lambda self, what: runs.append(what))
+    for each in (value, equal, different):
+        job.apply_async((each,), serializer="pickle")
+    with other.lock("a"):
+        assert broker.deliver_all() == ["RETRY"] * 2
+    broker.deliver_all()
+    assert runs == [value, different]
+
+
+@pytest.mark.parametrize("text", ["two\nlines", "ü" * 600], ids=["control character", "too long"])
+def test_argument_that_is_no_valid_lock_name_is_hashed(broker, text):
+    job = broker.task(UniqueTask, unique_name="u/{text}", lock_name="l/{text}")(lambda self, text: None)
+    assert job.delay(text).id == job.delay(text).id != job.delay(f"{text}!").id
+    assert broker.deliver_all() == ["SUCCESS"] * 2
+
+
+def test_decorator_can_add_an_argument(broker):
+    def work(self, session, number):
+        return [session, number]
+
+    job = broker.task(UniqueTask, typing=False)(wraps(work)(lambda self, number: work(self, "session", number)))
+    assert job.delay(1).id == job.delay(1).id != job.delay(2).id
+    assert broker.deliver_all() == ["SUCCESS"] * 2
+
+
+def test_options_can_be_positional_and_defaults_need_not_be_serializable(broker):
+    job = broker.task(UniqueTask)(lambda self, number, convert=str: convert(number))
+    with pytest.raises(TypeError, match="number"):
+        job.delay()
+    job.apply_async([1], None, None, None, job.s(), headers=None, eta=datetime.now(UTC).isoformat(), expires=600)
+    assert broker.deliver_all() + broker.deliver_all() == ["SUCCESS"] * 2
