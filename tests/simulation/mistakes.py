@@ -40,7 +40,7 @@ class Mistakes:
         self._sim, self._world, self._network = simulation, simulation.world, simulation.network
         self._nodes, self._counts = simulation.nodes, simulation.referee.counts
         self._rng = Random(simulation.seed)
-        self._kinds = self._rng.sample(sorted(self._makers()), 3)
+        self._kinds = [*simulation.fault_mix.mistakes] or self._rng.sample(sorted(self._makers()), 3)
         self._is_open = False
         if simulation.seed % WITH_UPGRADE == 0:
             for node in self._nodes:

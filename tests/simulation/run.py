@@ -82,6 +82,10 @@ class FaultMix:
     """Each process draws its priority up to this number, so the nodes' files disagree."""
     member_faults: tuple[str, ...] = ()
     """The multi-step faults of members.py to choose from. By default these are all."""
+    size: int = 0
+    """The number of members that the operator of members.py aims for. By default it keeps changing."""
+    mistakes: tuple[str, ...] = ()
+    """The operator's mistakes. By default the seed chooses three."""
 
     @classmethod
     def drawn(cls, rng: Random) -> "FaultMix":
