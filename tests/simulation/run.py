@@ -82,6 +82,8 @@ class FaultMix:
     """Each process draws its priority up to this number, so the nodes' files disagree."""
     member_faults: tuple[str, ...] = ()
     """The multi-step faults of members.py to choose from. By default these are all."""
+    has_quotas: bool = False
+    """Whether quotas are used regardless of the seed."""
     size: int = 0
     """The number of members that the operator of members.py aims for. By default it keeps changing."""
     mistakes: tuple[str, ...] = ()
@@ -154,7 +156,7 @@ class Simulation:
         for _ in range(self.fault_mix.clients):
             self._new_client()
         operators: list[SimClient] = [Operator(self.world, self.network, self.referee, self.dead)]
-        if self.seed % WITH_QUOTAS == 0:
+        if self.seed % WITH_QUOTAS == 0 or self.fault_mix.has_quotas:
             operators.append(QuotaOperator(self.world, self.network, self.referee))
         if self.uses_modes:
             self.referee.reference = Reference()

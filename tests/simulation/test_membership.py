@@ -10,7 +10,12 @@ from tests.simulation.run import many
 
 pytestmark = pytest.mark.slow
 
-FIRST_SEEDS = {"removed-leader-stays": 4, "lost-store-acks-count": 341, "candidate-keeps-votes": 14}
+FIRST_SEEDS = {
+    "no-membership-barrier": 1,
+    "removed-leader-stays": 1,
+    "lost-store-acks-count": 3,
+    "candidate-keeps-votes": 1,
+}
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
