@@ -67,6 +67,7 @@ LOCKD = Console(
         Page("", "Overview", "overview"),
         Page("locks", "Locks", "locks"),
         Page("lock", "Lock", "lock", is_in_menu=False),
+        Page("jobs", "Jobs", "jobs"),
         Page("report", "Report", "report"),
         Page("timeline", "Timeline", "timeline"),
         Page("sessions", "Sessions", "sessions"),

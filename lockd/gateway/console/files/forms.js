@@ -44,26 +44,29 @@ export function searchForm(form, changed, pauseMs = TYPING_MS) {
   return read;
 }
 
-/** Connects the buttons below a list. `first` is the cursor of the first page, which also means "no next page". */
-export function pager(turned, first = "") {
+/** Connects the buttons below a list. `first` is the cursor of the first page, which also means "no next page".
+ *  A second list on a page needs a `prefix` for the IDs of its buttons.
+ */
+export function pager(turned, first = "", prefix = "") {
+  const part = (id) => byId(prefix + id);
   const cursors = [first]; // The start of each page up to the current one.
   const turn = (change) => () => {
     change();
-    byId("next").onclick = null; // Its cursor belongs to the page that was left.
+    part("next").onclick = null; // Its cursor belongs to the page that was left.
     turned();
   };
   const restart = turn(() => cursors.splice(1));
-  byId("first").onclick = restart;
-  byId("previous").onclick = turn(() => cursors.length > 1 && cursors.pop());
+  part("first").onclick = restart;
+  part("previous").onclick = turn(() => cursors.length > 1 && cursors.pop());
   return {
     restart,
     cursor: () => cursors.at(-1),
     show(next, pages = 0) {
-      byId("pages").hidden = cursors.length === 1 && next === first;
-      byId("page").textContent = `Page ${count(cursors.length)}${pages >= cursors.length ? ` of ${count(pages)}` : ""}`;
-      byId("first").disabled = byId("previous").disabled = cursors.length === 1;
-      byId("next").disabled = next === first;
-      byId("next").onclick = next === cursors.at(-1) ? null : turn(() => cursors.push(next));
+      part("pages").hidden = cursors.length === 1 && next === first;
+      part("page").textContent = `Page ${count(cursors.length)}${pages >= cursors.length ? ` of ${count(pages)}` : ""}`;
+      part("first").disabled = part("previous").disabled = cursors.length === 1;
+      part("next").disabled = next === first;
+      part("next").onclick = next === cursors.at(-1) ? null : turn(() => cursors.push(next));
     },
   };
 }

@@ -8,6 +8,7 @@ import { button, live, may } from "./frame.js";
 import { showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
 import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
+import { showRuns } from "./runs.js";
 import { semaphoreOf, slotMap } from "./slots.js";
 import { clock, count, duration, moment, plural } from "./times.js";
 
@@ -26,7 +27,10 @@ let moreAt = -Infinity;
 async function load() {
   const lock = await get(name, limit);
   const holders = lock.holders.map((each) => each.token).join();
-  if (heldBy !== null && holders !== heldBy) reloadHistory();
+  if (heldBy !== null && holders !== heldBy) {
+    reloadHistory();
+    reloadRuns();
+  }
   if (holders !== heldBy || performance.now() - moreAt > MORE_EVERY_MS) {
     chain = await chainOf(name, lock);
     [heldBy, moreAt] = [holders, performance.now()];
@@ -312,3 +316,4 @@ put(byId("name"), said(name));
 byId("timeline").href = pageUrl("timeline", { name });
 const reload = live(load, show, POLL_MS);
 const reloadHistory = showHistory(name);
+const reloadRuns = showRuns(name);

@@ -1,0 +1,29 @@
+"""Tests the page of periodic jobs, and the run records on a lock's page."""
+
+from playwright.sync_api import expect
+
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, check, row
+
+DAY_MS = 86_400_000
+
+
+def attempt(node, name, key, owner, *, succeeded, period_ms=DAY_MS):
+    token = node.post("lock", name=name, mode="ONCE", key=key, owner=owner, periodMs=period_ms)["token"]
+    node.post("unlock", token=token, succeeded=succeeded)
+
+
+def test_jobs_page_lists_overdue_jobs_first_and_links_to_their_runs(page, node):
+    attempt(node, "cron/sync", "1", "cron@web3", succeeded=False, period_ms=1000)
+    for day in range(10):
+        attempt(node, "cron/backup", f"day {day}", "cron@web1", succeeded=True)
+    attempt(node, "cron/backup", ODD_NAMES[0], "cron@web1", succeeded=False)
+    attempt(node, "cron/backup", ODD_NAMES[0], "cron@web2", succeeded=True)
+    page.set_viewport_size(PHONE)
+    page.goto("/ui/jobs")
+    expect(page.locator("#rows tr").first.locator("td")).to_contain_text(["overdue", "none recorded", "attempt 1 failed"])
+    expect(row(page, "cron/backup").locator("td")).to_contain_text(["succeeded", "ago", "cron@web2", "2"])
+    check(page)
+    page.get_by_role("link", name="cron/backup").click()
+    expect(page.locator("#runs tr").first).to_contain_text(f"{ODD_NAMES[0]}succeededcron@web22")
+    page.get_by_role("navigation", name="Pages of run records").get_by_role("button", name="Next").click()
+    expect(page.locator("#runs th")).to_have_text(["day 0"])
