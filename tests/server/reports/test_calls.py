@@ -125,7 +125,7 @@ async def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
         assert CULPRIT in [span.owner for span in rows[0].spans]
 
 
-async def test_times_stay_right_after_the_cluster_was_down() -> None:
+async def test_report_times_are_correct_after_cluster_downtime() -> None:
     made_up, records = night(), night().records()
     # The cluster was down for an hour in the middle of the culprit's hold.
     down_ms = made_up.culprit_began_ms + 10 * MINUTE_MS

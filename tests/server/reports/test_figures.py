@@ -120,7 +120,7 @@ def test_report_matches_the_reference_model(seed: int) -> None:
             )
 
 
-def test_the_stories_cover_every_figure_of_holds_and_waits() -> None:
+def test_generated_histories_exercise_every_total_of_holds_and_waits() -> None:
     totals = [report_of(story_of(seed)).totals for seed in SEEDS]
     fields = {field.name for field in pb.ReportTotals.DESCRIPTOR.fields} - {
         "refused",

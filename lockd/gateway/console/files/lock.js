@@ -275,6 +275,7 @@ function holderCard(holder, { readAtMs, isRoot }) {
         ["Reason", holder.reason && said(holder.reason)],
         ["Since", `${moment(holder.acquiredMs)}, for ${heldFor(holder)}`],
         ["Mode", modeOf(holder)],
+        ["Run", holder.key && [said(holder.key), `, attempt ${count(holder.runAttempt)}`]],
         ["Prefix", holder.tree && lockLink(holder.tree)],
         ["Slot numbers", slotRanges(holder.heldSlots)],
         ["Asked", holder.asked && askedText(holder.asked)],
