@@ -5,8 +5,7 @@ Each client has its own connection and renews one lock. Three nodes and all clie
 idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (110 s)
 failover  the locks that are kept when the leader is killed, and when the next leader is frozen (130 s)
 waiting   the CPU time of waiting clients beside idle ones, and the places that they keep when a node freezes (75 s)
-silence   how long one busy client goes without a lock when the leader is frozen, beside etcd (45 s)
-single    the throughput of single gRPC calls and of a stream, beside etcd (45 s)
+single    the throughput of single gRPC calls, beside etcd (30 s)
 """
 
 import argparse
@@ -28,9 +27,8 @@ from bench.compare import rates
 from bench.etcd import Etcd
 from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm
 from bench.figures import load, machine, table
-from bench.gaps import silent_gaps
 from bench.loops import in_rounds, own_names
-from bench.services import EtcdService, Lockd, LockdSingleCalls
+from bench.services import EtcdService, LockdSingleCalls
 from lockd.machine.constants import NODE_LEASE_MS
 from tests.support.cluster import Cluster, running
 
@@ -222,20 +220,14 @@ def waiting(folder: Path, options: Options) -> str:
         return table([f"{clients:,} clients, TTL {ttl_s} s", *kinds, "ratio"], rows)
 
 
-def silence(folder: Path, options: Options) -> str:
-    with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
-        return uvloop.run(silent_gaps(cluster, etcd, 3 * options.rounds))
-
-
 def single(folder: Path, options: Options) -> str:
     tasks = [count for count in TASKS if count <= (options.clients or count)]
     with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
-        services = [LockdSingleCalls(cluster), Lockd(cluster, is_shared=False), EtcdService(etcd)]
-        services[1].title = "lockd, a stream"
+        services = [LockdSingleCalls(cluster), EtcdService(etcd)]
         return rates(uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names)), services, tasks)
 
 
-PARTS = {"idle": idle, "failover": failover, "waiting": waiting, "silence": silence, "single": single}
+PARTS = {"idle": idle, "failover": failover, "waiting": waiting, "single": single}
 
 
 def main() -> int:

@@ -5,7 +5,7 @@ respond. Tasks in this process lock and unlock as fast as they can. The services
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
 The parts are own (uncontended locks), tls (the same with TLS), one (a contended lock), kills (failover), leader (a CPU
-profile), held (100,000 locks) and million (1,000,000 locks). By default, all but the last run, in under eight minutes.
+profile), held (100,000 locks) and million (1,000,000 locks). By default, all but the last run, in under ten minutes.
 """
 
 import argparse
@@ -22,7 +22,7 @@ import uvloop
 
 from bench import many_locks
 from bench.etcd import Etcd
-from bench.figures import load, machine, table
+from bench.figures import load, machine, table, with_range
 from bench.gaps import longest_gaps
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
 from bench.services import EtcdService, Lockd, Redis, Service
@@ -59,16 +59,14 @@ class Plan:
 
 
 def rates(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
-    """Formats the throughput of each service as a table, with its ratio to etcd's."""
-    etcd = EtcdService.title
-
-    def cells(title: str) -> Iterator[str]:
-        for count in tasks:
-            row = rows[title, count]
-            ratio = None if title == etcd else row.ratio_to(rows[etcd, count])
-            yield f"{row.rate:.0f}" + ("" if ratio is None else f" ({ratio:.2f})")
-
-    return table(["tasks", *map(str, tasks)], [[service.title, *cells(service.title)] for service in services])
+    """Formats the throughput of each service as a table, with its ratio to etcd's in the row below."""
+    etcd, lines = EtcdService.title, []
+    for title in (service.title for service in services):
+        lines.append([title, *(with_range(rows[title, count].rates) for count in tasks)])
+        if title != etcd:
+            ratios = (rows[title, count].ratios_to(rows[etcd, count]) for count in tasks)
+            lines.append(["× etcd", *(with_range(each, digits=2) if each else "" for each in ratios)])
+    return table(["tasks", *map(str, tasks)], lines)
 
 
 def times(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
@@ -114,7 +112,7 @@ async def one(services: Sequence[Service], plan: Plan) -> str:
         [title, *(str(max(overtaken(window.pairs) for window in rows[title, count].windows)) for count in tasks)]
         for title in (service.title for service in services)
     ]
-    return f"""Grants per second, with the ratio to etcd in brackets:
+    return f"""Grants per second:
 
 {rates(rows, services, tasks)}
 
@@ -129,7 +127,7 @@ def held(folder: Path, locks: int, ttl_s: float, rows_max: int | None) -> str:
 
 
 def lockds(cluster: Cluster) -> list[Service]:
-    return [Lockd(cluster, is_shared=True), Lockd(cluster, is_shared=False)]
+    return [Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True)]
 
 
 def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[str, str]]:
@@ -173,7 +171,7 @@ def main() -> int:
     )
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=float, default=1.0, help="length of each measurement; default: 1")
-    parser.add_argument("--kills", type=int, default=3, help="leader kills per service; default: 3")
+    parser.add_argument("--kills", type=int, default=5, help="times to kill and to freeze each leader; default: 5")
     parser.add_argument("--tasks-max", type=int, default=max(TASKS), help="skip rows with more tasks; default: 256")
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once")
     parser.add_argument("--page", type=Path, help="write all tables here; default: the page that has each part")

@@ -15,10 +15,15 @@ from tests.support.ports import free_port
 HOST = "127.0.0.1"
 CHUNK_BYTES = 65536
 
+THREAD_STARTS = "set_robust_list,sigaltstack"
+"""New threads of C and Go programs make these system calls. strace stops a thread at every system call until it has
+made a traced one, so tracing these lets the threads that never sync run at full speed.
+"""
+
 
 def _strace(sync_ms: int) -> list[str]:
     inject = f"inject=fsync,fdatasync:delay_exit={1000 * sync_ms}"
-    return ["strace", "-f", "-qq", "-o", os.devnull, "-e", "trace=fsync,fdatasync", "-e", inject]
+    return ["strace", "-f", "-qq", "-o", os.devnull, "-e", f"trace=fsync,fdatasync,{THREAD_STARTS}", "-e", inject]
 
 
 def with_slow_syncs(sync_ms: int) -> list[str]:

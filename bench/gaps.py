@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import itertools
 import signal
-import statistics
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -12,8 +11,8 @@ from functools import partial
 import grpc
 
 from bench.etcd import Etcd, EtcdClient
-from bench.figures import spread, table
-from bench.services import EtcdService, Lockd
+from bench.figures import table, with_range
+from bench.services import Lockd
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
 
@@ -40,7 +39,7 @@ async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object
     return max(after - before for before, after in itertools.pairwise(taken))
 
 
-async def _of_lockd(cluster: Cluster, fault: signal.Signals = signal.SIGKILL) -> float:
+async def _of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
     leader = await asyncio.to_thread(cluster.wait_until_healthy)
     process = cluster.nodes[leader].process
     assert process is not None
@@ -59,7 +58,7 @@ async def _of_lockd(cluster: Cluster, fault: signal.Signals = signal.SIGKILL) ->
     return gap
 
 
-async def _of_etcd(etcd: Etcd, fault: signal.Signals = signal.SIGKILL) -> float:
+async def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:
     """Measures one gap of etcd. If a node does not answer, the client moves to the next with a new lease and name."""
     leader = await asyncio.to_thread(etcd.leader)
     endpoints = itertools.cycle(etcd.endpoints())
@@ -89,19 +88,10 @@ async def _of_etcd(etcd: Etcd, fault: signal.Signals = signal.SIGKILL) -> float:
     return gap
 
 
-async def longest_gaps(cluster: Cluster, etcd: Etcd, kills: int) -> str:
-    lockds = [await _of_lockd(cluster) for _ in range(kills)]
-    etcds = [await _of_etcd(etcd) for _ in range(kills)]
-    lines = [["lockd, 3 nodes", spread(lockds)], [EtcdService.title, spread(etcds)]]
-    head = [f"milliseconds without a lock, {kills} kills", "median", "minimum", "maximum"]
-    return table(head, lines)
-
-
-async def silent_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
-    """Freezes the two leaders in turn. Their connections stay open, as when a host loses its power or its network."""
-    pairs = [(await _of_lockd(cluster, signal.SIGSTOP), await _of_etcd(etcd, signal.SIGSTOP)) for _ in range(times)]
-    lockds, etcds = zip(*pairs, strict=True)
-    ratio = statistics.median(lockds) / statistics.median(etcds)
-    lines = [["lockd, 3 nodes", spread(lockds), f"{ratio:.2f}"], [EtcdService.title, spread(etcds), ""]]
-    head = [f"milliseconds without a lock, {times} frozen leaders", "median", "minimum", "maximum", "ratio"]
-    return table(head, lines)
+async def longest_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
+    """Kills and freezes the two leaders in turn. A frozen one's connections stay open, as when its host loses power."""
+    rows = []
+    for title, fault in (("leader killed", signal.SIGKILL), ("leader frozen", signal.SIGSTOP)):
+        gaps = [(1000 * await _of_lockd(cluster, fault), 1000 * await _of_etcd(etcd, fault)) for _ in range(times)]
+        rows.append([title, *map(with_range, zip(*gaps, strict=True))])
+    return table([f"ms without a lock, {times} times each", "lockd", "etcd"], rows)

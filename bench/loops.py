@@ -1,6 +1,7 @@
 """Measures the throughput, latency and CPU time of tasks that take and release locks as fast as they can."""
 
 import asyncio
+import gc
 import random
 import statistics
 import time
@@ -58,18 +59,17 @@ class Row:
     windows: list[Window] = field(default_factory=list)
 
     @property
-    def rate(self) -> float:
-        return statistics.median(window.rate for window in self.windows)
+    def rates(self) -> list[float]:
+        return [window.rate for window in self.windows]
 
     def percentile(self, part: float) -> float:
         times = sorted(time for window in self.windows for time in window.times)
         return times[min(len(times) - 1, int(part * len(times)))] if times else float("nan")
 
-    def ratio_to(self, other: "Row") -> float | None:
-        """Returns the median ratio of the two throughputs over the rounds, or None if `other` never finished a pair."""
+    def ratios_to(self, other: "Row") -> list[float]:
+        """Returns the ratio of the two throughputs in each round in which `other` finished a pair."""
         both = zip(self.windows, other.windows, strict=True)
-        ratios = [mine.rate / theirs.rate for mine, theirs in both if theirs.pairs]
-        return statistics.median(ratios) if ratios else None
+        return [mine.rate / theirs.rate for mine, theirs in both if theirs.pairs]
 
     def cpu_per_pair(self, *processes: str) -> float:
         """Returns the CPU seconds per pair that the named processes used, or that all of them used."""
@@ -112,6 +112,7 @@ async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf)
     """Lets `tasks` tasks take and release locks for `seconds`, after a short warm-up."""
     pids = {**service.pids(), "client": psutil.Process().pid}
     async with service.lockers(tasks) as lockers:
+        gc.collect()  # Otherwise this measurement might pay for collecting the clients of earlier ones.
         for _ in range(WARM_UP_PAIRS):
             await lockers[0].acquire("warm-up")
             await lockers[0].release()

@@ -133,6 +133,7 @@ def test_compare_benchmark_rewrites_the_tables_of_a_page(tmp_path):
     text = page.read_text()
     assert "old" not in text
     assert text.count("lockd, one client for all tasks") >= 3, text
+    assert rows(text).keys() >= {"leader killed", "leader frozen"}
     assert list(state.iterdir()) == []
 
 
