@@ -145,12 +145,13 @@ def test_wait_timeout_raises_without_running_the_block(run: Callable[[Body], Non
     run(body)
 
 
-def test_unrenewed_lock_is_lost_at_its_local_deadline(run: Callable[[Body], None]) -> None:
+def test_unrenewed_lock_is_lost_at_its_local_deadline(run: Callable[[Body], None], client_clock: ClientClock) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         told = asyncio.Event()
         with pytest.raises(LockLost):
             async with client.lock("a", ttl=0.5, auto_renew=False) as lock:
                 lock.on_lost(told.set)
+                client_clock.advance(0.5)
                 await lock.lost.wait()
                 await told.wait()
                 assert not lock.owned
@@ -167,12 +168,15 @@ def test_lock_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_expired_session_loses_its_locks_and_reentrant_locks_share_a_session(run: Callable[[Body], None]) -> None:
+def test_expired_session_loses_its_locks_and_reentrant_locks_share_a_session(
+    run: Callable[[Body], None], client_clock: ClientClock
+) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with await client.open_session(ttl=1) as session:
             lock = client.lock_all(["a", "b"], session=session)
             await lock.acquire()
             node.lapse(session.id)
+            client_clock.advance(0.4)
             await session.lost.wait()
             await lock.lost.wait()
             with pytest.raises(SessionLost):

@@ -155,11 +155,13 @@ def test_lock_is_renewed_in_the_background(node: FakeNode, client: LockdClient) 
         lock.check()
 
 
-def test_unrenewed_lock_is_lost_at_its_local_deadline(node: FakeNode, client: LockdClient) -> None:
+def test_unrenewed_lock_is_lost_at_its_local_deadline(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     told = threading.Event()
     with pytest.raises(LockLost), client.lock("a", ttl=0.5, auto_renew=False) as lock:
         lock.on_lost(told.set)
-        assert lock.lost.wait(60)
+        client_clock.advance_until(lock.lost.is_set)
         assert told.wait(60)
         assert not lock.owned
         with pytest.raises(LockLost):
@@ -205,10 +207,12 @@ def test_lock_lost_does_not_mask_an_exception_from_the_block(node: FakeNode, cli
     assert "LockLost" in raised.value.__notes__[0]
 
 
-def test_lost_lock_stays_lost_until_it_is_acquired_again(node: FakeNode, client: LockdClient) -> None:
+def test_lost_lock_stays_lost_until_it_is_acquired_again(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     lock = client.lock("a", ttl=1.5, auto_renew=False)
     lock.acquire()
-    assert lock.lost.wait(60)
+    client_clock.advance_until(lock.lost.is_set)
     with pytest.raises(LockLost):
         lock.release()
     assert lock.acquire()
@@ -329,13 +333,13 @@ def test_lock_in_a_session_uses_the_sessions_lease(node: FakeNode, client: Lockd
         client.lock("a", session=session).acquire()
 
 
-def test_expired_session_loses_its_locks(node: FakeNode, client: LockdClient) -> None:
+def test_expired_session_loses_its_locks(node: FakeNode, client: LockdClient, client_clock: ClientClock) -> None:
     session = client.open_session(ttl=1)
     lock = client.lock("a", session=session)
     lock.acquire()
     node.lapse(session.id)
-    assert session.lost.wait(60)
-    assert lock.lost.wait(60)
+    client_clock.advance_until(session.lost.is_set)
+    client_clock.advance_until(lock.lost.is_set)
     with pytest.raises(LockLost):
         lock.release()
 

@@ -20,7 +20,8 @@ from lockd_client import (
 )
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
+from tests.support.client_time import ClientClock
+from tests.support.eventually import async_eventually, eventually
 
 REFUSED = Fail(grpc.StatusCode.INTERNAL, "FAILED")
 
@@ -58,23 +59,27 @@ def test_unheld_lock_has_no_state(client: LockdClient) -> None:
     assert state_of(lock) is None
 
 
-def test_failed_renewals_suspend_a_lock_until_one_succeeds(node: FakeNode, client: LockdClient) -> None:
+def test_failed_renewals_suspend_a_lock_until_one_succeeds(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     lock, told = client.lock("a", ttl=4), list[State]()
     lock.on_state(told.append)
     with lock:
         fail_renewals(node, 4)  # at 1.33 s, and then every 0.4 s; suspended 2.54 s after the grant
-        eventually(lambda: len(told) == 2)
+        client_clock.advance_until(lambda: len(told) == 2)
         lock.check()
         assert (told, lock.state) == ([State.SUSPENDED, State.CONNECTED], State.CONNECTED)
 
 
-def test_lock_is_suspended_and_then_lost_when_its_node_stops(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_suspended_and_then_lost_when_its_node_stops(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     lock, told = client.lock("a", ttl=2), list[State]()
     lock.on_state(told.append)
     lock.on_lost(lambda: told.append(State.LOST))
     lock.acquire()
     node.stop()
-    assert lock.lost.wait(TIMEOUT_S)
+    client_clock.advance_until(lock.lost.is_set)
     eventually(lambda: len(told) == 3)
     assert (told, lock.state) == ([State.SUSPENDED, State.LOST, State.LOST], State.LOST)
     with pytest.raises(LockLost):
@@ -82,41 +87,46 @@ def test_lock_is_suspended_and_then_lost_when_its_node_stops(node: FakeNode, cli
     assert lock.state is None
 
 
-def test_lock_follows_the_state_of_its_session(node: FakeNode, client: LockdClient) -> None:
+def test_lock_follows_the_state_of_its_session(node: FakeNode, client: LockdClient, client_clock: ClientClock) -> None:
     session, told = client.open_session(ttl=2), list[State]()
     session.on_state(told.append)
     lock = client.lock("a", session=session)
     lock.acquire()
     assert (session.state, lock.state) == (State.CONNECTED, State.CONNECTED)
     node.stop()
-    eventually(lambda: State.SUSPENDED in told)
-    assert session.lost.wait(TIMEOUT_S)
+    client_clock.advance_until(lambda: State.SUSPENDED in told)
+    client_clock.advance_until(session.lost.is_set)
     assert (session.state, lock.state) == (State.LOST, State.LOST)
 
 
-def test_lock_is_lost_without_progress_reports(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_lost_without_progress_reports(node: FakeNode, client: LockdClient, client_clock: ClientClock) -> None:
     lock = client.lock("a", ttl=2, progress_within=0.1)
     lock.acquire()
-    assert lock.lost.wait(TIMEOUT_S)
+    client_clock.advance_until(lock.lost.is_set)
     assert renewals(node) == 0
     with pytest.raises(LockLost):
         lock.progress()
 
 
-def test_lock_is_renewed_while_progress_is_reported(node: FakeNode, client: LockdClient) -> None:
+def test_lock_is_renewed_while_progress_is_reported(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     def condition() -> bool:
         lock.progress()
-        return renewals(node) == 3
+        return renewals(node) >= 3
 
     with client.lock("a", ttl=2, progress_within=0.5) as lock:
-        eventually(condition)
+        client_clock.advance_until(condition)
     with pytest.raises(NotOwned):
         lock.progress()
 
 
-def test_late_progress_report_resumes_renewals_of_a_suspended_lock(node: FakeNode, client: LockdClient) -> None:
+def test_late_progress_report_resumes_renewals_of_a_suspended_lock(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     with client.lock("a", ttl=4, progress_within=0.1) as lock:
-        eventually(lambda: lock.state is State.SUSPENDED)
+        client_clock.advance(3)
+        assert state_of(lock) is State.SUSPENDED
         lock.progress()
         eventually(lambda: renewals(node) == 1)
         eventually(lambda: lock.state is State.CONNECTED)
@@ -137,13 +147,14 @@ def test_progress_within_requires_auto_renew(client: LockdClient) -> None:
         client.lock("a", session=session, progress_within=5)
 
 
-def test_asyncio_locks_and_sessions_report_their_state(node: FakeNode) -> None:
+def test_asyncio_locks_and_sessions_report_their_state(node: FakeNode, client_clock: ClientClock) -> None:
     async def use() -> None:
         async with AsyncLockdClient(port=node.port) as client:
             lock, told = client.lock("a", ttl=4, progress_within=0.1), list[State]()
             lock.on_state(told.append)
             async with lock:
                 assert state_of(lock) is State.CONNECTED
+                client_clock.advance(3)
                 await async_eventually(lambda: told == [State.SUSPENDED])
                 lock.progress()
                 await async_eventually(lambda: told == [State.SUSPENDED, State.CONNECTED])

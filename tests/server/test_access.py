@@ -311,7 +311,7 @@ async def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
         node.streams.end_revoked()
         await async_eventually(lambda: not node.replica.state.waiters)
         assert not node.admission.caller_limits.waiting
-        assert not node.unsent._bytes
+        await async_eventually(lambda: not node.unsent._bytes)
         assert not stream.done()
         stream.cancel()
         assert (await ask(node, ADMIN, "Unlock", token=held)).released

@@ -1,6 +1,7 @@
 """Tests which holds count as a thread's or task's in deadlock detection."""
 
 import asyncio
+import gc
 from concurrent.futures import ThreadPoolExecutor
 
 import anyio.to_thread
@@ -123,11 +124,13 @@ async def test_abandoned_async_generator_causes_no_deadlock(lockd_server, same_o
             assert again.owned
 
 
-def test_unreachable_generator_causes_no_deadlock(client):
+def test_unreachable_generator_causes_no_deadlock(client, request):
     def rows(_cycle):
         with client.lock("a"):
             yield 1
 
+    gc.disable()  # The client must collect the generator by itself.
+    request.addfinalizer(gc.enable)
     cycle = list[object]()
     cycle.append(generator := rows(cycle))
     next(generator)

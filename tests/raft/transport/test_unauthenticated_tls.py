@@ -5,6 +5,7 @@ import gc
 import ssl
 from contextlib import suppress
 from functools import cache
+from itertools import takewhile
 
 import pytest
 from hypothesis import given, settings
@@ -52,6 +53,10 @@ async def gets_through(nodes, security):
     await raw.close()
 
 
+def is_closure(line):
+    return line["event"] == "connection closed"
+
+
 HELLOS = {
     "nothing": lambda hello: [],
     "half a record's header": lambda hello: [hello[:3]],
@@ -65,9 +70,10 @@ HELLOS = {
 def test_stalled_tls_handshake_is_closed_after_the_timeout(loop, start, security):
     async def scenario():
         async with links(1, members=3, security=security, handshake_s=0.3) as nodes:
-            raw = await Raw.dial(nodes[1][0])
+            pieces = HELLOS[start](Client(security(2).client).says())
             with capture_logs() as lines:
-                for piece in HELLOS[start](Client(security(2).client).says()):
+                raw = await Raw.dial(nodes[1][0])
+                for piece in takewhile(lambda _: not any(map(is_closure, lines)), pieces):  # after a stall
                     raw.write(piece)
                     await asyncio.sleep(0)
                 await raw.ended()
