@@ -174,7 +174,7 @@ bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about
 	@$(BIN)/python -m bench.greedy $(ARGS)
 
 .PHONY: bench-reports
-bench-reports: $(STAMP)  ## measure reports and timelines on a full history, about two minutes; ARGS: --holds, --load
+bench-reports: $(STAMP)  ## measure reports on a night of 3 million holds, about six minutes; ARGS: --holds, --baseline
 	@$(BIN)/python -m bench.reports $(ARGS)
 
 .PHONY: bench-copy

@@ -1,50 +1,142 @@
-"""Measures the report, the timeline and the activity of 24 hours on a full history, and their effect on lock calls.
+"""Measures reports on a busy night, their effect on lock calls, and the size of the history on disk.
 
-Each history is a made-up day in the store of a real node. The largest ones have so many holds that the node thins its
-history and drops the oldest part, so they show the most that a node can have. While one thread fetches a result over
-HTTP, the main thread takes and releases locks at the same node. Each round makes every call once at every node, so that
-a change in the machine's speed affects all of them alike. The exit code is 1 if a target is missed.
+The night is played in simulated time through the state machine, the recorder, pruning and LevelDB. A real node then
+serves a copy of that store. A second night has the same incidents and a tenth of the routine holds. Each round makes
+every call once at every node, so that a change in the machine's speed affects all of them alike. The exit code is 1 if
+a target is missed.
 """
 
 import argparse
+import asyncio
 import gc
+import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from typing import NamedTuple
 
 import httpx
 import psutil
 
 from bench import figures
+from lockd.machine import commands as c
+from lockd.persistence.open_store import open_store
+from lockd.raft.history.retention import Retention
+from tests.machine.driver import lock, request, unlock
 from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
-from tests.support.night import CULPRIT, Night
+from tests.support.night import CULPRIT, CULPRIT_HELD_MS, CULPRIT_LOCK, HOUR_MS, QUEUED_BEHIND
 from tests.support.ports import free_port
+from tests.support.recording import Recording
 
 PATHS = {
-    "report": "/v1/report",
-    "timeline by lock": "/v1/timeline",
-    "timeline by owner": "/v1/timeline?groupBy=BY_OWNER",
-    "activity": "/v1/activity",
+    "report": "/v1/report?",
+    "timeline by lock": "/v1/timeline?",
+    "timeline by owner": "/v1/timeline?groupBy=BY_OWNER&",
+    "activity": "/v1/activity?",
 }
-CALL_MAX_S = 2.0
-DELAY_MAX_S = 0.05
-GROWTH_MAX = 1.25
-"""The time for each span may be this many times that of the next smaller history, which allows for noise."""
+SLOWDOWN_MAX = 1.5
+"""Ten times the routine holds may make the report this many times slower."""
 
-PROBE = "bench/probe"
+BASELINE_HOLDS = 200_000
+CONTENDED_NAMES = 2_500
+HOLDS_PER_ENTRY = 30
+HELD_MS = 100
+ENTRIES_PER_WRITE = 20
+SIZE_SAMPLES = 12
 PAUSE_S = 0.01  # between two locks
-IDLE_CPU_SHARE = 0.1
-UNIQUE_NAMES = "a lock and an owner for each hold"
+
+
+class Night(NamedTuple):
+    """Describes a night. Each routine hold has a lock of its own. The notable ones are pairs of holder and waiter."""
+
+    routine: int
+    notable: int
+    hours: int
+    limits: float
+    """The history's size limits, as a fraction of the defaults."""
+
+    def stored_in(self, folder: Path) -> Path:
+        """Returns a data directory with this night, which it creates unless an earlier run has done so."""
+        data = folder / "-".join(map(str, self))
+        sizes = data / "sizes.md"
+        if not sizes.exists():
+            shutil.rmtree(data, ignore_errors=True)
+            data.mkdir(mode=0o700, parents=True)
+            head = ["hours", "holds", "routine MiB", "notable MiB", "MiB on disk"]
+            sizes.write_text(figures.table(head, asyncio.run(self._play(data / "store"))))
+        print(f"{self}\n{sizes.read_text()}\n", flush=True)
+        return data
+
+    async def _play(self, path: Path) -> list[list[str]]:
+        """Records the night, and returns the size of the history at regular intervals."""
+        length_ms, defaults = self.hours * HOUR_MS, Retention()
+        entries = SIZE_SAMPLES * max(self.hours, (self.routine + self.notable) // HOLDS_PER_ENTRY // SIZE_SAMPLES)
+        retention = Retention(
+            notable_bytes=int(self.limits * defaults.notable_bytes),
+            routine_bytes=int(self.limits * defaults.routine_bytes),
+        )
+        sizes = []
+        with closing(open_store(path, node_id=1)) as store:
+            recording = Recording(store, int(1000 * time.time()) - length_ms, retention)
+            waiters = [lock(CULPRIT_LOCK, owner=f"load@worker{n}", wait_ms=-1) for n in range(QUEUED_BEHIND)]
+            culprit = recording.entry(1, lock(CULPRIT_LOCK, owner=CULPRIT), *waiters)
+            for index in range(entries):
+                now_ms = max(recording.state.scalars.clock_ms, length_ms * index // entries)
+                held = recording.entry(now_ms, *self._requests(index, entries, now_ms))
+                if now_ms >= CULPRIT_HELD_MS:
+                    held, culprit = held + culprit, []
+                while held:
+                    now_ms += HELD_MS
+                    held = recording.entry(now_ms, *(unlock(token, req=_request(now_ms)) for token in held))
+                is_sample = (index + 1) % (entries // SIZE_SAMPLES) == 0
+                if is_sample or index % ENTRIES_PER_WRITE == 0:
+                    await recording.save()
+                if is_sample:
+                    sizes.append(_sizes(recording, path))
+        return sizes
+
+    def _requests(self, index: int, entries: int, now_ms: int) -> list[c.Acquire]:
+        def share(total: int) -> range:
+            return range(total * index // entries, total * (index + 1) // entries)
+
+        requests = [(f"shop/order/{n}", f"shop@web{n % 8}:2210", "") for n in share(self.routine)]
+        for n, turn in product(share(self.notable // 2), (0, 1)):
+            owner = f"export@worker{(n + turn) % 20}:3100"
+            requests.append((f"export/customer-{n % CONTENDED_NAMES}", owner, "customer export"))
+        return [lock(name, owner=owner, reason=why, wait_ms=-1, req=_request(now_ms)) for name, owner, why in requests]
+
+
+def _request(now_ms: int) -> c.Request:
+    """Returns a request ID that the state machine soon forgets."""
+    return request(not_after_ms=now_ms + 1000)
+
+
+def _sizes(recording: Recording, path: Path) -> list[str]:
+    scalars, summary, on_disk = recording.state.scalars, recording.history.summary, 0
+    for file in path.rglob("*"):
+        with suppress(FileNotFoundError):  # LevelDB compacts in the background.
+            on_disk += file.stat().st_size
+    sizes = (f"{size / 2**20:.1f}" for size in (summary.routine_bytes, summary.notable_bytes, on_disk))
+    return [f"{scalars.clock_ms / HOUR_MS:.1f}", f"{scalars.last_token:,}", *sizes]
+
+
+class Baseline(Cluster):
+    """Runs a node of another checkout, with a night that the same checkout has written."""
+
+    def prepare(self, checkout: Path) -> None:
+        self._python = str(checkout.resolve() / ".venv/bin/python")
+        arguments = [str(self.nodes[1].data), "--holds", str(BASELINE_HOLDS)]
+        subprocess.run([self._python, "-B", "-m", "tests.support.night", *arguments], cwd=checkout, check=True)
+
+    def command(self, id: int) -> list[str]:
+        return [self._python, "-B", "-P", *super().command(id)[1:]]  # Without -P, it would import this checkout.
 
 
 @dataclass
@@ -59,137 +151,112 @@ class Samples:
 
 
 class Node:
-    """Runs one node with a made-up history until `stack` is closed, and measures calls to it."""
+    """Runs one node until `stack` is closed, and measures calls to it."""
 
-    def __init__(self, stack: ExitStack, folder: Path, title: str, night: Night) -> None:
-        port = free_port()
-        cluster = stack.enter_context(Cluster(folder, 1, options=["--http", f"127.0.0.1:{port}"]))
-        night.write(cluster.nodes[1].data, may_thin=True)
-        cluster.start()
-        eventually(lambda: cluster.nodes[1].log_events("serving"), 300)
+    def __init__(self, stack: ExitStack, title: str, cluster: Cluster, period_ms: int) -> None:
+        self._period_ms = period_ms
+        address = f"127.0.0.1:{free_port()}"
+        cluster.nodes[1].options = ["--http", address]
+        stack.enter_context(cluster).start()
         cluster.wait_until_healthy()
         self._process = psutil.Process(cluster.nodes[1].pid)
-        eventually(lambda: self._process.cpu_percent(1) < 100 * IDLE_CPU_SHARE, 600)  # The node has finished thinning.
         self._client = stack.enter_context(cluster.client(timeout=60))
-        self._http = stack.enter_context(
-            httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=120, trust_env=False)
-        )
+        self._http = stack.enter_context(httpx.Client(base_url=f"http://{address}", timeout=120, trust_env=False))
         self._pool = stack.enter_context(ThreadPoolExecutor(1))
-        self.title, self.spans = title, 0
-        self.samples = {call: Samples() for call in PATHS}
-        self.usual_locks: list[float] = []
-        """The times of lock calls while the node has nothing else to do."""
-
-    def measure_usual_locks(self) -> None:
-        self.usual_locks += [self._lock_once() for _ in range(20)]
+        self.title, self.samples = title, {call: Samples() for call in PATHS}
+        self.report = self._get("report").json()
 
     def measure(self, call: str) -> None:
         """Makes one call, and takes locks until it returns."""
         samples, cpu_before = self.samples[call], self._cpu_seconds()
-        response = self._pool.submit(self._timed_get, PATHS[call])
+        response = self._pool.submit(self._get, call)
         samples.locks.append(self._lock_once())
         while not response.done():
             samples.locks.append(self._lock_once())
-        samples.seconds.append(response.result())
+        samples.seconds.append(response.result().elapsed.total_seconds())
         samples.cpu_seconds.append(self._cpu_seconds() - cpu_before)
 
-    def check_report(self) -> None:
-        """Checks that the report finds the culprit, and counts the holds and waits of the made-up day."""
-        report = self._client.report(limit=100)
-        assert not report.is_complete or max(report.holders, key=lambda each: each.worst_caused_wait).owner == CULPRIT
-        probes = self._client.report(PROBE).totals.holds
-        self.spans = report.totals.holds + report.totals.waits - probes
+    def row(self, call: str) -> list[str]:
+        samples = self.samples[call]
+        locks = (f"{1000 * each:.0f}" for each in (statistics.median(samples.locks), max(samples.locks)))
+        return [call, self.title, _spread(samples.seconds), _spread(samples.cpu_seconds), *locks]
 
     def _lock_once(self) -> float:
         time.sleep(PAUSE_S)
         began = time.perf_counter()
-        answer = self._client.try_lock(PROBE, ttl=60)
+        answer = self._client.try_lock("bench/probe", ttl=60)
         seconds = time.perf_counter() - began
         self._client.unlock(answer.token)
         return seconds
 
-    def _timed_get(self, path: str) -> float:
-        began = time.perf_counter()
-        self._http.get(path).raise_for_status()
-        return time.perf_counter() - began
+    def _get(self, call: str) -> httpx.Response:
+        return self._http.get(f"{PATHS[call]}durationMs={self._period_ms}").raise_for_status()
 
     def _cpu_seconds(self) -> float:
         times = self._process.cpu_times()
         return float(times.user + times.system)
 
 
-def _nights(arguments: argparse.Namespace) -> Iterator[tuple[str, Night]]:
-    """Yields a night of each size in ascending order, and then one of the largest size in which no name repeats."""
-    for holds in sorted(arguments.holds):
-        night = Night(holds, hours=24, names=arguments.names, load=arguments.load)
-        night.share(arguments.shared)
-        yield f"{arguments.names:,} locks", night
-    night = Night(max(arguments.holds), hours=24, names=max(arguments.holds))
-    night.number_owners()
-    yield UNIQUE_NAMES, night
+def _spread(values: list[float]) -> str:
+    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
-def _row(call: str, node: Node) -> list[str]:
-    samples = node.samples[call]
-    seconds = statistics.median(samples.seconds)
-    locks = (statistics.median(node.usual_locks), statistics.median(samples.locks), max(samples.locks))
-    return [
-        call,
-        f"{node.spans:,}",
-        node.title,
-        f"{seconds:.2f}",
-        f"{max(samples.seconds):.2f}",
-        f"{statistics.median(samples.cpu_seconds):.2f}",
-        f"{1e6 * seconds / node.spans:.1f}",
-        *(f"{1000 * each:.1f}" for each in locks),
-    ]
+def _meets(node: Node, other: Node, ratio_max: float) -> bool:
+    """Prints how the times of two nodes' reports compare in each round, and returns whether they meet the target."""
+    ours, theirs = node.samples["report"], other.samples["report"]
+    wall = [one / two for one, two in zip(ours.seconds, theirs.seconds, strict=True)]
+    cpu = [one / max(two, 0.01) for one, two in zip(ours.cpu_seconds, theirs.cpu_seconds, strict=True)]
+    print(f"report, {node.title} / {other.title}: {_spread(wall)}, CPU {_spread(cpu)}; target {ratio_max:g}")
+    return statistics.median(wall) <= ratio_max
 
 
-def _misses(call: str, nodes: list[Node]) -> list[str]:
-    """Describes the targets that one kind of call has missed. `nodes` are in the order of _nights()."""
-    missed = []
-    if (slowest := max(statistics.median(node.samples[call].seconds) for node in nodes)) >= CALL_MAX_S:
-        missed.append(f"{call} took {slowest:.2f} s; the target is under {CALL_MAX_S:g} s")
-    delay = max(max(node.samples[call].locks) - statistics.median(node.usual_locks) for node in nodes)
-    if delay > DELAY_MAX_S:
-        missed.append(f"{call} delayed a lock by {1000 * delay:.0f} ms; the target is {1000 * DELAY_MAX_S:g} ms")
-    costs = [statistics.median(node.samples[call].seconds) / node.spans for node in nodes if node.title != UNIQUE_NAMES]
-    if len(costs) > 1 and costs[-1] > GROWTH_MAX * costs[-2]:
-        missed.append(f"{call} grew {costs[-1] / costs[-2]:.2f} times as fast as the history")
-    return missed
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--holds", type=int, default=3_000_000)
+    parser.add_argument("--notable", type=float, default=0.03, help="the share of the holds that are notable")
+    parser.add_argument("--hours", type=int, default=8)
+    parser.add_argument("--limits", type=float, default=1.0, help="scales the history's default size limits")
+    parser.add_argument("--baseline", type=Path, help="a checkout of release 0.7, with its .venv, to compare with")
+    parser.add_argument("--rounds", type=int, default=5, help="0 measures only the size on disk")
+    parser.add_argument("--no-targets", action="store_true", help="only print the figures")
+    parser.add_argument("--folder", type=Path, help="keeps the nights here, for later runs on the same day")
+    return parser.parse_args()
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--holds", type=int, nargs="+", default=[25_000, 50_000, 100_000, 230_000])
-    parser.add_argument("--names", type=int, default=2_500, help="the number of locks")
-    parser.add_argument("--load", type=float, default=0.1, help="the share of the time for which a lock is held")
-    parser.add_argument("--shared", type=float, default=0, help="the share of the requests that are for a shared lock")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--no-targets", action="store_true", help="only print the figures")
-    parser.add_argument("--folder", type=Path, help="where the nodes keep their data")
-    arguments = parser.parse_args()
+    arguments = _arguments()
+    notable = int(arguments.holds * arguments.notable)
+    busy = Night(arguments.holds - notable, notable, arguments.hours, arguments.limits)
     print(f"before: {figures.load()}")
-    with tempfile.TemporaryDirectory(dir=arguments.folder) as folder, ExitStack() as stack:
-        machine = figures.machine(Path(folder))
-        nodes = [Node(stack, Path(folder, str(index)), *each) for index, each in enumerate(_nights(arguments))]
+    with ExitStack() as stack:
+        folder, nodes = Path(stack.enter_context(tempfile.TemporaryDirectory())), []
+        period_ms = (arguments.hours + 16) * HOUR_MS
+        for title, night in (("busy", busy), ("quiet", busy._replace(routine=busy.routine // 10))):
+            data = night.stored_in(arguments.folder or folder)
+            if not arguments.rounds:
+                return 0
+            cluster = Cluster(folder / title, 1)
+            shutil.copytree(data, cluster.nodes[1].data)
+            nodes.append(Node(stack, title, cluster, period_ms))
+        if arguments.baseline:
+            baseline = Baseline(folder / "baseline", 1)
+            baseline.prepare(arguments.baseline)
+            nodes.append(Node(stack, "baseline", baseline, period_ms))
         gc.freeze()  # A full collection in this process would look like a slow lock call.
-        for _ in range(arguments.rounds):
-            for node in nodes:
-                node.measure_usual_locks()
-            for call, node in product(PATHS, nodes):
-                node.measure(call)
-        for node in nodes:
-            node.check_report()
-    head = ["call", "holds and waits", "history", "s, median", "longest", "node CPU s", "µs each"]
-    head += ["lock ms, usual", "meanwhile, median", "longest"]
-    print(figures.table(head, [_row(call, node) for call, node in product(PATHS, nodes)]))
-    print(machine)
+        for _, call, node in product(range(arguments.rounds), PATHS, nodes):
+            node.measure(call)
+        print(figures.machine(folder))
+    head = ["call", "night", "s", "node CPU s", "lock ms meanwhile, median", "longest"]
+    print(figures.table(head, [node.row(call) for call, node in product(PATHS, nodes)]))
+    for node in nodes:
+        totals, first = node.report["totals"], node.report["holders"][0]["owner"]
+        print(f"{node.title}: {int(totals['holds']):,} holds, {int(totals['waits']):,} waits, first row {first}")
+    met = [_meets(nodes[0], other, most) for other, most in zip(nodes[1:], (SLOWDOWN_MAX, 1), strict=False)]
+    met.append(nodes[0].report["holders"][0]["owner"] == CULPRIT)
     if arguments.no_targets:
         return 0
-    missed = [line for call in PATHS for line in _misses(call, nodes)]
-    print("\n".join(f"missed: {line}" for line in missed) or "all targets are met")
-    return int(bool(missed))
+    print("all targets are met" if all(met) else "a target is missed")
+    return int(not all(met))
 
 
 if __name__ == "__main__":

@@ -83,6 +83,6 @@ def write_troubled_night(data_dir: Path) -> None:
         night.outage(27 * MINUTE_MS)
         (token,) = night.entry(350 * MINUTE_MS, unlock(token))
         night.entry(380 * MINUTE_MS, unlock(token))
-        night.state.drop_node((1, LIFE))  # The cluster is idle from here on.
+        night.state.drop_node(*night.state.nodes)  # The cluster is idle from here on.
         night.entry(453 * MINUTE_MS)
         asyncio.run(night.save())

@@ -33,9 +33,9 @@ _GAPS = {
     "expired": "the history has expired",
     "missing": "the node has no history, or only a sample",
     "dropped": "the least harmful incidents were dropped to save space",
-    "no_contact": "the node has had no news from a leader",
+    "no_contact": "the node has not caught up with a leader",
     "refusals": "attempts that were turned away were not recorded",
-    "routine": "short, uncontended holds can no longer be counted for this prefix",
+    "routine": "the number of holds may omit short, uncontended ones",
 }
 
 
@@ -103,12 +103,15 @@ def summary(report: "Report", prefix: str) -> Iterator[str]:
     figures = [_counted(totals.holds, "hold")] if totals.holds or report.is_complete else []
     if totals.waits:
         figures.append(f"{_counted(totals.waits, 'wait')} ({duration(totals.waited)} in total)")
-    elif report.is_complete:
+    elif report.is_complete or (report.gaps and all(gap.reason in ("routine", "refusals") for gap in report.gaps)):
         figures.append("no waits")
     if totals.refused:
         figures.append(f"{_counted(totals.refused, 'attempt')} turned away")
     if figures:
-        sentences.append(f"{'' if report.is_complete else 'At least '}{', '.join(figures)}.")
+        text = ", ".join(figures)
+        sentences.append(
+            f"{text.capitalize()}." if report.is_complete or text.startswith("no") else f"At least {text}."
+        )
     if totals.outage_wait:
         sentences.append(f"For {duration(totals.outage_wait)} of the waiting, the cluster had no leader.")
     if unknown := totals.unattributed - totals.outage_wait:

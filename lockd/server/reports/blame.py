@@ -16,10 +16,9 @@ its waiters, so it needs no replay.
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict, defaultdict
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import accumulate, groupby
-from operator import attrgetter
+from itertools import accumulate
 
 from msgspec import Struct
 
@@ -140,10 +139,9 @@ class _Moments(Struct, gc=False):
         return count * now_ms - self.sums[count]
 
 
-def _blame_holders(holds: Iterable[Span], arrived: _Moments, left: _Moments) -> None:
-    """Attributes to each hold of a plain lock the time that was waited for the lock during that hold."""
-    starts, ends = arrived.times, left.times
-    for hold in [each for each in holds if bisect_left(starts, each.ended_ms) > bisect_right(ends, each.began_ms)]:
+def _blame_holder(hold: Span, arrived: _Moments, left: _Moments) -> None:
+    """Attributes to a hold of a plain lock the time that was waited for the lock during that hold."""
+    if bisect_left(arrived.times, hold.ended_ms) > bisect_right(left.times, hold.began_ms):
         waited_before = arrived.elapsed(hold.began_ms) - left.elapsed(hold.began_ms)
         hold.caused = SCALE * (arrived.elapsed(hold.ended_ms) - left.elapsed(hold.ended_ms) - waited_before)
 
@@ -230,11 +228,11 @@ class Blame:
             other_waits += [wait for wait in batch if wait.claims not in plain]
             yield
         for batch in batches(self._selection.holds):
-            for claims, holds in groupby(batch, attrgetter("claims")):
-                if claims in moments:
-                    _blame_holders(holds, *moments[claims])
+            for hold in batch:
+                if found := moments.get(hold.claims):
+                    _blame_holder(hold, *found)
                 else:
-                    other_holds += holds
+                    other_holds.append(hold)
             yield
         return other_waits, other_holds
 

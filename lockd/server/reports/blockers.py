@@ -38,7 +38,7 @@ def _find(selection: Selection, request: pb.BlockersRequest) -> Steps[Span | Non
     found: list[Span] = []
     for waits in batches(selection.waits):
         for wait in waits:
-            is_match = wait.began_ms == request.began_ms and wait.row.owner == request.owner
+            is_match = wait.began_ms == request.began_ms and wait.labels.owner == request.owner
             if is_match and any(claim.name == request.name for claim in wait.claims):
                 found.append(wait)
         yield
@@ -55,7 +55,7 @@ def _add_holders(response: pb.BlockersResponse, selection: Selection, wait: Span
         yield
     response.total_holders = len(holders)
     response.unattributed_ms = wait.time_ms - milliseconds(caused)
-    for hold in (yield from smallest(holders, limit, lambda hold: (-hold.caused, hold.row.token))):
+    for hold in (yield from smallest(holders, limit, lambda hold: (-hold.caused, hold.token))):
         response.holders.append(selection.source.message(hold, hold.contending(wait.claims)))
         response.holders[-1].caused_wait_ms = milliseconds(hold.caused)
         yield

@@ -50,8 +50,8 @@ def report(selection: Selection, limit: int) -> Steps[pb.ReportResponse]:
 
     lists: list[tuple[list[Span], Callable[[Span], object], Callable[[pb.Span], None]]] = [
         (timeouts, lambda span: (span.began_ms - span.ended_ms, -span.ended_ms), response.timeouts.append),
-        (expiries, lambda span: (-span.ended_ms, -span.row.token), response.expiries.append),
-        (breaks, lambda span: (-span.ended_ms, -span.row.token), response.breaks.append),
+        (expiries, lambda span: (-span.ended_ms, -span.token), response.expiries.append),
+        (breaks, lambda span: (-span.ended_ms, -span.token), response.breaks.append),
     ]
     for spans, rank, append in lists:
         for span in (yield from smallest(spans, limit, rank)):
@@ -110,9 +110,9 @@ def _sum_holds(
                 failed[hold.end].append(hold)
             if hold.caused:
                 caused += hold.caused
-                owner = owners.get(hold.row.owner)
+                owner = owners.get(hold.labels.owner)
                 if owner is None:
-                    owner = owners[hold.row.owner] = _Owner(hold)
+                    owner = owners[hold.labels.owner] = _Owner(hold)
                 owner.caused += hold.caused
                 owner.holds += 1
                 if hold.caused > owner.worst.caused:

@@ -51,13 +51,16 @@ def _gaps(selection: Selection) -> Iterator[tuple[int, int, pb.GapReason]]:
         yield unix_ms(from_ms), unix_ms(until_ms), reason
     if since_ms := source.view.summary.refusals_since_ms:
         yield 0, unix_ms(since_ms), pb.GAP_REFUSALS
-    if source.leader_lost_unix_ms is not None:
-        yield source.leader_lost_unix_ms, source.now_unix_ms, pb.GAP_NO_CONTACT
+    start, end = selection.unix_period
+    if any(not each.is_certain and each.from_unix_ms <= start and end <= each.until_unix_ms for each in source.outages):
+        yield start, end, pb.GAP_MISSING  # If a wall clock was wrong, this period's rows are under other times.
+    if not source.is_current:
+        yield source.view.head.wall_ms, source.now_unix_ms, pb.GAP_NO_CONTACT
 
 
 def _outages(selection: Selection) -> Iterator[pb.Outage]:
     source = selection.source
     for each in source.outages:
         yield pb.Outage(from_unix_ms=each.from_unix_ms, until_unix_ms=each.until_unix_ms, certain=each.is_certain)
-    if source.leader_lost_unix_ms:
-        yield pb.Outage(from_unix_ms=source.leader_lost_unix_ms, until_unix_ms=source.now_unix_ms, ongoing=True)
+    if not source.has_leader and source.view.head.wall_ms:
+        yield pb.Outage(from_unix_ms=source.view.head.wall_ms, until_unix_ms=source.now_unix_ms, ongoing=True)

@@ -54,7 +54,7 @@ def add_refusals(response: pb.ReportResponse, selection: Selection, limit: int) 
         response.totals.refused += refusal.attempts
         holders: defaultdict[RefusalGroup, list[Span]] = defaultdict(list)
         for claim, hold in causes(refusal):
-            key = claim.name, claim.tree, hold.row.owner if hold else None
+            key = claim.name, claim.tree, hold.labels.owner if hold else None
             if key not in groups:
                 groups[key] = RefusalGroup(claim, refusal)
             holders[groups[key]] += [hold] if hold else []

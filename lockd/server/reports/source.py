@@ -10,15 +10,21 @@ from lockd.raft.history.reading import current, notable
 from lockd.raft.history.records import Row
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports.outages import Downtime
-from lockd.server.reports.spans import Claim, Claims, Period, Refusal, Scope, Span
+from lockd.server.reports.spans import Claim, Claims, Labels, Period, Refusal, Scope, Span
 from lockd.server.reports.steps import BATCH, Steps, batches, too_large
 from lockd.server.services.translate import EVENT_KINDS
 from lockd_client.proto import lockd_pb2 as pb
 
 MEMORY_MAX_BYTES = 512 * 2**20
 
-ROW_BYTES = 700
-"""The estimated memory for one row and its spans, apart from its texts."""
+SPAN_BYTES = 250
+"""The estimated memory for one span, including what a computation adds to it."""
+
+LABELS_BYTES = 250
+REFUSAL_BYTES = 700
+
+REFUSAL_SLICES = 2_000
+"""Equal refusals are merged within this fraction of a period, so that a month of polling fits in memory."""
 
 CLAIM_BYTES = 300
 """The estimated memory for one claim, apart from its name."""
@@ -38,10 +44,11 @@ _ENDS = EVENT_KINDS | {None: pb.EVENT_UNSPECIFIED}
 class Source:
     """Holds a consistent view of a node's past and present. Create it on the event loop, and use it in any thread."""
 
-    def __init__(self, view: HistoryView, state: State, now_unix_ms: int, *, has_leader: bool = True) -> None:
+    def __init__(
+        self, view: HistoryView, state: State, now_unix_ms: int, *, is_current: bool = True, has_leader: bool = True
+    ) -> None:
         self.view, self._used_bytes = view, 0
-        self.leader_lost_unix_ms = None if has_leader else view.head.wall_ms
-        """If the node has no leader, this is the time of the last log entry that it knows."""
+        self.is_current, self.has_leader = is_current, has_leader
         self.holds, self.waiters = list(state.holds.values()), list(state.waiters.values())
         self._node_unix_ms = now_unix_ms
 
@@ -68,19 +75,19 @@ class Source:
 
     def message(self, span: Span, claim: Claim | None = None) -> pb.Span:
         """Converts a span to its message, in which a set of locks is represented by `claim` or else by its first."""
-        claim, row = claim or span.claims[0], span.row
+        claim, labels = claim or span.claims[0], span.labels
         outage_ms = self._downtime.between(span.began_ms, span.ended_ms)
-        was_granted = span.end == pb.EVENT_GRANTED  # The row then says how the hold ended, not the wait.
+        was_granted = span.end == pb.EVENT_GRANTED  # The labels then say how the hold ended, not the wait.
         return pb.Span(
             kind=pb.SPAN_WAIT if span.is_wait else pb.SPAN_HOLD,
             name=claim.name,
             mode=claim.mode,
             tree=claim.tree,
             other_names=len(span.claims) - 1,
-            owner=row.owner,
-            identity=row.identity,
-            reason=row.reason,
-            token=row.token,
+            owner=labels.owner,
+            identity=labels.identity,
+            reason=labels.reason,
+            token=span.token,
             began_ms=span.began_ms,
             began_unix_ms=self.calendar.unix_ms(span.began_ms),
             ended_unix_ms=self.calendar.unix_ms(span.ended_ms) if span.end else 0,
@@ -88,8 +95,8 @@ class Source:
             outage_ms=outage_ms,
             refused=span.refused,
             end=span.end,
-            why="" if was_granted else row.why,
-            by="" if was_granted else row.by,
+            why="" if was_granted else labels.why,
+            by="" if was_granted else labels.by,
         )
 
 
@@ -111,32 +118,35 @@ class Selection:
         """The claims of sets, shared locks, semaphores and tree locks."""
         self.omitted: dict[pb.GapReason, Period] = {}
         self._claims: dict[tuple[Want, ...], Claims] = {}
+        self._labels: dict[Labels, Labels] = {}
+        self._refusals: dict[tuple[tuple[int, ...], Claims, str, int], Refusal] = {}
 
     def load(self) -> Steps[None]:
         """Reads the notable and current rows, which are all that waits and blame depend on.
 
         Raises Refused if they need too much memory, and CodecError if a row is damaged.
         """
-        source, refused = self.source, list[Row]()
+        source = self.source
         in_progress = current(source.view, source.holds, source.waiters, source.now_ms)
         for row in chain(in_progress, notable(source.view, *self.period)):
-            if row is not None and not row.attempts:
+            if row is not None and row.attempts:
+                self._add_refusal(row)
+            elif row is not None:
                 self.add(row)
-            elif row is not None and self.claims_of(row):
-                source.reserve(2 * ROW_BYTES + len(row.owner) + len(row.reason))
-                refused.append(row)
             yield
-        if refused:
-            yield from self._add_refusals(refused)
+        if self._refusals:
+            yield from self._find_holders()
 
     def add(self, row: Row) -> None:
         """Adds a row's hold and its wait, each only if it is in the scope and overlaps the period."""
         if not (claims := self.claims_of(row)):
             return
-        self.source.reserve(ROW_BYTES + len(row.owner) + len(row.reason) + len(row.why))
-        self._add_span(not row.token, claims, row, row.began_ms, row.ended_ms, _ENDS[row.end])
+        own = Labels(row.owner, row.identity, row.reason, row.why, row.by)
+        if (labels := self._labels.setdefault(own, own)) is own:
+            self.source.reserve(LABELS_BYTES + len(row.owner) + len(row.reason) + len(row.why))
+        self._add_span(Span(not row.token, claims, labels, row.token, row.began_ms, row.ended_ms, _ENDS[row.end]))
         if row.asked_ms < row.began_ms:
-            self._add_span(True, claims, row, row.asked_ms, row.began_ms, pb.EVENT_GRANTED)
+            self._add_span(Span(True, claims, labels, row.token, row.asked_ms, row.began_ms, pb.EVENT_GRANTED))
 
     def claims_of(self, row: Row) -> Claims:
         """Returns the claims of a row that are in the scope. Equal requests share one tuple."""
@@ -157,31 +167,49 @@ class Selection:
 
     def clear(self) -> Steps[None]:
         """Frees the spans in batches, because freeing them all at once would block the node."""
+        for table in (self._claims, self._labels, self._refusals):
+            while table:
+                table.popitem()
+                yield
         for items in (self.refusals, self.waits, self.holds):
             while items:
                 del items[-BATCH:]
                 yield
 
-    def _add_span(
-        self, is_wait: bool, claims: Claims, row: Row, began_ms: int, ended_ms: int, end: pb.EventKind
-    ) -> None:
-        if began_ms < self.period.until_ms and ended_ms >= self.period.from_ms:
-            time_ms = self.period.overlap_ms(began_ms, ended_ms) + self.downtime.between(began_ms, ended_ms)
-            (self.waits if is_wait else self.holds).append(Span(is_wait, claims, row, began_ms, ended_ms, end, time_ms))
+    def _add_span(self, span: Span) -> None:
+        period, began_ms, ended_ms = self.period, span.began_ms, span.ended_ms
+        if began_ms < period.until_ms and ended_ms >= period.from_ms:
+            span.time_ms = period.overlap_ms(began_ms, ended_ms) + self.downtime.between(began_ms, ended_ms)
+            (self.waits if span.is_wait else self.holds).append(span)
+            self.source.reserve(SPAN_BYTES)
 
-    def _add_refusals(self, rows: list[Row]) -> Steps[None]:
-        """Adds refusals with the holds that caused them. A hold outside the scope remains unknown."""
-        by_token: dict[int, Span] = {}
-        for holds in batches(self.holds):
-            by_token.update({hold.row.token: hold for hold in holds})
+    def _add_refusal(self, row: Row) -> None:
+        first_ms, last_ms = max(row.began_ms, self.period.from_ms), min(row.ended_ms, self.period.until_ms - 1)
+        # A row has the times of only its first and last attempts, so the others count as evenly spread.
+        attempts = ceil(row.attempts * (last_ms - first_ms + 1) / (row.ended_ms - row.began_ms + 1))
+        if attempts <= 0 or not (claims := self.claims_of(row)):
+            return
+        key = row.blockers, claims, row.identity, self.period.column_of(first_ms, REFUSAL_SLICES)
+        if (refusal := self._refusals.get(key)) is None:
+            refusal = self._refusals[key] = Refusal(claims, row.owner, 0, first_ms, last_ms)
+            self.source.reserve(REFUSAL_BYTES + len(row.owner))
+        if first_ms < refusal.first_ms:
+            refusal.first_ms, refusal.owner = first_ms, row.owner
+        refusal.attempts += attempts
+        refusal.last_ms = max(refusal.last_ms, last_ms)
+
+    def _find_holders(self) -> Steps[None]:
+        """Links the refusals to the holds that caused them. A hold outside the scope remains unknown."""
+        by_token: dict[int, Span | None] = {}
+        for tokens, *_ in self._refusals:
+            by_token |= dict.fromkeys(tokens)
             yield
-        for row in rows:
-            first_ms, last_ms = max(row.began_ms, self.period.from_ms), min(row.ended_ms, self.period.until_ms - 1)
-            # A row has the times of only its first and last attempts, so the others count as evenly spread.
-            attempts = ceil(row.attempts * (last_ms - first_ms + 1) / (row.ended_ms - row.began_ms + 1))
-            if attempts > 0:
-                holders = tuple(by_token[token] for token in row.blockers if token in by_token)
-                for hold in holders:
-                    hold.refused += attempts
-                self.refusals.append(Refusal(self.claims_of(row), row.owner, attempts, first_ms, last_ms, holders))
+        for holds in batches(self.holds):
+            by_token |= {hold.token: hold for hold in holds if hold.token in by_token}
+            yield
+        for (tokens, *_), refusal in self._refusals.items():
+            refusal.holders = tuple(filter(None, map(by_token.get, tokens)))
+            for hold in refusal.holders:
+                hold.refused += refusal.attempts
+            self.refusals.append(refusal)
             yield

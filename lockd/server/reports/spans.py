@@ -4,7 +4,6 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from lockd.raft.history.records import Row
 from lockd_client.proto import lockd_pb2 as pb
 
 TIMED_OUT = "timed out"
@@ -33,19 +32,29 @@ class Claim(Struct, frozen=True, gc=False):
 Claims = tuple[Claim, ...]
 
 
+class Labels(Struct, frozen=True, gc=False):
+    """Holds the texts of a row. Spans with equal texts share one instance."""
+
+    owner: str
+    identity: str
+    reason: str
+    why: str
+    by: str
+
+
 class Span(Struct, gc=False, eq=False):
     """Describes one hold or one wait. Times are on the cluster's clock, and are not clipped to a period."""
 
     is_wait: bool
     claims: Claims
     """The request's locks, without those that are outside the scope of the report."""
-    row: Row
-    """The row of the history. A hold shares it with the wait that preceded it."""
+    labels: Labels
+    token: int
     began_ms: int
     ended_ms: int
     """The time at which it ended, or the present time if it is still in progress."""
     end: pb.EventKind
-    time_ms: int
+    time_ms: int = 0
     """Its time within the period of the report, including outages."""
     refused: int = 0
     """The number of attempts that this hold turned away."""
@@ -54,7 +63,7 @@ class Span(Struct, gc=False, eq=False):
 
     @property
     def timed_out(self) -> bool:
-        return self.end == pb.EVENT_LEFT and self.row.why == TIMED_OUT
+        return self.end == pb.EVENT_LEFT and self.labels.why == TIMED_OUT
 
     @property
     def failed(self) -> bool:
@@ -67,7 +76,7 @@ class Span(Struct, gc=False, eq=False):
 
 
 class Refusal(Struct, gc=False):
-    """Describes equal attempts that were turned away within one minute."""
+    """Describes equal attempts that were turned away at about the same time."""
 
     claims: Claims
     owner: str
@@ -75,7 +84,7 @@ class Refusal(Struct, gc=False):
     attempts: int
     first_ms: int
     last_ms: int
-    holders: tuple[Span, ...]
+    holders: tuple[Span, ...] = ()
 
 
 class Period(NamedTuple):
@@ -83,6 +92,10 @@ class Period(NamedTuple):
 
     from_ms: int
     until_ms: int
+
+    def column_of(self, time_ms: int, columns: int) -> int:
+        """Returns which of this many equal parts of the period contains a time."""
+        return (time_ms - self.from_ms) * columns // max(1, self.until_ms - self.from_ms)
 
     def overlap_ms(self, began_ms: int, ended_ms: int) -> int:
         """Returns how much of an overlapping range lies within the period."""

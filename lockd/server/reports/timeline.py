@@ -114,7 +114,7 @@ def _add_routine(response: pb.TimelineResponse, selection: Selection, layout: La
     def add(part: str, total: Total) -> None:
         holds, held_ms = total.within(*period)
         from_ms, until_ms = max(total.from_ms, period.from_ms), min(total.until_ms, period.until_ms)
-        column = _column(period, from_ms, ROUTINE_COLUMNS)
+        column = period.column_of(from_ms, ROUTINE_COLUMNS)
         cell = parts[part].get(column, Total(0, 0, from_ms, until_ms))
         parts[part][column] = Total(
             cell.holds + holds, cell.held_ms + held_ms, min(cell.from_ms, from_ms), max(cell.until_ms, until_ms)
@@ -169,16 +169,16 @@ def _rows(selection: Selection, layout: Layout) -> Steps[dict[str, _Row]]:
 
 def _labels(span: Span, layout: Layout) -> set[str]:
     """Returns the labels of the rows that a span belongs to."""
-    if not layout.has_owner(span.row.owner):
+    if not layout.has_owner(span.labels.owner):
         return set()
-    return {span.row.owner if layout.by_owner else claim.name for claim in span.claims if layout.has_name(claim)}
+    return {span.labels.owner if layout.by_owner else claim.name for claim in span.claims if layout.has_name(claim)}
 
 
 def _places(refusal: Refusal, layout: Layout) -> dict[str, tuple[Claim, list[Span]]]:
     """Returns the labels of the rows that a refusal belongs to, each with the lock and the holds to show there."""
     places: dict[str, tuple[Claim, list[Span]]] = {}
     for claim, hold in causes(refusal):
-        owner = hold.row.owner if hold and layout.has_owner(hold.row.owner) else refusal.owner
+        owner = hold.labels.owner if hold and layout.has_owner(hold.labels.owner) else refusal.owner
         if layout.has_name(claim) and layout.has_owner(owner):
             _, holders = places.setdefault(owner if layout.by_owner else claim.name, (claim, []))
             holders += [hold] if hold else []
@@ -189,7 +189,7 @@ def _refusal_groups(selection: Selection, row: _Row, columns: int) -> Steps[list
     """Groups the refusals of a row by the column in which they begin."""
     groups: dict[int, RefusalGroup] = {}
     for refusal, claim, holders in row.refusals:
-        column = _column(selection.period, refusal.first_ms, columns)
+        column = selection.period.column_of(refusal.first_ms, columns)
         groups.setdefault(column, RefusalGroup(claim, refusal)).add(refusal, holders)
         yield
     messages: list[pb.Refusals] = []
@@ -200,10 +200,6 @@ def _refusal_groups(selection: Selection, row: _Row, columns: int) -> Steps[list
         messages.append(message)
         yield
     return messages
-
-
-def _column(period: Period, time_ms: int, columns: int) -> int:
-    return (time_ms - period.from_ms) * columns // max(1, period.until_ms - period.from_ms)
 
 
 def _draw(selection: Selection, layout: Layout, row: pb.TimelineRow, spans: list[Span], allowed: int) -> Steps[int]:

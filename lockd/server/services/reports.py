@@ -8,6 +8,7 @@ from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.limits.slots import SHARE, FairSlots
 from lockd.access.validation import check_name, check_text, invalid
+from lockd.raft.errors import RaftError
 from lockd.raft.history.view import HistoryView
 from lockd.server.reports import steps
 from lockd.server.reports.activity import activity
@@ -29,6 +30,9 @@ With fewer slots, FairSlots would let one caller take them all.
 DAY_MS = 24 * 3_600_000
 PERIOD_MAX_MS = 31 * DAY_MS
 OFFSET_MAX = 10_000
+
+CATCH_UP_S = 2.0
+"""A follower that takes longer than this to catch up answers anyway, and declares the latest history unknown."""
 
 Response = TypeVar("Response", pb.ReportResponse, pb.TimelineResponse, pb.BlockersResponse, pb.ActivityResponse)
 PeriodRequest = pb.ReportRequest | pb.TimelineRequest | pb.ActivityRequest
@@ -129,16 +133,34 @@ class ReportService:
         """Waits for the call's turn, and then runs its computation on the history as it is at that time."""
         replica = self._admission.replica
         with self._slots.slot(caller.key):
+            is_current = await self._catch_up()
             async with self._turn:
                 await replica.history.write_done.wait()  # Opening a view during a slow write would block the loop.
                 staleness = pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
                 with HistoryView(replica.history) as view:
-                    source = Source(view, replica.state, int(1000 * self._wall()), has_leader=bool(replica.leader))
+                    source = Source(
+                        view,
+                        replica.state,
+                        int(1000 * self._wall()),
+                        is_current=is_current,
+                        has_leader=bool(replica.leader),
+                    )
                     await steps.run(source.open(), replica.history.offload)
                     response = await steps.run(compute(source), replica.history.offload)
         self._admission.policy.check_valid(caller.credential)  # The access token may have been revoked meanwhile.
         response.coverage.staleness.CopyFrom(staleness)
         return response
+
+    async def _catch_up(self) -> bool:
+        """Waits briefly for this node to apply all that has been committed, and returns whether it has."""
+        replica = self._admission.replica
+        if replica.is_leader or not replica.reaches_leader:
+            return replica.reaches_leader
+        try:
+            await replica.calls.pass_barrier(CATCH_UP_S)
+        except RaftError:
+            return False
+        return True
 
 
 def _bounded(field: str, value: int, *, default: int, most: int) -> int:

@@ -55,8 +55,8 @@ def waits_and_blame(node: Node, prefix: str = ""):
     selection = Selection(source, Scope((prefix,)), Period(0, source.now_ms))
     list(selection.load())
     list(Blame(selection).run())
-    waits = sorted((wait.began_ms, wait.ended_ms, wait.row.token) for wait in selection.waits)
-    return waits, {hold.row.token: hold.caused for hold in selection.holds}
+    waits = sorted((wait.began_ms, wait.ended_ms, wait.token) for wait in selection.waits)
+    return waits, {hold.token: hold.caused for hold in selection.holds}
 
 
 @few_examples

@@ -169,3 +169,23 @@ async def test_period_of_a_deleted_incident_is_a_gap(retention, reason):
         assert (await node.call("Report", from_unix_ms=report.coverage.complete_since_unix_ms + 1)).coverage.complete
         buckets = (await node.call("Activity", from_unix_ms=START, buckets=2)).buckets
         assert [bucket.complete for bucket in buckets] == [False, True]
+
+
+async def test_follower_that_cannot_catch_up_declares_a_gap(monkeypatch):
+    async with running(leads=False) as node:
+        monkeypatch.setattr("lockd.server.services.reports.CATCH_UP_S", 0.01)
+        monkeypatch.setattr(type(node.replica), "reaches_leader", True)
+        report = await node.call("Report")
+        assert (report.coverage.complete, reasons(report)) == (False, {pb.GAP_NO_CONTACT})
+
+
+async def test_long_period_of_polling_fits_in_little_memory(monkeypatch):
+    monkeypatch.setattr("lockd.server.reports.source.MEMORY_MAX_BYTES", 30_000)
+    night = recording()
+    (token,) = night.entry(10, lock("a", owner="primary"))
+    for minute in range(1, 301):
+        night.entry(minute * MINUTE_MS, lock("a", owner=f"standby:{minute}"))
+    night.entry(6 * HOUR_MS, unlock(token))
+    async with serving(night) as node:
+        (row,) = (await node.call("Report", duration_ms=720 * HOUR_MS)).refusals
+        assert (row.holder.owner, row.attempts, row.first_owner) == ("primary", 300, "standby:1")

@@ -9,7 +9,7 @@ const GAPS = {
   GAP_EXPIRED: "the history has expired",
   GAP_MISSING: "this node has no history, or only a sample",
   GAP_DROPPED: "the least harmful incidents were dropped to save space",
-  GAP_NO_CONTACT: "this node has had no news from a leader",
+  GAP_NO_CONTACT: "this node has not caught up with a leader",
   GAP_REFUSALS: "attempts that were turned away were not recorded",
   GAP_ROUTINE: "some short, uncontended holds remain only as totals",
   GAP_TOO_MANY: "there are too many short, uncontended holds to draw each one; zoom in to see them",
