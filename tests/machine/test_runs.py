@@ -105,11 +105,11 @@ def test_records_cause_extra_entries_only_while_too_many_are_overdue():
     for node in list(m.state.nodes):
         m.state.drop_node(node)
     m.entry(at=keep_ms)
-    assert not needs_clock_entry(m.state, keep_ms + UNUSED_ENTRY_MS - 1)
+    assert not needs_clock_entry(m.state, keep_ms + UNUSED_ENTRY_MS - 1, term_began_ms=0)
     with patch.object(expiry, "RUNS_PER_ENTRY", 2):
         m.entry(at=keep_ms + UNUSED_ENTRY_MS)
     assert len(m.state.runs) == 1
-    assert needs_clock_entry(m.state, m.clock_ms)
+    assert needs_clock_entry(m.state, m.clock_ms, term_began_ms=0)
 
 
 def test_retries_repeat_their_answers_after_the_record_was_forgotten():

@@ -11,6 +11,7 @@ from lockd.machine.versions import RUNS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
 from tests.server.modes import AUTH, LEAD, OPS, TEAM, TTL_MS
+from tests.support.eventually import async_eventually
 from tests.support.node import Node, running
 
 ONCE: dict[str, Any] = {"name": "a", "mode": pb.ONCE, "key": "k"}
@@ -57,7 +58,7 @@ async def test_a_periodic_job_is_overdue_until_it_is_forgotten():
     async with running() as node:
         assert (await succeed(node, name="often", period_ms=1)).keep_ms == DAY_MS
         assert (await succeed(node, name="weekly", period_ms=7 * DAY_MS)).keep_ms == 14 * DAY_MS
-        await asyncio.sleep(0.005)
+        await async_eventually(lambda: 1000 * time.time() > node.replica.state.jobs["often"].overdue_unix_ms + 1)
         jobs = (await node.call("ListPeriodicJobs")).jobs
         assert [(job.name, job.overdue) for job in jobs] == [("often", True), ("weekly", False)]
         assert (await node.call("ForgetRun", name="often", job=True)).forgotten
