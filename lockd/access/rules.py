@@ -67,6 +67,8 @@ def _check_once(command: c.Acquire, once: c.Once) -> None:
     check_text("key", once.key, RUN_KEY_BYTES_MAX)
     if once.period_ms and not is_period(once.period_ms):
         raise invalid("period_ms", f"is {once.period_ms}; it must divide a day ({DAY_MS}), or be a week ({7 * DAY_MS})")
+    if once.keep_ms < once.period_ms:
+        raise invalid("keep_ms", f"is {once.keep_ms}; it must be at least period_ms, which is {once.period_ms}")
     if once.keep_ms > RUN_KEEP_MAX_MS:
         raise invalid("keep_ms", f"is {once.keep_ms}; the limit is {RUN_KEEP_MAX_MS}")
     if command.reentrant:

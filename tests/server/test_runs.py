@@ -73,6 +73,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("Lock", ONCE | {"mode": pb.EXCLUSIVE}, "key is set, but the mode is EXCLUSIVE"),
     ("Lock", ONCE | {"slots": 2}, "slots is 2, but the mode is ONCE"),
     ("Lock", ONCE | {"period_ms": 7 * 3_600_000}, "period_ms is 25200000; it must divide a day"),
+    ("Lock", ONCE | {"keep_ms": 9, "period_ms": 10}, "keep_ms is 9; it must be at least period_ms"),
     ("Lock", ONCE | {"keep_ms": 2**64 - 1}, "keep_ms is 18446744073709551615; the limit is"),
     ("Lock", ONCE | {"reentrant": True, "session_id": 1, "agent": "t"}, "reentrant cannot be combined with a key"),
     ("Lock", {"name": "a", "max_attempts": 1}, "max_attempts is set, but"),

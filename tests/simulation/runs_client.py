@@ -61,7 +61,7 @@ class RunsClient(ModesClient):
         del ask.wants[:]
         ask.name, ask.mode, ask.key, ask.max_attempts = name, pb.ONCE, key, rng.choice((0, 0, 1, 2))
         if name == BRIEF:
-            ask.keep_ms, ask.period_ms = rng.choice((1, 1_000)), 2_000
+            ask.keep_ms = ask.period_ms = rng.choice((1, 1_000))
         if belief := await self._acquire(ask):
             await self._keep(belief, ask.ttl_ms)
             if not (belief.stands() and rng.random() < 0.1 and await self._hand_over(belief)):
