@@ -19,6 +19,7 @@ from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.minimum_hold import state_class
 from lockd_client._core.session_state import SessionState
+from lockd_client._core.transactions import check_no_transaction
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Call, Flow
@@ -173,6 +174,8 @@ class Lock(_Lock):
 
     def __enter__(self) -> Self:
         """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""
+        if (run := self._holding.wants.run) and run.ends_with_block:
+            check_no_transaction()
         before: list[tuple[int, int]] = []
         try:
             with defer_signals:

@@ -153,6 +153,8 @@ class Holder:
         held_slots: The numbers of the slots that are held, if the lock is a semaphore.
         slots: The number of slots that the holder said the semaphore has, or 0.
         asked: The request to release the lock, if anyone has made one.
+        key: The run key, or an empty string if the hold has none.
+        attempt: Which attempt at that run this hold is, counting from 1, or 0 without a key.
     """
 
     name: str
@@ -174,6 +176,8 @@ class Holder:
     held_slots: tuple[int, ...] = ()
     slots: int = 0
     asked: Asked | None = None
+    key: str = ""
+    attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,6 +201,7 @@ class Waiter:
         slots: The number of slots that the waiter said the semaphore has, or 0.
         arrival: Its place in the order of arrival of all waiters.
         passes: If not 0, it goes ahead of the waiter with this `arrival` and of all later ones, to avoid a deadlock.
+        key: The run key, or an empty string if the request has none.
     """
 
     name: str
@@ -215,6 +220,7 @@ class Waiter:
     slots: int = 0
     arrival: int = 0
     passes: int = 0
+    key: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

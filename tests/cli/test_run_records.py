@@ -59,6 +59,16 @@ def test_running_work_is_neither_skipped_nor_forgotten(lockd, lockd_server, lock
     assert answered(lockd_server.endpoint, "runs", "forget", "index", "") == ["v1"]
 
 
+def test_info_and_explain_show_the_keys_of_holders_and_waiters(lockd, lockd_server, lockd_client):
+    with ThreadPoolExecutor(1) as pool, lockd_client.run_lock("index", "v1", owner="ann"):
+        pool.submit(lockd_client.run_once("index", key="v2", owner="bob")(lambda: None))
+        lockd_server.until_waiting("index")
+        info, explanation = (lockd(command, "index").stdout for command in ("info", "explain"))
+    assert re.search(r"KEY +ATTEMPT.* v1 +1 +ann .* v2 +bob ", info, re.DOTALL)
+    assert "key v1, attempt 1" in explanation
+    assert "bob, exclusive, key v2, waiting" in explanation
+
+
 def test_periodic_job_is_listed_until_it_is_retired(lockd):
     assert lockd("run", "backup", "--every", "1w", "--timezone", "Asia/Tokyo", "--", "true").exit_code == 0
     assert re.search(r"^backup +7d +succeeded +1 +20", lockd("runs", "jobs").stdout, re.MULTILINE)
@@ -105,6 +115,17 @@ def test_success_after_a_broken_lock_is_reported_as_not_recorded(lockd_server, l
 
 
 @pytest.mark.slow
+def test_success_after_a_signal_comes_with_a_warning(lockd_server):
+    script = "trap 'exit 0' TERM; echo; while :; do sleep 0.1; done"
+    with Process(lockd_server, "run", "index", "--once", "v1", "--", "sh", "-c", script) as process:
+        process.line()
+        process.popen.terminate()
+        code, _, stderr = process.end()
+    assert code == 0
+    assert "sh exited with 0 after SIGTERM, so index (key v1) is recorded as done" in stderr
+
+
+@pytest.mark.slow
 def test_terminated_command_is_a_failed_attempt(lockd_server, lockd_client):
     with Process(lockd_server, "run", "index", "--once", "v1", "--", "sh", "-c", "echo; exec sleep 600") as process:
         process.line()
@@ -133,7 +154,8 @@ def test_nested_run_of_the_same_name_passes_only_if_its_work_is_done(lockd_serve
         ("--every 7h", 65, "--every must divide a day"),
         ("--every 0", 65, "--every must be more than 0"),
         ("--every 1d --timezone Mars", 65, "--timezone must be UTC or a name"),
-        ("--every 1d --keep 1h", 65, "--keep is 1h; it must be at least the period of 1d"),
+        ("--every 1d --keep 1d", 65, "--keep is 1d; it must be at least two periods of 1d"),
+        ("--once --quiet", 64, "--once requires a key, but is followed by the option --quiet"),
         ("--once a --attempts 0", 65, "--attempts must be from 1"),
         ("--once a --shared", 64, "--once and --shared cannot be combined"),
         ("--once a --slot-of b=2", 64, "--once and --slot-of cannot be combined"),

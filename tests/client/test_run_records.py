@@ -77,6 +77,19 @@ async def test_waiter_takes_over_from_a_cancelled_task_and_the_rest_skip(lockd_s
     assert [result for result in await others if result is not None] == [2]
 
 
+async def test_coroutine_that_was_not_awaited_is_no_success(lockd_server):
+    async with lockd_server.async_client() as client:
+
+        @client.run_once("index", key="v1")
+        async def build():
+            return asyncio.sleep(0)
+
+        with pytest.raises(InvalidArgument, match="returned a coroutine"):
+            await build()
+        assert not (await client.run_record("index", "v1")).succeeded
+
+
+@pytest.mark.anyio
 async def test_client_for_django_views_records_success(lockd_server):
     from lockd_client.django.blocking_work import ViewClient
 
@@ -236,7 +249,7 @@ def test_examples_of_the_manual_run_their_work_once(lockd_server, capsys):
         ({"every": 420}, "every must divide a day, .* not 7m"),
         ({"every": 2 * DAY_S}, "or be a week"),
         ({"every": 0.5}, "whole number of seconds"),
-        ({"every": 60, "keep": 59}, "at least the period of 1m"),
+        ({"every": 60, "keep": 119}, "at least two periods of 1m"),
         ({"every": DAY_S, "timezone": "Europe"}, "timezone must be UTC or a name"),
     ],
 )

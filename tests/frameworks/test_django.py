@@ -12,6 +12,7 @@ import django
 import pytest
 from asgiref.sync import sync_to_async
 from celery import Celery
+from celery.app.trace import trace_task
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError, call_command
@@ -419,3 +420,30 @@ def test_a_command_exits_with_69_without_a_cluster(server: InProcessLockd) -> No
         ended.set()
         clock.join()
     assert raised.value.returncode == 69
+
+
+# ---- run records
+
+
+def test_work_that_runs_once_cannot_start_in_a_transaction() -> None:
+    load = get_client().run_once("load", key="v1")(transaction.atomic(insert))
+    with transaction.atomic():
+        with pytest.raises(InvalidArgument, match="in a transaction of the database 'default'"):
+            load()
+        assert get_client().run_record("load", "v1") is None
+        transaction.on_commit(load)
+    load()
+    assert rows() == 1
+
+
+def test_celery_message_gets_its_record_inside_a_transaction() -> None:
+    class AtomicTask(UniqueTask):
+        def __call__(self):
+            with transaction.atomic():
+                return super().__call__()
+
+    app = Celery(broker="memory://", set_as_current=False, fixups=[])
+    task = app.task(base=AtomicTask, shared=False, lazy=False)(insert)
+    for _ in range(2):
+        trace_task(task, "id", (), {}, {"id": "id", "headers": {"lockd_message": "m"}}, app=app)
+    assert rows() == 1

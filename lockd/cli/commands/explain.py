@@ -93,7 +93,8 @@ def _describe_lock(lock: "LockInfo") -> list[str]:
     for waiter in lock.waiters[:WAITERS_SHOWN]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
         mode = f"{mode_of(waiter)} {escaped(waiter.tree)}".rstrip()
-        position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {mode}"
+        key = f", key {escaped(waiter.key)}" if waiter.key else ""
+        position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {mode}{key}"
         lines.append(f"{position}, waiting for {duration(waiter.waited)}{why}")
     return lines
 

@@ -334,7 +334,7 @@ def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
     from lockd_client import LockLost, SuccessNotRecorded
 
     lock = supervisor.lock
-    (name, _), token = lock.names[0], lock.token
+    (name, _), token, record = lock.names[0], lock.token, lock._holding.run
     try:
         lock.release(succeeded=True)
     except SuccessNotRecorded as error:
@@ -342,6 +342,11 @@ def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
         why = describe_loss(client, [name], token) if is_lost else escaped(shorten_grpc_error(error.last_error))
         message = not_recorded_message(supervisor.what, name, why, is_unknown=error.is_unknown)
         exits.fail(f"{log_time()}: {message}", exits.TEMPFAIL)
+    if record and (number := supervisor.signals.interrupted_by):
+        print_stderr(
+            f"lockd: {supervisor.what} exited with 0 after {signal.Signals(number).name}, so {describe_work(record)} "
+            f"is recorded as done. If it stopped early: {forget_line(record)}"
+        )
 
 
 def _finish(

@@ -33,6 +33,8 @@ def describe_holder(holder: "Holder") -> str:
         parts.append(f"identity {escaped(holder.identity)}")
     if holder.names > 1:
         parts.append(f"one of {holder.names} locks")
+    if holder.key:
+        parts.append(f"key {escaped(holder.key)}, attempt {holder.attempt}")
     if holder.reason:
         parts.append(f"reason: {escaped(holder.reason)}")
     return f"{_describe_held(holder)} by {escaped(holder.owner)} for {age}: {', '.join(parts)}"

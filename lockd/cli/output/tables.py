@@ -17,6 +17,8 @@ _HELD = (
     "TOKEN",
     "MODE",
     "TREE",
+    "KEY",
+    "ATTEMPT",
     "OWNER",
     "IDENTITY",
     "AGE",
@@ -28,8 +30,20 @@ _HELD = (
     "ASKED BY",
     "METADATA",
 )
-_WAITING = ("POSITION", "MODE", "TREE", "OWNER", "IDENTITY", "AGE", "TIMEOUT IN", "SESSION", "REASON", "METADATA")
-_FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "ASKED BY", "METADATA")
+_WAITING = (
+    "POSITION",
+    "MODE",
+    "TREE",
+    "KEY",
+    "OWNER",
+    "IDENTITY",
+    "AGE",
+    "TIMEOUT IN",
+    "SESSION",
+    "REASON",
+    "METADATA",
+)
+_FLEXIBLE = ("NAME", "KEY", "OWNER", "IDENTITY", "REASON", "ASKED BY", "METADATA")
 """Clients choose the values of these columns, so they may be long."""
 
 INDENT = "  "
@@ -87,6 +101,8 @@ def holders_table(holders: "Sequence[Holder]") -> list[str]:
             str(each.token),
             mode_of(each) if has_modes else "",
             escaped(each.tree),
+            escaped(each.key),
+            str(each.attempt or ""),
             escaped(each.owner),
             escaped(each.identity),
             duration(each.age),
@@ -110,6 +126,7 @@ def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
             str(each.position + 1),
             mode_of(each),
             escaped(each.tree),
+            escaped(each.key),
             escaped(each.owner),
             escaped(each.identity),
             duration(each.waited),

@@ -65,6 +65,7 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
         return None
     _check_combination(names, given)
     values["key"] = values.pop("once")
+    _check_key_is_no_option(values["key"] or "")
     import_quickly("lockd_client.client")
     from lockd_client import InvalidArgument
     from lockd_client._core.run_spec import RunSpec
@@ -74,6 +75,12 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
     except InvalidArgument as error:
         exits.fail(escaped(re.sub("^--key", "the key of --once", f"--{error}")), exits.DATA)
     return values
+
+
+def _check_key_is_no_option(key: str) -> None:
+    """Catches `--once $EMPTY --quiet`, which would give all work the same key, and skip it from then on."""
+    if any(key.partition("=")[0] in each.opts for each in click.get_current_context().command.params if key[:1] == "-"):
+        raise click.UsageError(f"--once requires a key, but is followed by the option {escaped(key)}")
 
 
 def _check_combination(names: tuple[str, ...], given: list[str]) -> None:

@@ -31,6 +31,8 @@ class Signals:
     def __init__(self, child: Child, recipients: Recipients = "all") -> None:
         self.ended_by = 0
         """The terminating signal that arrived after the command had exited, or 0 if there was none."""
+        self.interrupted_by = 0
+        """The terminating signal that the command was sent while it ran, or 0 if there was none."""
         self.is_over = False
         """This is true once the command and the background processes that keep the lock have all exited."""
         self.pending_stop = 0
@@ -125,6 +127,8 @@ class Signals:
         """Sends a signal to the command and, by default, to its group. A terminating one also reaches other groups."""
         if self._child.code is not None and self._terminates(number):
             self.ended_by = number
+        elif self._terminates(number):
+            self.interrupted_by = number
         if not self.is_over:
             forward = self._child.signal_all if number in (*_TERMINATING, signal.SIGKILL) else self._child.signal
             if self._recipients != "all" and number != signal.SIGKILL:

@@ -103,7 +103,8 @@ class _Runs:
                     async with lock:
                         has_started = True
                         with running_under(lock), allowing_retries(lock._holding):
-                            return checked_result(function, await function(*arguments, **keywords), is_async=True)
+                            result = await function(*arguments, **keywords)
+                            return checked_result(function, result, is_async=True, is_recorded=at_least is None)
                 except skipping as reason:
                     if has_started:
                         raise

@@ -2,7 +2,15 @@
 
 from collections.abc import Callable, Iterable
 from datetime import timedelta
-from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, isgenerator, isgeneratorfunction
+from inspect import (
+    isasyncgen,
+    isasyncgenfunction,
+    isawaitable,
+    iscoroutine,
+    iscoroutinefunction,
+    isgenerator,
+    isgeneratorfunction,
+)
 from typing import Any, TypedDict, TypeVar
 
 from lockd_client._rpc.arguments import seconds
@@ -78,12 +86,14 @@ def check_decorated(function: Callable[..., object], *, is_async: bool, decorato
         raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's {decorator}")
 
 
-def checked_result(function: Callable[..., object], result: T, *, is_async: bool) -> T:
+def checked_result(function: Callable[..., object], result: T, *, is_async: bool, is_recorded: bool = False) -> T:
     """Returns a decorated function's result, or raises InvalidArgument if it is a coroutine or a generator.
 
-    Such a result would start to run only after the lock is released.
+    Such a result would start to run only after the lock is released. A coroutine function may return one, unless its
+    success `is_recorded`.
     """
-    if not is_async and (isawaitable(result) or isgenerator(result) or isasyncgen(result)):
+    is_lazy = isgenerator(result) or isasyncgen(result) or (iscoroutine(result) if is_async else isawaitable(result))
+    if is_lazy and (is_recorded or not is_async):
         what = getattr(function, "__qualname__", repr(function))
         if hasattr(result, "close"):
             result.close()  # avoids the warning about a coroutine that was never awaited

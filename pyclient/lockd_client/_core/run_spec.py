@@ -15,6 +15,9 @@ KEEP_MAX_S = 3650 * DAY_S
 class RunSpec:
     """Says which work a lock is for, by a fixed `key` or by a `schedule`. The constructor raises InvalidArgument."""
 
+    ends_with_block = True
+    """This is false if the caller of `__enter__()` records the success itself, after any transaction has ended."""
+
     def __init__(
         self,
         key: str | None,
@@ -61,9 +64,9 @@ def _checked_keep(keep: float | timedelta | None, period: int) -> float:
     duration = seconds(keep, "keep", allow_zero=False)
     if duration > KEEP_MAX_S:
         raise InvalidArgument(f"keep is {in_units(duration)}; it must be at most {in_units(KEEP_MAX_S)}")
-    if duration < period:
+    if duration < 2 * period:  # Daylight saving and clock skew make a key last longer than its period.
         raise InvalidArgument(
-            f"keep is {in_units(duration)}; it must be at least the period of {in_units(period)}, or the work could "
+            f"keep is {in_units(duration)}; it must be at least two periods of {in_units(period)}, or the work could "
             "succeed twice in one period"
         )
     return duration

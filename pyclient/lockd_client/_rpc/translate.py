@@ -86,6 +86,8 @@ def holders_of(messages: Iterable[lockd_pb2.Holder], clock_ms: int) -> tuple[Hol
             held_slots=tuple(message.held_slots),
             slots=message.slots,
             asked=asked_in(message, clock_ms),
+            key=message.key,
+            attempt=message.run_attempt,
         )
         for message in messages
     )
@@ -114,6 +116,7 @@ def waiters_of(messages: Iterable[lockd_pb2.Waiter], clock_ms: int) -> tuple[Wai
             slots=message.slots,
             arrival=message.arrival,
             passes=message.passes,
+            key=message.key,
         )
         for message in messages
     )

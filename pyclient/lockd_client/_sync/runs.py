@@ -105,7 +105,8 @@ class _Runs:
                     with lock:
                         has_started = True
                         with running_under(lock), allowing_retries(lock._holding):
-                            return checked_result(function, function(*arguments, **keywords), is_async=False)
+                            result = function(*arguments, **keywords)
+                            return checked_result(function, result, is_async=False, is_recorded=at_least is None)
                 except skipping as reason:
                     if has_started:
                         raise

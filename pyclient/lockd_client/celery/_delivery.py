@@ -132,6 +132,8 @@ class Delivery:
             wait=0,
             reason=fitted(self._label),
         )
+        if spec := run._holding.wants.run:
+            spec.ends_with_block = False  # A base class may have opened a transaction, which ends before finish().
         try:
             require_records(self._client)
             self._run = run.__enter__()
