@@ -46,6 +46,7 @@ class Leader:
         self.transferees = frozenset[int]()
         """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
         self.is_operators_transfer = False
+        self._drain_until = -math.inf
         self.succession = Planner(members, settings)
         self._transfer_began_at = math.inf
         self.is_check_due = False
@@ -94,7 +95,7 @@ class Leader:
         agreed = self._version_gate.agreed(members.followers) if self.is_check_due else version
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
         change = members.next_change() if self.is_check_due or members.config.learners else None
-        if is_busy and (agreed > version or change):
+        if self._is_draining_for(change, now) or (is_busy and agreed > version):
             return
         self.is_check_due = False
         if agreed > version:
@@ -112,6 +113,16 @@ class Leader:
         )
         self.wants_checkpoint = False
         pipeline.add(self._engine.append(data), data, batch, now)
+
+    def _is_draining_for(self, change: ChangeMember | None, now: float) -> bool:
+        """Returns whether new entries must wait for a membership change that this leader wants to make.
+
+        A learner that is farther away than the quorum falls behind again with each commit. It gets up to the minimum
+        election timeout to acknowledge the last entry.
+        """
+        if change:
+            self._drain_until = now + self._settings.timing.election_min if self.pipeline.entries else -math.inf
+        return now < self._drain_until
 
     def _is_transferring(self, now: float) -> bool:
         """Advances a leadership transfer if one is wanted, and returns whether new entries must wait for it.

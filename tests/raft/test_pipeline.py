@@ -7,10 +7,10 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Granted
-from lockd.machine.tables import REMOVED
+from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft import codec
 from lockd.raft.pipeline import IN_FLIGHT_MAX, Pipeline
-from tests.raft.cluster import Cluster
+from tests.raft.cluster import Cluster, Member
 
 BATCH = c.Batch(epoch=1, stamp_ms=0)
 ROUND_TRIP_S = 0.06
@@ -152,3 +152,18 @@ def test_entries_after_a_lost_message_are_resent_once():
     assert_granted(cluster, stream(cluster, leader, range(10, 40)))
     cluster.settle()
     assert max(map(sent.count, sent)) == 2
+
+
+def test_learner_beyond_the_quorum_is_promoted_under_load():
+    cluster = distant_cluster(Cluster(3))
+    leader, removed = cluster.leader, cluster.followers[0]
+    leader.propose(lambda call: c.ChangeMember(call=call, part=REMOVED, node=removed.id))
+    cluster.until(lambda: removed.failure)
+    cluster.hop_s = lambda *ends: ROUND_TRIP_S / 2 + 0.001 * (4 in ends)
+    cluster.members[4] = Member(cluster, 4)
+    cluster.members[4].boot()
+    cluster.until(lambda: leader.replica.members.waiting)
+    leader.propose(lambda call: c.ChangeMember(call=call, part=LEARNER, node=4))
+    proposals = stream(cluster, leader, range(10, 110))
+    assert 4 in leader.replica.members.config.voters
+    assert_granted(cluster, proposals)

@@ -96,3 +96,12 @@ def test_recovered_disk_does_not_take_over_at_once():
     policy = Policy(1)
     policy.observe(0, 1, 3, {1: FAST, 2: SLOW, 3: FAST})
     assert first_transfer(policy, [FAST, PREFERRED, FAST])[1] == RECOVERY_S
+
+
+def test_slow_disk_recovers_while_another_node_is_down():
+    disk = DiskHealth()
+    for sync_s, quorum_s, is_slow in ((0.2, 0.008, True), (0.2, None, True), (0.008, None, False)):
+        for now in range(20):
+            disk.note_sync(sync_s)
+            disk.judge(now, quorum_s)
+        assert disk.is_slow == is_slow

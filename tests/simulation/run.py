@@ -25,7 +25,7 @@ from lockd.machine.versions import IDENTITY
 from lockd.raft import codec
 from lockd.raft.journal import NO_OP
 from lockd.raft.pipeline import Pipeline
-from tests.simulation.client import Operator, SimClient
+from tests.simulation.client import HASTY_SEEDS, Operator, SimClient
 from tests.simulation.mistakes import Mistakes
 from tests.simulation.modes_client import ModesClient, SizeOperator
 from tests.simulation.mutants import HARMLESS, MUTANTS, Mutants
@@ -84,6 +84,8 @@ class FaultMix:
     """The multi-step faults of members.py to choose from. By default these are all."""
     has_quotas: bool = False
     """Whether quotas are used regardless of the seed."""
+    is_hasty: bool = False
+    """Whether clients cancel requests at once, regardless of the seed."""
     size: int = 0
     """The number of members that the operator of members.py aims for. By default it keeps changing."""
     mistakes: tuple[str, ...] = ()
@@ -545,9 +547,10 @@ def run_simulation(
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
         node.priority_max, node.is_truce = simulation.fault_mix.priority_max, lambda: simulation.is_truce
+    hasty_clients = patch("tests.simulation.client.HASTY_SEEDS", 1 if simulation.fault_mix.is_hasty else HASTY_SEEDS)
     gap = (lambda _: 0.0) if simulation.fault_mix.always_pipelines else Pipeline._gap_s
     try:
-        with tiny_limits(seed), _hasty_transfers(), patch.object(Pipeline, "_gap_s", gap):
+        with tiny_limits(seed), hasty_clients, _hasty_transfers(), patch.object(Pipeline, "_gap_s", gap):
             return Result(seed, simulation.run())
     except Exception as error:
         where = f"seed {seed}, {nodes} nodes, at {simulation.world.now:.3f} s: {type(error).__name__}: {error}"

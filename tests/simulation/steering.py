@@ -31,6 +31,7 @@ RETRIES = only("client_sleeps", loss=0.1, lateness=0.2, late_s=1.0, repeats=0.3,
 DEPOSED_LEADERS = only("depose_leader", "overtake_leader", distance_s=0.0)
 
 STEERING: dict[str, dict[str, Any]] = {
+    "slow-leaders": only("slow_leader", between_faults_s=1.5, loss=0.02),  # a test uses this without a mutant
     "2": only("crash_all", between_faults_s=2.0),
     "4": only("lose_only_witness", distance_s=0.0, clients=2, always_pipelines=True),
     "6": only("overtake_leader", "cut_off_leader", compact_entries=8),
@@ -42,7 +43,7 @@ STEERING: dict[str, dict[str, Any]] = {
     "empty-node-votes": only("lose_only_witness", "crash_leader"),
     "reelected-keeps-clock": only("cut_off_leader", "pause_leader", "restart"),
     "early-timestamp": only("client_sleeps", "client_dies", "pause_leader", distance_s=0.0),
-    "early-cancel-forgotten": only("heal", lateness=0.4, late_s=4.0, repeats=0.0, clients=4),
+    "early-cancel-forgotten": only("heal", lateness=0.4, late_s=4.0, repeats=0.0, clients=4, is_hasty=True),
     "quotas-ignored": only("heal", has_quotas=True),
     "lease-from-answer": RETRIES,
     "grant-records-dropped": RETRIES,

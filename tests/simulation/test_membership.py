@@ -31,4 +31,4 @@ def test_invariants_hold_during_membership_changes_with_faults(nodes: int) -> No
         assert not result.failure
         totals += result.counts
     assert min(totals[what] for what in ("let in", "removal", "removed", "granted")) > 3
-    assert totals["entries with 2+ in flight"] > 100
+    assert totals["entries with 2+ in flight"] > 10

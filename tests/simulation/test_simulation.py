@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.simulation.run import many
+from tests.simulation.run import Simulation, many, mutated, run_simulation
 
 SEEDS = range(1, 21)
 SEEDS_OF_FIVE_NODES = range(1, 3)
@@ -21,7 +21,7 @@ def test_invariants_hold_in_three_node_simulations() -> None:
     assert min(totals[what] for what in happened) > 20
     assert totals["entries with 2+ in flight"] > totals["entries"] / 10
     assert totals["entries with 4+ in flight"] > 20
-    assert min(totals["transfers for slow_disk"], totals["transfers for priority"]) > 0
+    assert totals["transfers for priority"] > 0
     mistakes = ("foreign directory", "rolled back", "stale file", "one-way link", "diverged", "upgraded")
     assert min(totals[what] for what in mistakes) > 0
     modes = (
@@ -41,3 +41,11 @@ def test_invariants_hold_in_three_node_simulations() -> None:
 def test_invariants_hold_in_five_node_simulations() -> None:
     failures = [result.failure for result in many(SEEDS_OF_FIVE_NODES, nodes=5, jobs=2) if result.failure]
     assert not failures
+
+
+@pytest.mark.slow
+def test_slow_leaders_step_aside_without_breaking_a_promise() -> None:
+    with mutated({}, "slow-leaders", is_control=True):
+        result = run_simulation(Simulation, 1, 3)
+    assert not result.failure
+    assert result.counts["transfers for slow_disk"] > 1

@@ -34,6 +34,8 @@ class DiskHealth:
         self.is_slow = False
         self._latest: deque[float] = deque(maxlen=SYNCS_KEPT)
         self._count = 0
+        self._quorum_s = 0.0
+        """The last known sync time of a quorum, by which a disk can recover while other nodes are down."""
         self._suspected: tuple[float, int] | None = None
         """The time and the number of syncs at which the disk became far slower than the quorum."""
 
@@ -53,9 +55,10 @@ class DiskHealth:
     def judge(self, now: float, quorum_s: float | None) -> None:
         """Updates `is_slow`, given the sync time of a quorum of the other voters if there is one."""
         sync_s = self.sync_s or 0.0
+        self._quorum_s = self._quorum_s if quorum_s is None else quorum_s
         if quorum_s is None or not is_far_slower(sync_s, quorum_s):
             self._suspected = None
-            self.is_slow &= not keeps_up(sync_s, quorum_s or 0.0)
+            self.is_slow &= not keeps_up(sync_s, self._quorum_s)
             return
         since, count = self._suspected = self._suspected or (now, self._count)
         has_lasted = now - since >= SLOW_FOR_S and self._count - count >= SYNCS_KEPT
