@@ -54,6 +54,13 @@ type LockServiceClient interface {
 	SetSize(ctx context.Context, in *SetSizeRequest, opts ...grpc.CallOption) (*SetSizeResponse, error)
 	// Lists the sizes that admins have set, by semaphore name.
 	ListSizes(ctx context.Context, in *ListSizesRequest, opts ...grpc.CallOption) (*ListSizesResponse, error)
+	// Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
+	ListRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListRunsResponse, error)
+	// Lists periodic jobs by lock name, each with its last attempt and its last success.
+	ListPeriodicJobs(ctx context.Context, in *ListPeriodicJobsRequest, opts ...grpc.CallOption) (*ListPeriodicJobsResponse, error)
+	// Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+	// Requires the identity that made the last attempt, or the admin role for the name.
+	ForgetRun(ctx context.Context, in *ForgetRunRequest, opts ...grpc.CallOption) (*ForgetRunResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
@@ -221,6 +228,33 @@ func (c *lockServiceClient) SetSize(ctx context.Context, in *SetSizeRequest, opt
 func (c *lockServiceClient) ListSizes(ctx context.Context, in *ListSizesRequest, opts ...grpc.CallOption) (*ListSizesResponse, error) {
 	out := new(ListSizesResponse)
 	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/ListSizes", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) ListRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListRunsResponse, error) {
+	out := new(ListRunsResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/ListRuns", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) ListPeriodicJobs(ctx context.Context, in *ListPeriodicJobsRequest, opts ...grpc.CallOption) (*ListPeriodicJobsResponse, error) {
+	out := new(ListPeriodicJobsResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/ListPeriodicJobs", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) ForgetRun(ctx context.Context, in *ForgetRunRequest, opts ...grpc.CallOption) (*ForgetRunResponse, error) {
+	out := new(ForgetRunResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/ForgetRun", in, out, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -412,6 +446,13 @@ type LockServiceServer interface {
 	SetSize(context.Context, *SetSizeRequest) (*SetSizeResponse, error)
 	// Lists the sizes that admins have set, by semaphore name.
 	ListSizes(context.Context, *ListSizesRequest) (*ListSizesResponse, error)
+	// Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
+	ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error)
+	// Lists periodic jobs by lock name, each with its last attempt and its last success.
+	ListPeriodicJobs(context.Context, *ListPeriodicJobsRequest) (*ListPeriodicJobsResponse, error)
+	// Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+	// Requires the identity that made the last attempt, or the admin role for the name.
+	ForgetRun(context.Context, *ForgetRunRequest) (*ForgetRunResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
@@ -491,6 +532,15 @@ func (UnimplementedLockServiceServer) SetSize(context.Context, *SetSizeRequest) 
 }
 func (UnimplementedLockServiceServer) ListSizes(context.Context, *ListSizesRequest) (*ListSizesResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListSizes not implemented")
+}
+func (UnimplementedLockServiceServer) ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListRuns not implemented")
+}
+func (UnimplementedLockServiceServer) ListPeriodicJobs(context.Context, *ListPeriodicJobsRequest) (*ListPeriodicJobsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListPeriodicJobs not implemented")
+}
+func (UnimplementedLockServiceServer) ForgetRun(context.Context, *ForgetRunRequest) (*ForgetRunResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ForgetRun not implemented")
 }
 func (UnimplementedLockServiceServer) OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method OpenSession not implemented")
@@ -808,6 +858,60 @@ func _LockService_ListSizes_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LockService_ListRuns_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRunsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).ListRuns(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/ListRuns",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).ListRuns(ctx, req.(*ListRunsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_ListPeriodicJobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListPeriodicJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).ListPeriodicJobs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/ListPeriodicJobs",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).ListPeriodicJobs(ctx, req.(*ListPeriodicJobsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_ForgetRun_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ForgetRunRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).ForgetRun(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/ForgetRun",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).ForgetRun(ctx, req.(*ForgetRunRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LockService_OpenSession_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(OpenSessionRequest)
 	if err := dec(in); err != nil {
@@ -1080,6 +1184,18 @@ var _LockService_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSizes",
 			Handler:    _LockService_ListSizes_Handler,
+		},
+		{
+			MethodName: "ListRuns",
+			Handler:    _LockService_ListRuns_Handler,
+		},
+		{
+			MethodName: "ListPeriodicJobs",
+			Handler:    _LockService_ListPeriodicJobs_Handler,
+		},
+		{
+			MethodName: "ForgetRun",
+			Handler:    _LockService_ForgetRun_Handler,
 		},
 		{
 			MethodName: "OpenSession",

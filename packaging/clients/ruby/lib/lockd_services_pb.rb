@@ -61,6 +61,13 @@ module Lockd
         rpc :SetSize, ::Lockd::V1::SetSizeRequest, ::Lockd::V1::SetSizeResponse
         # Lists the sizes that admins have set, by semaphore name.
         rpc :ListSizes, ::Lockd::V1::ListSizesRequest, ::Lockd::V1::ListSizesResponse
+        # Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
+        rpc :ListRuns, ::Lockd::V1::ListRunsRequest, ::Lockd::V1::ListRunsResponse
+        # Lists periodic jobs by lock name, each with its last attempt and its last success.
+        rpc :ListPeriodicJobs, ::Lockd::V1::ListPeriodicJobsRequest, ::Lockd::V1::ListPeriodicJobsResponse
+        # Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+        # Requires the identity that made the last attempt, or the admin role for the name.
+        rpc :ForgetRun, ::Lockd::V1::ForgetRunRequest, ::Lockd::V1::ForgetRunResponse
         # Opens a session. A session is one lease that many holds and waiting requests share.
         rpc :OpenSession, ::Lockd::V1::OpenSessionRequest, ::Lockd::V1::OpenSessionResponse
         # Extends a session's lease to its full TTL.
