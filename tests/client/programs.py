@@ -7,6 +7,7 @@ from pathlib import Path
 
 import lockd_client
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import TIMEOUT_S
 
 PATH = {"PYTHONPATH": str(Path(lockd_client.__file__).parents[1]), "LOCKD_ENDPOINTS": ""}
 
@@ -14,7 +15,7 @@ PATH = {"PYTHONPATH": str(Path(lockd_client.__file__).parents[1]), "LOCKD_ENDPOI
 def run(script: str, node: FakeNode) -> str:
     env = PATH | {"LOCKD_ENDPOINTS": node.endpoint}
     program = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(script)]
-    done = subprocess.run(program, env=env, capture_output=True, text=True, timeout=20)
+    done = subprocess.run(program, env=env, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

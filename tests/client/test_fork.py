@@ -314,10 +314,18 @@ def test_threads_that_start_together_in_a_child_have_different_agents(node: Fake
 
 
 WITHOUT_HOOKS = """
-    import asyncio, ctypes, os
+    import asyncio, ctypes, os, time, psutil
     from lockd_client import AsyncLockdClient, ForkError, LockdClient
 
+    def is_quiet():
+        others = [psutil.Process(each.id) for each in psutil.Process().threads() if each.id != os.getpid()]
+        before = [each.num_ctx_switches() for each in others]
+        time.sleep(0.01)
+        return all(each.status() == "sleeping" and each.num_ctx_switches() == was for each, was in zip(others, before))
+
     def in_child(function, fork=ctypes.PyDLL(None).fork):
+        while psutil.LINUX and not is_quiet():  # The child would hang if another thread were waiting for the GIL.
+            pass
         if (child := fork()) == 0:
             try:
                 print(function(), flush=True)

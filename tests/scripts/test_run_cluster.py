@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.support.processes import has_ended
 
@@ -74,7 +74,7 @@ class Script:
 
     def code(self) -> int:
         assert self.process is not None
-        return self.process.wait(20)
+        return self.process.wait(TIMEOUT_S)
 
 
 @pytest.fixture

@@ -48,11 +48,12 @@ class Tracing:
         """The names of the functions on the stack at the time of the interrupt, innermost first."""
 
     def __enter__(self) -> "Tracing":
+        self._previous = sys.gettrace()  # This is coverage's tracer under `make coverage`.
         sys.settrace(self._trace)
         return self
 
     def __exit__(self, *_: object) -> None:
-        sys.settrace(None)
+        sys.settrace(self._previous)
 
     def _trace(self, frame: FrameType, event: str, argument: Any) -> Any:
         if not frame.f_code.co_filename.startswith(self._package):

@@ -12,7 +12,7 @@ from lockd.pki.names import identifies_node
 from lockd.raft.transport import Address, LinkLimits, Security, TcpLink, contexts
 from lockd.raft.transport.frames import framed
 from lockd.raft.transport.handshake import RAFT, AcceptorHandshake, DiallerHandshake
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.ports import free_port
 
 SECRET = b"a secret between these tests"
@@ -149,7 +149,7 @@ class Raw:
         self._writer.write(data)
 
     async def frame(self) -> bytes:
-        async with asyncio.timeout(5.0):
+        async with asyncio.timeout(TIMEOUT_S):
             size = int.from_bytes(await self._reader.readexactly(4), "big")
             return await self._reader.readexactly(size)
 
@@ -161,7 +161,7 @@ class Raw:
         """Returns the data that arrived before the other end closed, and closes this end."""
         rest = b""
         try:
-            async with asyncio.timeout(5.0):
+            async with asyncio.timeout(TIMEOUT_S):
                 while data := await self._reader.read(65536):
                     rest += data
         except ConnectionError:
@@ -188,7 +188,7 @@ async def raw_listener(
         waiting.put_nowait(accepted[-1])
 
     async def next_one() -> Raw:
-        async with asyncio.timeout(5.0):
+        async with asyncio.timeout(TIMEOUT_S):
             return await waiting.get()
 
     (address,) = addresses_of(1).values()
