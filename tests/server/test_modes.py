@@ -219,7 +219,7 @@ async def test_convert_and_take_over_of_a_reentered_hold_return_hold_busy():
 # -- bad input and the machine version
 
 BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
-    ("Lock", {"name": "a", "mode": 5}, "mode is 5; it must be 0 to 4"),
+    ("Lock", {"name": "a", "mode": 6}, "mode is 6; it must be 0 to 5"),
     ("Lock", {"name": "a", "mode": pb.SLOTS, "take": 4097}, "take is 4097; the limit is 4096"),
     ("Lock", {"name": "a", "mode": pb.SLOTS, "slots": 4097}, "slots is 4097; the limit is 4096"),
     ("Lock", {"name": "a", "take": 2}, "take is 2, but the mode is EXCLUSIVE; it requires SLOTS"),

@@ -10,6 +10,7 @@ from lockd.server.services import search
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import waiting
 from tests.server.credentials import ADMIN, AUTH, CI, bearer
+from tests.support.eventually import TIMEOUT_S
 from tests.support.node import Node, Refusal, running
 
 OWNERS = {
@@ -135,7 +136,7 @@ def test_searches_run_one_at_a_time_and_only_a_few_may_wait(monkeypatch: pytest.
 
     async def scenario(node: Node) -> None:
         calls = [asyncio.ensure_future(node.call("Search")) for _ in range(4)]
-        (refused,), admitted = await asyncio.wait(calls, timeout=30, return_when=asyncio.FIRST_COMPLETED)
+        (refused,), admitted = await asyncio.wait(calls, timeout=TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
         assert "LIMIT_REACHED: searches: 3 of 3 are in use" in str(refused.exception())
         assert len(started) == 1
         resume.set()

@@ -20,7 +20,9 @@ def test_jobs_page_lists_overdue_jobs_first_and_links_to_their_runs(page, node):
     attempt(node, "cron/backup", ODD_NAMES[0], "cron@web2", succeeded=True)
     page.set_viewport_size(PHONE)
     page.goto("/ui/jobs")
-    expect(page.locator("#rows tr").first.locator("td")).to_contain_text(["overdue", "none recorded", "attempt 1 failed"])
+    expect(page.locator("#rows tr").first.locator("td")).to_contain_text(
+        ["overdue", "none recorded", "attempt 1 failed"]
+    )
     expect(row(page, "cron/backup").locator("td")).to_contain_text(["succeeded", "ago", "cron@web2", "2"])
     check(page)
     page.get_by_role("link", name="cron/backup").click()
