@@ -110,6 +110,7 @@ class _Copy:
 
         for name, their_part in theirs.parts.items():
             part = ours.part(name)
+            part.next_word = part.next_word or their_part.next_word
             part.newest_ms = max(part.newest_ms, their_part.newest_ms)
             part.counted_ms = max(part.counted_ms, in_gaps(their_part.counted_ms))
             part.dropped_ms = max(part.dropped_ms, in_gaps(their_part.dropped_ms))

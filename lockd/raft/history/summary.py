@@ -13,8 +13,12 @@ OLD_RELEASES_KEEP_MS = 30 * DAY_MS
 
 OTHER_STARTS_MAX = 1_000
 
+SIMILAR_PARTS_MAX = 8
+"""Once the same word has followed this many first parts, as in `alice/cart` and `bob/cart`, further ones may be IDs."""
+
 _START = re.compile(r"\D{0,2}.?", re.DOTALL)
 _FIRST_WORD = re.compile(r"[^\W\d_]*")
+_WORD = re.compile(r"[^\W\d_]+")
 
 
 class Gap(NamedTuple):
@@ -37,6 +41,8 @@ class Part(Struct, array_like=True):
     """All routine rows that ended after this time remain."""
     dropped_ms: int = 0
     """All notable rows that ended after this time remain."""
+    next_word: str = ""
+    """The word that followed this part in its first name. It is empty for a part with digits."""
 
 
 class Summary(Struct, array_like=True):
@@ -75,8 +81,8 @@ class Summary(Struct, array_like=True):
         """Returns the part that a lock name belongs to, which is a prefix of it, and adds that part if it is new.
 
         The part ends with the first slash, or else the first colon. If there is neither or the part does not fit in the
-        limit, it is the name's first word, and as a last resort the empty string. Parts with digits may be IDs, of
-        which there is no end, so they can take only half of the limit.
+        limit, it is the name's first word, and as a last resort the empty string. Parts that may be IDs can take only
+        half of the limit. These are parts with digits, and parts that are followed by the same word as many others.
         """
         parts = self.parts
         part = name[: name.find("/", 1, PART_LENGTH_MAX) + 1 or name.find(":", 1, PART_LENGTH_MAX) + 1]
@@ -88,10 +94,21 @@ class Summary(Struct, array_like=True):
             is_hex = not part.strip("abcdefABCDEF") and name[len(part) : len(part) + 1].isdigit()
             if part not in parts and (is_hex or len(parts) >= limit):
                 part = ""
-        if not part:
+        if not part or not (part in parts or self._admit(part, name, limit)):
+            part = ""
             self.note_other(name)
-        self.part(part)
+            self.part(part)
         return part
+
+    def _admit(self, part: str, name: str, limit: int) -> bool:
+        """Adds the part of this name and returns True, unless half of the limit is used and many parts are similar."""
+        match = _WORD.search(name, len(part))
+        word = match[0][:PART_LENGTH_MAX] if match and not any(map(str.isdigit, part)) else ""
+        similar = [each.next_word for each in self.parts.values()].count(word) if word else 0
+        if similar >= SIMILAR_PARTS_MAX and len(self.parts) >= limit // 2:
+            return False
+        self.parts[part] = Part(next_word=word)
+        return True
 
     def note_other(self, name: str) -> None:
         """Notes that the empty part has this name."""

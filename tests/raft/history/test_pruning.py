@@ -1,10 +1,16 @@
 """Tests what the history keeps when it reaches its limits."""
 
+import asyncio
+from itertools import product
+from unittest.mock import Mock
+
 import pytest
+from structlog.testing import capture_logs
 
 from lockd.raft.history import filing, jobs
+from lockd.raft.history.maintenance import RETRY_DAMAGED_S, Maintenance
 from lockd.raft.history.pruning import Pruning
-from lockd.raft.history.records import DAY_MS, HISTORY, MINUTE_MS
+from lockd.raft.history.records import DAY_MS, HISTORY, MINUTE_MS, WALL, notable_key
 from tests.machine.driver import cancel, tree
 from tests.raft.history.recording import Recording
 
@@ -49,6 +55,37 @@ def test_ids_in_first_parts_leave_room_for_other_applications():
         machine.churn(name, 1)
     holds = {block.part: block.holds for block in machine.node.blocks()}
     assert holds == {"user0/": 1, "user1/": 1, "user": 18, "cron/": 1, "": 2}
+
+
+@pytest.mark.parametrize("pattern", ["{}/cart", "{}:order:17", "{}-cart", "{}17/cart"])
+def test_user_names_in_first_parts_do_not_push_out_a_later_application(pattern):
+    machine = Recording(parts=32, routine_bytes=5_000)
+    for number, letters in enumerate(product("cmnor", repeat=3)):
+        machine.churn(pattern.format("".join(letters)), 1)
+        if number == 50:
+            machine.node.restart()
+            machine.churn("cron/backup", 1)
+    machine.node.prune()
+    assert len(machine.node.page("cron/").rows) == 1
+    assert len(kept(machine)) < machine.node.totals()[0] == 126
+
+
+@pytest.mark.parametrize("damage", [{WALL: b"bad"}, {notable_key(0, 1): b"bad"}], ids=["key", "value"])
+def test_background_job_logs_a_damaged_record_and_retries_later(damage):
+    machine = Recording(notable_bytes=1)
+    machine.incident("db/orders", 100)
+    machine.sleep(31 * DAY_MS)
+    machine.incident("db/orders", 100)
+    machine.node.history.put(damage)
+    machine.node.restart()
+    maintenance = Maintenance(machine.node.history, Mock(), Mock(), lambda: None)
+    with capture_logs() as logs:
+        asyncio.run(maintenance.next_job(0, set()))
+    assert [each["event"] for each in logs] == ["history not maintained"]
+    assert maintenance.next_job(60, set()) is None
+    retry = maintenance.next_job(60 + RETRY_DAMAGED_S, set())
+    assert retry is not None
+    retry.close()
 
 
 def test_least_harmful_incidents_are_dropped_whole_and_their_periods_are_unknown():

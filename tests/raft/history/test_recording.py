@@ -4,6 +4,7 @@ import pytest
 
 from lockd.machine.commands import Mode
 from lockd.raft.history import reading
+from lockd.raft.history.contention import EXAMINED_MAX
 from lockd.raft.history.coverage import Calendar, outages
 from lockd.raft.history.records import DAY_MS, MINUTE_MS
 from lockd.raft.history.summary import Summary
@@ -185,3 +186,15 @@ def test_idle_time_before_an_outage_does_not_count_as_part_of_it():
         (outage,) = outages(view)
     assert outage.is_certain
     assert 20_000 <= outage.duration_ms <= 20_000 + UNUSED_ENTRY_MS
+
+
+@pytest.mark.parametrize(("names", "is_notable"), [(EXAMINED_MAX, False), (EXAMINED_MAX + 1, True)])
+def test_tree_lock_is_notable_if_it_has_too_many_wanted_names_to_examine(names, is_notable):
+    machine = Recording()
+    earlier = machine.hold(tree("db/"))
+    for number in range(names):
+        machine.attempt(f"db/{number}")
+    machine.release(earlier)
+    token = machine.hold(tree("db/"))
+    machine.release(token)
+    assert (token in {row.token for row in machine.node.notable()}) == is_notable
