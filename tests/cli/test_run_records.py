@@ -157,6 +157,8 @@ def test_nested_run_of_the_same_name_passes_only_if_its_work_is_done(lockd_serve
         ("--every 1d --keep 1d", 65, "--keep is 1d; it must be at least two periods of 1d"),
         ("--once --quiet", 64, "--once requires a key, but is followed by the option --quiet"),
         ("--once a --attempts 0", 65, "--attempts must be from 1"),
+        ("--once a --when-wanted TERM", 64, "--once and --when-wanted cannot be combined"),
+        ("--every 1d --when-wanted TERM", 64, "--every and --when-wanted cannot be combined"),
         ("--once a --shared", 64, "--once and --shared cannot be combined"),
         ("--once a --slot-of b=2", 64, "--once and --slot-of cannot be combined"),
         ("--once a --take-over 1", 64, "--once and --take-over cannot be combined"),

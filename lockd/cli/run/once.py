@@ -18,6 +18,10 @@ _CONFLICTS = {
     **{each: (f"--{each.replace('_', '-')}", "a run record needs one exclusive lock") for each in MODE_PARAMETERS},
     "ticket": ("--take-over", "a ticket keeps the key that it was acquired with"),
     "at_least": ("--at-least", "the run record already keeps other hosts from repeating the job"),
+    "when_wanted": (
+        "--when-wanted",
+        "a caller that waits for the same work would interrupt it, and a clean exit would be recorded as success",
+    ),
 }
 """The parameters that cannot be combined with a run record, each with its option and the reason."""
 
