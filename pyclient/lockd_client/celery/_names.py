@@ -32,7 +32,20 @@ def digest(arguments: object) -> str:
         # The round trip makes a sender's tuples and integer keys look as they do in the worker.
         return _hash(json.dumps(json.loads(kombu_json.dumps(arguments)), sort_keys=True))
     except (TypeError, ValueError):  # The task uses another serializer, or has a default that is never sent.
-        return _hash(_describe(arguments, ()))
+        return exact_digest(arguments)
+
+
+def exact_digest(arguments: object) -> str:
+    """Returns a hash that also tells apart what JSON cannot, such as the keys 1 and "1"."""
+    return _hash(_describe(arguments, ()))
+
+
+def is_changed_by_json(value: object) -> bool:
+    """Returns whether JSON accepts a value, but turns it into a different one."""
+    try:
+        return exact_digest(kombu_json.loads(kombu_json.dumps(value))) != exact_digest(value)
+    except (TypeError, ValueError):
+        return False
 
 
 def _describe(value: Any, parents: tuple[int, ...]) -> str:
@@ -43,7 +56,7 @@ def _describe(value: Any, parents: tuple[int, ...]) -> str:
         return f"<cycle {parents.index(id(value))}>"
     parents = (*parents, id(value))
     if type(value) in (list, tuple):
-        return f"[{','.join(_describe(each, parents) for each in value)}]"
+        return f"{type(value).__name__}[{','.join(_describe(each, parents) for each in value)}]"
     if type(value) in (dict, set, frozenset):
         items = value.items() if isinstance(value, dict) else value
         return f"{type(value).__name__}({','.join(sorted(_describe(each, parents) for each in items))})"

@@ -20,6 +20,8 @@ from lockd_client.celery._markers import TASK_ID
 TRUSTED_FOR_S = 120.0
 """A message is assumed to be in its queue for this long, provided that the queue has not been seen empty."""
 REMEMBERED = 10_000
+CLOCK_SKEW_S = 1.0
+"""ETAs that are this close count as equal, because they come from the clocks of different senders."""
 
 
 @dataclass(frozen=True)
@@ -32,12 +34,22 @@ class QueuedMessage:
     queue: str = ""
     eta: float = 0.0
     expires: float = math.inf
+    is_retry: bool = False
 
     @classmethod
     def of(cls, holder: Holder) -> "QueuedMessage":
         get = holder.metadata.get
         times = float(get("eta", 0.0)), float(get("expires", math.inf))
-        return cls(get(TASK_ID, ""), get("message_id", ""), get("queue", ""), *times)
+        return cls(get(TASK_ID, ""), get("message_id", ""), get("queue", ""), *times, bool(get("is_retry")))
+
+    def covers(self, later: "QueuedMessage") -> bool:
+        """Returns whether this message is due soon enough, and expires late enough, to do the work of a later one."""
+        now = time.time()
+        due = max(now, later.eta)
+        if self.eta > due + CLOCK_SKEW_S and not self.is_retry:  # New calls must not defeat a retry's backoff.
+            return False
+        # If it had to last for all of the later one's time, two calls with `expires=60` would never be duplicates.
+        return self.expires > max(now, self.eta) and self.expires >= (due + later.expires) / 2
 
     def metadata(self) -> dict[str, str]:
         return {key: str(value) for key, value in vars(self).items() if value and value != math.inf}

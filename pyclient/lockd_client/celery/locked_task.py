@@ -15,6 +15,7 @@ from celery import Task, signals, states
 from lockd_client import InvalidArgument, Lock, Slots
 from lockd_client._compat import Self
 from lockd_client.celery._delivery import MESSAGE_ID, Delivery, deliveries, outgoing_headers
+from lockd_client.celery._expiry import keeping_results
 from lockd_client.celery._names import REASON_BYTES, fitted
 from lockd_client.celery._overrides import keep_locking
 from lockd_client.celery.clients import TEMPORARY, get_client, prefix
@@ -132,6 +133,11 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         return super().apply_async(args, kwargs, **options)
 
     # ---- in the worker
+
+    def start_strategy(self, *args: Any, **kwargs: Any) -> Any:
+        """Prepare a worker to receive the task's messages. Celery calls this."""
+        self.Request: str | type = keeping_results(type(self).Request)
+        return super().start_strategy(*args, **kwargs)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         body = super().__call__

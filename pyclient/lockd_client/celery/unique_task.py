@@ -16,7 +16,7 @@ from lockd_client import Holder, Lock, LockLost, LockTimeout, PermissionDenied, 
 from lockd_client.celery import _revocations
 from lockd_client.celery._delivery import MESSAGE_ID, Delivery, record_name
 from lockd_client.celery._markers import Marker
-from lockd_client.celery._names import digest, fitted
+from lockd_client.celery._names import digest, exact_digest, fitted, is_changed_by_json
 from lockd_client.celery._outages import circuit_breaker
 from lockd_client.celery._queued import Doubts, QueuedMessage, timestamp
 from lockd_client.celery._results import has_result
@@ -83,11 +83,16 @@ class UniqueTask(LockedTask):
         locks, name = super()._locks_for(args, kwargs), self.get_unique_name(args, kwargs)
         return locks if name == self.get_lock_name(args, kwargs) else [*locks, fitted(name)]
 
-    def _marker_for(self, args: Any, kwargs: Any) -> Marker:
+    def _marker_for(self, args: Any, kwargs: Any, serializer: str | None = None) -> Marker:
         """Returns the marker of a call. Its name includes the task's, so that different tasks are never duplicates."""
-        name = self.get_unique_name(tuple(args or ()), dict(kwargs or {}))
+        args, kwargs = tuple(args or ()), dict(kwargs or {})
+        name = self.get_unique_name(args, kwargs)
         if not name.startswith(f"{prefix(self.app)}task/{self.name}/"):
             name = f"{name}/{self.name}"
+        if serializer != "json" and is_changed_by_json([*args, kwargs]):
+            arguments = self._arguments(args, kwargs)
+            if digest(arguments) in name:  # Otherwise the application has defined which calls are equal.
+                name = f"{name}/{exact_digest(arguments)}"
         return Marker(get_client(self.app), fitted(f"{name}/queued"), self.lock_ttl)
 
     def _ticket_of(self, request: Any) -> tuple[Marker, int]:
@@ -114,7 +119,8 @@ class UniqueTask(LockedTask):
         options["task_id"] = options["task_id"] or uuid()
         for header in (TICKET, TICKET_NAME):
             options["headers"].pop(header, None)
-        marker, message, ticket = self._marker_for(args, kwargs), self._describe(args, kwargs, options), 0
+        marker = self._marker_for(args, kwargs, options.get("serializer") or self.serializer)
+        message, ticket = self._describe(args, kwargs, options), 0
         try:
             with circuit_breaker(marker.client, marker.name):
                 try:
@@ -122,7 +128,7 @@ class UniqueTask(LockedTask):
                 except LockTimeout as error:
                     if is_awaited or error.holder is None:
                         raise
-                    if (result := self._join(error.holder, args, kwargs, options)) is not None:
+                    if (result := self._join(error.holder, message, args, kwargs, options)) is not None:
                         return result
                     marker.free(QueuedMessage.of(error.holder).task_id)
                     ticket = self._new_ticket(marker, message)
@@ -162,6 +168,7 @@ class UniqueTask(LockedTask):
             queue=getattr(route.get("queue"), "name", ""),
             eta=timestamp(options.get("countdown") or options.get("eta"), 0.0),
             expires=timestamp(options.get("expires"), math.inf),
+            is_retry=bool(options.get("retries")),
         )
 
     def _new_ticket(self, marker: Marker, message: QueuedMessage) -> int:
@@ -172,12 +179,12 @@ class UniqueTask(LockedTask):
             held = marker.take_over(marker.detach(own, None), labels)
         return marker.detach(held or marker.acquire(labels), self.worker_identity)
 
-    def _join(self, holder: Holder, args: Any, kwargs: Any, options: Kwargs) -> Any:
-        """Returns the result of the call that holds the marker, or None if that call may never run."""
+    def _join(self, holder: Holder, message: QueuedMessage, args: Any, kwargs: Any, options: Kwargs) -> Any:
+        """Returns the result of the call that holds the marker, or None if that call may run too late or never."""
         earlier = QueuedMessage.of(holder)
         if (
             not earlier.task_id
-            or earlier.expires <= max(time.time(), earlier.eta)
+            or not earlier.covers(message)
             or _revocations.was_revoked_here(earlier.task_id)
             or has_result(self, earlier.task_id)
         ):

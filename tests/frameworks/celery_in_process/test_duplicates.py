@@ -90,7 +90,7 @@ def test_message_that_waits_in_a_worker_gets_few_copies_and_runs_once(broker, jo
     first = job.apply_async(countdown=600)
     messages = broker.take()
     for _ in range(20):
-        assert job.delay().id == first.id
+        assert job.apply_async(countdown=600).id == first.id
         messages += broker.take()
     assert 1 < len(messages) < 10
     assert min(message.headers["eta"] for message in messages) == messages[0].headers["eta"]
@@ -139,3 +139,21 @@ def test_only_the_first_call_waits_for_lockd_during_an_outage(broker, job, monke
     assert waited.count(threading.current_thread()) == 1
     eventually(lambda: job.delay().id == job.delay().id)
     assert set(broker.deliver_all()) == {"SUCCESS"}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "count"),
+    [
+        ({"expires": 600}, {}, 2),
+        ({"expires": 600}, {"expires": 6000}, 2),
+        ({"expires": 600}, {"expires": 600}, 1),
+        ({}, {"expires": 600}, 1),
+        ({"countdown": 6000}, {}, 2),
+        ({"eta": datetime.now(UTC) + timedelta(days=1)}, {"countdown": 600}, 2),
+        ({"countdown": 600}, {"countdown": 600}, 1),
+    ],
+)
+def test_call_is_queued_if_the_earlier_one_expires_too_soon_or_is_due_too_late(broker, job, earlier, later, count):
+    job.apply_async(**earlier)
+    assert job.apply_async(**later).id == job.apply_async(**later).id
+    assert broker.deliver_all() == ["SUCCESS"] * count

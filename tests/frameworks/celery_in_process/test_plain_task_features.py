@@ -32,7 +32,29 @@ class Conditional(Derived):
         return super().__call__(depth) if depth else ["context", self.run(depth)]
 
 
-@pytest.mark.parametrize("base", [Derived, MixinFirst, MixinLast, Conditional, "annotation"])
+class NamesTask(Task):
+    def __call__(self, depth):
+        return ["context", Task.__call__(self, depth)]
+
+
+class NamesTaskFirst(NamesTask, LockedTask):
+    pass
+
+
+class SkipsAncestors(LockedTask):
+    def __call__(self, depth):
+        return ["context", super(LockedTask, self).__call__(depth)]
+
+
+class NamesGrandparent(Derived):
+    def __call__(self, depth):
+        return ["context", LockedTask.__call__(self, depth)]
+
+
+@pytest.mark.parametrize(
+    "base",
+    [NamesTaskFirst, SkipsAncestors, NamesGrandparent, Derived, MixinFirst, MixinLast, Conditional, "annotation"],
+)
 def test_class_that_overrides_call_keeps_its_lock(broker, other, base):
     if base == "annotation":
         base, broker.app.conf.task_annotations = UniqueTask, {"job": {"__call__": InContext.__call__}}
@@ -48,12 +70,18 @@ def test_class_that_overrides_call_keeps_its_lock(broker, other, base):
     assert result.result == job(1) == job.apply((1,)).result == ["context", ["level/1", "context", ["level/0"]]]
 
 
-def test_override_that_delegates_can_supply_the_argument_that_names_the_lock(broker):
+@pytest.mark.parametrize("by_name", [False, True])
+def test_override_that_delegates_can_supply_the_argument_that_names_the_lock(broker, by_name):
     class ForTenant(LockedTask):
         def __call__(self):
             return super().__call__(tenant="acme")
 
-    result = broker.task(ForTenant, lock_name="{tenant}", typing=False)(lambda self, tenant: self.lock.names).delay()
+    class ByName(LockedTask):
+        def __call__(self):
+            return LockedTask.__call__(self, tenant="acme")
+
+    base = ByName if by_name else ForTenant
+    result = broker.task(base, lock_name="{tenant}", typing=False)(lambda self, tenant: self.lock.names).delay()
     broker.deliver_all()
     assert result.result == [["acme", False]]
 
@@ -65,7 +93,13 @@ class Order:
 
 @pytest.mark.parametrize(
     ("value", "equal", "different"),
-    [({0, 8}, {8, 0}, {0}), (Order(1), Order(1), Order(2)), ({(1, 2): 3j}, {(1, 2): 3j}, {(1, 2): 4j})],
+    [
+        ({1: "a"}, {1: "a"}, {"1": "a"}),
+        ([1], [1], (1,)),
+        ({0, 8}, {8, 0}, {0}),
+        (Order(1), Order(1), Order(2)),
+        ({(1, 2): 3j}, {(1, 2): 3j}, {(1, 2): 4j}),
+    ],
 )
 def test_pickled_arguments_are_compared_and_survive_a_postponement(broker, other, value, equal, different):
     broker.app.conf.accept_content = ["json", "pickle"]

@@ -1,6 +1,7 @@
 """Tests what happens when a broker delivers a message more than once."""
 
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import MagicMock
 
 import pytest
 from celery import Task, chain, chord
@@ -176,3 +177,16 @@ def test_retry_under_run_once_does_the_work(broker, other, server, options):
     assert (broker.deliver_all(), runs) == (["SUCCESS"], [0, 1])
     for holder in server.holders("report"):
         other.unlock(holder.token)
+
+
+@pytest.mark.parametrize("has_run", [True, False])
+def test_expired_message_is_stored_as_revoked_only_if_it_has_not_run(broker, monkeypatch, has_run):
+    job, stored, acknowledge = broker.task(UniqueTask)(lambda self: None), [], MagicMock()
+    job.delay()
+    (message,) = broker.take()
+    if has_run:
+        broker.deliver(message)
+    message.headers["expires"] = "2000-01-01T00:00:00+00:00"
+    monkeypatch.setattr(job.backend, "store_result", lambda _id, _result, state, **_: stored.append(state))
+    job.start_strategy(broker.app, MagicMock())(message, None, acknowledge, MagicMock(), [])
+    assert (stored, acknowledge.call_count) == ([] if has_run else ["REVOKED"], 1)
