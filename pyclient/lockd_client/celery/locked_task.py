@@ -63,6 +63,7 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
     record_ttl: float | timedelta = 4200
     """For how many seconds lockd remembers that a message has run. With 0, every delivery of a message runs."""
 
+    Request: str | type
     _locks_in: ClassVar[type]
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -136,7 +137,7 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
 
     def start_strategy(self, *args: Any, **kwargs: Any) -> Any:
         """Prepare a worker to receive the task's messages. Celery calls this."""
-        self.Request: str | type = keeping_results(type(self).Request)
+        self.Request = keeping_results(type(self).Request)
         return super().start_strategy(*args, **kwargs)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
