@@ -25,6 +25,6 @@ def test_slow_write_on_an_idle_node_is_forgotten(monkeypatch):
     writes = WriteMetrics()
     monkeypatch.setattr("lockd.metrics.writes.monotonic", lambda: 1000)
     writes.record([(4.0, {})])
-    assert writes.latest == (4, 4)
+    at_first = writes.latest
     monkeypatch.setattr("lockd.metrics.writes.monotonic", lambda: 1300)
-    assert writes.latest == (0, 0)
+    assert (at_first, writes.latest) == ((4, 4), (0, 0))

@@ -10,7 +10,7 @@ from celery import Task
 from lockd_client.celery import LockedTask, UniqueTask
 
 
-class InContext(Task):
+class InContext(Task):  # type: ignore[misc]  # Celery has no types
     def __call__(self, *args, **kwargs):
         return ["context", self.run(*args, **kwargs)]
 
