@@ -1,6 +1,7 @@
 """Tests that a restored cluster starts with the backup's state on all nodes, and never overwrites existing locks."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from structlog.testing import capture_logs
@@ -12,6 +13,7 @@ from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import Fatal
+from lockd.raft.snapshot import Snapshots
 from tests.raft.cluster import Cluster, Member
 
 HEAD = BackupHeader(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
@@ -64,6 +66,15 @@ def test_backup_restored_on_one_node_reaches_all_nodes(backup: bytes, size: int)
         assert held[:5] == [1, 2, 3, 4, 5]
         assert held[5] > 10**9
         assert member.replica.journal.joined
+
+
+def test_restored_node_creates_only_one_snapshot_for_its_peers(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup)
+    with patch.object(Snapshots, "create", autospec=True, side_effect=Snapshots.create) as create:
+        boot(cluster)
+        cluster.do(range(5, 6))
+    assert [call.args[0] for call in create.call_args_list].count(cluster.members[1].replica.compaction.snapshots) == 1
 
 
 def test_restored_cluster_waits_for_all_nodes_before_serving(backup: bytes):

@@ -124,7 +124,8 @@ class RestoreBootstrap:
         if conflicting := sorted(self._others - same - empty):
             raise Fatal(self._conflict_message(conflicting))
         if empty:
-            self._compaction.request_snapshot()
+            if self._compaction.snapshots.newest is None:
+                self._compaction.request_snapshot()
             self._log_once(f"restored: sending the state to {name_nodes(empty)}")
             return True
         self._engine.abstain_through(max((term for term, _ in self._reports.values()), default=restored.term))
