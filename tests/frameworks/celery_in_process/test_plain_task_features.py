@@ -32,7 +32,7 @@ class Conditional(Derived):
         return super().__call__(depth) if depth else ["context", self.run(depth)]
 
 
-class NamesTask(Task):
+class NamesTask(Task):  # type: ignore[misc]  # Celery has no types
     def __call__(self, depth):
         return ["context", Task.__call__(self, depth)]
 
