@@ -37,7 +37,7 @@ class OperatedSimulation(Simulation):
             node.on_removed = partial(self._removed, node)
             node.in_service = node in self.nodes
         self.lost_hosts: set[int] = set()
-        self.sizes = self.rng.choice(((1, 2, 3, 3, 4, 5, 5), (nodes, nodes + 1)))
+        self.sizes: tuple[int, ...] = self.rng.choice(((1, 2, 3, 3, 4, 5, 5), (nodes, nodes + 1)))
         """The cluster sizes that the operator may aim for."""
         self.wanted = self.rng.choice((1, 2, 4, 5, nodes + 1, nodes + 1))
         self.between_changes_s = self.rng.choice((0.1, 0.4, 1.5))

@@ -6,15 +6,15 @@ from tests.simulation.mutants import MUTANTS
 from tests.simulation.run import simulate
 
 FIRST_SEEDS = {
-    "cluster-id-ignored": 7,
-    "missing-id-trusted": 9,
-    "outnumbered-node-serves": 7,
-    "vote-before-check": 2,
-    "rollback-ignored": 2,
-    "config-drops-majority": 37,
-    "config-drops-two": 33,
-    "no-pre-vote": 6,
-    "digests-ignored": 10,
+    "cluster-id-ignored": 1,
+    "missing-id-trusted": 1,
+    "outnumbered-node-serves": 1,
+    "vote-before-check": 1,
+    "rollback-ignored": 1,
+    "config-drops-majority": 1,
+    "config-drops-two": 4,
+    "no-pre-vote": 1,
+    "digests-ignored": 4,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

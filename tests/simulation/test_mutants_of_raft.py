@@ -6,12 +6,12 @@ from tests.simulation.mutants import MUTANTS
 from tests.simulation.run import simulate
 
 FIRST_SEEDS = {
-    "3": 3,
-    "5": 4,
-    "8": 4,
-    "9": 1,
-    "empty-node-votes": 35,
-    "clock-starts-at-propose": 87,
+    "3": 7,
+    "5": 9,
+    "8": 6,
+    "9": 3,
+    "empty-node-votes": 2,
+    "clock-starts-at-propose": 9,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
