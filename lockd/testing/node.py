@@ -28,6 +28,9 @@ FOREVER_MS = 10**12
 
 CONNECTIONS_MAX = 1000
 
+RENEWAL_MARGIN_MS = 100
+"""The clock stops this long before the node's own lease ends, so that a rounded timestamp cannot expire the lease."""
+
 AGE_S = 1.0
 """The cluster clock has run for this many seconds when a test begins, so that "a moment ago" is never negative."""
 
@@ -146,8 +149,7 @@ class NodeThread:
     def _next_deadline(self) -> float:
         """Returns the manual clock's time of the next deadline in the replicated state.
 
-        The node's own lease can still be renewed exactly at its deadline. Everything else expires a millisecond after
-        it.
+        Things expire a millisecond after their deadline. The node's own lease is also due early enough to be renewed.
         """
         state = self._node.replica.state
         deadline_ms = state.next_deadline_ms()
@@ -155,7 +157,9 @@ class NodeThread:
             return float("inf")
         if deadline_ms < self._clock_ms:
             return self._read_at
-        over_ms = deadline_ms + (deadline_ms != state.node_deadlines.first)
+        over_ms = deadline_ms + 1
+        if (renewal_ms := state.node_deadlines.first - RENEWAL_MARGIN_MS) > self._clock_ms:
+            over_ms = min(over_ms, renewal_ms)
         return self._read_at + max(over_ms - self._clock_ms, 1) / 1000
 
     async def _wait_for_disconnects(self) -> None:
