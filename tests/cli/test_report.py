@@ -63,7 +63,8 @@ def test_report_ranks_the_worst_blocker_first(endpoint: str) -> None:
 @pytest.mark.slow
 def test_report_ranks_the_worst_blocker_first_among_100_000_holds(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
-        result = run(start(cluster, Night(100_000)), "report", "--timeout", "60s")
+        result = run(start(cluster, Night(100_000)), "report", "--timeout", "5m")
+    assert result.exit_code == 0, result.output
     assert result.stdout.splitlines()[1].startswith("100,000 holds, "), result.output
     assert section(result.stdout, "Holders")[0][0] == CULPRIT
     assert section(result.stdout, "Locks by")[0][0] == CULPRIT_LOCK

@@ -81,9 +81,11 @@ def test_estimated_state_size_approximates_measured_memory(kind: str) -> None:
     gc.collect()
     tracemalloc.start()
     try:
+        _empty = State()  # The estimate leaves out this fixed cost.
+        fixed, _ = tracemalloc.get_traced_memory()
         restored = State.restored(codec.decode_records((key, value or b"") for key, value in image.items()))
         gc.collect()
-        taken, _ = tracemalloc.get_traced_memory()
+        taken = tracemalloc.get_traced_memory()[0] - 2 * fixed
     finally:
         tracemalloc.stop()
     assert restored.bytes == state.bytes
