@@ -40,6 +40,8 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
     """
     with connected(cluster, timeout) as client:
         before, after = _transfer(client, to or 0, time.monotonic() + timeout)
+    if to and after != to:
+        exits.fail(f"node {to} did not take over; node {after} is now the leader", exits.ANSWER_IS_NO)
     if output == "json":
         click.echo(as_json({"before": before, "leader": after}))
     elif before == after:
@@ -64,7 +66,7 @@ def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
             with suppress(LockdError):  # The node leads already. This only makes it ignore priorities for a while.
                 transfer(client, status.leader_address, to)
             return before, to
-        if not to and before != status.leader_id:
+        if not to and status.leader_id not in (0, before):
             return before, status.leader_id
         try:
             if status.leader_address:
