@@ -3,7 +3,6 @@
 import queue
 import threading
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.terminal import time_of_day
@@ -31,8 +30,10 @@ def describe_loss(client: "LockdClient", names: Sequence[str], token: int) -> st
     found: queue.SimpleQueue[str] = queue.SimpleQueue()
 
     def search() -> None:
-        with suppress(LockdError):  # The loss is still reported, without a reason.
+        try:
             found.put(_find_end(client, names[0], token))
+        except LockdError:  # The loss is still reported, without a reason.
+            found.put("lost")
 
     threading.Thread(target=search, daemon=True).start()
     try:

@@ -1,0 +1,62 @@
+"""Tests the reasons that `lockd run` gives for a lost lock."""
+
+import re
+import threading
+from unittest.mock import Mock
+
+import pytest
+
+from lockd.cli.run import loss_reason
+from lockd.cli.run.loss_reason import describe_loss
+from lockd_client import Compacted, PermissionDenied
+from tests.support.eventually import TIMEOUT_S
+
+
+@pytest.fixture(autouse=True)
+def _long_search(monkeypatch):
+    monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", TIMEOUT_S)
+
+
+def test_each_hold_of_a_lock_gets_the_reason_for_its_own_end(lockd_server, lockd_client):
+    client = lockd_client
+    released = client.try_lock("a", ttl=600).token
+    client.unlock(released)
+    broken = client.try_lock("a", ttl=600).token
+    client.break_hold(broken, reason="host is down", owner="ann")
+    replaced = client.try_lock("a", ttl=600).token
+    successor = client.take_over(replaced, ttl=30, auto_renew=False)
+    successor.acquire()
+    expired = successor.token
+
+    assert describe_loss(client, ["a"], released) == "the lock a was released by someone with its token"
+    assert re.fullmatch(r"the lock a was broken by ann.*: host is down", describe_loss(client, ["a"], broken))
+    assert describe_loss(client, ["a"], replaced) == (
+        f"the lock a was taken over or converted by someone with its token; the new token is {expired}"
+    )
+    lockd_server.advance(40)
+    assert re.fullmatch(r"the lock a was lost.*: it was not renewed in time", describe_loss(client, ["a"], expired))
+    assert re.search(r" at \d\d:\d\d:\d\d, 40(\.\d)?s ago: host is down", describe_loss(client, ["a"], broken))
+
+
+def client_whose_watch_raises(error):
+    return Mock(status=Mock(return_value=Mock(revision=50_000)), watch=Mock(side_effect=error))
+
+
+def test_search_moves_to_newer_events_while_older_ones_are_compacted():
+    client = client_whose_watch_raises(Compacted("gone"))
+    assert describe_loss(client, ["a", "b"], 1) == "the locks a, b were lost"
+    assert [call.args[1] for call in client.watch.call_args_list] == [1, 40_000, 49_000, 49_900]
+
+
+def test_failed_search_reports_the_loss_without_waiting_for_its_timeout(monkeypatch):
+    monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", None)
+    assert describe_loss(client_whose_watch_raises(PermissionDenied("no")), ["a"], 1) == "the lock a was lost"
+
+
+def test_loss_is_reported_although_the_cluster_does_not_respond(monkeypatch):
+    monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", 0)
+    responds, client = threading.Event(), client_whose_watch_raises(Compacted("gone"))
+    client.status = lambda: responds.wait(TIMEOUT_S) and Mock(revision=1)
+    assert describe_loss(client, ["a"], 1) == "the lock a was lost"
+    client.watch.assert_not_called()
+    responds.set()
