@@ -1,0 +1,39 @@
+"""Tests the checks that `lockd doctor --cluster` makes on the host of a stopped node."""
+
+import errno
+import os
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from lockd.cli.commands import doctor
+
+
+@pytest.fixture(autouse=True)
+def _healthy_disk(monkeypatch):
+    monkeypatch.setattr(doctor, "os", Mock(wraps=os, W_OK=os.W_OK, fsync=Mock()))
+    monkeypatch.setattr(doctor, "time", Mock(monotonic=lambda: 0.0))
+    doctor.os.statvfs.return_value = SimpleNamespace(f_frsize=4096, f_blocks=2**20, f_bavail=2**19)
+
+
+def problems(data_dir):
+    return [finding.what for finding in doctor._check_disk(SimpleNamespace(data_dir=data_dir))]
+
+
+def test_healthy_or_missing_data_directory_has_no_problem_and_is_left_unchanged(tmp_path):
+    assert problems(tmp_path) == problems(tmp_path / "missing") == []
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_full_disk_is_reported_with_the_failed_write(tmp_path):
+    doctor.os.statvfs.return_value.f_bavail = 0
+    doctor.os.fsync.side_effect = OSError(errno.ENOSPC, "No space left on device")
+    space, write = problems(tmp_path)
+    assert space.startswith(f"{tmp_path} has 0")
+    assert write == f"{tmp_path} cannot be written: No space left on device"
+
+
+def test_slow_disk_is_reported_with_the_time_of_one_write(tmp_path):
+    doctor.time.monotonic = lambda: doctor.os.fsync.call_count * 0.5
+    assert problems(tmp_path) == [f"a synced write to {tmp_path} takes 500 ms"]

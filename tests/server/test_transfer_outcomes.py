@@ -1,0 +1,75 @@
+"""Tests how ClusterService.Transfer ends when the transferee is ready, down, lagging or silent."""
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+from structlog.testing import capture_logs
+
+from lockd.access.caller import Caller
+from lockd.access.errors import Reason, Refused
+from lockd.server.services import transfer
+from lockd_client.proto import lockd_pb2 as pb
+from tests.support.eventually import TIMEOUT_S
+
+
+class Leader:
+    """Stands in for the replica of node 1. `lags` has the connected peers, and `successor` leads after a transfer."""
+
+    me, others = 1, frozenset({2, 3})
+
+    def __init__(self, lags, successor=1):
+        self.connected, self.lag, self._successor = frozenset(lags), lags.get, successor
+        self.leader, self.is_leader, self.reaches_leader = 1, True, True
+        self.transferees = []
+
+    def transfer_leadership(self, transferees, *, by_operator=False):
+        self.transferees.append(transferees)
+        self.leader = self._successor
+        self.is_leader, self.reaches_leader = self.leader == self.me, self.leader is not None
+
+
+@pytest.fixture(autouse=True)
+def _no_waiting(monkeypatch):
+    monkeypatch.setattr(transfer, "CATCH_UP_S", 0)
+    monkeypatch.setattr(transfer, "TAKE_OVER_S", 0)
+
+
+async def request(leader, to):
+    return await transfer.TransferService(leader, Mock()).Transfer(pb.TransferRequest(to_node=to), Caller("ann"))
+
+
+async def test_transfer_to_any_voter_needs_only_one_that_is_ready():
+    leader = Leader({2: transfer.LAG_MAX, 3: transfer.LAG_MAX - 1}, successor=3)
+    with capture_logs() as log:
+        assert (await request(leader, 0)).leader_id == 3
+    assert [(line["outcome"], line["leader"]) for line in log if line.get("to") == "any"] == [("done", 3)]
+
+
+@pytest.mark.parametrize("lags", [{3: 0}, {2: transfer.LAG_MAX, 3: 0}], ids=["down", "lagging"])
+async def test_transfer_to_a_node_that_is_not_ready_never_starts(lags):
+    leader = Leader(lags)
+    with pytest.raises(Refused, match="node 2 is down or lags behind; node 1 remains the leader") as refusal:
+        await request(leader, 2)
+    assert (refusal.value.reason, leader.transferees) == (Reason.BUSY, [])
+
+
+@pytest.mark.parametrize("successor", [1, None], ids=["no election", "no winner"])
+async def test_transfer_that_times_out_is_withdrawn_and_audited_as_not_done(successor):
+    leader = Leader({2: 0}, successor)
+    with capture_logs() as log, pytest.raises(Refused, match="node 2 did not take over in time"):
+        await request(leader, 2)
+    assert leader.transferees == [{2}, set()]
+    assert [line["outcome"] for line in log if line["event"] == "leadership transferred"] == ["not done"]
+
+
+async def test_transfer_is_withdrawn_when_its_call_is_cancelled(monkeypatch):
+    """Otherwise the leader would append no more entries."""
+    monkeypatch.setattr(transfer, "TAKE_OVER_S", TIMEOUT_S)
+    leader = Leader({2: 0})
+    call = asyncio.create_task(request(leader, 2))
+    await asyncio.sleep(0)
+    call.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await call
+    assert leader.transferees == [{2}, set()]

@@ -1,0 +1,60 @@
+"""Tests how a copy handles a failed MySQL client, and a server that hides exact values. Neither has to be installed."""
+
+import io
+from unittest.mock import Mock
+
+import pymysql
+import pytest
+
+from lockd.workflows.databases import Address
+from lockd.workflows.databases.mysql import literals, tools
+from lockd.workflows.steps import Failed, TryAgain
+
+ADDRESS = Address("mysql", "genes", user="ann", password="hunter2", host="db.invalid", port=3306)
+WIDE = "utf8mb4_bin"
+
+
+@pytest.mark.parametrize(
+    ("status", "stderr", "error", "message"),
+    [
+        (1, b"ERROR 2059 (HY000): Authentication plugin 'x' cannot be loaded", Failed, "install the client that"),
+        (7, b"mysql: unknown variable 'ssl-ca=ca.pem'", Failed, "install the client that"),
+        (1, b"mysql: [Warning] unknown variable 'loose-x'\nERROR 2013 (HY000): Lost", TryAgain, "ERROR 2013"),
+        (1, b"-----\nINSERT INTO t VALUES ('hunter2\xff')\n-----\nERROR 1064 (42000): Syntax", Failed, "ERROR 1064"),
+        (-9, b"", TryAgain, "exited with -9: no message"),
+    ],
+    ids=["plugin", "option", "disconnected", "statement", "killed"],
+)
+def test_client_failure_is_retried_only_if_temporary_and_shows_no_secret(status, stderr, error, message):
+    with pytest.raises(error, match=message) as raised:
+        tools.Client(ADDRESS, Mock(returncode=status), io.BytesIO(stderr)).finish()
+    assert "hunter2" not in str(raised.value)
+
+
+def test_missing_client_is_reported_with_the_package_to_install(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(Failed, match="apt-get install mariadb-client"):
+        tools.run(ADDRESS, b"SELECT 1")
+
+
+def test_only_inexact_defaults_and_labels_are_rewritten():
+    table = "CREATE TABLE `t` (`a` float DEFAULT {}, `b` float DEFAULT 0.5, `c` enum('why?',{}) DEFAULT {})"
+    execute = Mock(side_effect=[[(value,)] for value in (-1234567.0, 0.5, "it's 🧬", "why?", "it's 🧬")])
+    printed = table.format("-1234570", "'it''s ?'", "'it''s ?'")
+    exact = literals.exact_statement(execute, "t", printed, ["", "", WIDE], is_mariadb=True)
+    assert exact == table.format("'-1234567'", r"'it\'s 🧬'", r"'it\'s 🧬'")
+
+
+@pytest.mark.parametrize("is_mariadb", [False, True])
+def test_default_that_the_server_hides_fails_the_copy(is_mariadb):
+    execute = Mock(side_effect=[[], [(None,)], [(None,)]])
+    with pytest.raises(Failed, match="does not reveal the exact default of column `a` in table `t`"):
+        literals.exact_statement(execute, "t", "CREATE TABLE `t` (`a` float DEFAULT 1.5)", [""], is_mariadb)
+
+
+@pytest.mark.parametrize(("rows", "is_exact"), [([("?",)], True), ([("🧬",)], False), ([], None)])
+def test_label_is_looked_up_in_the_table_if_temporary_tables_are_denied(rows, is_exact):
+    (label,) = literals.doubtful_labels("CREATE TABLE `t` (`a` set('x','y','?'))", [WIDE])
+    execute = Mock(side_effect=[pymysql.err.OperationalError(1044, "Access denied"), rows])
+    assert literals.is_printed_exactly(execute, "t", label) is is_exact
+    assert "WHERE `a` + 0 & 4" in execute.call_args.args[0]
