@@ -8,6 +8,9 @@ SYNCS_KEPT = 8
 SLOW_RATIO, SLOW_MARGIN_S = 4.0, 0.01
 """A disk is far slower than another if its syncs take this many times as long, and also this much longer."""
 
+QUICK_SYNC_S = SLOW_MARGIN_S / 5
+"""A sync that takes at most this long cannot make a disk seem slow, even if all of it was CPU time."""
+
 SLOW_FOR_S = 3.0
 """A disk counts as slow once it has been far slower than the quorum for this long, and for SYNCS_KEPT syncs."""
 
@@ -33,14 +36,24 @@ class DiskHealth:
     def __init__(self) -> None:
         self.is_slow = False
         self._latest: deque[float] = deque(maxlen=SYNCS_KEPT)
-        self._count = 0
+        self._count = self._quick_in_a_row = 0
         self._quorum_s = 0.0
         """The last known sync time of a quorum, by which a disk can recover while other nodes are down."""
         self._suspected: tuple[float, int] | None = None
         """The time and the number of syncs at which the disk became far slower than the quorum."""
 
-    def note_sync(self, seconds: float) -> None:
-        self._latest.append(max(0.0, seconds))
+    @property
+    def needs_cpu_time(self) -> bool:
+        """Whether to measure the next sync's CPU time, which costs four system calls.
+
+        That is needless after a run of quick syncs. If the next one is long, `sync_s` leaves it out as the longest.
+        """
+        return self._quick_in_a_row < SYNCS_KEPT
+
+    def note_sync(self, seconds: float, cpu_s: float = 0.0) -> None:
+        """Records a sync that took `seconds`, of which `cpu_s` were spent on or waiting for a CPU."""
+        self._quick_in_a_row = self._quick_in_a_row + 1 if seconds <= QUICK_SYNC_S else 0
+        self._latest.append(max(0.0, seconds - cpu_s))
         self._count += 1
 
     @property

@@ -1,0 +1,22 @@
+"""Tests that skipping the CPU clock after quick syncs does not change the verdict on a disk."""
+
+import pytest
+
+from lockd.raft.succession.disk_health import QUICK_SYNC_S, SYNCS_KEPT, DiskHealth
+
+
+def test_cpu_time_is_not_needed_while_syncs_are_quick():
+    disk = DiskHealth()
+    for _ in range(SYNCS_KEPT):
+        disk.note_sync(QUICK_SYNC_S)
+    assert not disk.needs_cpu_time
+    disk.note_sync(2 * QUICK_SYNC_S)
+    assert disk.needs_cpu_time
+
+
+@pytest.mark.parametrize("period", [1, 3, SYNCS_KEPT - 1, SYNCS_KEPT, SYNCS_KEPT + 1])
+def test_waits_for_a_cpu_never_raise_the_sync_time(period):
+    disk = DiskHealth()
+    for wait_s in [0.0] * SYNCS_KEPT + ([0.5] + [0.0] * (period - 1)) * 10:
+        disk.note_sync(0.001 + wait_s, wait_s if disk.needs_cpu_time else 0.0)
+        assert (disk.sync_s or 0.0) < QUICK_SYNC_S
