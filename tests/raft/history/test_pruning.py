@@ -80,7 +80,9 @@ def test_background_job_logs_a_damaged_record_and_retries_later(damage):
     machine.node.restart()
     maintenance = Maintenance(machine.node.history, Mock(), Mock(), lambda: None)
     with capture_logs() as logs:
-        asyncio.run(maintenance.next_job(0, set()))
+        job = maintenance.next_job(0, set())
+        assert job is not None
+        asyncio.run(job)
     assert [each["event"] for each in logs] == ["history not maintained"]
     assert maintenance.next_job(60, set()) is None
     retry = maintenance.next_job(60 + RETRY_DAMAGED_S, set())
