@@ -2,6 +2,7 @@
 
 import json
 from collections import deque
+from typing import Any
 
 import pytest
 from grpc import StatusCode
@@ -36,7 +37,7 @@ class Node(FakeNode):
     """A node that takes each reply to ChangeMember from `changes`, together with the members' roles after it."""
 
     def __init__(self):
-        self.roles, self.is_settled, self.changes = THREE, True, deque()
+        self.roles, self.is_settled, self.changes = THREE, True, deque[Any]()
         super().__init__()
 
     def Status(self, request, context):
@@ -68,7 +69,7 @@ def node(monkeypatch):
 @pytest.fixture
 def election(node, monkeypatch):
     """Makes the leader step down when it is asked to transfer. Returns the steps for the Status calls after that."""
-    steps = []
+    steps: list[Any] = []
 
     def step_down(*_):
         node.leader_id = 0

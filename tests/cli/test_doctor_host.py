@@ -11,14 +11,17 @@ from lockd.cli.commands import doctor
 
 
 @pytest.fixture(autouse=True)
-def _healthy_disk(monkeypatch):
-    monkeypatch.setattr(doctor, "os", Mock(wraps=os, W_OK=os.W_OK, fsync=Mock()))
+def system(monkeypatch):
+    """Replaces the `os` module with one whose disk is healthy."""
+    system = Mock(wraps=os, W_OK=os.W_OK, fsync=Mock())
+    monkeypatch.setattr(doctor, "os", system)
     monkeypatch.setattr(doctor, "time", Mock(monotonic=lambda: 0.0))
-    doctor.os.statvfs.return_value = SimpleNamespace(f_frsize=4096, f_blocks=2**20, f_bavail=2**19)
+    system.statvfs.return_value = SimpleNamespace(f_frsize=4096, f_blocks=2**20, f_bavail=2**19)
+    return system
 
 
 def problems(data_dir):
-    return [finding.what for finding in doctor._check_disk(SimpleNamespace(data_dir=data_dir))]
+    return [finding.what for finding in doctor._check_disk(Mock(data_dir=data_dir))]
 
 
 def test_healthy_or_missing_data_directory_has_no_problem_and_is_left_unchanged(tmp_path):
@@ -26,14 +29,14 @@ def test_healthy_or_missing_data_directory_has_no_problem_and_is_left_unchanged(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_full_disk_is_reported_with_the_failed_write(tmp_path):
-    doctor.os.statvfs.return_value.f_bavail = 0
-    doctor.os.fsync.side_effect = OSError(errno.ENOSPC, "No space left on device")
+def test_full_disk_is_reported_with_the_failed_write(tmp_path, system):
+    system.statvfs.return_value.f_bavail = 0
+    system.fsync.side_effect = OSError(errno.ENOSPC, "No space left on device")
     space, write = problems(tmp_path)
     assert space.startswith(f"{tmp_path} has 0")
     assert write == f"{tmp_path} cannot be written: No space left on device"
 
 
-def test_slow_disk_is_reported_with_the_time_of_one_write(tmp_path):
-    doctor.time.monotonic = lambda: doctor.os.fsync.call_count * 0.5
+def test_slow_disk_is_reported_with_the_time_of_one_write(tmp_path, system, monkeypatch):
+    monkeypatch.setattr(doctor, "time", Mock(monotonic=lambda: system.fsync.call_count * 0.5))
     assert problems(tmp_path) == [f"a synced write to {tmp_path} takes 500 ms"]
