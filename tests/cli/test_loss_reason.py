@@ -34,6 +34,7 @@ def test_each_hold_of_a_lock_gets_the_reason_for_its_own_end(lockd_server, lockd
         f"the lock a was taken over or converted by someone with its token; the new token is {expired}"
     )
     lockd_server.advance(40)
+    assert not client.is_locked("a")  # This also brings the cluster clock up to date.
     assert re.fullmatch(r"the lock a was lost.*: it was not renewed in time", describe_loss(client, ["a"], expired))
     assert re.search(r" at \d\d:\d\d:\d\d, 40(\.\d)?s ago: host is down", describe_loss(client, ["a"], broken))
 
