@@ -85,7 +85,7 @@ class Asker:
 # -- limits
 
 
-def test_record_limit_refuses_new_requests_but_allows_releases():
+def test_limit_on_stored_request_ids_refuses_new_requests_but_allows_releases():
     asker = Asker(records_per_caller_max=1)
     asker.ask(acquire("a", b"first"))
     assert asker.refusal(acquire("b", b"second")) == "records_per_caller_max: 1 of 1 are in use"
@@ -96,7 +96,7 @@ def test_record_limit_refuses_new_requests_but_allows_releases():
     assert isinstance(asker.ask(release(2, b"fourth")), o.Released)
 
 
-def test_cancelled_ids_count_towards_the_record_limit():
+def test_cancelled_requests_count_towards_the_limit_on_stored_request_ids():
     """Both are kept for minutes, and cost the sender nothing."""
     asker = Asker(records_per_caller_max=2)
     for id in (b"first", b"second", b"third", b"fourth"):
@@ -106,7 +106,7 @@ def test_cancelled_ids_count_towards_the_record_limit():
     assert isinstance(asker.ask(c.Cancel(call=CALL, key=request(b"first").key)), o.Cancelled)
 
 
-def test_answered_ranges_count_towards_the_record_limit():
+def test_acknowledged_sequence_ranges_count_towards_the_limit_on_stored_request_ids():
     asker = Asker(records_per_caller_max=3)
     key = c.Key(request(b"").key.caller, c.CLIENT_ID + bytes(16) + (1).to_bytes(8, "big"))
     marked = c.Request(key, b"asked", 240_000, c.Answered(2, ((4, 5), (7, 8))))
@@ -180,7 +180,7 @@ def test_stopping_node_refuses_new_calls():
 # -- audit
 
 
-def test_force_is_audited():
+def test_forced_release_is_written_to_the_audit_log():
     asker = Asker()
     granted = asker.ask(acquire("a"))
     assert isinstance(granted, o.Granted)
@@ -224,7 +224,7 @@ def test_audit_log_error_fails_only_its_own_call(monkeypatch: pytest.MonkeyPatch
 # -- answers
 
 
-def test_every_refusal_maps_to_a_distinct_reason():
+def test_each_state_machine_error_maps_to_a_distinct_api_error_reason():
     asked_again = {o.Refusal.STALE_EPOCH, o.Refusal.STALE_NODE}
     assert set(REFUSALS) == set(o.Refusal) - asked_again
     assert len({*REFUSALS.values(), *ERROR_OUTCOMES.values()}) == len(REFUSALS) + len(ERROR_OUTCOMES), "each its own"
@@ -240,7 +240,7 @@ def test_every_refusal_maps_to_a_distinct_reason():
         (c.Renew(call=CALL, caller="", token=2, ttl_ms=5_000), Reason.NO_LEASE),
     ],
 )
-def test_error_outcome_becomes_a_refusal_with_its_reason(command, reason):
+def test_state_machine_error_reaches_the_caller_with_the_matching_api_error_reason(command, reason):
     asker = Asker()
     asker.ask(replace(acquire("a", b"used"), request=c.Request(request(b"used").key, b"something else", 240_000)))
     refused = asker.ask(command)
@@ -290,7 +290,7 @@ def test_request_succeeds_when_its_id_was_generated_from_a_stale_clock():
     assert not admission.caller_limits.in_flight
 
 
-def test_expired_generated_id_gives_outcome_unknown(monkeypatch: pytest.MonkeyPatch):
+def test_expired_server_generated_request_id_raises_outcome_unknown(monkeypatch: pytest.MonkeyPatch):
     """TOO_OLD then proves nothing: the command may have taken effect, and its record may have expired since."""
     monkeypatch.setattr("lockd.access.admission.GENERATED_ID_RECENT_S", -1.0)
     asker = Asker()

@@ -38,13 +38,13 @@ def created(machine, secret, *, name="ci", role=c.Role.LOCK, prefixes=("ci/",), 
 # -- identities
 
 
-def test_declared_token_authenticates_as_its_name():
+def test_access_token_from_the_config_authenticates_as_its_configured_name():
     authority = authority_of(declared("ops"), declared("ci", secret="t" * 40))
     assert authority.of_secret(SECRET).name == "ops"
     assert authority.of_secret("t" * 40).name == "ci"
 
 
-def test_created_token_authenticates_until_it_is_revoked():
+def test_access_token_created_at_runtime_authenticates_until_it_is_revoked():
     machine = Machine()
     id = created(machine, SECRET)
     authority = authority_of(machine=machine)
@@ -79,14 +79,14 @@ def test_token_created_while_auth_was_disabled_is_invalid():
 
 
 @pytest.mark.parametrize("secret", ["", "wrong", SECRET + "x", SECRET[:-1], "\udcff", hashed(SECRET).hex()])
-def test_unknown_secret_is_refused_and_not_echoed(secret):
+def test_unknown_access_token_is_refused_and_not_echoed_in_the_error(secret):
     with pytest.raises(Refused) as refused:
         authority_of(declared()).of_secret(secret)
     assert refused.value.reason is Reason.UNAUTHENTICATED
     assert not secret or secret not in str(refused.value)
 
 
-def test_declared_token_is_invalid_once_removed():
+def test_access_token_is_invalid_once_removed_from_the_config():
     authority = authority_of(declared())
     credential = authority.of_secret(SECRET).credential
     authority.declare(Auth(tokens=(declared(secret="n" * 40),)))
@@ -341,7 +341,7 @@ def breaks(token, **fields):
     return c.Release(call=call(), request=request(), token=token, force=True, **fields)
 
 
-def test_hidden_resource_or_hold_is_indistinguishable_from_a_missing_one():
+def test_resource_or_lock_outside_the_allowed_prefixes_appears_not_to_exist():
     machine = Machine()
     (resource,) = registered(machine, "db/a")
     machine.hold("ci/a")
@@ -366,7 +366,7 @@ def test_caller_can_release_its_own_hold_after_its_prefixes_are_narrowed(force):
     assert answered(authority, machine, ask) == Released(token, 0)
 
 
-def test_break_without_admin_role_is_denied_even_for_a_hidden_hold():
+def test_breaking_a_lock_outside_the_allowed_prefixes_reports_the_missing_admin_role():
     machine = Machine()
     token = machine.hold("db/a")
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
@@ -374,7 +374,7 @@ def test_break_without_admin_role_is_denied_even_for_a_hidden_hold():
         answered(authority, machine, breaks(token))
 
 
-def test_reader_may_watch_only_within_its_prefixes():
+def test_read_role_sees_only_lock_names_within_its_allowed_prefixes():
     authority = authority_of(declared(role="read", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
     authority.check_read(credential, "ci/a")

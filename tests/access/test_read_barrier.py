@@ -39,7 +39,7 @@ async def test_reads_that_arrive_during_a_barrier_share_the_next_one():
     assert len(log.begun) == 2, "they share one"
 
 
-async def test_catch_up_fails_until_there_is_a_leader():
+async def test_read_barrier_fails_until_there_is_a_leader():
     log = Log()
     freshness = ReadBarrier(log.pass_barrier)
     for outcome, expected in ((NoLeader("none"), False), (None, True)):

@@ -11,7 +11,7 @@ from lockd.access.limits.scheduler import (
 )
 
 
-def test_starts_per_loop_iteration_are_limited():
+def test_scheduler_limits_the_requests_started_per_event_loop_iteration():
     async def run() -> list[int]:
         turns, begun = FairScheduler(), 0
 
@@ -70,7 +70,7 @@ def test_renewals_start_before_a_backlog_of_other_work_but_do_not_starve_it():
     assert [key == RENEWALS for key in second_iteration] == [True] * first + [False] * RESERVED_STARTS
 
 
-def test_large_response_delays_later_starts_by_its_size():
+def test_scheduler_delays_the_next_request_in_proportion_to_the_response_size():
     async def run() -> int:
         turns, waited = FairScheduler(), 0
         await turns.take("a")

@@ -20,7 +20,7 @@ def fill(stack: ExitStack, places: FairSlots, key: str) -> int:
     raise AssertionError("no end")
 
 
-def test_greedy_caller_leaves_slots_for_others():
+def test_one_caller_cannot_use_up_the_whole_stream_limit():
     places = FairSlots("streams_max", 10_000)
     with ExitStack() as stack:
         got = [fill(stack, places, key) for key in ("greedy", "second", "third")]
@@ -34,7 +34,7 @@ def test_greedy_caller_leaves_slots_for_others():
     assert not places._taken
 
 
-def test_single_slot_goes_to_the_first_caller():
+def test_stream_limit_of_one_admits_one_caller_at_a_time():
     places = FairSlots("streams_max", 1)
     with places.slot("a"), pytest.raises(Refused, match="streams_max: 1 of 1 are in use"), places.slot("b"):
         pass
@@ -42,7 +42,7 @@ def test_single_slot_goes_to_the_first_caller():
         pass
 
 
-def test_anonymous_usage_counts_only_live_sessions_of_each_connection():
+def test_anonymous_connection_quota_counts_only_its_own_open_client_sessions():
     counts, alive = AnonymousUsage(), set(range(3 * per_caller.CONNECTIONS_MIN))
     for session in range(3):
         counts.opened("a", session, alive)
@@ -55,7 +55,7 @@ def test_anonymous_usage_counts_only_live_sessions_of_each_connection():
     assert len(counts._sessions) <= per_caller.CONNECTIONS_MIN + 1
 
 
-def test_anonymous_usage_counts_requests_until_their_records_expire(monkeypatch: pytest.MonkeyPatch):
+def test_anonymous_connection_quota_stops_counting_expired_request_ids(monkeypatch: pytest.MonkeyPatch):
     now = 1000.0
     monkeypatch.setattr(per_caller, "monotonic", lambda: now)
     counts = AnonymousUsage()

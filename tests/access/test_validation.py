@@ -164,7 +164,7 @@ def test_validation_error_names_the_field_and_the_limit(command, message):
         (b"", CLIENT, 2**63, "request.sequence is 9223372036854775808; it must be 1 to 9223372036854775807"),
     ],
 )
-def test_a_request_id_has_one_of_two_forms(id, client, sequence, message):
+def test_request_id_is_either_opaque_bytes_or_a_client_id_with_a_sequence_number(id, client, sequence, message):
     if not message:
         validation.check_id(id, client, sequence)
         return
@@ -173,6 +173,6 @@ def test_a_request_id_has_one_of_two_forms(id, client, sequence, message):
     assert str(raised.value) == message
 
 
-def test_every_command_with_a_request_id_counts_towards_the_limit_on_records():
+def test_every_command_with_a_request_id_counts_towards_the_limit_on_stored_request_ids():
     with_id = {kind for kind in RULES if "request" in kind.__annotations__}
     assert {kind for kind, rule in RULES.items() if rule.is_recorded} == with_id | {c.Cancel}

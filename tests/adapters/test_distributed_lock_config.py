@@ -67,7 +67,7 @@ def redis_at(port: int, **config: Any) -> dict[str, Any]:
 # ---- which entry
 
 
-def test_first_reachable_server_is_used(file: Path, one_redis: Peer) -> None:
+def test_distributed_lock_uses_the_first_reachable_server_in_its_config(file: Path, one_redis: Peer) -> None:
     """The entries after it are not contacted."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
@@ -83,7 +83,7 @@ def test_first_reachable_server_is_used(file: Path, one_redis: Peer) -> None:
     assert client.ping()
 
 
-def test_each_type_has_its_own_client(tmp_path: Path, one_redis: Peer) -> None:
+def test_get_locking_client_returns_a_client_of_the_configured_backend(tmp_path: Path, one_redis: Peer) -> None:
     with running(tmp_path, size=1) as cluster, zookeeper_server() as zookeeper:
         node = cluster.nodes[1]
         for entry, kind in [
@@ -131,7 +131,7 @@ def test_concurrent_threads_get_the_same_client(one_redis: Peer) -> None:
 
 
 @pytest.mark.external
-def test_failure_of_the_chosen_server_raises_without_fallback(tmp_path: Path) -> None:
+def test_distributed_lock_does_not_switch_backends_when_its_server_goes_down(tmp_path: Path) -> None:
     """Switching to the next entry would admit clients that the first server is keeping out."""
     with redis_server() as peer:
         update_config([redis_at(peer.port), FILE])
@@ -280,7 +280,7 @@ GETTERS: list[Callable[[], object]] = [
 
 @pytest.mark.parametrize("value", ["1", "0", ""])
 @pytest.mark.parametrize("getter", GETTERS)
-def test_every_getter_raises_if_the_block_variable_is_set(
+def test_distributed_lock_getters_raise_when_disabled_by_an_environment_variable(
     getter: Callable[[], object], value: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     update_config([FILE])
@@ -440,7 +440,9 @@ def test_config_with_windows_encoding_and_line_endings_is_read(file: Path, encod
     assert [entry.given for entry in read_config()] == [{"type": "lockd", "config": {"host": "db1"}}]
 
 
-def test_rejection_by_a_server_raises_without_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_distributed_lock_does_not_try_the_next_backend_if_a_server_rejects_the_client(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The clients that it accepts take their locks there, and would not see locks on the next entry's server."""
 
     def refuse(config: Mapping[str, Any]) -> Server:
@@ -462,5 +464,5 @@ def test_missing_dependency_error_names_the_extra(name: str) -> None:
     assert f"{name} is not installed: pip install 'lockd-client[distributed-lock]'" in done.stderr
 
 
-def test_every_exported_name_exists() -> None:
+def test_distributed_lock_module_defines_every_name_it_exports() -> None:
     assert [name for name in distributed_lock.__all__ if not hasattr(distributed_lock, name)] == []

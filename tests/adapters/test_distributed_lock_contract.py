@@ -95,7 +95,7 @@ def backend(server: tuple[str, Any], tmp_path: Path) -> Iterator[Backend]:
     CHOICE.forget()
 
 
-def test_processes_exclude_each_other(backend: Backend) -> None:
+def test_distributed_lock_is_exclusive_between_processes(backend: Backend) -> None:
     counter = backend.folder / "counter"
     counter.write_text("0")
     with ExitStack() as stack:
@@ -106,7 +106,7 @@ def test_processes_exclude_each_other(backend: Backend) -> None:
     assert counter.read_text() == str(PROCESSES * ROUNDS)
 
 
-def test_threads_exclude_each_other(backend: Backend) -> None:
+def test_distributed_lock_is_exclusive_between_threads(backend: Backend) -> None:
     counter = backend.folder / "counter"
     counter.write_text("0")
 
@@ -284,7 +284,7 @@ def test_lock_object_rejects_a_second_acquire_or_release(backend: Backend) -> No
         pass
 
 
-def test_two_objects_of_one_name_exclude_each_other(backend: Backend) -> None:
+def test_two_lock_objects_with_the_same_name_exclude_each_other(backend: Backend) -> None:
     name = backend.name("objects")
     with ThreadPoolExecutor(1) as thread, get_lock(name):
         assert get_write_lock(name).acquire(blocking=False) is False
@@ -333,18 +333,18 @@ def test_lock_name_may_be_a_path_object(backend: Backend) -> None:
 
 
 @pytest.mark.parametrize("name", ["", b"/bytes"])
-def test_invalid_name_is_rejected(backend: Backend, name: Any) -> None:
+def test_get_lock_rejects_an_invalid_lock_name(backend: Backend, name: Any) -> None:
     with pytest.raises(InvalidArgument, match="name must be a non-empty path, not"):
         get_lock(name)
 
 
 @pytest.mark.parametrize("timeout", [-0.5, -2, float("nan")])
-def test_invalid_timeout_is_rejected(backend: Backend, timeout: float) -> None:
+def test_distributed_lock_acquire_rejects_an_invalid_timeout(backend: Backend, timeout: float) -> None:
     with pytest.raises(InvalidArgument, match="timeout must be at least 0 seconds"):
         get_lock(backend.name("timeout")).acquire(timeout=timeout)
 
 
-def test_get_locking_server_returns_the_entry_in_use(backend: Backend) -> None:
+def test_get_locking_server_returns_the_config_of_the_backend_in_use(backend: Backend) -> None:
     assert get_locking_server() == backend.entry
 
 

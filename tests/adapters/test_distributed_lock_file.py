@@ -89,7 +89,7 @@ def test_a_path_that_is_made_replaced_and_removed_while_it_is_locked_stays_locke
         assert other.acquire(str(path), timeout=REFUSED_S) is False
 
 
-def test_a_holder_may_open_and_close_what_it_has_locked(folder: Path, other: User) -> None:
+def test_file_lock_stays_held_after_its_holder_opens_and_closes_the_file(folder: Path, other: User) -> None:
     path = folder / "data"
     with InterProcessLockNoWritePermission(path):
         for _ in range(2):
@@ -129,7 +129,7 @@ def test_symlink_and_its_target_have_separate_locks(folder: Path, other: User) -
 
 
 @pytest.mark.parametrize("make", [a_file, Path.mkdir])
-def test_read_only_path_is_not_locked(folder: Path, make: Callable[[Path], object]) -> None:
+def test_file_lock_on_a_read_only_path_is_a_no_op(folder: Path, make: Callable[[Path], object]) -> None:
     path = folder / "read-only"
     make(path)
     path.chmod(0o555)
@@ -230,7 +230,7 @@ def test_unreferenced_file_lock_stays_held(folder: Path, other: User) -> None:
     assert InterProcessLockNoWritePermission(path).acquire(timeout=REFUSED_S) is False
 
 
-def test_threads_wait_for_each_other_on_one_object(folder: Path) -> None:
+def test_thread_waits_for_a_file_lock_object_that_another_thread_holds(folder: Path) -> None:
     lock = InterProcessLockNoWritePermission(folder / "data")
     lock.acquire()
     with ThreadPoolExecutor(1) as thread:

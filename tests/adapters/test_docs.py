@@ -21,7 +21,9 @@ def _here(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(("page", "heading"), [("resource-locker.md", ""), ("adapters.md", "tooz")])
-def test_url_examples_run_against_a_cluster(cluster: Cluster, client: LockdClient, page: str, heading: str) -> None:
+def test_documented_adapter_examples_with_a_lockd_url_run_against_a_cluster(
+    cluster: Cluster, client: LockdClient, page: str, heading: str
+) -> None:
     (example,) = examples(page, heading)
     assert THREE in example
     exec(example.replace(THREE, cluster.nodes[1].endpoint), {})

@@ -43,7 +43,7 @@ def ids(locks: list[ResourceLock]) -> list[int]:
 # ---- locks
 
 
-def test_lock_reports_its_type_client_and_resource(locker: ResourceLocker) -> None:
+def test_ensembl_lock_reports_its_type_client_and_resource(locker: ResourceLocker) -> None:
     before = datetime.now(UTC).replace(tzinfo=None)
     lock = locker.lock(ANN, DB, "write")
     assert (lock.lock_type, lock.client.name, lock.resource.uri) == ("write", ANN, DB)
@@ -100,7 +100,7 @@ def test_conflict_error_lists_three_blockers_and_counts_the_rest(locker: Resourc
         locker.lock(BOB, DB, "write")
 
 
-def test_another_locker_can_unlock_by_id(locker: ResourceLocker, url: str) -> None:
+def test_ensembl_lock_can_be_released_by_id_from_another_resource_locker(locker: ResourceLocker, url: str) -> None:
     first, second = locker.lock(ANN, DB, "read"), locker.lock(ANN, DB, "read")
     with ResourceLocker(url) as another:
         another.unlock(first.resource_lock_id)
@@ -124,7 +124,7 @@ def test_unlocking_an_unknown_lock_raises_value_error_and_changes_nothing(locker
     assert locker.get_locks() == [other, again]
 
 
-def test_lock_has_no_ttl_and_outlives_its_locker(url: str, client: LockdClient) -> None:
+def test_ensembl_lock_has_no_ttl_and_stays_held_after_its_resource_locker_closes(url: str, client: LockdClient) -> None:
     with ResourceLocker(url) as locker:
         lock = locker.lock(ANN, DB, "write")
     (holder,) = client.holders(DB)
@@ -161,7 +161,7 @@ def test_get_locks_combines_filters(locker: ResourceLocker) -> None:
         locker.get_locks(client=ANN)  # type: ignore[call-arg]  # else a slip of the pen would list everything
 
 
-def test_many_locks_get_their_ids_from_pages_of_the_registry(
+def test_ensembl_locker_lists_all_locks_clients_and_resources_when_results_are_paginated(
     locker: ResourceLocker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(registry, "PAGE", 3)
@@ -189,7 +189,7 @@ def test_many_locks_get_their_ids_from_pages_of_the_registry(
         (ANN, "\ud800", "read", "resource_uri must be valid UTF-8"),
     ],
 )
-def test_bad_values_are_value_errors_and_change_nothing(
+def test_ensembl_lock_with_invalid_arguments_raises_value_error_and_creates_nothing(
     locker: ResourceLocker, client_name: Any, resource_uri: Any, lock_type: Any, said: str
 ) -> None:
     with pytest.raises(ValueError, match=said):
@@ -199,7 +199,7 @@ def test_bad_values_are_value_errors_and_change_nothing(
     assert locker.get_resources() == []
 
 
-def test_names_of_maximum_length_are_accepted(locker: ResourceLocker) -> None:
+def test_ensembl_locker_accepts_a_client_name_and_resource_uri_of_maximum_length(locker: ResourceLocker) -> None:
     lock = locker.lock("\U0001f512" * 64, "ä" * 256, "write")
     assert locker.get_locks() == [lock]
 
@@ -207,7 +207,9 @@ def test_names_of_maximum_length_are_accepted(locker: ResourceLocker) -> None:
 # ---- other holds on the same names
 
 
-def test_native_lockd_holds_conflict_and_are_listed(locker: ResourceLocker, client: LockdClient) -> None:
+def test_ensembl_locker_respects_and_lists_locks_taken_with_the_native_client(
+    locker: ResourceLocker, client: LockdClient
+) -> None:
     token = client.try_lock(DB, ttl=60, owner="handover:4711").token
     with pytest.raises(LockException, match=f"write lock {token} of handover:4711$"):
         locker.lock(ANN, DB, "read")
@@ -262,7 +264,7 @@ def test_read_lock_is_refused_while_a_writer_waits(locker: ResourceLocker, clien
 # ---- clients and resources
 
 
-def test_clients_can_be_created_fetched_listed_and_deleted(locker: ResourceLocker) -> None:
+def test_ensembl_locker_creates_fetches_lists_and_deletes_clients(locker: ResourceLocker) -> None:
     ann, bob = locker.get_client(ANN), locker.get_client(BOB)
     assert (ann.name, ann.to_dict()) == (ANN, {"client_id": ann.client_id, "name": ANN})
     assert locker.get_client(ANN) == locker.get_client(ann.client_id) == locker.get_client_by_id(ann.client_id) == ann
@@ -359,7 +361,7 @@ def test_invalid_names_create_no_client_or_resource(locker: ResourceLocker) -> N
     assert locker.get_resources() == []
 
 
-def test_lock_is_released_after_an_unknown_outcome(client_clock: ClientClock) -> None:
+def test_ensembl_lock_is_released_if_acquiring_it_raises_outcome_unknown(client_clock: ClientClock) -> None:
     with FakeNode() as node, ResourceLocker(f"lockd://127.0.0.1:{node.port}?timeout={0.4}") as locker:
         assert locker.get_locks() == []
         node.after.extend([Fail(grpc.StatusCode.UNAVAILABLE)] * 200)
@@ -371,7 +373,7 @@ def test_lock_is_released_after_an_unknown_outcome(client_clock: ClientClock) ->
 
 
 @pytest.mark.slow
-def test_lock_is_released_if_the_registry_is_full(tmp_path: Path) -> None:
+def test_ensembl_lock_is_released_if_the_client_and_resource_registry_is_full(tmp_path: Path) -> None:
     with (
         running(tmp_path, 1, settings={"limits": {"registered_max": 1}}) as cluster,
         ResourceLocker(f"lockd://{cluster.nodes[1].endpoint}") as locker,
@@ -381,7 +383,7 @@ def test_lock_is_released_if_the_registry_is_full(tmp_path: Path) -> None:
         eventually(lambda: locker.get_locks() == [])
 
 
-def test_a_conflict_with_a_freeze_names_its_prefix_and_reason(locker: ResourceLocker, url: str) -> None:
+def test_ensembl_lock_error_under_a_frozen_prefix_names_the_prefix_and_reason(locker: ResourceLocker, url: str) -> None:
     with LockdClient(url.removeprefix("lockd://")) as client:
         token = client.freeze("mysql://", reason="disk swap", owner="ops")
         with pytest.raises(LockException) as conflict:

@@ -53,7 +53,7 @@ def test_the_etcd3_example_names_the_holder_after_a_timeout(
     assert capsys.readouterr().out == "still held by ['ada@host1']\n"
 
 
-def test_go_lockd_example_holds_the_lock_with_both_apis(
+def test_examples_for_migrating_from_go_lockd_hold_the_lock_while_their_work_runs(
     cluster: Cluster, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Runs the examples in the section for users of the Go lockd."""

@@ -39,7 +39,7 @@ def test_lock_is_held_inside_its_block_and_released_afterwards(side: Side) -> No
     assert (lock.locked(), lock.owned(), lock.local.token) == (False, False, None)
 
 
-def test_second_object_cannot_acquire_a_held_lock(side: Side) -> None:
+def test_second_redis_lock_object_cannot_acquire_a_held_lock(side: Side) -> None:
     other = side.lock(timeout=30)
     with side.lock(timeout=30):
         assert other.acquire(blocking=False) is False
@@ -86,7 +86,7 @@ def test_lock_expires_after_its_timeout(side: Side) -> None:
     assert other.owned()
 
 
-def test_lost_lock_is_not_owned(side: Side) -> None:
+def test_lost_redis_lock_raises_lock_not_owned_on_release(side: Side) -> None:
     for timeout in (30, None):
         lock = side.lock(timeout=timeout)
         assert lock.acquire()
@@ -146,7 +146,9 @@ def test_extend_and_reacquire_raise_for_a_lock_without_a_timeout(side: Side, tim
 
 
 @pytest.mark.parametrize("token", ["worker 7", b"worker 7", b"\xff\x00%2f"])
-def test_custom_token_releases_the_lock_from_another_object(side: Side, token: bytes | str) -> None:
+def test_redis_lock_can_be_released_by_another_instance_with_its_custom_owner_token(
+    side: Side, token: bytes | str
+) -> None:
     lock, other = side.lock(timeout=30), side.lock(timeout=30)
     assert lock.acquire(token=token)
     assert lock.local.token == (token.encode() if isinstance(token, str) else token)
@@ -161,7 +163,9 @@ def test_custom_token_releases_the_lock_from_another_object(side: Side, token: b
 
 
 @pytest.mark.parametrize("timeout", [30, None])
-def test_generated_token_releases_the_lock_from_another_object(side: Side, timeout: float | None) -> None:
+def test_redis_lock_can_be_released_by_another_instance_with_its_generated_owner_token(
+    side: Side, timeout: float | None
+) -> None:
     lock, other = side.lock(timeout=timeout), side.lock()
     assert lock.acquire()
     other.local.token = lock.local.token
@@ -171,7 +175,7 @@ def test_generated_token_releases_the_lock_from_another_object(side: Side, timeo
 
 
 @pytest.mark.parametrize("token", [b"another", b"1", b""])
-def test_wrong_token_does_not_release_the_lock(side: Side, token: bytes) -> None:
+def test_redis_lock_cannot_be_released_with_a_wrong_owner_token(side: Side, token: bytes) -> None:
     lock, other = side.lock(timeout=30), side.lock(timeout=30)
     with lock:
         other.local.token = token
@@ -179,7 +183,7 @@ def test_wrong_token_does_not_release_the_lock(side: Side, token: bytes) -> None
         assert lock.owned()
 
 
-def test_token_is_valid_for_only_one_acquisition(side: Side) -> None:
+def test_redis_lock_owner_token_is_valid_for_only_one_acquisition(side: Side) -> None:
     lock = side.lock(timeout=30)
     assert lock.acquire()
     token = lock.local.token
@@ -193,7 +197,7 @@ def test_token_is_valid_for_only_one_acquisition(side: Side) -> None:
         check_not_held(other, LockNotOwnedError)
 
 
-def test_ownership_follows_the_current_local_token(side: Side) -> None:
+def test_redis_lock_is_owned_only_while_its_local_owner_token_matches(side: Side) -> None:
     lock = side.lock(timeout=30)
     with lock:
         mine, lock.local.token = lock.local.token, b"another"
@@ -211,7 +215,7 @@ def test_another_thread_can_release_only_if_thread_local_is_false(side: Side) ->
         in_another_thread(lock.release)
 
 
-def test_threads_that_share_an_object_take_turns(side: Side) -> None:
+def test_threads_that_share_a_redis_lock_object_exclude_each_other(side: Side) -> None:
     lock = side.lock(timeout=30, sleep=0.01)
     inside: list[int] = []
 

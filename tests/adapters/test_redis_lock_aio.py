@@ -104,7 +104,7 @@ def test_lock_is_held_inside_its_block_and_released_afterwards(run: Run) -> None
     run(body)
 
 
-def test_second_object_cannot_acquire_a_held_lock(run: Run) -> None:
+def test_second_async_redis_lock_object_cannot_acquire_a_held_lock(run: Run) -> None:
     async def body(make: Make) -> None:
         other = make(timeout=30)
         async with make(timeout=30):
@@ -130,7 +130,9 @@ def test_lock_expires_after_its_timeout(run: Run) -> None:
 
 
 @pytest.mark.parametrize("timeout", [30, None])
-def test_lost_lock_is_not_owned(run: Run, timeout: float | None, caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_async_redis_lock_raises_lock_not_owned_on_release(
+    run: Run, timeout: float | None, caplog: pytest.LogCaptureFixture
+) -> None:
     async def body(make: Make) -> None:
         lock = make(timeout=timeout)
         with pytest.raises(LockNotOwnedError):
@@ -149,7 +151,9 @@ def test_lost_lock_is_not_owned(run: Run, timeout: float | None, caplog: pytest.
 
 
 @pytest.mark.parametrize("token", ["worker 7", b"\xff"])
-def test_custom_token_releases_the_lock_from_another_object(run: Run, token: bytes | str) -> None:
+def test_async_redis_lock_can_be_released_by_another_instance_with_its_custom_owner_token(
+    run: Run, token: bytes | str
+) -> None:
     async def body(make: Make) -> None:
         lock, other = make(timeout=30), make(timeout=30)
         assert await lock.acquire(token=token)
@@ -165,7 +169,7 @@ def test_custom_token_releases_the_lock_from_another_object(run: Run, token: byt
 
 
 @pytest.mark.parametrize("timeout", [30, None])
-def test_tasks_that_share_an_object_take_turns(run_ours: Run, timeout: float | None) -> None:
+def test_asyncio_tasks_that_share_a_redis_lock_object_exclude_each_other(run_ours: Run, timeout: float | None) -> None:
     """In the original, a release that is answered late wipes the token of the task that has acquired it since."""
 
     async def body(make: Make) -> None:
@@ -233,7 +237,7 @@ def test_cancelled_release_completes_and_can_be_called_again(run_ours: Run, time
     run_ours(body)
 
 
-def test_release_does_not_clear_a_token_that_another_task_has_set(run_ours: Run) -> None:
+def test_async_redis_lock_release_keeps_an_owner_token_set_by_another_task(run_ours: Run) -> None:
     async def body(make: Make) -> None:
         lock = make(timeout=30)
         assert await lock.acquire()
@@ -257,7 +261,7 @@ def test_lost_lock_does_not_mask_an_exception_from_the_block(run_ours: Run) -> N
     run_ours(body)
 
 
-def test_token_is_the_fencing_token_and_only_locks_without_a_timeout_are_renewed(run_ours: Run) -> None:
+def test_async_redis_lock_is_renewed_only_if_it_has_no_timeout(run_ours: Run) -> None:
     async def body(make: Make) -> None:
         async with make(timeout=3600) as lock:
             assert lock.local.token == str(lock.fencing_token).encode()

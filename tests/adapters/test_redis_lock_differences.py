@@ -45,7 +45,9 @@ def test_lost_lock_does_not_mask_an_exception_from_the_block(original: OverRedis
     assert "releasing the lock also failed: LockNotOwnedError" in caught.value.__notes__[0]
 
 
-def test_a_thread_that_has_no_token_gets_a_lock_error(original: OverRedis, ours: OverLockd) -> None:
+def test_redis_adapter_raises_lock_error_on_release_from_a_thread_that_did_not_acquire(
+    original: OverRedis, ours: OverLockd
+) -> None:
     with original.lock(timeout=30) as lock, pytest.raises(AttributeError):
         in_another_thread(lock.release)
     with ours.lock(timeout=30) as lock, pytest.raises(LockError):
@@ -88,14 +90,16 @@ def test_fencing_token_increases_and_is_the_default_lock_token(ours: OverLockd) 
     assert lock.local.token == b"mine"
 
 
-def test_a_number_as_token_is_not_taken_for_the_fencing_token(ours: OverLockd) -> None:
+def test_redis_adapter_rejects_the_fencing_token_in_place_of_a_custom_owner_token(ours: OverLockd) -> None:
     lock, other = ours.lock(timeout=30), ours.lock(timeout=30)
     assert lock.acquire(token="x")
     other.local.token = str(lock.fencing_token).encode()
     check_not_held(other, LockNotOwnedError)
 
 
-def test_lost_lock_is_not_owned_when_another_holder_uses_the_same_token(original: OverRedis, ours: OverLockd) -> None:
+def test_redis_adapter_does_not_own_a_lost_lock_whose_new_holder_uses_the_same_owner_token(
+    original: OverRedis, ours: OverLockd
+) -> None:
     owned = {}
     for side in (original, ours):
         lock = side.lock(timeout=30)
@@ -142,7 +146,9 @@ def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("timeout", [30, None])
-def test_a_release_that_fails_keeps_the_token_and_can_be_called_again(tmp_path: Path, timeout: float | None) -> None:
+def test_failed_redis_adapter_release_keeps_the_owner_token_and_can_be_retried(
+    tmp_path: Path, timeout: float | None
+) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=2) as client:
         lock, other = Lock(client, "a", timeout=timeout), Lock(client, "b", timeout=timeout)
         assert lock.acquire()
@@ -243,7 +249,7 @@ def test_replacing_the_lock_method_of_a_redis_client_moves_its_locks_to_lockd(
         assert r.get("report") is None
 
 
-def test_lock_rejects_the_original_redis_client(original: OverRedis) -> None:
+def test_redis_adapter_raises_type_error_if_given_a_redis_client_instead_of_a_lockd_client(original: OverRedis) -> None:
     with pytest.raises(TypeError, match="Lock takes a LockdClient, not a Redis"):
         original.client.lock("a", lock_class=Lock)
 

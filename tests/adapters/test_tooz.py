@@ -86,12 +86,12 @@ def check_passed(result: unittest.TestResult) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", LOCKS)
-def test_driver_passes_the_upstream_lock_tests(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
+def test_tooz_driver_passes_the_upstream_lock_tests(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
     check_passed(result_of(name))
 
 
 @pytest.mark.parametrize("name", ELECTIONS)
-def test_driver_passes_the_upstream_election_tests(
+def test_tooz_driver_passes_the_upstream_election_tests(
     result_of: Callable[[str], unittest.TestResult], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     """tooz's tests first create and join the group, which lockd's elections do not need."""
@@ -107,7 +107,9 @@ def done(*_: object) -> "coordination.CoordinatorResult[None]":
 
 
 @pytest.mark.parametrize("name", GROUPS)
-def test_groups_are_not_implemented(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
+def test_upstream_tooz_group_tests_are_skipped_as_not_implemented(
+    result_of: Callable[[str], unittest.TestResult], name: str
+) -> None:
     ((_, reason),) = result_of(name).skipped
     assert reason in ("", "not implemented") or reason.startswith("This test only works with coordinators that have")
 
@@ -120,7 +122,7 @@ def test_upstream_tooz_tests_are_discovered() -> None:
 # ---- locks
 
 
-def test_a_lock_is_found_under_the_namespace_with_its_member_and_a_fencing_token(
+def test_tooz_lock_is_held_under_the_tooz_prefix_with_the_member_id_as_owner(
     coordinator: LockdDriver, client: LockdClient
 ) -> None:
     with coordinator.get_lock(b"nightly") as lock:
@@ -175,7 +177,9 @@ def test_self_deadlock_raises_lock_acquire_failed(coordinator: LockdDriver) -> N
         coordinator.get_lock(b"ring").acquire()
 
 
-def test_threads_that_share_an_object_release_their_own_hold(coordinator: LockdDriver, client: LockdClient) -> None:
+def test_thread_that_lost_a_tooz_lock_cannot_release_it_from_its_new_holder(
+    coordinator: LockdDriver, client: LockdClient
+) -> None:
     """A thread that lost its hold must not release the hold that another thread has acquired since."""
     lock = coordinator.get_lock(b"own")
     lock.acquire()
@@ -252,7 +256,7 @@ def test_locks_live_longer_than_their_timeout_without_a_heartbeat(url: str, clie
         assert lock.is_still_owner()
 
 
-def test_stop_releases_locks_and_leadership(url: str, client: LockdClient) -> None:
+def test_stopping_a_tooz_coordinator_releases_its_locks_and_group_leadership(url: str, client: LockdClient) -> None:
     with started(url, namespace="ended") as coordinator:
         coordinator.watch_elected_as_leader(b"g", lambda event: None)
         coordinator.run_watchers()
@@ -265,7 +269,7 @@ def test_stop_releases_locks_and_leadership(url: str, client: LockdClient) -> No
 
 
 @pytest.mark.slow
-def test_stop_returns_while_the_cluster_is_down(tmp_path: Path) -> None:
+def test_tooz_coordinator_can_be_stopped_while_the_cluster_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:
         url = f"lockd://{cluster.nodes[1].endpoint}?timeout=1&lock_timeout=600"
         coordinator = coordination.get_coordinator(url, b"m1")
@@ -325,7 +329,7 @@ def test_member_id_may_be_any_bytes(url: str) -> None:
         assert coordinator.get_leader(b"g").get(TIMEOUT_S) == member_id
 
 
-def test_join_and_leave_watchers_are_not_implemented(coordinator: LockdDriver) -> None:
+def test_watching_tooz_group_membership_raises_not_implemented(coordinator: LockdDriver) -> None:
     for watch in (coordinator.watch_join_group, coordinator.watch_leave_group):
         with pytest.raises(tooz.NotImplemented):
             watch(b"g", lambda event: None)
@@ -337,7 +341,7 @@ def test_join_and_leave_watchers_are_not_implemented(coordinator: LockdDriver) -
 @pytest.mark.parametrize(
     "form", ["lockd://127.0.0.1:1,{}", "lockd://127.0.0.1:1?hosts={}", "lockd://?hosts=[::1]:1,{}"]
 )
-def test_several_hosts_are_tried_in_turn(cluster: Cluster, form: str) -> None:
+def test_tooz_driver_connects_with_a_url_that_lists_several_hosts(cluster: Cluster, form: str) -> None:
     with started(form.format(cluster.nodes[1].endpoint)) as coordinator, coordinator.get_lock(b"a"):
         assert len(coordinator.client.endpoints) == 2
 
@@ -389,13 +393,13 @@ def test_server_validation_error_becomes_a_tooz_error(url: str) -> None:
         assert caught.value.cause is caught.value.__cause__
 
 
-def test_acquire_before_start_raises(url: str) -> None:
+def test_tooz_acquire_raises_if_the_coordinator_is_not_started(url: str) -> None:
     coordinator = coordination.get_coordinator(url, b"m1")
     with pytest.raises(tooz.ToozError, match="not started"):
         coordinator.get_lock(b"a").acquire()
 
 
-def test_breaking_needs_the_admin_role(tmp_path: Path) -> None:
+def test_breaking_a_tooz_lock_requires_the_admin_role(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         pki = cluster.secured.folder
         url = f"lockd://{cluster.nodes[1].endpoint}?namespace=ci&cacert={pki / 'ca.crt'}"

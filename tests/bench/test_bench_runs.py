@@ -70,7 +70,7 @@ def test_benchmark_refuses_a_count_of_zero(program, option):
 
 
 @pytest.mark.long_bench
-def test_greedy_benchmark_prints_a_row_for_each_kind(tmp_path):
+def test_greedy_caller_benchmark_prints_results_for_each_workload(tmp_path):
     kinds = ("Lock on streams", "Lock, unary", "16 calls at once", "computes, calls nobody")
     few = ("--rounds", "1", "--calls", "3", *(part for kind in kinds for part in ("--kind", kind)))
     text = printed("greedy", *few, "--folder", str(tmp_path))
@@ -81,7 +81,7 @@ def test_greedy_benchmark_prints_a_row_for_each_kind(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_beside_benchmark_prints_its_table(tmp_path):
+def test_overhead_benchmark_prints_results_for_an_idle_http_port_and_for_tree_locks(tmp_path):
     text = printed("beside", "--rounds", "1", "--calls", "40", "--folder", str(tmp_path))
     table = rows(text)
     for kind in ("one thread", "16 tasks"):
@@ -90,14 +90,14 @@ def test_beside_benchmark_prints_its_table(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_job_arrays_benchmark_prints_a_row_for_each_shape(tmp_path):
+def test_job_array_benchmark_prints_results_for_each_locking_pattern(tmp_path):
     table = rows(printed("job_arrays", "--jobs", "60", "--no-targets", "--folder", str(tmp_path)))
     for shape in ("shared lock and slot", "two semaphores", "a name each"):
         assert int(table[f"{shape}: all"][2]) > 0
     assert list(tmp_path.iterdir()) == []
 
 
-def test_trees_benchmark_prints_its_table():
+def test_tree_lock_benchmark_prints_its_results_table():
     table = rows(printed("trees", "--names", "200", "--rounds", "1", "--calls", "3"))
     assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])
 
@@ -121,7 +121,7 @@ def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
 @pytest.mark.skipif(
     not all(map(shutil.which, ("etcd", "redis-server"))), reason="etcd or redis-server is not installed"
 )
-def test_compare_benchmark_rewrites_the_tables_of_a_page(tmp_path):
+def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
     parts = ("own", "one", "kills", "tls", "leader")

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), rea
         pytest.param("single", ["lockd, single calls", "etcd, 3 nodes"], marks=pytest.mark.long_bench),
     ],
 )
-def test_capacity_benchmark_prints_a_table_for_each_part(tmp_path, part, titles):
+def test_capacity_benchmark_prints_results_for_each_scenario(tmp_path, part, titles):
     few = ("--clients", "6", "--ttl", "3", "--rounds", "1")
     table = rows(printed("capacity", "--part", part, *few, "--folder", str(tmp_path)))
     assert all(table[title][0][0].isdigit() for title in titles), table

@@ -18,7 +18,7 @@ from tests.bench.output import printed, rows
         ([10, 10, 10, 500], math.inf),
     ],
 )
-def test_recovery_follows_the_last_slow_or_silent_second(latencies, expected):
+def test_benchmark_recovery_time_ends_after_the_last_second_with_slow_or_no_responses(latencies, expected):
     sample = Sample(len(latencies), [(second, ms) for second, ms in enumerate(latencies) if ms])
     assert sample.recovery_s(limit_ms=20) == expected
 
@@ -26,7 +26,7 @@ def test_recovery_follows_the_last_slow_or_silent_second(latencies, expected):
 @pytest.mark.slow
 @pytest.mark.long_bench
 @pytest.mark.skipif(not all(map(shutil.which, ("etcd", "strace"))), reason="etcd or strace is not installed")
-def test_latencies_include_the_injected_delays(tmp_path):
+def test_deployment_benchmark_latencies_include_the_injected_delays(tmp_path):
     parts = ("--part", "hard-disks", "--part", "regions", "--part", "slow-leader")
     table = rows(printed("deployments", *parts, "--rounds", "1", "--seconds", "1", "--folder", str(tmp_path)))
     for part in ("hard-disks", "regions"):

@@ -5,7 +5,7 @@ import re
 from bench import compare
 
 
-def test_each_compare_table_has_exactly_one_marker_in_the_docs() -> None:
+def test_each_comparison_benchmark_table_appears_exactly_once_in_the_docs() -> None:
     in_manual, in_details = (
         re.findall(r"<!-- bench/compare.py --part (\w+) -->", page.read_text())
         for page in (compare.MANUAL, compare.DETAILS)

@@ -75,7 +75,9 @@ def test_commands_accept_credentials_from_options_and_the_environment(
     assert OTHER not in wrong.stderr
 
 
-def test_watch_accepts_credentials(guarded: FakeNode, authority: CertificateAuthority, token_file: Path) -> None:
+def test_watch_command_authenticates_with_an_access_token_file(
+    guarded: FakeNode, authority: CertificateAuthority, token_file: Path
+) -> None:
     guarded.state.events.append(
         lockd_pb2.Event(
             revision=1,
@@ -225,7 +227,7 @@ def test_identity_column_is_shown_only_if_a_holder_has_an_identity(node: FakeNod
     assert "identity ci" in run(node, "lock", "a").stderr
 
 
-def test_refusals_are_counted_in_the_status(node: FakeNode) -> None:
+def test_status_json_has_empty_refusal_counts_if_no_request_was_refused(node: FakeNode) -> None:
     (status,) = json.loads(run(node, "status", "-o", "json").stdout)
     assert status["refused"] == {}
 
@@ -296,7 +298,7 @@ def test_token_create_reports_an_unknown_outcome(node: FakeNode) -> None:
     assert "a token may have been created, but its secret was not received; see `lockd token list`" in lost.stderr
 
 
-def test_tokens_are_listed(node: FakeNode) -> None:
+def test_token_list_command_shows_each_access_token_with_its_role_and_prefixes(node: FakeNode) -> None:
     assert (run(node, "token", "list").stdout, run(node, "token", "list").stderr) == (
         "",
         "no access tokens have been created\n",
@@ -359,7 +361,7 @@ def test_invalid_token_command_sends_no_request(node: FakeNode, arguments: tuple
     assert node.guard.access.requests == []
 
 
-def test_revoking_by_name_points_to_token_list(node: FakeNode) -> None:
+def test_revoking_an_access_token_by_name_fails_and_says_how_to_find_its_id(node: FakeNode) -> None:
     refused = run(node, "token", "revoke", "ci", "--yes")
 
     assert refused.exit_code == 64

@@ -49,7 +49,7 @@ def contents(folder: Path) -> list[bytes]:
 # ---- which node
 
 
-def test_a_node_that_reaches_the_leader_is_preferred(file: Path):
+def test_backup_prefers_a_node_that_can_reach_the_leader(file: Path):
     """Node 2 was cut off a moment ago, and still names a leader."""
     with Node(1, leader_id=0) as cut_off, Node(2, is_complete=False) as unaware, Node(3) as good:
         result = backup([NOWHERE, cut_off, unaware, good], file)
@@ -57,7 +57,7 @@ def test_a_node_that_reaches_the_leader_is_preferred(file: Path):
     assert cut_off.calls(pb.BackupRequest) == []
 
 
-def test_without_a_leader_the_newest_data_is_saved_and_every_previous_file_is_kept(file: Path):
+def test_backup_without_a_leader_saves_the_newest_data_and_keeps_all_previous_backups(file: Path):
     with Node(1, leader_id=0, index=5) as behind, Node(2, leader_id=0, index=9) as ahead:
         kept = []
         for _ in range(3):
@@ -71,7 +71,9 @@ def test_without_a_leader_the_newest_data_is_saved_and_every_previous_file_is_ke
     assert [each.read_bytes() for each in (*kept, file)] == [b"yesterday", *[ahead.backup] * 3]
 
 
-def test_the_previous_file_is_kept_where_there_are_no_hard_links(file: Path, monkeypatch: pytest.MonkeyPatch):
+def test_backup_without_a_leader_keeps_the_previous_backup_if_hard_links_are_unsupported(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+):
     def unsupported(*_: object) -> None:
         raise PermissionError
 
@@ -88,7 +90,7 @@ def test_an_incomplete_backup_on_stdout_comes_with_a_warning():
     assert "warning: no node reached a leader" in result.stderr
 
 
-def test_a_healthy_nodes_refusal_is_not_hidden_by_an_incomplete_backup(node: Node, file: Path):
+def test_backup_refused_by_a_healthy_node_does_not_fall_back_to_a_partitioned_node(node: Node, file: Path):
     node.before.append(Fail(grpc.StatusCode.RESOURCE_EXHAUSTED, "LIMIT_REACHED", "two backups are running"))
     with Node(2, leader_id=0) as cut_off:
         result = backup([cut_off, node], file)
@@ -107,7 +109,7 @@ def test_backup_skips_a_hung_node(node: Node, file: Path, steps: str):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("steps", "code"), [("before_status", 69), ("before", 69), ("after", 70)])
-def test_the_timeout_ends_every_wait_and_the_previous_file_stays(node: Node, file: Path, steps: str, code: int):
+def test_backup_from_a_hung_node_times_out_and_keeps_the_previous_backup(node: Node, file: Path, steps: str, code: int):
     getattr(node, steps).append(node.hang)
     result = backup([node], file, "--timeout", "2" if steps == "after" else "0.3")
     assert (result.exit_code, contents(file.parent)) == (code, [b"yesterday"])
@@ -125,7 +127,7 @@ def test_a_backup_that_arrives_damaged_replaces_nothing(node: Node, file: Path, 
 
 
 @pytest.mark.parametrize("exists", [True, False])
-def test_symbolic_links_are_followed_and_stay(node: Node, file: Path, exists: bool):
+def test_backup_writes_through_symlinks_without_replacing_them(node: Node, file: Path, exists: bool):
     if not exists:
         file.unlink()
     links = file.parent / "links"
@@ -137,7 +139,7 @@ def test_symbolic_links_are_followed_and_stay(node: Node, file: Path, exists: bo
     assert (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) == (node.backup, 0o600)
 
 
-def test_a_name_of_the_greatest_length_works(tmp_path: Path):
+def test_backup_accepts_a_file_name_of_maximum_length(tmp_path: Path):
     file = tmp_path / ("é" * 127)
     file.write_bytes(b"yesterday")
     with Node(leader_id=0) as node:
@@ -157,7 +159,7 @@ def test_a_named_pipe_gets_the_backup_and_stays_a_pipe(node: Node, tmp_path: Pat
     assert (json.loads(result.stdout)["bytes"], pipe.is_fifo()) == (len(node.backup), True)
 
 
-def test_a_device_is_written_to_and_its_errors_are_reported(
+def test_backup_writes_to_a_character_device_and_reports_write_errors(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(os, "replace", None)  # A regression must not replace the devices of whoever runs this as root.
@@ -168,7 +170,7 @@ def test_a_device_is_written_to_and_its_errors_are_reported(
     assert "full cannot be written: No space left on device" in result.stderr
 
 
-def test_a_terminal_is_refused(node: Node):
+def test_backup_refuses_to_write_to_a_terminal(node: Node):
     ours, theirs = os.openpty()
     with open(ours, "rb"), open(theirs, "rb"):
         assert backup([node], os.ttyname(theirs)).exit_code == 64
@@ -181,7 +183,7 @@ def test_invalid_backup_path_is_rejected_before_any_request(node: Node, tmp_path
     assert (result.exit_code, why in result.stderr, node.seen) == (74, True, [])
 
 
-def test_a_descriptor_is_written_to_at_its_position(node: Node, file: Path):
+def test_backup_to_an_open_file_descriptor_writes_at_its_current_offset(node: Node, file: Path):
     with file.open("ab") as appending:
         assert backup([node], f"/dev/fd/{appending.fileno()}").exit_code == 0
     assert file.read_bytes() == b"yesterday" + node.backup
@@ -222,7 +224,7 @@ def test_restore_reads_standard_input(tmp_path: Path):
         pytest.param(b"".join(with_head(taken_unix_ms=None)), "second line", id="null"),
     ],
 )
-def test_restore_refuses_other_input_with_the_reason(data: bytes, why: str):
+def test_restore_rejects_an_invalid_backup_on_stdin_and_says_why(data: bytes, why: str):
     result = restore_from_stdin(data, "--check")
     assert (result.exit_code, why in result.stderr) == (65, True)
     assert result.stderr.startswith("lockd: standard input ")
@@ -251,5 +253,5 @@ def test_large_invalid_backup_is_rejected_without_loading_it_into_memory(start: 
     assert (file.tell() <= read_at_most, file.longest <= 2**20) == (True, True)
 
 
-def test_unknown_fields_of_the_header_are_ignored():
+def test_unknown_fields_in_a_backup_header_are_ignored():
     assert read(b"".join(with_head(from_a_later_version=[1]))).header.locks == 11

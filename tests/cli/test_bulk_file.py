@@ -34,11 +34,11 @@ def test_every_bulk_file_format_parses_to_the_same_handovers(template: str) -> N
 
 
 @pytest.mark.parametrize("indent", [None, 2])
-def test_a_json_array_is_read(indent: int | None) -> None:
+def test_bulk_handover_file_may_be_a_json_array(indent: int | None) -> None:
     assert read(json.dumps(BOTH, indent=indent, ensure_ascii=False)) == BOTH
 
 
-def test_comments_are_kept_whole_and_lines_are_counted() -> None:
+def test_bulk_handover_parser_preserves_comment_text_and_line_numbers() -> None:
     text = f'{HUMAN}\t"two\nlines, ""quoted"""\n{HUMAN} a, b; c\td # "e\n{HUMAN}\n{HUMAN},\n'
     assert [(number, fields.get("comment")) for number, fields in entries(text)] == [
         (1, 'two\nlines, "quoted"'),
@@ -71,7 +71,7 @@ def test_malformed_bulk_file_is_rejected_with_the_cause(text: str, reason: str) 
     assert "p,w;d" not in str(error.value)
 
 
-def test_title_rows_and_extra_columns_are_skipped_with_a_note() -> None:
+def test_bulk_handover_parser_skips_and_reports_title_lines_and_extra_columns() -> None:
     notes: list[str] = []
     text = f'Release 100,,\n\n,Species,Source,"Done, by",Comment\n1,mouse,{MOUSE},Ann,new\n'
     assert list(entries(text, notes.append)) == [(4, {"src_uri": MOUSE, "comment": "new"})]
@@ -79,10 +79,10 @@ def test_title_rows_and_extra_columns_are_skipped_with_a_note() -> None:
     assert read(f"Handovers for Friday\n{HUMAN}\n") == [{"src_uri": HUMAN}]
 
 
-def test_mistyped_uri_is_not_taken_for_a_title() -> None:
+def test_bulk_handover_parser_does_not_skip_a_mistyped_uri_as_a_title_line() -> None:
     assert len(read(f"db1/danio_rerio_core_100_11\n{HUMAN}\n")) == 2
 
 
-def test_target_in_an_unknown_column_is_not_ignored() -> None:
+def test_bulk_handover_parser_rejects_a_uri_in_an_unknown_column() -> None:
     with pytest.raises(BadLine, match="line 2 has a URI in a column that would be ignored"):
         read(f"source,destination\n{MOUSE},sqlite:////staging/\n")

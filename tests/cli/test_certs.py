@@ -78,7 +78,7 @@ MADE = [
 # ---- init
 
 
-def test_init_creates_every_file_of_the_example_cluster(folder: Path) -> None:
+def test_certs_init_creates_all_certificates_and_secrets_of_the_example_cluster(folder: Path) -> None:
     assert init() == dict.fromkeys(MADE, "made")
     configs = [load(Flags(cluster=Path("cluster.yml"), id=id), {}) for id in (1, 2, 3)]
     assert {config.peer_secret for config in configs} == {Path("pki/peer.secret").read_bytes().strip()}
@@ -86,20 +86,20 @@ def test_init_creates_every_file_of_the_example_cluster(folder: Path) -> None:
     assert re.fullmatch(r"lockd_[\w-]{43}\n", Path("pki/admin.token").read_text())
 
 
-def test_only_certificates_can_be_read_by_others(folder: Path) -> None:
+def test_certs_init_makes_only_certificates_world_readable(folder: Path) -> None:
     init()
     modes = {str(path): stat.S_IMODE(path.stat().st_mode) for path in Path("pki").iterdir()}
     assert modes == {name: 0o644 if name.endswith(".crt") else 0o600 for name in MADE}
     assert stat.S_IMODE(Path("pki").stat().st_mode) == 0o700
 
 
-def test_secrets_are_not_printed(folder: Path) -> None:
+def test_certs_init_does_not_print_secrets(folder: Path) -> None:
     output = certs("init", "--cluster", "cluster.yml").output
     for path in (Path("pki/admin.token"), Path("pki/peer.secret"), Path("pki/node-1.key")):
         assert not any(line in output for line in path.read_text().splitlines())
 
 
-def test_init_keeps_existing_files(folder: Path) -> None:
+def test_certs_init_keeps_existing_files(folder: Path) -> None:
     init()
     before = contents(folder)
     assert init() == dict.fromkeys(MADE, "left alone")
@@ -188,7 +188,7 @@ def test_init_creates_nothing_for_an_invalid_cluster_file(folder: Path, old: str
     assert not Path("pki").exists()
 
 
-def test_cluster_file_with_nothing_to_create_is_rejected(folder: Path) -> None:
+def test_certs_init_rejects_a_cluster_file_without_tls_auth_or_a_peer_secret(folder: Path) -> None:
     Path("cluster.yml").write_text("nodes: [{id: 1, host: 127.0.0.1}]")
     said = refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
     assert "cluster.yml: tls: is missing, and so are peer_secret_file and auth: there is nothing to create" in said
@@ -232,7 +232,7 @@ def test_init_reports_a_directory_that_cannot_be_created(folder: Path) -> None:
     assert "Not a directory: 'cluster.yml/pki'" in said
 
 
-def test_failed_init_lists_the_files_already_created(folder: Path) -> None:
+def test_failed_certs_init_lists_the_files_already_created(folder: Path) -> None:
     Path("pki").mkdir()
     Path("pki/node-2.key").symlink_to("nowhere")
     result = certs("init", "--cluster", "cluster.yml")
@@ -367,7 +367,9 @@ def test_expired_ca_is_rejected(folder: Path) -> None:
         (exits.DATA, ("client", "a" * 65, "--ca", "pki"), "is not 1 to 64 letters"),
     ],
 )
-def test_invalid_arguments_change_no_files(folder: Path, code: int, arguments: tuple[str, ...], message: str) -> None:
+def test_certs_command_with_invalid_arguments_changes_no_files(
+    folder: Path, code: int, arguments: tuple[str, ...], message: str
+) -> None:
     ok("init", "pki")
     before = contents(folder)
     assert message in refused(code, *arguments)

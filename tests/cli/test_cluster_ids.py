@@ -34,7 +34,7 @@ def endpoints(*nodes: FakeNode) -> str:
     return ",".join(node.endpoint for node in nodes)
 
 
-def test_lock_uses_the_cluster_of_most_endpoints_and_warns(nodes: list[Node]):
+def test_lock_command_warns_and_uses_the_majority_cluster_if_endpoints_span_two_clusters(nodes: list[Node]):
     result = run(endpoints(*nodes), "lock", "x")
     assert (result.exit_code, nodes[0].holds) == (0, {})
     assert result.stderr.startswith(f"lockd: warning: the endpoints lead to cluster {B} at {nodes[0].endpoint} and")
@@ -67,13 +67,13 @@ def test_command_warns_if_the_cluster_id_changed_since_the_last_command(tmp_path
         assert run(both, "lock", "y", env=state).stderr == ""
 
 
-def test_commands_work_where_the_id_cannot_be_stored(nodes: list[Node], tmp_path: Path):
+def test_lock_command_succeeds_if_the_cluster_id_cannot_be_saved_locally(nodes: list[Node], tmp_path: Path):
     (tmp_path / "file").touch()
     result = run(endpoints(*nodes[1:]), "lock", "x", env={"XDG_STATE_HOME": str(tmp_path / "file")})
     assert (result.exit_code, result.stderr) == (0, "")
 
 
-def test_status_shows_the_ids_and_each_problem_once(nodes: list[Node]):
+def test_status_shows_each_nodes_cluster_id_and_reports_a_shared_problem_once(nodes: list[Node]):
     nodes[1].problems = nodes[2].problems = [DIVERGED]
     nodes[1].restored_from = [B]
     result = run(endpoints(*nodes), "status")
@@ -84,7 +84,7 @@ def test_status_shows_the_ids_and_each_problem_once(nodes: list[Node]):
     assert status["problems"] == [{"kind": "diverged", "node_id": 2, "message": DIVERGED.message}]
 
 
-def test_status_wait_fails_on_a_foreign_or_diverged_node(nodes: list[Node]):
+def test_status_wait_fails_if_a_node_has_diverged_or_belongs_to_another_cluster(nodes: list[Node]):
     assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 0
     assert run(endpoints(*nodes), "status", "--wait", "0").exit_code == 1
     nodes[1].problems = [DIVERGED]
@@ -100,7 +100,7 @@ def test_convergence_waits_for_a_pending_cluster_id():
     )  # Its peers run an older lockd.
 
 
-def test_a_foreign_node_does_not_count_as_up():
+def test_health_summary_does_not_count_a_node_of_another_cluster_as_up():
     foreign = Problem(kind="foreign_node", node_id=3, message="")
     answers = tuple(StatusResult("", replace(status, problems=(foreign,))) for status in WELL)
     assert health(answers).startswith("2 of 3 nodes are up; node 1 is the leader; one more failure")
@@ -112,7 +112,7 @@ def test_doctor_shows_the_id_of_a_healthy_cluster(nodes: list[Node]):
     assert json.loads(run(nodes[1], "doctor", "--json").stdout)["cluster_id"] == A
 
 
-def test_doctor_reports_clusters_and_problems_and_does_not_blame_the_firewall(nodes: list[Node]):
+def test_doctor_reports_mixed_clusters_and_a_duplicate_node_instead_of_a_firewall_problem(nodes: list[Node]):
     stray, first, second = nodes
     first.problems = second.problems = [pb.Problem(kind="duplicate_node", node_id=2, message="Two claim it. Stop one.")]
     first.peers = [pb.Peer(node_id=2, address=second.endpoint, connected=False)]

@@ -71,7 +71,7 @@ def test_exit_code_table_is_complete() -> None:
         ),
     ],
 )
-def test_every_field_is_documented(heading: str, emitted: set[str]) -> None:
+def test_documented_json_fields_match_the_cli_output(heading: str, emitted: set[str]) -> None:
     assert documented(heading) == emitted
 
 

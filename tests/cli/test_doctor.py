@@ -24,7 +24,7 @@ def found(*changed: Status) -> list[str]:
     return [f"{each.about}: {each.what}" for each in checks]
 
 
-def test_healthy_cluster_has_no_findings():
+def test_doctor_finds_no_problems_in_a_healthy_cluster():
     assert found() == []
 
 
@@ -84,7 +84,7 @@ def test_slow_response_is_not_reported_as_clock_skew():
         assert bool([*findings.clocks((answers[0], late, answers[2]))]) == are_apart
 
 
-def test_small_half_empty_disk_is_not_reported():
+def test_doctor_does_not_warn_about_a_small_half_empty_disk():
     assert found(replace(WELL[1], disk_free=GIB // 2, disk_size=GIB)) == []
     assert found(replace(WELL[1], disk_free=0, disk_size=0)) == []
 

@@ -51,7 +51,7 @@ def test_every_duration_option_accepts_units() -> None:
     assert not [option for option in options(main) if isinstance(option.type, click.types.FloatParamType)]
 
 
-def test_the_node_receives_the_converted_values(node: FakeNode) -> None:
+def test_duration_options_are_sent_to_the_node_in_milliseconds(node: FakeNode) -> None:
     assert run(node, "lock", "a", "--ttl", "5m", "--lock-delay", "1500ms", "--timeout", "1m").exit_code == 0
     (request,) = node.calls(lockd_pb2.LockRequest)
     assert (request.ttl_ms, request.lock_delay_ms) == (300_000, 1500)

@@ -25,7 +25,7 @@ from tests.client.fake_node import Fail, FakeNode
         (Fail(grpc.StatusCode.UNIMPLEMENTED, "", "x\x1by"), 70, "x\\x1by"),
     ],
 )
-def test_failures_have_their_exit_codes(node: FakeNode, step: Fail, code: int, text: str) -> None:
+def test_cli_maps_grpc_errors_to_exit_codes_and_messages(node: FakeNode, step: Fail, code: int, text: str) -> None:
     node.before.append(step)
     result = run(node, "unlock", "a", "--token", "1")
     assert (result.exit_code, result.stdout) == (code, "")
@@ -172,7 +172,7 @@ def test_characters_outside_the_output_encoding_are_escaped(node: FakeNode) -> N
     assert b"caf\xe9/\\u6771\\u4eac" in done.stdout
 
 
-def test_client_verbs_do_not_load_the_daemon() -> None:
+def test_importing_the_cli_does_not_import_server_dependencies() -> None:
     code = "import sys, lockd.cli; print(*sorted({n.partition('.')[0] for n in sys.modules}))"
     out = subprocess.run(
         [sys.executable, "-c", code], env={"PYTHONPATH": FOLDERS}, capture_output=True, text=True, check=True

@@ -69,7 +69,7 @@ def test_rejected_event_is_reported_with_the_reason(
     assert (result.exit_code, said in result.stderr, "s3cret" in result.output) == (code, True, False)
 
 
-def test_the_list_has_one_line_for_each_job_at_80_columns(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_list_prints_one_line_per_job_at_80_columns(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
     submitted = run(service, "submit", "broken", "homo_sapiens").stdout.splitlines()
     submitted += run(service, "submit", "new_assembly", "mus_musculus").stdout.splitlines()
     monkeypatch.setattr(terminal, "width", lambda: 80)
@@ -78,14 +78,14 @@ def test_the_list_has_one_line_for_each_job_at_80_columns(service: Service, monk
     assert max(map(len, [heading, *rows])) <= 80
 
 
-def test_states_have_the_same_names_as_those_of_handovers(service: Service) -> None:
+def test_event_list_state_filter_accepts_the_state_names_of_database_handovers(service: Service) -> None:
     run(service, "submit", "broken", "homo_sapiens")
     for state in ("queued", "submitted"):
         assert "  queued  " in run(service, "list", "--state", state).stdout
     assert run(service, "list", "--state", "succeeded").stdout == ""
 
 
-def test_duplicate_submit_fails_with_if_running_refuse(service: Service) -> None:
+def test_duplicate_event_submit_fails_when_the_if_running_option_is_refuse(service: Service) -> None:
     assert run(service, "submit", "new_assembly", "homo_sapiens").exit_code == 0
     result = run(service, "submit", "new_assembly", "homo_sapiens", "--if-running", "refuse")
     assert (result.exit_code, "nothing was changed" in result.stderr) == (exits.ANSWER_IS_NO, True)
@@ -102,7 +102,10 @@ def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
     assert (code, "2 of 2 jobs did not succeed" in error) == (exits.ANSWER_IS_NO, True)
 
 
-def test_foreign_ehive_jobs_are_listed_only_under_their_process(service: Service, hive: Hive) -> None:  # noqa: F811
+def test_event_list_shows_externally_created_ehive_jobs_only_if_their_process_is_named(
+    service: Service,
+    hive: Hive,  # noqa: F811
+) -> None:
     id = hive.job("dump_dna", "FAILED")
     hive.execute(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, 'no\nspace', 'WORKER_ERROR')")
     assert f"dump_dna  {id}  " in run(service, "list", "dump_dna").stdout
@@ -111,7 +114,7 @@ def test_foreign_ehive_jobs_are_listed_only_under_their_process(service: Service
     assert "cannot be read" in run(service, "list", "away").stderr
 
 
-def test_a_failed_job_is_retried_by_the_command_and_by_the_client(service: Service) -> None:
+def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(service: Service) -> None:
     def fail() -> None:
         with service.jobs.database.writing() as connection:
             connection.execute(update(tables.jobs).values(state="FAILED", ended_ms=1))
@@ -128,7 +131,7 @@ def test_a_failed_job_is_retried_by_the_command_and_by_the_client(service: Servi
     assert client.retry_job(*job)["status"] == "submitted"
 
 
-def test_a_cancelled_job_keeps_its_record(service: Service) -> None:
+def test_event_get_still_shows_a_cancelled_job(service: Service) -> None:
     submitted = run(service, "submit", "new_assembly", "homo_sapiens")
     first, second = (line.split() for line in submitted.stdout.splitlines())
     assert run(service, "cancel", *first).stdout.startswith(f"{' '.join(first)}: cancelled")

@@ -164,7 +164,7 @@ def test_list_shows_what_the_caller_may_see(cluster: Cluster, client: LockdClien
         client.unlock(token)
 
 
-def test_history_without_a_name_covers_the_prefixes_of_a_restricted_token(
+def test_history_of_all_locks_shows_only_the_prefixes_that_the_access_token_allows(
     cluster: Cluster, client: LockdClient
 ) -> None:
     for name in ("db/visible", "hidden"):

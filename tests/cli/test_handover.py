@@ -89,7 +89,9 @@ def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_pat
         ('{"uri": "x"}', "uri is not a handover field"),
     ],
 )
-def test_a_file_that_cannot_be_read_submits_nothing(service: Service, tmp_path: Path, line: str, said: str) -> None:
+def test_bulk_handover_submits_nothing_if_an_input_line_is_malformed(
+    service: Service, tmp_path: Path, line: str, said: str
+) -> None:
     text = f"sqlite:///{tmp_path}/{samples.CORE}.db new genes\n{line}\n"
     result = run(service, "bulk", "-", "--contact", "ann@example.org", input=text)
     assert (result.exit_code, said in result.stderr) == (exits.DATA, True)
@@ -122,7 +124,7 @@ def test_unreachable_service_error_suggests_handover_serve() -> None:
     assert "lockd handover serve" in result.stderr
 
 
-def test_suggestions_keep_the_connection_options(service: Service) -> None:
+def test_suggested_handover_command_keeps_the_connection_options(service: Service) -> None:
     options = ("--service", environment(service)["LOCKD_HANDOVER"], "--insecure")
     assert f"see `lockd handover list {' '.join(options)}`" in run(service, "get", "nothing", *options).stderr
 

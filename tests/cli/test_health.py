@@ -86,7 +86,7 @@ def test_pending_upgrade_names_the_nodes_that_block_it(answers: tuple[StatusResu
     assert pending_upgrade(answers) == ([line] if who else [])
 
 
-def test_doctor_reports_a_pending_machine_version_and_how_to_enable_it() -> None:
+def test_doctor_explains_how_to_enable_a_pending_state_machine_version() -> None:
     (finding,) = machine_version((node(1, knows=7, in_force=5, peers={2: 6, 3: 0}),))
     assert finding.what.startswith("machine version 7 is pending, so long queues")
     assert finding.do.startswith("Upgrade and start nodes 2, 3.")

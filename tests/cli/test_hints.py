@@ -17,7 +17,9 @@ from tests.support.eventually import eventually
         (("explain", "a"), "lockd unlock a --token 1"),
     ],
 )
-def test_suggestions_keep_the_connection_options(node: FakeNode, arguments: tuple[str, ...], suggested: str) -> None:
+def test_suggested_commands_keep_the_connection_options(
+    node: FakeNode, arguments: tuple[str, ...], suggested: str
+) -> None:
     run(node, "lock", "a", "--owner", "ann")
     options = ("--endpoint", node.endpoint, "--insecure")
     assert f"{suggested} {shlex.join(options)}\n" in run(node, *arguments, *options).output
@@ -37,25 +39,25 @@ def test_asterisk_in_an_existing_lock_name_gets_no_hint(node: FakeNode) -> None:
     assert run(node, "list", "ci/*").stderr == ""
 
 
-def test_unlock_without_a_token_is_a_usage_error_even_if_the_lock_is_free(node: FakeNode) -> None:
+def test_unlock_without_a_fencing_token_is_a_usage_error_even_if_the_lock_is_free(node: FakeNode) -> None:
     result = run(node, "unlock", "nope")
     assert (result.exit_code, result.stderr.startswith("lockd: unlock requires --token")) == (64, True)
     assert run(node, "unlock", "nope", "--token", "1").exit_code == 1
 
 
-def test_unlock_force_points_to_break(node: FakeNode) -> None:
+def test_unlock_force_suggests_the_break_command(node: FakeNode) -> None:
     result = run(node, "unlock", "a", "--force", "--insecure")
     assert (result.exit_code, "use break:\n  lockd break a --insecure\n" in result.stderr) == (64, True)
 
 
-def test_lock_with_a_timeout_points_to_wait(node: FakeNode) -> None:
+def test_refused_lock_command_with_the_timeout_option_suggests_the_wait_option(node: FakeNode) -> None:
     run(node, "lock", "a")
     assert run(node, "lock", "a", "--timeout", "1m").stderr.endswith("use --wait 60.\n")
     assert "--timeout" not in run(node, "lock", "a", "--timeout", "1m", "--no-wait").stderr
 
 
 @pytest.mark.slow
-def test_run_points_to_wait_once_the_timeout_has_passed(node: FakeNode) -> None:
+def test_run_suggests_the_wait_option_if_it_is_still_queued_after_its_timeout(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "run", "--timeout", "2", "a", "--", "echo", "ran") as process:
         assert process.popen.stderr is not None
@@ -66,6 +68,6 @@ def test_run_points_to_wait_once_the_timeout_has_passed(node: FakeNode) -> None:
         assert process.end() == (0, "ran\n", "")
 
 
-def test_run_notes_that_o_is_not_the_output_format(node: FakeNode) -> None:
+def test_run_explains_that_its_o_option_means_close_and_not_output_format(node: FakeNode) -> None:
     assert "-o means --close" in run(node, "run", "-o", "json", "a", "--", "no-such-program").stderr
     assert "-o means --close" not in run(node, "run", "a", "--", "no-such-program", "-o", "json").stderr

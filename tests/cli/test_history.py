@@ -44,14 +44,14 @@ def test_history_table_shows_owners_and_how_each_hold_ended(endpoint: str) -> No
     assert len(run(endpoint, "history", "db/main", "-n", "1").stdout.splitlines()) == 2
 
 
-def test_without_a_name_all_locks_are_shown(endpoint: str) -> None:
+def test_history_without_a_lock_name_shows_all_locks(endpoint: str) -> None:
     heading, *rows = run(endpoint, "history", "--since", "1h").stdout.splitlines()
     assert heading.startswith("NAME")
     assert [row.split()[0] for row in rows] == ["db/main"] * 3 + ["db/other"]
 
 
 @pytest.mark.parametrize("name", ["db/", "db/*"])
-def test_a_name_that_looks_like_a_prefix_gets_a_hint(endpoint: str, name: str) -> None:
+def test_history_suggests_the_prefix_option_for_a_name_that_looks_like_a_prefix(endpoint: str, name: str) -> None:
     assert "  lockd history db/ --prefix\n" in run(endpoint, "history", name).stderr
 
 
@@ -72,7 +72,7 @@ def test_at_and_since_filter_history_by_time(endpoint: str) -> None:
     assert "'noon' is not a valid time" in run(endpoint, "history", "db/main", "--at", "noon").stderr
 
 
-def test_history_shows_runs_and_the_attempts_that_they_turned_away() -> None:
+def test_history_shows_each_run_once_attempt_with_its_count_of_refused_lock_requests() -> None:
     with InProcessLockd() as node, LockdClient(endpoints=[node.endpoint]) as client:
 
         @client.run_once("build", key="v1", owner="ci")

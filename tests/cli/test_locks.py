@@ -56,7 +56,7 @@ def test_wait_option_sets_the_wait_of_the_request(node: FakeNode, options: tuple
     assert node.calls(lockd_pb2.LockRequest)[0].wait_ms == wait_ms
 
 
-def test_several_locks_are_acquired_atomically_with_one_token(node: FakeNode) -> None:
+def test_several_locks_are_acquired_atomically_with_one_fencing_token(node: FakeNode) -> None:
     assert run(node, "lock", "a", "b").stdout == "1\n"
     assert sorted(node.holds) == ["a", "b"]
     assert run(node, "lock", "b", "c").exit_code == 1
@@ -98,7 +98,7 @@ def test_timed_out_wait_exits_1_and_names_the_holder(node: FakeNode) -> None:
     assert err.startswith("lockd: a is held by ann")
 
 
-def test_ctrl_c_leaves_the_queue(node: FakeNode) -> None:
+def test_ctrl_c_removes_a_waiting_lock_command_from_the_queue(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "lock", "a", "--wait", "forever") as waiting:
         eventually(lambda: node.state.waiters)
@@ -141,7 +141,7 @@ def test_lock_and_unlock_print_their_outcomes_as_json(node: FakeNode) -> None:
     assert json.loads(run(node, "unlock", "a", "--token", "1", "-o", "json").stdout)["outcome"] == "RELEASED"
 
 
-def test_unlock_without_read_permission_suggests_the_token_option(node: FakeNode) -> None:
+def test_unlock_without_read_permission_suggests_passing_the_fencing_token(node: FakeNode) -> None:
     """The holder's access token may have been restricted to other prefixes since it acquired the lock."""
     node.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "'a' is outside of the prefixes"))
     result = run(node, "unlock", "a")
@@ -150,7 +150,7 @@ def test_unlock_without_read_permission_suggests_the_token_option(node: FakeNode
     assert "lockd unlock a --token TOKEN" in result.stderr
 
 
-def test_unlock_without_a_token_suggests_break_for_another_owners_lock(node: FakeNode) -> None:
+def test_unlock_without_a_fencing_token_suggests_break_for_another_owners_lock(node: FakeNode) -> None:
     run(node, "lock", "it's mine", "--owner", "ann")
     refused = run(node, "unlock", "it's mine")
     assert (refused.exit_code, refused.stdout) == (64, "")
@@ -170,7 +170,7 @@ def test_suggested_command_puts_dashes_before_a_name_that_looks_like_an_option(n
     assert run(node, "unlock", "--token", "1", "--", "-x").exit_code == 0
 
 
-def test_unlock_without_a_token_prints_a_working_command_for_the_holder(node: FakeNode) -> None:
+def test_unlock_without_a_fencing_token_prints_a_working_command_for_the_holder(node: FakeNode) -> None:
     """The owner label has no process ID, because the `lockd lock` process has exited."""
     run(node, "lock", "a")
     owner = node.holds["a"].owner
@@ -181,7 +181,7 @@ def test_unlock_without_a_token_prints_a_working_command_for_the_holder(node: Fa
     assert not node.holds
 
 
-def test_break_without_a_token_prints_a_working_command(node: FakeNode) -> None:
+def test_break_without_a_fencing_token_prints_a_working_command(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     refused = run(node, "break", "a", "--reason", "ann has gone")
     line = refused.stderr.splitlines()[-1]
@@ -190,7 +190,7 @@ def test_break_without_a_token_prints_a_working_command(node: FakeNode) -> None:
     assert not node.holds
 
 
-def test_unlock_with_a_wrong_token_fails(node: FakeNode) -> None:
+def test_unlock_with_a_wrong_fencing_token_fails(node: FakeNode) -> None:
     assert run(node, "unlock", "a", "--token", "7").stderr == "lockd: token 7 does not hold a\n"
     run(node, "lock", "a", "--owner", "ann")
     refused = run(node, "unlock", "a", "--token", "7")
@@ -199,7 +199,7 @@ def test_unlock_with_a_wrong_token_fails(node: FakeNode) -> None:
 
 
 @pytest.mark.linux
-def test_lock_prints_the_token_on_stderr_if_stdout_is_full(node: FakeNode, tmp_path: Path) -> None:
+def test_lock_prints_the_fencing_token_on_stderr_if_stdout_is_full(node: FakeNode, tmp_path: Path) -> None:
     with open("/dev/full", "wb") as full, Process(node, "lock", "a", "b", stdout=full) as process:
         code, _, err = process.end()
     lines = err.splitlines()
@@ -233,7 +233,7 @@ def test_break_prints_its_outcome_as_json(node: FakeNode) -> None:
     }
 
 
-def test_break_with_a_wrong_token_keeps_the_lock(node: FakeNode) -> None:
+def test_break_with_a_wrong_fencing_token_keeps_the_lock(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     refused = run(node, "break", "a", "--token", "7", "--reason", "x", "--yes")
     assert (refused.exit_code, refused.stdout) == (1, "")
@@ -251,7 +251,7 @@ def test_break_with_a_wrong_token_keeps_the_lock(node: FakeNode) -> None:
         ("--token", "1", "--reason", "x"),  # and no terminal
     ],
 )
-def test_break_requires_a_token_a_reason_and_confirmation(node: FakeNode, options: tuple[str, ...]) -> None:
+def test_break_requires_a_fencing_token_a_reason_and_confirmation(node: FakeNode, options: tuple[str, ...]) -> None:
     run(node, "lock", "a")
     assert run(node, "break", "a", *options).exit_code == 64
     assert node.holds

@@ -66,7 +66,7 @@ def test_logs_are_key_value_pairs_on_a_terminal(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("format", ["json", "text"])
-def test_a_value_cannot_forge_a_line(format: logs.Format) -> None:
+def test_newline_in_a_logged_value_cannot_forge_a_log_line(format: logs.Format) -> None:
     stream = io.StringIO()
     logs.configure("info", format, stream)
     structlog.get_logger().info("event\nforged", name="a\nforged\x1b[2J", names=["b\nforged"])

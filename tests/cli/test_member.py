@@ -56,5 +56,5 @@ def test_impossible_membership_change_is_refused_with_the_reason(
     assert (result.exit_code, result.stderr.strip()) == (1, f"lockd: {said}")
 
 
-def test_a_member_may_be_added_twice(endpoint: str) -> None:
+def test_adding_an_existing_cluster_member_succeeds(endpoint: str) -> None:
     assert run(endpoint, "member", "add", "1").exit_code == 0

@@ -110,7 +110,7 @@ def queue(lockd_server: InProcessLockd, lockd_client: LockdClient) -> Iterator[Q
     ],
     ids=lambda value: str(value)[:40],
 )
-def test_bad_input_is_explained_and_changes_nothing(
+def test_lock_semaphore_and_freeze_commands_reject_invalid_arguments_without_side_effects(
     cli: Cli, lockd_client: LockdClient, line: str, code: int, message: str
 ) -> None:
     lockd_client.set_size("small", 2)
@@ -154,7 +154,7 @@ def test_a_semaphore_is_shown_with_its_slots(cli: Cli, queue: Queue) -> None:
     assert [each["name"] for each in cli.json("list --mode shared")["holders"]] == ["plain"]
 
 
-def test_a_size_is_set_listed_and_removed(cli: Cli) -> None:
+def test_slots_command_sets_lists_and_removes_a_semaphore_size(cli: Cli) -> None:
     assert cli.json("slots set gpu 3") == {"name": "gpu", "size": 3, "previous_size": 0}
     assert cli("explain gpu")[2].endswith("(0 of 3 slots held)\n")
     assert cli.json("lock gpu --take 3")["held_slots"] == {"gpu": [0, 1, 2]}
@@ -169,7 +169,7 @@ def test_a_size_is_set_listed_and_removed(cli: Cli) -> None:
     assert cli("slots list") == (0, "", "no semaphore has a size\n")
 
 
-def test_a_freeze_blocks_the_names_beneath_it_until_it_is_thawed(cli: Cli) -> None:
+def test_frozen_prefix_blocks_the_locks_beneath_it_until_it_is_thawed(cli: Cli) -> None:
     token = cli.ok("freeze db/ --reason 'disk swap' --owner ops")
     frozen = f"db/main is in the tree db/, which is frozen by ops for 0s: token {token}, no TTL, reason: disk swap"
     assert cli("lock db/main") == (1, "", f"lockd: {frozen}\n")
@@ -184,7 +184,7 @@ def test_a_freeze_blocks_the_names_beneath_it_until_it_is_thawed(cli: Cli) -> No
     cli.ok("lock db/main")
 
 
-def test_a_freeze_that_gives_up_names_the_holders_that_are_left(cli: Cli) -> None:
+def test_timed_out_freeze_command_lists_the_remaining_lock_holders(cli: Cli) -> None:
     cli.ok("lock db/a --owner ann")
     cli.ok("lock db/b --shared --owner bob")
     cli.ok("lock dc --owner elsewhere")
@@ -202,7 +202,7 @@ def test_a_freeze_that_gives_up_names_the_holders_that_are_left(cli: Cli) -> Non
     assert "db/a is held by ann" in cli("lock db/ --tree --shared")[2]
 
 
-def test_a_freeze_waits_for_a_minute_by_default(cli: Cli, lockd_server: InProcessLockd) -> None:
+def test_freeze_command_waits_one_minute_for_lock_holders_by_default(cli: Cli, lockd_server: InProcessLockd) -> None:
     cli.ok("lock db/a --owner ann")
     with ThreadPoolExecutor() as threads:
         freezing = threads.submit(cli, "freeze db/ --reason swap")
@@ -213,7 +213,7 @@ def test_a_freeze_waits_for_a_minute_by_default(cli: Cli, lockd_server: InProces
     assert stderr.startswith("lockd: db/ was not frozen within 1m00s. These holders are left:\n  db/a is held by ann")
 
 
-def test_explain_names_the_holders_beneath_a_waiting_tree_and_who_passes_it(cli: Cli, queue: Queue) -> None:
+def test_explain_shows_who_blocks_a_waiting_tree_lock_and_who_overtakes_it(cli: Cli, queue: Queue) -> None:
     cli.ok("lock db/busy --owner bob")
     cli.ok("lock db/first --owner eve")
     locks: list[Lock] = []
@@ -247,7 +247,7 @@ def test_first_release_request_is_shown_by_explain_info_list_and_history(cli: Cl
         assert "ops (deploy)" in cli.ok(command), command
 
 
-def test_convert_replaces_the_token_or_changes_nothing(cli: Cli) -> None:
+def test_convert_command_replaces_the_fencing_token_only_if_it_succeeds(cli: Cli) -> None:
     mine, other = cli.ok("lock index --shared"), cli.ok("lock index --shared --owner bob")
     code, stdout, stderr = cli(f"convert index --token {mine}")
     assert (code, stdout, len(stderr.splitlines())) == (1, "", 2)
@@ -262,7 +262,7 @@ def test_convert_replaces_the_token_or_changes_nothing(cli: Cli) -> None:
     assert cli.json(f"convert index --shared --slot-of gpu=2 --token {upgraded}")["held_slots"] == {"gpu": [0]}
 
 
-def test_a_ticket_is_taken_over_once(cli: Cli) -> None:
+def test_lock_handover_ticket_can_be_used_only_once(cli: Cli) -> None:
     ticket = cli.ok("lock export --slot-of copy=4 --ttl 10m --heir bob")
     taken = cli.json(f"lock --take-over {ticket} --ttl 1m --owner worker")
     assert (sorted(taken["names"]), taken["held_slots"]) == (["copy", "export"], {"copy": [0]})
@@ -271,7 +271,9 @@ def test_a_ticket_is_taken_over_once(cli: Cli) -> None:
     assert (holder["owner"], holder["token"], holder["ttl"]) == ("worker", taken["token"], 60)
 
 
-def test_watch_describes_the_new_events(cli: Cli, lockd_client: LockdClient) -> None:
+def test_watch_command_describes_tree_locks_slots_release_requests_and_conversions(
+    cli: Cli, lockd_client: LockdClient
+) -> None:
     cli.ok("lock db/ --tree --slot-of copy=4 --owner ann")
     cli.ok("ask db/a --reason deploy --owner ops")
     cli.ok("convert db/ --tree --shared --token 1")
@@ -286,7 +288,7 @@ def test_watch_describes_the_new_events(cli: Cli, lockd_client: LockdClient) -> 
     assert (shown["trees"], shown["held_slots"]) == (["db/"], {"copy": [0]})
 
 
-def test_completion_knows_semaphores_freezes_and_signals(cli: Cli) -> None:
+def test_shell_completion_offers_semaphores_frozen_prefixes_and_signal_names(cli: Cli) -> None:
     for line in ("slots set gpu 4", "lock copy --slots 2", "lock plain", "freeze db/ --reason swap"):
         cli.ok(line)
     assert answered(cli.endpoint, "run", "--slot-of", "") == ["copy", "gpu"]

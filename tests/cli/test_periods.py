@@ -21,7 +21,7 @@ from tests.support.time_zones import time_zone
         ("03-29 06:25", "22:00", "08:00", "03-28 22:00", "03-29 08:00"),  # Daylight saving time begins.
     ],
 )
-def test_times_of_day_select_the_period_that_began_last(now, since, until, start, end):
+def test_since_and_until_as_times_of_day_select_the_most_recently_started_period(now, since, until, start, end):
     with time_zone("Europe/Berlin"):
         now, start, end = (moment(f"2026-{text}", 0) for text in (now, start, end))
         assert period(since, until, now) == (start, end)

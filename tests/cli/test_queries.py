@@ -25,7 +25,7 @@ def test_empty_list_prints_a_note_on_stderr(node: FakeNode) -> None:
     assert run(node, "list", "-o", "json").stdout == '{"holders": []}\n'
 
 
-def test_list_by_prefix_and_owner(node: FakeNode) -> None:
+def test_list_command_filters_locks_by_prefix_and_owner(node: FakeNode) -> None:
     for name, owner in (("a/1", "ann"), ("a/2", "bob"), ("b/1", "ann")):
         run(node, "lock", name, "--owner", owner)
     assert [line.split()[0] for line in run(node, "list", "a/", "--owner", "ann").stdout.splitlines()] == [

@@ -133,6 +133,6 @@ def test_lock_delay_blocks_a_lock_after_break(endpoint: str) -> None:
     assert (lock["holders"], lock["is_free"], lock["delay_remaining"] > 0) == ([], False, True)
 
 
-def test_transfer_is_refused_on_a_single_node(endpoint: str) -> None:
+def test_leadership_transfer_is_refused_on_a_single_node(endpoint: str) -> None:
     refused = run(endpoint, "transfer")
     assert (refused.exit_code, refused.stderr) == (1, "lockd: node 1 is the only voter, and remains the leader\n")

@@ -82,7 +82,7 @@ def cron_lines() -> list[str]:
 
 
 @pytest.mark.slow
-def test_cron_runs_the_report_on_one_host_and_the_other_is_silent(hosts: Hosts) -> None:
+def test_cron_example_runs_the_job_on_one_host_and_skips_it_silently_on_the_other(hosts: Hosts) -> None:
     report = cron_lines()[1]
     hosts.program("report")
     hosts.finish()
@@ -93,7 +93,7 @@ def test_cron_runs_the_report_on_one_host_and_the_other_is_silent(hosts: Hosts) 
     assert hosts.log() == ["begins report ", "ends"]
 
 
-def test_cron_runs_a_backup_that_is_not_done_yet(hosts: Hosts, lockd_client: LockdClient) -> None:
+def test_cron_backup_example_runs_once_when_two_hosts_start_it(hosts: Hosts, lockd_client: LockdClient) -> None:
     backup = cron_lines()[0]
     hosts.program("make-backup")
     with hosts.starts(backup) as first, hosts.starts(backup) as second:
@@ -146,7 +146,7 @@ def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lock
 
 
 @pytest.mark.slow
-def test_replicas_migrate_one_after_the_other(hosts: Hosts, lockd_client: LockdClient) -> None:
+def test_database_migration_example_runs_on_one_replica_at_a_time(hosts: Hosts, lockd_client: LockdClient) -> None:
     hosts.program("alembic")
     (typed,) = blocks("Database migrations", "sh")
     container = yaml.safe_load(blocks("Database migrations", "yaml")[0])["initContainers"][0]
@@ -158,7 +158,7 @@ def test_replicas_migrate_one_after_the_other(hosts: Hosts, lockd_client: LockdC
     assert hosts.log() == ["begins alembic upgrade head", "ends"] * 2
 
 
-def test_another_host_leads_when_the_first_one_has_died(
+def test_leader_election_example_fails_over_when_the_leading_host_dies(
     hosts: Hosts, lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     start = unit("A leader among workers")["Service"]["ExecStart"]
@@ -175,7 +175,9 @@ def test_another_host_leads_when_the_first_one_has_died(
             assert second.end()[0] == 0
 
 
-def test_a_worker_in_python_leads_again_after_a_loss(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_python_leader_election_example_regains_leadership_after_its_lease_expires(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     names: dict[str, Any] = {}
     exec(blocks("A leader among workers", "python")[0], names)  # the page's own code
     tokens: list[int] = []
@@ -202,7 +204,7 @@ def test_ci_examples_are_valid_shell_syntax(script: str) -> None:
 
 
 @pytest.mark.slow
-def test_each_job_gets_its_own_gpu(hosts: Hosts) -> None:
+def test_gpu_semaphore_example_gives_each_job_its_own_gpu(hosts: Hosts) -> None:
     hosts.program("train", WORK.replace("$*", "$CUDA_VISIBLE_DEVICES"))
     (command,) = blocks("One GPU for each job", "sh")
     with hosts.starts(command) as first, hosts.starts(command) as second:
@@ -213,7 +215,9 @@ def test_each_job_gets_its_own_gpu(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
-def test_batch_jobs_align_after_one_of_them_has_built_the_index(hosts: Hosts, lockd_client: LockdClient) -> None:
+def test_slurm_example_builds_the_shared_index_once_before_any_job_uses_it(
+    hosts: Hosts, lockd_client: LockdClient
+) -> None:
     script = (DOCS / "batch.md").read_text().split("```bash\n")[1].partition("```")[0]
     hosts.program("build-index")
     hosts.program("align")

@@ -81,13 +81,13 @@ def test_the_prefix_the_period_and_the_limit_narrow_the_report(endpoint: str) ->
         assert (result.exit_code, "must be earlier than" in result.stderr) == (64, True)
 
 
-def test_names_are_escaped_and_a_current_hold_is_marked(endpoint: str) -> None:
+def test_contention_report_escapes_names_and_labels_locks_that_are_still_held(endpoint: str) -> None:
     output = run(endpoint, "report", "evil").stdout
     assert "\u202e" not in output
     assert section(output, "Holders")[0][-2:] == ["so", "far"]
 
 
-def test_json_and_both_clients_have_the_same_figures(endpoint: str) -> None:
+def test_contention_report_is_the_same_from_the_cli_and_the_sync_and_async_clients(endpoint: str) -> None:
     async def fetch() -> object:
         async with AsyncLockdClient(endpoints=[endpoint]) as client:
             return (await client.report("db/", limit=5)).holders
@@ -108,7 +108,7 @@ def test_json_and_both_clients_have_the_same_figures(endpoint: str) -> None:
     assert content["totals"]["waited"] == report.totals.waited
 
 
-def test_the_client_names_its_own_arguments_in_errors(endpoint: str) -> None:
+def test_client_report_validation_errors_use_the_python_argument_names(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         with pytest.raises(InvalidArgument, match="limit is 101; it must be 1 to 100"):
             client.report(limit=101)
@@ -118,7 +118,7 @@ def test_the_client_names_its_own_arguments_in_errors(endpoint: str) -> None:
             client.report(since=20, until=10)
 
 
-def test_report_does_not_call_an_unknown_period_quiet(endpoint: str) -> None:
+def test_contention_report_says_it_is_incomplete_if_lock_history_is_missing(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         report = replace(client.report("unused/"), is_complete=False, complete_since=2000, gaps=())
     gap = HistoryGap(since=1000, until=2000, reason="expired")

@@ -242,7 +242,7 @@ def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_loss_detected_after_the_command_ends_exits_75(node: FakeNode) -> None:
+def test_run_exits_75_if_lock_loss_is_detected_after_the_command_ends(node: FakeNode) -> None:
     with Process(node, "run", "a", "--", "sh", "-c", "echo $$; read line", stdin=subprocess.PIPE) as process:
         process.line()
         node.lose(node.holds["a"].token)
@@ -258,7 +258,7 @@ def lockd_run(script: str) -> tuple[str, ...]:
     return (sys.executable, "-c", MAIN, "run", "a", "--", "sh", "-c", script)
 
 
-def test_the_command_reads_from_the_terminal(node: FakeNode) -> None:
+def test_command_under_lockd_run_can_read_from_the_terminal(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run('echo ready; read x; echo "got $x"')) as terminal:
         terminal.sees("ready")
         terminal.type("hello\n")
@@ -266,7 +266,7 @@ def test_the_command_reads_from_the_terminal(node: FakeNode) -> None:
         assert terminal.ends_with() == 0
 
 
-def test_ctrl_c_ends_the_command(node: FakeNode) -> None:
+def test_ctrl_c_ends_the_command_under_lockd_run(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run(f"echo ready; {ENDLESS}")) as terminal:
         terminal.sees("ready")
         terminal.type("\x03")

@@ -77,7 +77,7 @@ def test_hangup_of_the_parent_shell_releases_the_lock_silently(node: FakeNode, t
     assert said.read_text() == ""
 
 
-def test_hangup_while_waiting_leaves_the_queue(node: FakeNode, tmp_path: Path) -> None:
+def test_terminal_hangup_removes_a_waiting_lockd_run_from_the_lock_queue(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
@@ -143,7 +143,7 @@ def test_caller_gets_the_terminal_back_after_the_run(node: FakeNode) -> None:
         assert terminal.ends_with() == 0
 
 
-def test_command_can_read_from_the_terminal_of_another_session(node: FakeNode) -> None:
+def test_command_under_lockd_run_can_read_a_tty_that_is_not_its_controlling_terminal(node: FakeNode) -> None:
     """As under setsid(1), `lockd run` can neither give the terminal to the command nor take it back."""
     here, there = os.openpty()
     run = lockd_run('[ -t 0 ] && read x && [ "$x" = hello ] && exit 7')
@@ -168,7 +168,9 @@ def test_command_can_read_from_the_terminal_of_another_session(node: FakeNode) -
         ),
     ],
 )
-def test_command_in_its_own_session_keeps_its_exit_code(node: FakeNode, tmp_path: Path, how: str) -> None:
+def test_run_returns_the_exit_code_of_a_command_in_its_own_unix_session(
+    node: FakeNode, tmp_path: Path, how: str
+) -> None:
     """With --ctty, the new session takes the terminal, which hangs up when that session ends."""
     said = tmp_path / "said"
     run = lockd_run(f"exec setsid {how} sh -c 'echo ready; read x; exit 7'")
@@ -388,6 +390,6 @@ finally:
 """
 
 
-def test_late_loss_notification_does_not_write_to_a_reused_descriptor(node: FakeNode) -> None:
+def test_late_lock_loss_notification_does_not_write_to_a_reused_file_descriptor(node: FakeNode) -> None:
     with Started(node, *run_of(("true",), code=TOLD_LATE)) as process:
         assert process.end() == (0, "1 []\n", "")

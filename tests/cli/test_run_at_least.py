@@ -22,7 +22,7 @@ def hold(client: LockdClient, name: str = "job") -> Holder | None:
     return next(iter(client.holders(name)), None)
 
 
-def test_another_host_whose_clock_is_late_does_not_run_the_job_again(
+def test_at_least_option_stops_a_host_with_a_late_clock_from_running_the_job_again(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     job = ("--at-least", "50", "job", "--", "sh", "-c", "echo done; exit 3")
@@ -65,7 +65,9 @@ def test_at_least_keeps_the_lock_if_the_job_is_interrupted(
     assert hold(lockd_client)
 
 
-def test_at_least_keeps_every_lock_of_a_set(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_run_with_the_at_least_option_keeps_all_its_locks_after_the_command_exits(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     with runs(lockd_server, "-s", "--at-least", "50", "a", "b", "--", "true") as process:
         assert process.end() == (0, "", "")
     assert [each.name for each in lockd_client.list()] == ["a", "b"]
@@ -74,7 +76,7 @@ def test_at_least_keeps_every_lock_of_a_set(lockd_server: InProcessLockd, lockd_
 
 
 @pytest.mark.slow
-def test_run_waits_out_an_at_least_shorter_than_the_ttl(
+def test_run_stays_alive_for_a_minimum_hold_time_that_is_shorter_than_the_ttl(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     """The process must stay, because a lease can only be extended, not shortened."""

@@ -61,7 +61,9 @@ def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, en
     assert not node.holds
 
 
-def test_close_releases_the_lock_when_the_command_exits(node: FakeNode, end: Path) -> None:
+def test_run_with_the_close_option_releases_the_lock_without_waiting_for_background_processes(
+    node: FakeNode, end: Path
+) -> None:
     with Started(node, *lockd_run(f"({UNTIL_TOLD}; echo over) & exit 3", "--close")) as process:
         assert process.popen.wait(TIMEOUT_S) == 3
         assert not node.holds
@@ -69,7 +71,7 @@ def test_close_releases_the_lock_when_the_command_exits(node: FakeNode, end: Pat
         assert process.end() == (3, "over\n", "")
 
 
-def test_a_daemon_does_not_hold_the_lock(node: FakeNode, end: Path) -> None:
+def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: FakeNode, end: Path) -> None:
     """A daemon has its own session. A warning says that it keeps running without the lock."""
     with Started(node, *lockd_run(f"setsid sh -c 'echo $$; {UNTIL_TOLD}' & read x; exit 3")) as process:
         daemon = process.line().strip()
@@ -84,12 +86,12 @@ def test_a_daemon_does_not_hold_the_lock(node: FakeNode, end: Path) -> None:
         assert " in a separate session, like a daemon" in said
 
 
-def test_short_lived_background_process_is_not_reported(node: FakeNode) -> None:
+def test_run_prints_no_message_about_a_short_lived_background_process(node: FakeNode) -> None:
     with Started(node, *lockd_run("sleep 0.05 & exit 4")) as process:
         assert process.end() == (4, "", "")
 
 
-def test_children_inherited_from_the_shell_are_not_waited_for(node: FakeNode, end: Path) -> None:
+def test_run_does_not_wait_for_child_processes_inherited_from_the_shell(node: FakeNode, end: Path) -> None:
     shell = ("sh", "-c", f'({UNTIL_TOLD}) >&- 2>&- & timeout 60 sh -c "{UNTIL_TOLD}" >&- 2>&- & exec "$@"', "sh")
     with Started(node, *shell, *lockd_run("exit 3")) as process:
         assert process.end() == (3, "", "")
@@ -102,7 +104,9 @@ def test_children_inherited_from_the_shell_are_not_waited_for(node: FakeNode, en
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signals_end_background_processes(node: FakeNode, end: Path, number: signal.Signals) -> None:
+def test_signal_to_lockd_run_ends_the_commands_background_processes(
+    node: FakeNode, end: Path, number: signal.Signals
+) -> None:
     """This includes SIGINT, although shells start background processes with SIGINT ignored."""
     with Started(node, *lockd_run(f"({UNTIL_TOLD}) &")) as process:
         says_what_it_waits_for(process)
@@ -133,7 +137,7 @@ def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None
 
 
 @pytest.mark.slow
-def test_process_in_another_group_does_not_outlive_the_lock(node: FakeNode, end: Path) -> None:
+def test_run_kills_a_child_in_another_process_group_if_the_lock_is_lost(node: FakeNode, end: Path) -> None:
     """This also holds while the command is still running."""
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'", "--ttl", "3")) as process:
         process.line()
@@ -145,7 +149,7 @@ def test_process_in_another_group_does_not_outlive_the_lock(node: FakeNode, end:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--close",)], ids=["", "with --close"])
-def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
+def test_run_kills_an_awaited_child_in_another_unix_session_if_the_lock_is_lost(
     node: FakeNode, end: Path, options: tuple[str, ...]
 ) -> None:
     """su and sudo run their command this way."""
@@ -159,7 +163,7 @@ def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
 
 
 @pytest.mark.slow
-def test_session_that_ignores_sigterm_is_killed(node: FakeNode, end: Path) -> None:
+def test_run_kills_a_child_in_another_unix_session_that_ignores_sigterm(node: FakeNode, end: Path) -> None:
     """The session's parent exits first, after which the session would look like a daemon."""
     script = f"setsid --wait sh -c 'trap \"\" TERM; echo; {UNTIL_TOLD}'"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "2")) as process:
@@ -204,7 +208,7 @@ def test_run_waits_for_the_process_group_without_procfs(node: FakeNode, end: Pat
     assert not node.holds
 
 
-def test_signals_reach_processes_that_left_the_group(node: FakeNode, end: Path) -> None:
+def test_run_forwards_signals_to_children_that_left_the_process_group(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}' & wait")) as process:
         process.line()
         process.popen.send_signal(signal.SIGTERM)

@@ -39,7 +39,7 @@ def slow(*values):
 @pytest.mark.parametrize(
     "variables", ["", *map(slow, ["LC_CTYPE=C", "LC_CTYPE=", "LC_CTYPE=C.UTF-8", "LANG=xx_XX", "A=$(printf '\\366')"])]
 )
-def test_only_lockd_variables_are_added(sh, variables):
+def test_run_adds_only_lockd_variables_to_the_commands_environment(sh, variables):
     def environment(run):
         script = (
             f"env -u LANG -u LC_ALL -u LC_CTYPE -u GRPC_ENABLE_FORK_SUPPORT -u GRPC_VERBOSITY {variables} {run} env"
@@ -62,7 +62,7 @@ def test_only_lockd_variables_are_added(sh, variables):
 @pytest.mark.parametrize(
     "probe", ["grep -E '^(Sig(Blk|Ign)|Umask|Max)' /proc/self/status /proc/self/limits", "ls /proc/self/fd"]
 )
-def test_signal_state_limits_and_descriptors_are_inherited(sh, setup, probe):
+def test_command_under_lockd_run_inherits_signal_state_resource_limits_and_file_descriptors(sh, setup, probe):
     code, expected, _ = sh.run(f"{after(setup)} {probe}")
     assert code == 0
     assert sh.run(f"{after(setup)} lockd run a -- {probe}") == (0, expected, "")
@@ -77,7 +77,7 @@ def test_signal_state_limits_and_descriptors_are_inherited(sh, setup, probe):
         slow("SIGTERM", "pthread_sigmask(SIG_BLOCK, {SIGTERM})"),
     ],
 )
-def test_forward_to_command_spares_its_workers(sh, lockd_server, name, setup):
+def test_run_with_forward_to_command_signals_the_command_but_not_its_children(sh, lockd_server, name, setup):
     process = sh.start(f"exec {after(setup)} lockd run a --forward-to command -- {python(SUPERVISOR)}")
     process.stdout.readline()
     process.send_signal(signal.Signals[name])
@@ -86,7 +86,7 @@ def test_forward_to_command_spares_its_workers(sh, lockd_server, name, setup):
 
 
 @pytest.mark.slow
-def test_forward_to_none_sends_only_the_signal_of_when_asked(sh, lockd_client):
+def test_run_with_signal_forwarding_off_still_signals_the_command_on_a_release_request(sh, lockd_client):
     process = sh.start(f"exec lockd run a --forward-to none --when-asked TERM -- {python(SUPERVISOR)}")
     process.stdout.readline()
     process.send_signal(signal.SIGHUP)

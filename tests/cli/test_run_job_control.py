@@ -100,7 +100,7 @@ def test_ctrl_z_stops_a_command_that_ignores_sigtstp(node: FakeNode, end: Path) 
         eventually(lambda: is_stopped(command))
 
 
-def test_ctrl_z_stops_a_child_in_another_session(node: FakeNode, end: Path) -> None:
+def test_ctrl_z_on_lockd_run_stops_a_child_in_another_unix_session(node: FakeNode, end: Path) -> None:
     """su and sudo run their command this way. It must not keep running while the lock is not renewed."""
     with shell(node) as terminal:
         terminal.type(quoted(run_of(("setsid", "--wait", "sh", "-c", until(end) + '; echo "do"ne'))) + "\n")

@@ -30,7 +30,7 @@ for slot in $(echo "$LOCKD_SLOTS" | tr , ' '); do rmdir "$1.$slot"; done
 """
 
 
-def test_the_command_learns_its_slots(sh: Shell, lockd_client: LockdClient) -> None:
+def test_run_passes_semaphore_slot_numbers_in_the_commands_environment(sh: Shell, lockd_client: LockdClient) -> None:
     with lockd_client.semaphore("gpu", slots=8):
         script = "lockd run gpu --slots 8 --take 2 --slot-of copy=4 -- printenv LOCKD_NAME LOCKD_SLOTS"
         assert sh.run(script) == (0, "gpu\ncopy\n1,2\n0\n", "")
@@ -38,7 +38,7 @@ def test_the_command_learns_its_slots(sh: Shell, lockd_client: LockdClient) -> N
 
 
 @pytest.mark.slow
-def test_a_ticket_runs_one_command(sh: Shell, lockd_client: LockdClient) -> None:
+def test_run_accepts_a_lock_handover_ticket_only_once(sh: Shell, lockd_client: LockdClient) -> None:
     ticket = lockd_client.try_lock("export", ttl=600).token
     script = f"lockd run --take-over {ticket} -E 7 -- printenv LOCKD_NAME LOCKD_FENCE"
     assert sh.run(script) == (0, f"export\n{ticket + 1}\n", "")
@@ -49,7 +49,9 @@ def test_a_ticket_runs_one_command(sh: Shell, lockd_client: LockdClient) -> None
 
 
 @pytest.mark.slow
-def test_when_wanted_and_when_asked_signals_are_each_sent_once(sh: Shell, lockd_client: LockdClient) -> None:
+def test_run_signals_the_command_once_for_a_waiter_and_once_for_a_release_request(
+    sh: Shell, lockd_client: LockdClient
+) -> None:
     (sh.folder / "listener").write_text(LISTENER)
     holder = sh.start("exec lockd run db/ --tree --when-wanted usr1 --when-asked SIGUSR2 -- sh listener")
     eventually((sh.folder / "listening").exists)
@@ -69,7 +71,7 @@ def test_when_wanted_and_when_asked_signals_are_each_sent_once(sh: Shell, lockd_
 
 
 @pytest.mark.slow
-def test_a_nested_run_finishes_while_a_freeze_waits(sh: Shell, lockd_client: LockdClient) -> None:
+def test_nested_lockd_run_is_not_blocked_by_a_pending_prefix_freeze(sh: Shell, lockd_client: LockdClient) -> None:
     job = sh.start("lockd run db/a --slots 2 -- sh -c 'await go; lockd run db/b -- printenv LOCKD_SLOTS'")
     eventually(lambda: lockd_client.is_locked("db/a"))
     freeze = sh.start("lockd freeze db/ --reason swap")

@@ -26,7 +26,9 @@ def test_a_nested_run_of_the_same_lock_is_refused(sh: Shell, lockd_client: Lockd
 
 
 @pytest.mark.slow
-def test_crossed_runs_are_explained_and_the_second_wait_is_refused(sh: Shell, lockd_client: LockdClient) -> None:
+def test_nested_run_that_would_deadlock_on_opposite_lock_order_is_refused_with_the_wait_chain(
+    sh: Shell, lockd_client: LockdClient
+) -> None:
     second = sh.start("lockd run b --owner bob -- sh -c 'await go; lockd run a -- echo second'")
     eventually(lambda: lockd_client.is_locked("b"))
     # The first nested run has to return the agent, or the deadlock would go unnoticed.
@@ -48,7 +50,9 @@ def test_crossed_runs_are_explained_and_the_second_wait_is_refused(sh: Shell, lo
 
 
 @pytest.mark.slow
-def test_parallel_runs_below_one_run_take_turns(sh: Shell, lockd_client: LockdClient) -> None:
+def test_parallel_runs_nested_in_one_lockd_run_take_turns_on_the_same_lock(
+    sh: Shell, lockd_client: LockdClient
+) -> None:
     jobs = 'lockd run db -- sh -c "touch held; await go; echo 1" & await held; lockd run db -- echo 2; wait'
     process = sh.start(f"lockd run build -- sh -c '{jobs}'")
     wait_for_waiter(lockd_client, "db")
@@ -95,7 +99,7 @@ def test_detached_nested_run_may_queue_for_the_same_lock(sh: Shell, lockd_client
 
 
 @pytest.mark.slow
-def test_a_run_with_its_own_agent_is_refused_the_slots_of_an_enclosing_run(sh: Shell) -> None:
+def test_nested_run_with_a_minimum_hold_time_is_refused_semaphore_slots_held_by_the_outer_run(sh: Shell) -> None:
     nested = "lockd run gpu --slots 2 --at-least 1 --ttl 2 --wait forever"  # With --at-least, it is its own agent.
     jobs = f"{nested} --take 2 -- echo both; {nested} -- printenv LOCKD_SLOTS"
     code, stdout, stderr = sh.run(f"lockd run gpu --slots 2 --owner ann -- sh -c '{jobs}'")

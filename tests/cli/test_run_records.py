@@ -24,7 +24,7 @@ def lockd(lockd_server):
     return partial(run, lockd_server.endpoint)
 
 
-def test_command_runs_until_it_succeeds_and_is_then_skipped(lockd, capfd):
+def test_run_once_skips_the_command_only_after_a_successful_attempt(lockd, capfd):
     once = ("run", "index", "--once", "v1", "--owner", "ann")
     assert lockd(*once, "--", "sh", "-c", "exit 3").exit_code == 3
     results = [lockd(*once, *options, *SHOW) for options in ([], ["--no-wait"], ["--quiet"])]
@@ -39,7 +39,7 @@ def test_command_runs_until_it_succeeds_and_is_then_skipped(lockd, capfd):
     assert record["expires_in"] == pytest.approx(30 * 86_400, abs=1)
 
 
-def test_exhausted_attempts_fail_loudly_with_a_command_that_resets_them(lockd):
+def test_run_once_with_no_attempts_left_exits_1_and_suggests_a_reset_command(lockd):
     once = ("run", "index", "--once=-v 1", "--attempts", "1", "--quiet", "-E", "0", "--")
     lockd(*once, "false")
     refused = lockd(*once, "true")
@@ -50,7 +50,7 @@ def test_exhausted_attempts_fail_loudly_with_a_command_that_resets_them(lockd):
     assert lockd(*once, "true").exit_code == 0
 
 
-def test_running_work_is_neither_skipped_nor_forgotten(lockd, lockd_server, lockd_client):
+def test_run_once_job_in_progress_is_not_treated_as_done_and_cannot_be_reset(lockd, lockd_server, lockd_client):
     with lockd_client.run_lock("index", "v1", owner="ann"):
         assert lockd("run", "index", "--once", "v1", "-n", "-E", "9", "--", "true").exit_code == 9
         refused = lockd("runs", "forget", "index", "v1")
@@ -59,7 +59,7 @@ def test_running_work_is_neither_skipped_nor_forgotten(lockd, lockd_server, lock
     assert answered(lockd_server.endpoint, "runs", "forget", "index", "") == ["v1"]
 
 
-def test_info_and_explain_show_the_keys_of_holders_and_waiters(lockd, lockd_server, lockd_client):
+def test_info_and_explain_show_the_run_once_keys_of_holders_and_waiters(lockd, lockd_server, lockd_client):
     with ThreadPoolExecutor(1) as pool, lockd_client.run_lock("index", "v1", owner="ann"):
         pool.submit(lockd_client.run_once("index", key="v2", owner="bob")(lambda: None))
         lockd_server.until_waiting("index")
@@ -76,7 +76,9 @@ def test_periodic_job_is_listed_until_it_is_retired(lockd):
     assert json.loads(lockd("runs", "jobs", "--json").stdout) == {"jobs": []}
 
 
-def test_waiter_says_that_its_period_has_ended(lockd, lockd_server, lockd_client, monkeypatch):
+def test_periodic_run_exits_1_if_its_period_ends_while_it_waits_for_the_lock(
+    lockd, lockd_server, lockd_client, monkeypatch
+):
     monkeypatch.setattr(clock, "_unix_offset", 55 - clock.now())
     with lockd_client.lock("job", owner="ann"), ThreadPoolExecutor(1) as pool:
         pool.submit(lockd_server.until_waiting, "job")
@@ -86,7 +88,7 @@ def test_waiter_says_that_its_period_has_ended(lockd, lockd_server, lockd_client
     assert "the period 1970-01-01T00:00Z/1m ended during the wait\njob is held by ann" in result.stderr
 
 
-def test_quota_refuses_only_new_keys(lockd):
+def test_exhausted_run_once_quota_refuses_only_new_keys(lockd):
     assert lockd("quota", "set", "--prefix", "ci/", "--runs", "1").exit_code == 0
     assert [lockd("run", "ci/a", "--once", key, "--", "true").exit_code for key in "aba"] == [0, 69, 0]
     assert lockd("quota", "list").stdout.split() == ["PREFIX", "RUNS", "ci/", "1", "of", "1"]
@@ -94,7 +96,7 @@ def test_quota_refuses_only_new_keys(lockd):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--at-least", "0.2"]])
-def test_take_over_records_the_success(lockd_server, lockd_client, options):
+def test_command_that_takes_over_a_run_once_lock_is_recorded_as_succeeded(lockd_server, lockd_client, options):
     with lockd_client.run_lock("index", "v1") as lock:
         ticket = lock.detach(60)
     with Process(lockd_server, "run", "--take-over", str(ticket), *options, *SHOW) as process:
@@ -103,7 +105,7 @@ def test_take_over_records_the_success(lockd_server, lockd_client, options):
 
 
 @pytest.mark.slow
-def test_success_after_a_broken_lock_is_reported_as_not_recorded(lockd_server, lockd_client):
+def test_run_once_reports_that_success_was_not_recorded_if_its_lock_was_broken(lockd_server, lockd_client):
     once = ("run", "index", "--once", "v1", "--ttl", "1h")
     with Process(lockd_server, *once, *UNTIL_INPUT_ENDS, stdin=subprocess.PIPE) as process:
         process.line()
@@ -115,7 +117,7 @@ def test_success_after_a_broken_lock_is_reported_as_not_recorded(lockd_server, l
 
 
 @pytest.mark.slow
-def test_success_after_a_signal_comes_with_a_warning(lockd_server):
+def test_run_once_warns_if_the_command_exits_0_after_sigterm(lockd_server):
     script = "trap 'exit 0' TERM; echo; while :; do sleep 0.1; done"
     with Process(lockd_server, "run", "index", "--once", "v1", "--", "sh", "-c", script) as process:
         process.line()
@@ -126,7 +128,7 @@ def test_success_after_a_signal_comes_with_a_warning(lockd_server):
 
 
 @pytest.mark.slow
-def test_terminated_command_is_a_failed_attempt(lockd_server, lockd_client):
+def test_run_once_records_a_terminated_command_as_a_failed_attempt(lockd_server, lockd_client):
     with Process(lockd_server, "run", "index", "--once", "v1", "--", "sh", "-c", "echo; exec sleep 600") as process:
         process.line()
         process.popen.terminate()
@@ -137,7 +139,9 @@ def test_terminated_command_is_a_failed_attempt(lockd_server, lockd_client):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key", "code", "message"), [("v1", 0, "already done"), ("v2", 1, "would cause a deadlock")])
-def test_nested_run_of_the_same_name_passes_only_if_its_work_is_done(lockd_server, lockd_client, key, code, message):
+def test_nested_run_once_on_the_outer_runs_lock_succeeds_only_if_the_job_is_already_done(
+    lockd_server, lockd_client, key, code, message
+):
     with lockd_client.run_lock("index", "v1"):
         pass
     inner = (sys.executable, "-c", MAIN, "run", "index", "--once", key, *SHOW)

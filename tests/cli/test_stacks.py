@@ -18,7 +18,7 @@ def test_timeout_shows_the_stacks_of_a_hung_process(node: FakeNode) -> None:
     assert "in watch_command" in shown
 
 
-def test_exited_process_report_names_the_holder_of_its_stdout(node: FakeNode) -> None:
+def test_diagnostics_for_an_exited_process_name_the_child_that_keeps_its_stdout_open(node: FakeNode) -> None:
     with Started(node, "sh", "-c", "exec 3<&0; cat <&3 & exit 3") as process:
         eventually(lambda: process.popen.poll() is not None)
         eventually(lambda: "['cat']" in process.where())

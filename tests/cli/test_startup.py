@@ -70,5 +70,5 @@ def test_help_imports_every_command_but_not_the_client(node: FakeNode) -> None:
     assert modules.isdisjoint({"grpc", "google", "plyvel", "pysyncobj", "structlog", "yaml"})
 
 
-def test_each_command_is_listed_under_its_own_name() -> None:
+def test_cli_command_names_match_their_keys_in_the_command_registry() -> None:
     assert [command.name for command in main.commands.values()] == list(COMMANDS)

@@ -85,7 +85,7 @@ def test_shortened_text_keeps_both_ends(text: str, width: int, shown: str) -> No
     assert columns(shown) <= width
 
 
-def test_wide_table_is_shortened_or_shown_as_records() -> None:
+def test_table_that_is_too_wide_is_shortened_or_printed_one_field_per_line() -> None:
     headings, rows = ("NAME", "TERM", "OWNER"), [("a" * 30, "3", "b" * 30), ("short", "4", "c")]
     whole = aligned(headings, rows)
     assert whole[1] == f"{'a' * 30}  3     {'b' * 30}"

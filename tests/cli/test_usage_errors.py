@@ -25,7 +25,7 @@ def test_mistyped_command_gets_a_suggestion(typed: tuple[str, ...], meant: str) 
     assert refused.stderr.splitlines()[1:3] == ["Did you mean this?", f"  {meant}"]
 
 
-def test_a_group_does_not_suggest_an_option_that_it_lacks() -> None:
+def test_command_group_does_not_suggest_the_top_level_version_option() -> None:
     assert "--version" not in run(None, "token", "version").stderr
 
 

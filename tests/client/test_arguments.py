@@ -125,7 +125,7 @@ def test_the_asyncio_client_takes_timedeltas(client: LockdClient) -> None:
     assert asyncio.run(main()) == 60
 
 
-def test_a_file_fence_takes_a_timedelta(tmp_path: Path) -> None:
+def test_file_fencing_token_check_accepts_a_timedelta_as_its_timeout(tmp_path: Path) -> None:
     fence = FileFence(tmp_path / "report")
     with fence.write(1), pytest.raises(FenceBusy):
         fence.check(2, wait=timedelta(0))

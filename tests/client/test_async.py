@@ -69,7 +69,7 @@ def test_async_client_locks_renews_lists_and_unlocks_without_a_lock_object(run: 
     run(body)
 
 
-def test_tasks_acquire_a_lock_in_turn_as_separate_agents(run: Callable[[Body], None]) -> None:
+def test_asyncio_tasks_acquire_a_lock_in_turn_with_distinct_caller_ids(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         tokens = []
 

@@ -42,7 +42,7 @@ def renewals(node: FakeNode) -> int:
 
 
 @pytest.mark.usefixtures("frequent_renewals")
-def test_a_client_on_one_responsive_loop_never_moves_to_threads(
+def test_async_client_on_one_responsive_event_loop_never_falls_back_to_threads(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0)
@@ -100,7 +100,7 @@ def test_only_clients_with_due_renewals_move_from_a_blocked_loop_to_threads(
 
 
 @pytest.mark.slow
-def test_a_client_whose_engine_stays_locked_does_not_hold_up_the_others(
+def test_async_client_stuck_on_its_internal_mutex_does_not_block_renewals_of_other_clients(
     node: FakeNode, client: AsyncLockdClient, client_clock: ClientClock
 ) -> None:
     async def main() -> None:
@@ -133,7 +133,9 @@ def test_a_loop_that_is_busy_with_other_clients_does_not_count_as_blocked(
     asyncio.run(main())
 
 
-def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClient) -> None:
+def test_async_client_reuses_one_connection_for_all_event_loops_after_the_first(
+    node: FakeNode, client: AsyncLockdClient
+) -> None:
     async def use() -> None:
         async with client.lock("a"):
             assert len(node.holds) == 1
@@ -146,7 +148,7 @@ def test_later_loops_share_one_connection(node: FakeNode, client: AsyncLockdClie
 
 
 @pytest.mark.usefixtures("frequent_renewals")
-def test_a_lock_is_renewed_between_loops(
+def test_asyncio_lock_is_renewed_while_no_event_loop_is_running(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0)
@@ -158,7 +160,9 @@ def test_a_lock_is_renewed_between_loops(
 
 
 @pytest.mark.parametrize("shares_object", [False, True])
-def test_loops_in_several_threads_take_turns(node: FakeNode, client: AsyncLockdClient, shares_object: bool) -> None:
+def test_event_loops_in_several_threads_sharing_a_client_hold_a_lock_one_at_a_time(
+    node: FakeNode, client: AsyncLockdClient, shares_object: bool
+) -> None:
     shared, inside, tokens = client.lock("a"), [], []
 
     async def use() -> None:
@@ -192,7 +196,9 @@ def test_cancelled_waiter_on_a_shared_lock_object_does_not_block_the_next(client
     asyncio.run(main())
 
 
-def test_a_second_loop_may_arrive_before_the_first_has_connected(node: FakeNode, client: AsyncLockdClient) -> None:
+def test_async_client_works_on_a_second_event_loop_before_the_first_has_connected(
+    node: FakeNode, client: AsyncLockdClient
+) -> None:
     async def main() -> None:
         client._transport._use_loop(asyncio.get_running_loop())
         with ThreadPoolExecutor(1) as pool:
@@ -203,7 +209,9 @@ def test_a_second_loop_may_arrive_before_the_first_has_connected(node: FakeNode,
     asyncio.run(main())
 
 
-def test_a_waiter_on_the_first_loop_survives_the_arrival_of_a_second(node: FakeNode, client: AsyncLockdClient) -> None:
+def test_waiting_acquire_succeeds_after_a_second_event_loop_uses_the_same_client(
+    node: FakeNode, client: AsyncLockdClient
+) -> None:
     async def main() -> None:
         token = (await client.try_lock("a", ttl=0)).token
         waiting = asyncio.create_task(client.lock("a").acquire())
@@ -249,7 +257,9 @@ def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(
 
 
 @pytest.mark.slow
-def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient, client_clock: ClientClock) -> None:
+def test_lock_that_requires_progress_reports_is_lost_if_the_event_loop_is_blocked(
+    client: AsyncLockdClient, client_clock: ClientClock
+) -> None:
     async def main() -> None:
         lock, called_on = client.lock("a", ttl=0.6, progress_within=0.1), []
         lock.on_lost(lambda: called_on.append(asyncio.get_running_loop()))
@@ -265,7 +275,9 @@ def test_progress_within_gives_up_on_a_blocked_loop(client: AsyncLockdClient, cl
     asyncio.run(main(), debug=True)
 
 
-def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdClient, client_clock: ClientClock) -> None:
+def test_lost_asyncio_lock_is_reported_after_its_event_loop_has_closed(
+    client: AsyncLockdClient, client_clock: ClientClock
+) -> None:
     lock, called = client.lock("a", ttl=0.3, auto_renew=False), threading.Event()
     lock.on_lost(called.set)
     asyncio.run(lock.acquire())
@@ -273,7 +285,9 @@ def test_a_loss_after_the_loop_has_ended_is_still_reported(client: AsyncLockdCli
     assert asyncio.run(lock.lost.wait())
 
 
-def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient, client_clock: ClientClock) -> None:
+def test_on_lost_callback_runs_even_if_the_event_loop_that_registered_it_has_stopped(
+    client: AsyncLockdClient, client_clock: ClientClock
+) -> None:
     lock, called = client.lock("a", ttl=0.3, auto_renew=False), threading.Event()
 
     async def set_up() -> None:
@@ -290,7 +304,7 @@ def test_a_callback_runs_on_the_loop_that_is_running(client: AsyncLockdClient, c
 
 
 @pytest.mark.slow
-def test_a_task_on_a_closed_loop_stops_waiting_and_holding(node: FakeNode) -> None:
+def test_task_on_a_closed_event_loop_stops_waiting_for_and_renewing_locks(node: FakeNode) -> None:
     out = run(
         """
         import asyncio, gc, time
@@ -322,7 +336,7 @@ def test_a_task_on_a_closed_loop_stops_waiting_and_holding(node: FakeNode) -> No
     assert out.split() == ["False"]
 
 
-def test_a_worker_thread_can_report_progress(
+def test_progress_reported_from_a_worker_thread_resumes_renewal_of_an_asyncio_lock(
     node: FakeNode, client: AsyncLockdClient, client_clock: ClientClock
 ) -> None:
     async def main() -> None:
@@ -339,7 +353,7 @@ def test_a_worker_thread_can_report_progress(
     asyncio.run(main(), debug=True)  # Debug mode rejects loop calls that are not thread-safe.
 
 
-def test_a_later_loop_can_watch(node: FakeNode, client: AsyncLockdClient) -> None:
+def test_async_client_can_watch_lock_events_from_a_second_event_loop(node: FakeNode, client: AsyncLockdClient) -> None:
     async def main() -> None:
         events = client.watch("", from_revision=1)
         assert [(await anext(events)).revision for _ in range(2)] == [1, 2]
@@ -376,7 +390,7 @@ def test_a_discarded_client_leaves_no_thread_or_connection(node: FakeNode) -> No
 
 
 @pytest.mark.slow
-def test_a_child_can_use_a_client_and_a_lock_that_its_parent_has_used(node: FakeNode) -> None:
+def test_forked_child_can_use_an_async_client_and_a_lock_that_its_parent_has_used(node: FakeNode) -> None:
     out = run(
         """
         import asyncio, os
@@ -405,7 +419,7 @@ def test_a_child_can_use_a_client_and_a_lock_that_its_parent_has_used(node: Fake
 
 
 @pytest.mark.slow
-def test_a_child_of_a_running_loop_gets_an_error_instead_of_a_hang(node: FakeNode) -> None:
+def test_async_client_raises_client_closed_in_a_child_forked_from_a_running_event_loop(node: FakeNode) -> None:
     out = run(
         """
         import asyncio, os

@@ -30,7 +30,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-def test_sample_session_of_the_go_lockd_gives_the_same_results(node: FakeNode) -> None:
+def test_client_gives_the_same_results_as_the_go_lockd_usage_example(node: FakeNode) -> None:
     lockd_client = LockdClient(port=node.port)
     assert lockd_client.Lock("foo") is True
     assert lockd_client.IsLocked("foo") is True

@@ -5,7 +5,7 @@ import pytest
 from lockd_client import clock, now
 
 
-def test_lease_clock_follows_the_source_that_advanced_further(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_clock_follows_whichever_system_clock_advanced_further(monkeypatch: pytest.MonkeyPatch) -> None:
     """A suspension of the machine must count, even though RAW is 100 s ahead of BOOTTIME."""
     readings = [(1000.0, 1100.0), (1001.0, 1101.0), (1051.0, 1101.0), (1051.5, 1102.0)]
     source = iter(readings)

@@ -155,7 +155,9 @@ def test_the_first_call_waits_briefly_for_endpoints_that_do_not_answer(nodes: li
 
 @pytest.mark.parametrize("stray", [node(B), node(B, leader_id=0), old_node()], ids=["leads", "leaderless", "old"])
 @pytest.mark.parametrize("place", range(3))
-def test_one_stray_node_among_three_is_reported_and_not_used(place: int, stray: pb.StatusResponse):
+def test_client_warns_about_and_avoids_one_endpoint_of_three_that_is_in_another_cluster(
+    place: int, stray: pb.StatusResponse
+):
     nodes = [node(A), node(A)]
     nodes.insert(place, stray)
     world = connected(*nodes)
@@ -182,7 +184,7 @@ def test_calls_raise_cluster_mismatch_until_one_cluster_has_most_endpoints(nodes
     assert world.locks_at()
 
 
-def test_self_reported_foreign_node_is_ignored_when_choosing_a_cluster():
+def test_client_ignores_a_node_that_reports_being_in_a_different_cluster_than_its_peers():
     misplaced = node(B, leader_id=0, problems=[pb.Problem(kind="foreign_node", node_id=1)])
     world = connected(misplaced, node(A))
     assert (world.engine.clusters.id, f"cluster {B} at a:1" in world.warnings[0]) == (A, True)
@@ -190,7 +192,7 @@ def test_self_reported_foreign_node_is_ignored_when_choosing_a_cluster():
         connected(misplaced)
 
 
-def test_a_client_that_chose_a_stray_node_stops_taking_locks_when_the_others_return():
+def test_client_stops_taking_locks_once_most_endpoints_turn_out_to_be_in_another_cluster():
     world = connected(node(B), DOWN, DOWN)
     world.nodes |= {"b:1": node(A), "c:1": node(A)}
     lease = world.hold(token=7)
@@ -238,7 +240,7 @@ def test_a_leader_address_that_leads_to_another_cluster_is_not_followed():
     [[node(B)], [node(B)] * 3, [DOWN, node(B, down="x"), node(B, down="x")], [old_node()] * 3],
     ids=["one", "three", "one of them is down", "an old version"],
 )
-def test_old_tokens_and_sessions_are_not_sent_to_a_replacement_cluster(nodes: list[Any]):
+def test_client_does_not_send_old_fencing_tokens_or_session_ids_to_a_replacement_cluster(nodes: list[Any]):
     world = connected(*[node(A)] * len(nodes))
     world.served.clear()
     leases = [world.hold(token=7), world.hold(session_id=3)]
@@ -273,7 +275,7 @@ def test_in_flight_lock_request_gets_an_id_from_the_new_clusters_clock():
         pytest.param([node(A, leader_id=0), restored(B, A), restored(B, A)], id="an old disk came back"),
     ],
 )
-def test_a_restored_cluster_is_followed_with_all_leases(nodes: list[Any]):
+def test_client_keeps_its_leases_when_switching_to_a_cluster_restored_from_backup(nodes: list[Any]):
     world = connected(node(A), node(A), node(A))
     leases = [world.hold(token=7), world.hold(session_id=3)]
     world.become(*nodes)
@@ -282,7 +284,7 @@ def test_a_restored_cluster_is_followed_with_all_leases(nodes: list[Any]):
     assert world.finish(world.submit(calls.unlock(7).issued_at(leases[0].opened))).released
 
 
-def test_a_second_restore_of_the_same_backup_is_followed():
+def test_client_switches_to_a_second_cluster_restored_from_the_same_backup():
     world = connected(restored(B, A))
     lease = world.hold(token=7)
     world.become(restored(C, A))
@@ -291,14 +293,14 @@ def test_a_second_restore_of_the_same_backup_is_followed():
 
 
 @pytest.mark.parametrize("leader_id", [1, 0], ids=["with a leader", "in an election"])
-def test_a_restored_copy_is_not_followed_while_the_original_runs(leader_id: int):
+def test_client_does_not_switch_to_a_restored_cluster_while_the_original_is_running(leader_id: int):
     world = connected(node(A), node(A), node(A))
     world.become(restored(B, A), node(A, leader_id=leader_id), node(A, leader_id=leader_id))
     world.finish(world.lock())
     assert (world.engine.clusters.id, world.served[-1][0] != "a:1") == (A, True)
 
 
-def test_a_copy_that_ran_beside_the_original_is_not_followed_on_one_endpoint_of_three():
+def test_client_does_not_fail_over_to_a_lone_restored_node_that_ran_beside_the_original_cluster():
     world = World(node(A), node(A), restored(B, A))
     assert world.locks_at() != "c"
     world.become(DOWN, DOWN, restored(B, A))
@@ -317,7 +319,7 @@ def test_leases_of_a_restored_cluster_are_not_carried_back_to_the_original():
 # ---- nodes without an ID
 
 
-def test_an_upgrade_that_brings_an_id_changes_nothing_for_the_client():
+def test_client_keeps_its_lease_through_a_rolling_upgrade_that_assigns_a_cluster_id():
     world = connected(old_node(), old_node(), old_node())
     lease = world.hold(token=7)
     upgraded = node("", version_in_force=3)
@@ -333,7 +335,7 @@ def test_an_upgrade_that_brings_an_id_changes_nothing_for_the_client():
     assert (lease.is_lost, world.warnings, world.engine.clusters.id) == (False, [], A)
 
 
-def test_a_stray_node_with_an_id_is_not_taken_for_the_upgraded_cluster():
+def test_client_does_not_mistake_another_clusters_node_for_an_upgraded_node_of_its_own():
     world = connected(old_node(), old_node(), old_node())
     world.become(old_node(), node(B), old_node())
     assert world.locks_at() != "b"
@@ -351,7 +353,7 @@ def test_client_learns_a_cluster_id_that_is_assigned_after_it_connects():
     assert world.engine.clusters.id == A
 
 
-def test_a_node_that_has_no_id_yet_is_not_used_until_it_has_one():
+def test_client_does_not_use_a_node_that_has_no_cluster_id_yet():
     """It may be an emptied node of our cluster, or the first moment of a new cluster."""
     world = connected(node(A))
     world.become(node("", version_in_force=1))
@@ -377,7 +379,9 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-def test_both_clients_log_a_stray_node_and_refuse_an_even_split(stack: ExitStack, caplog: pytest.LogCaptureFixture):
+def test_sync_and_async_clients_log_another_clusters_node_and_reject_a_tie_between_clusters(
+    stack: ExitStack, caplog: pytest.LogCaptureFixture
+):
     stray, *ours = (stack.enter_context(FakeNode(cluster_id=each)) for each in (B, A, A))
     endpoints = [each.endpoint for each in (stray, *ours)]
 

@@ -12,7 +12,7 @@ from lockd_client._core.operation import Link
 from tests.client.fake_node import FakeNode
 
 
-def test_links_wait_only_for_those_to_the_same_endpoint():
+def test_limit_on_concurrent_connection_attempts_applies_per_endpoint():
     queue, started = ConnectQueue(), list[Link]()
     *first, waiting, closed = (Link("a:1", is_stream=True, time=0) for _ in range(CONNECTING_MAX + 2))
     elsewhere = Link("b:1", is_stream=True, time=0)

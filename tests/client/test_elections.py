@@ -40,7 +40,9 @@ def test_each_call_of_a_synchronized_function_holds_the_lock(node: FakeNode, cli
     assert (node.holds, work.__name__, work.__doc__) == ({}, "work", "Does it.")
 
 
-def test_the_name_of_the_lock_may_depend_on_the_call(node: FakeNode, client: LockdClient) -> None:
+def test_synchronized_decorator_can_derive_the_lock_name_from_the_call_arguments(
+    node: FakeNode, client: LockdClient
+) -> None:
     @client.synchronized(lambda path, force=False: f"file/{path}")
     def write(path: str, force: bool = False) -> None:
         assert f"file/{path}" in node.holds
@@ -134,7 +136,7 @@ def test_leader_returns_the_value_and_token_of_the_elected_client(node: FakeNode
     assert client.leader("scheduler") is None
 
 
-def test_a_lock_that_is_shared_has_no_leader(client: LockdClient) -> None:
+def test_shared_lock_holder_is_not_reported_as_an_election_leader(client: LockdClient) -> None:
     with client.lock("a", shared=True):
         assert client.leader("a") is None
 

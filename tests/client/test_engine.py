@@ -26,7 +26,7 @@ def fields(operations: Sequence[lockd_pb2.Operation]) -> list[str | None]:
     return [operation.WhichOneof("what") for operation in operations]
 
 
-def test_new_link_reads_the_cluster_clock_before_sending_calls(bench: Bench) -> None:
+def test_client_reads_the_cluster_clock_before_sending_calls_on_a_new_connection(bench: Bench) -> None:
     bench.lock()
     assert [action.link.endpoint for action in bench.actions(Open)] == ["a:1"]
     bench.open()
@@ -96,7 +96,7 @@ def test_requests_acknowledge_the_responses_received_so_far(bench: Bench) -> Non
     assert fourth.lock.request.answered_below == 3
 
 
-def test_the_leader_is_preferred_and_the_old_link_drains(bench: Bench) -> None:
+def test_busy_client_switches_to_the_leader_and_drains_its_old_connection(bench: Bench) -> None:
     bench.be_busy()
     waiting = bench.lock(wait=math.inf)
     old = bench.open(leader_id=2, leader_address="l:9")
@@ -122,7 +122,7 @@ def test_client_does_not_reconnect_to_the_leader_under_another_address(bench: Be
     assert bench.engine.links.standby is None
 
 
-def test_current_link_is_kept_if_the_leader_is_unreachable(bench: Bench) -> None:
+def test_client_keeps_its_current_connection_if_the_leader_is_unreachable(bench: Bench) -> None:
     bench.be_busy()
     bench.lock()
     old = bench.open(leader_id=2, leader_address="l:9")
@@ -365,7 +365,7 @@ def test_abandoning_a_unary_wait_cancels_its_grpc_call(bench: Bench) -> None:
     assert (CancelCall, ask.key) in kinds
 
 
-def test_a_lease_is_renewed_and_lost_without_a_network() -> None:
+def test_lease_is_suspended_and_then_lost_once_its_renewals_go_unanswered() -> None:
     bench = Bench()
     told: list[tuple[State, float]] = []
     lease = Lease(30, deadline=129.0, sent=100.0, token=7)
@@ -434,7 +434,7 @@ def test_closed_engine_fails_pending_and_new_calls(bench: Bench) -> None:
     assert all(isinstance(each.result, LockdError) for each in [*bench.done, operation])
 
 
-def test_alarm_is_no_later_than_the_next_timeout(bench: Bench) -> None:
+def test_client_schedules_its_wakeup_no_later_than_the_next_timeout(bench: Bench) -> None:
     bench.lock()
     assert bench.engine.alarm <= bench.time + 2
     bench.open()

@@ -45,7 +45,7 @@ def opened(bench: Bench) -> list[str]:
     return [action.link.endpoint for action in bench.actions(Open)]
 
 
-def test_link_with_a_new_token_takes_over_while_the_old_link_drains(bench: Renewing) -> None:
+def test_connection_with_a_new_access_token_takes_over_while_the_old_connection_drains(bench: Renewing) -> None:
     first = bench.submit(calls.is_locked("a"))
     old = bench.open()
     (sent,) = bench.out(old)
@@ -65,7 +65,7 @@ def test_link_with_a_new_token_takes_over_while_the_old_link_drains(bench: Renew
     assert opened(bench) == []
 
 
-def test_old_link_stays_in_use_if_the_new_token_is_rejected(bench: Renewing) -> None:
+def test_old_connection_stays_in_use_if_the_new_access_token_is_rejected(bench: Renewing) -> None:
     bench.submit(calls.is_locked("a"))
     old = bench.open()
     (sent,) = bench.out(old)
@@ -84,7 +84,7 @@ def test_old_link_stays_in_use_if_the_new_token_is_rejected(bench: Renewing) -> 
     assert bench.link is old
 
 
-def test_standby_link_takes_over_when_the_old_link_breaks(bench: Renewing) -> None:
+def test_standby_connection_takes_over_when_the_old_connection_breaks(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
     old = bench.open()
     bench.turn("2")
@@ -100,7 +100,7 @@ def test_standby_link_takes_over_when_the_old_link_breaks(bench: Renewing) -> No
     assert isinstance(operation.result, Answer)
 
 
-def test_call_rejected_with_an_old_token_is_retried_with_the_new_one(bench: Renewing) -> None:
+def test_call_rejected_with_an_old_access_token_is_retried_with_the_new_one(bench: Renewing) -> None:
     """This is safe even for a call without a request id, because the rejected call had no effect."""
     operation = bench.lock()
     link = bench.open()
@@ -153,7 +153,7 @@ def test_call_is_retried_if_one_node_fails_tls_and_another_is_down(bench: Renewi
     assert operation.result is None
 
 
-def test_status_lost_by_grpc_is_treated_as_a_reconnect_request() -> None:
+def test_internal_error_from_grpc_core_is_treated_as_a_request_to_reconnect() -> None:
     lost = Failure(endpoint="a:1", code="INTERNAL", details="Internal error from Core")
     assert channels.restore_lost_status(lost).reason == RECONNECT
     for other in (

@@ -249,7 +249,7 @@ def test_call_without_a_request_id_is_retried_after_a_no_leader_error(
 
 
 @pytest.mark.parametrize("step", [BROKE_OFF, Fail(UNAVAILABLE, "NO_ANSWER")], ids=lambda step: step.reason)
-def test_a_renewal_whose_outcome_is_unknown_carries_no_request(
+def test_outcome_unknown_error_from_a_lease_renewal_has_no_request_id(
     nodes: list[FakeNode], step: Fail, client_clock: ClientClock
 ) -> None:
     with LockdClient(port=nodes[0].port, timeout=0.3) as client:
@@ -302,7 +302,9 @@ def test_status_of_one_node_asks_that_node_once(
     assert client.status().node_id == 1
 
 
-def test_the_whole_call_ends_by_its_timeout(nodes: list[FakeNode], client_clock: ClientClock) -> None:
+def test_client_timeout_limits_the_whole_call_when_every_node_hangs(
+    nodes: list[FakeNode], client_clock: ClientClock
+) -> None:
     timeout = 0.5
     with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=timeout) as client:
         client.is_locked("a")

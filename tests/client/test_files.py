@@ -65,7 +65,7 @@ def test_secret_of_arbitrary_bytes_is_unchanged(content: bytes) -> None:
     assert files.secret(content) == content
 
 
-def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_certificate_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "gone"))
     cert, key = (path.read_bytes() for path in CertificateAuthority(tmp_path).node(1))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -76,7 +76,9 @@ def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch:
         load_chain(context, key, cert)
 
 
-def test_a_wrong_key_is_reported_as_such_without_memfd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mismatched_tls_key_is_distinguished_from_a_malformed_key_without_memfd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delattr("os.memfd_create", raising=False)
     authority = CertificateAuthority(tmp_path)
     (cert, _), (_, other_key) = authority.node(1), authority.node(2)

@@ -132,7 +132,7 @@ def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node:
     ]
 
 
-def test_a_child_counts_re_entrant_acquisitions_on_its_own(node: FakeNode) -> None:
+def test_forked_child_does_not_inherit_the_acquisition_count_of_a_reentrant_lock(node: FakeNode) -> None:
     out = run(
         """
         import os
@@ -238,7 +238,7 @@ def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: Fa
 
 
 @pytest.mark.parametrize("kind", ["LockdClient", "AsyncLockdClient"])
-def test_children_of_a_client_that_was_not_used_yet_are_different_clients(node: FakeNode, kind: str) -> None:
+def test_children_forked_before_a_client_is_first_used_get_distinct_client_ids(node: FakeNode, kind: str) -> None:
     """As with Celery or gunicorn's --preload, two children send identical first requests. Only one may get the lock."""
     out = run(
         f"""
@@ -264,7 +264,7 @@ def test_children_of_a_client_that_was_not_used_yet_are_different_clients(node: 
     assert len({call.request.client for call in node.calls(lockd_pb2.LockRequest)}) == 2
 
 
-def test_forked_children_of_an_asyncio_client_have_different_agents(node: FakeNode) -> None:
+def test_asyncio_client_has_a_distinct_caller_id_in_each_forked_child(node: FakeNode) -> None:
     out = run(
         """
         import asyncio, os
@@ -286,7 +286,7 @@ def test_forked_children_of_an_asyncio_client_have_different_agents(node: FakeNo
     assert len(set(out.split())) == 3
 
 
-def test_threads_that_start_together_in_a_child_have_different_agents(node: FakeNode) -> None:
+def test_threads_that_start_together_in_a_forked_child_get_distinct_caller_ids(node: FakeNode) -> None:
     out = run(
         """
         import os, threading
@@ -337,7 +337,9 @@ WITHOUT_HOOKS = """
 
 
 @pytest.mark.parametrize(("kind", "wait"), [("LockdClient", ""), ("AsyncLockdClient", "asyncio.run")])
-def test_children_forked_without_hooks_have_their_own_identities(node: FakeNode, kind: str, wait: str) -> None:
+def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owners(
+    node: FakeNode, kind: str, wait: str
+) -> None:
     script = f"""
     lock = {kind}().lock("a", metadata={{"made": "before the fork"}})
     for _ in range(2):
@@ -358,7 +360,7 @@ def test_child_forked_without_hooks_from_a_holder_holds_nothing_and_fails_at_onc
     assert (owned, "set lazy-apps" in error) == ("False", True)
 
 
-def test_child_fails_at_once_if_fork_support_is_off(node: FakeNode) -> None:
+def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off(node: FakeNode) -> None:
     script = """
     client = LockdClient()
     client.status()
@@ -368,7 +370,7 @@ def test_child_fails_at_once_if_fork_support_is_off(node: FakeNode) -> None:
     assert "Set GRPC_ENABLE_FORK_SUPPORT=1" in run(turn_off + WITHOUT_HOOKS + script, node)
 
 
-def test_unused_client_has_drawn_no_random_identity(node: FakeNode) -> None:
+def test_client_does_not_generate_its_random_ids_before_first_use(node: FakeNode) -> None:
     script = """
         import os
         from lockd_client import LockdClient

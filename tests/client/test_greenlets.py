@@ -92,7 +92,7 @@ def test_asyncio_client_is_rejected_if_threads_are_monkey_patched(patch: str) ->
 
 
 @pytest.mark.parametrize("library", PATCH)
-def test_greenlets_are_separate_agents_if_the_client_was_imported_before_patching(library: str) -> None:
+def test_greenlets_get_distinct_caller_ids_if_the_client_was_imported_before_monkey_patching(library: str) -> None:
     program = f"""
 from lockd_client import LockdClient
 {PATCH[library]}

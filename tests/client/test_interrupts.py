@@ -96,7 +96,7 @@ def test_signal_handler_can_call_the_client_that_it_interrupted(number: signal.S
         assert list(node.holds) == ["by the handler"]
 
 
-def test_a_finalizer_that_calls_the_client_inside_its_bookkeeping_is_refused() -> None:
+def test_reentrant_client_call_during_a_client_state_update_raises_instead_of_deadlocking() -> None:
     """A finalizer can run at any moment and in any thread, and would deadlock if it waited for the client."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a")
@@ -114,7 +114,7 @@ def test_a_finalizer_that_calls_the_client_inside_its_bookkeeping_is_refused() -
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # Python 3.12 says that it is risky
-def test_a_child_that_another_thread_forks_gets_its_signals(handled: list[int]) -> None:
+def test_child_forked_by_another_thread_does_not_inherit_the_main_threads_signal_deferral(handled: list[int]) -> None:
     """The fork happens while the main thread is deferring signals."""
     codes: list[int] = []
 

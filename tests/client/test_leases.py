@@ -42,7 +42,7 @@ def test_lease_is_renewed_at_a_third_of_its_ttl() -> None:
     assert (held.deadline, held.due()) == (39.0, 20.0)
 
 
-def test_lease_without_renewals_is_due_only_at_its_deadline() -> None:
+def test_lease_without_renewals_needs_no_wakeup_before_its_deadline() -> None:
     assert lease(renews=False).due() == 29.0
     assert lease(math.inf, ttl=0).due() == math.inf
 

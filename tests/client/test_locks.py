@@ -78,7 +78,7 @@ def test_waiting_threads_acquire_the_lock_one_after_another(node: FakeNode, clie
     assert tokens == list(range(2, 10))
 
 
-def test_threads_that_share_an_object_take_turns(client: LockdClient) -> None:
+def test_threads_that_share_a_lock_object_hold_it_one_at_a_time(client: LockdClient) -> None:
     lock, inside, most = client.lock("a"), [0], [0]
 
     def work() -> None:
@@ -344,7 +344,7 @@ def test_expired_session_loses_its_locks(node: FakeNode, client: LockdClient, cl
         lock.release()
 
 
-def test_re_entrant_locks_share_the_clients_session_and_the_threads_agent(node: FakeNode, client: LockdClient) -> None:
+def test_reentrant_locks_of_one_thread_share_a_session_id_and_a_caller_id(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", reentrant=True), client.lock("b", reentrant=True):
         first, second = node.calls(lockd_pb2.LockRequest)
         assert first.session_id == second.session_id != 0
@@ -352,7 +352,7 @@ def test_re_entrant_locks_share_the_clients_session_and_the_threads_agent(node: 
         assert first.reentrant
 
 
-def test_every_thread_has_an_agent_of_its_own(node: FakeNode, client: LockdClient) -> None:
+def test_each_thread_sends_a_distinct_caller_id_in_its_lock_requests(node: FakeNode, client: LockdClient) -> None:
     def work(name: str) -> None:
         with client.lock(name):
             pass

@@ -231,7 +231,7 @@ def test_the_clients_of_a_failed_node_spread_over_the_others_and_return_later() 
     assert {client.node for client in clients} == {"b:1"}
 
 
-def test_a_client_that_cannot_reach_the_chosen_member_stays_and_keeps_its_lease() -> None:
+def test_idle_client_keeps_its_node_and_lease_if_its_rebalancing_target_is_unreachable() -> None:
     seed = next(seed for seed, client in enumerate(idle_clients(12)) if client.node == LEARNER)
     client = Client(seed)
     client.response_s[LEARNER] = SILENT
@@ -264,7 +264,7 @@ def test_only_a_busy_client_moves_to_the_leader_and_it_leaves_again_when_it_is_i
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_no_move_sends_an_access_token_to_another_host_in_clear_text(seed: int) -> None:
+def test_client_does_not_rebalance_to_another_host_if_its_access_token_would_go_in_clear_text(seed: int) -> None:
     client = Client(seed, token=TOKEN)
     client.leader = "c:1"
     client.hold()
@@ -274,7 +274,7 @@ def test_no_move_sends_an_access_token_to_another_host_in_clear_text(seed: int) 
     assert len(client.opened) == 1
 
 
-def test_wanted_checks_do_not_move_an_idle_client_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_polling_for_lock_waiters_does_not_move_an_idle_client_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     seed = next(seed for seed, client in enumerate(idle_clients(12)) if client.node == "c:1")
     client, driver = Client(seed), Mock()
     monkeypatch.setattr("lockd_client._core.wanted.now", lambda: client.time)
@@ -357,7 +357,7 @@ def test_a_renewal_does_not_take_a_slow_node_for_a_dead_one(is_connected: bool) 
 @pytest.mark.parametrize("has_settled", [True, False])
 @pytest.mark.parametrize("slow_part", ["nodes", "log"])
 @pytest.mark.parametrize(("ttl", "delay_s"), [(9, 2.7), (30, 3.5), (30, 4.5), (30, 8), (30, 12), (600, 19)])
-def test_a_lease_survives_responses_that_outlast_its_attempts(
+def test_lease_survives_renewal_responses_that_arrive_after_the_attempt_timeout(
     ttl: float, delay_s: float, slow_part: str, has_settled: bool
 ) -> None:
     for seed in range(5):
@@ -461,7 +461,9 @@ def test_a_lease_is_renewed_elsewhere_if_its_node_falls_silent(ttl: float) -> No
 
 
 @pytest.mark.parametrize(("election_s", "within_s"), [(0.45, 0.6), (0.7, 0.8), (0.95, 1.1), (1.7, 1.9)])
-def test_a_caller_leaves_a_silent_leader_once_another_node_knows_the_next(election_s: float, within_s: float) -> None:
+def test_call_fails_over_from_an_unresponsive_leader_once_another_node_knows_the_new_leader(
+    election_s: float, within_s: float
+) -> None:
     client = Client()
     client.call()
     client.response_s["a:1"] = SILENT
@@ -489,7 +491,7 @@ def test_client_finds_the_new_leader_with_one_node_silent_and_another_down() -> 
     assert client.node == "c:1"
 
 
-def test_a_caller_leaves_a_silent_follower() -> None:
+def test_call_fails_over_from_an_unresponsive_follower() -> None:
     client = Client()
     client.leader = "c:1"
     client.call()
@@ -497,7 +499,7 @@ def test_a_caller_leaves_a_silent_follower() -> None:
     assert client.call() < 1.1
 
 
-def test_a_waiter_leaves_a_silent_leader() -> None:
+def test_lock_waiter_fails_over_from_an_unresponsive_leader() -> None:
     client = Client()
     waiter = client.engine.submit(lock(WANTS, wait=math.inf), ignore_result, client.time)
     client.run(0.1)
@@ -562,7 +564,7 @@ def test_waiting_client_sends_few_pings() -> None:
     assert client.pings <= 20
 
 
-def test_long_wait_leaves_a_silent_node_before_the_cluster_withdraws_it() -> None:
+def test_lock_waiter_fails_over_from_an_unresponsive_node_before_the_cluster_dequeues_it() -> None:
     for client, waiter in map(waiting_client, range(45)):
         silent = client.node
         client.response_s[silent] = SILENT
@@ -571,7 +573,7 @@ def test_long_wait_leaves_a_silent_node_before_the_cluster_withdraws_it() -> Non
         assert client.node != silent
 
 
-def test_long_wait_opens_no_connections_because_its_node_is_slow() -> None:
+def test_lock_waiter_opens_no_new_connections_when_its_node_is_slow() -> None:
     client, _ = waiting_client(0)
     client.opened.clear()
     client.response_s[client.node] = 2.0

@@ -35,7 +35,9 @@ def partition_once_queued(server, client):
 @pytest.mark.parametrize(
     ("timeout", "outage"), [(HOUR, 40), (None, 40), pytest.param(HOUR, 700, marks=pytest.mark.slow)]
 )
-def test_wait_survives_an_outage(lockd_server, lockd_client, holder, in_thread, caplog, reentrant, timeout, outage):
+def test_waiting_acquire_gets_the_lock_after_a_network_outage(
+    lockd_server, lockd_client, holder, in_thread, caplog, reentrant, timeout, outage
+):
     """The short outage outlasts the session, and the long one also outlasts the request id and its record."""
     lock = lockd_client.lock("a", ttl=20, reentrant=reentrant)
     waits = in_thread(lock.acquire, timeout=timeout)
@@ -52,7 +54,7 @@ def test_wait_survives_an_outage(lockd_server, lockd_client, holder, in_thread, 
 
 
 @pytest.mark.anyio
-async def test_async_wait_survives_an_outage(lockd_server, holder):
+async def test_waiting_async_acquire_gets_the_lock_after_a_network_outage(lockd_server, holder):
     async with lockd_server.async_client() as client:
         lock = client.lock("a", ttl=20, reentrant=True)
         waits = asyncio.ensure_future(lock.acquire(timeout=HOUR))
@@ -65,7 +67,9 @@ async def test_async_wait_survives_an_outage(lockd_server, holder):
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_wait_can_begin_during_an_outage(lockd_server, lockd_client, in_thread, reentrant):
+def test_acquire_started_during_a_network_outage_gets_the_lock_afterwards(
+    lockd_server, lockd_client, in_thread, reentrant
+):
     lockd_client.is_locked("a")
     lockd_server.partition(lockd_client)
     lock = lockd_client.lock("a", reentrant=reentrant)
@@ -85,7 +89,9 @@ def test_client_that_never_reached_a_node_fails_after_its_timeout(lockd_server, 
     assert isinstance(waits.exception(TIMEOUT_S), Unavailable)
 
 
-def test_default_wait_that_was_never_queued_fails_after_the_timeout(lockd_server, lockd_client, in_thread):
+def test_default_acquire_that_never_reaches_the_lock_queue_fails_after_the_client_timeout(
+    lockd_server, lockd_client, in_thread
+):
     lockd_client.is_locked("a")
     lockd_server.partition(lockd_client)
     waits = in_thread(lockd_client.lock("a").acquire)
@@ -94,7 +100,9 @@ def test_default_wait_that_was_never_queued_fails_after_the_timeout(lockd_server
     assert isinstance(waits.exception(TIMEOUT_S), OutcomeUnknown)
 
 
-def test_outage_that_outlasts_the_wait_is_an_error(lockd_server, lockd_client, holder, in_thread):
+def test_acquire_raises_outcome_unknown_if_a_network_outage_outlasts_its_timeout(
+    lockd_server, lockd_client, holder, in_thread
+):
     waits = in_thread(lockd_client.lock("a").acquire, timeout=30)
     partition_once_queued(lockd_server, lockd_client)
     lockd_server.advance(29)
@@ -103,7 +111,7 @@ def test_outage_that_outlasts_the_wait_is_an_error(lockd_server, lockd_client, h
     assert isinstance(waits.exception(TIMEOUT_S), OutcomeUnknown)
 
 
-def test_wait_ends_on_time_although_it_was_queued_late(lockd_server, lockd_client, holder, in_thread):
+def test_acquire_times_out_on_time_even_if_an_outage_delayed_its_request(lockd_server, lockd_client, holder, in_thread):
     lockd_client.is_locked("a")
     lockd_server.advance(61)  # The client must fetch the cluster time again before it sends the request.
     lockd_server.partition(lockd_client)

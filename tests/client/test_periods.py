@@ -32,7 +32,9 @@ def unix(text):
         (DAY_S, "Pacific/Apia", "2011-12-29 12:00-10:00", "2011-12-29/1d", "2011-12-31 00:00+14:00"),
     ],
 )
-def test_period_is_the_same_in_a_named_zone_and_in_the_system_zone(every, zone, moment, key, end):
+def test_scheduled_job_period_is_the_same_whether_its_time_zone_is_explicit_or_the_system_default(
+    every, zone, moment, key, end
+):
     with time_zone("Pacific/Chatham"):
         assert checked_schedule(every, zone).period_at(unix(moment)) == (key, unix(end))
     with time_zone(zone):
@@ -41,7 +43,7 @@ def test_period_is_the_same_in_a_named_zone_and_in_the_system_zone(every, zone, 
 
 @pytest.mark.parametrize("zone", ["America/Havana", "Australia/Lord_Howe", "Africa/Casablanca"])
 @pytest.mark.parametrize(("every", "count"), [(6 * HOUR_S, 4 * 364), (DAY_S, 364), (WEEK_S, 52)])
-def test_periods_cover_a_year_without_gaps_or_repeats(zone, every, count):
+def test_scheduled_job_periods_cover_a_year_without_gaps_or_repeats(zone, every, count):
     schedule = Schedule(every, ZoneInfo(zone))
     moment, keys = datetime(2024, 1, 1, tzinfo=schedule.zone).timestamp(), []
     for _ in range(count):

@@ -74,7 +74,7 @@ def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(
+def test_garbage_collected_reentrant_lock_is_released_after_its_ttl_while_other_locks_stay_held(
     node: FakeNode, client_clock: ClientClock
 ) -> None:
     """It ends no sooner than a lock with its own lease would, and reports a loss. Other locks in the session stay."""
@@ -97,7 +97,7 @@ def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(
 
 
 @pytest.mark.slow
-def test_a_clients_own_sessions_end_once_it_is_dropped_with_its_locks(
+def test_implicit_lock_sessions_close_once_the_client_and_its_locks_are_garbage_collected(
     node: FakeNode, client_clock: ClientClock
 ) -> None:
     with LockdClient(port=node.port) as another:

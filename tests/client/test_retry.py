@@ -123,5 +123,5 @@ def test_definitive_rejection_overrides_an_earlier_unknown_outcome(
     assert error.reason == reason
 
 
-def test_superseded_attempt_is_retried() -> None:
+def test_request_aborted_as_superseded_is_retried() -> None:
     assert AttemptLog(Repeat.SAFE).failed(failure("ABORTED", "SUPERSEDED")) is None

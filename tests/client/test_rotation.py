@@ -50,7 +50,7 @@ def retired(client: LockdClient) -> bool:
 
 
 @pytest.mark.slow
-def test_a_new_token_is_used_without_a_failed_call(
+def test_client_switches_to_a_new_access_token_without_a_failed_call(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
@@ -66,7 +66,7 @@ def test_a_new_token_is_used_without_a_failed_call(
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
 
-def test_revoking_a_replaced_token_fails_no_calls(
+def test_revoking_a_replaced_access_token_fails_no_calls(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
@@ -80,7 +80,7 @@ def test_revoking_a_replaced_token_fails_no_calls(
 
 
 @pytest.mark.slow
-def test_calls_succeed_while_the_new_token_is_not_yet_accepted(
+def test_calls_succeed_while_the_node_does_not_yet_accept_the_new_access_token(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca) as client:
@@ -165,7 +165,7 @@ def test_asyncio_client_rotates_credentials_without_a_failed_call(
     asyncio.run(use())
 
 
-def test_a_wait_keeps_its_place_while_the_token_is_replaced(
+def test_waiting_lock_request_is_not_resent_when_the_access_token_is_replaced(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)

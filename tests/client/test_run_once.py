@@ -26,7 +26,7 @@ def test_a_lock_that_is_released_early_is_free_after_the_minimum_time(
     assert not lockd_server.holders("a")
 
 
-def test_longer_work_keeps_the_lock_and_releases_it_at_once(
+def test_lock_held_past_its_minimum_hold_time_is_freed_immediately_on_release(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     with lockd_client.lock_all(["a", "b"], ttl=10, at_least=20) as lock:
@@ -35,7 +35,9 @@ def test_longer_work_keeps_the_lock_and_releases_it_at_once(
     assert not lockd_server.holders("b")
 
 
-def test_the_minimum_time_outlasts_the_client(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_lock_stays_held_for_its_minimum_hold_time_after_the_client_closes(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     lockd_client.lock("a", ttl=10, at_least=50).acquire()
     lockd_client.close()
     lockd_server.advance(49)
@@ -44,7 +46,7 @@ def test_the_minimum_time_outlasts_the_client(lockd_server: InProcessLockd, lock
     assert not lockd_server.holders("a")
 
 
-def test_waiting_for_ones_own_earlier_hold_is_no_deadlock(
+def test_reacquiring_a_lock_within_its_minimum_hold_time_waits_without_a_deadlock_error(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     with lockd_client.lock("a", at_least=50):
@@ -56,12 +58,12 @@ def test_waiting_for_ones_own_earlier_hold_is_no_deadlock(
             assert lock.owned
 
 
-def test_an_early_release_reports_a_broken_lock(lockd_client: LockdClient) -> None:
+def test_releasing_a_broken_lock_before_its_minimum_hold_time_raises_lock_lost(lockd_client: LockdClient) -> None:
     with pytest.raises(LockLost), lockd_client.lock("a", at_least=50) as lock:
         lockd_client.break_hold(lock.token, reason="test")
 
 
-def test_at_least_above_the_cluster_limit_raises_and_holds_no_lock(
+def test_minimum_hold_time_above_the_cluster_limit_raises_and_leaves_the_lock_free(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     with pytest.raises(InvalidArgument, match="^at_least .*86400 s"):
@@ -79,7 +81,7 @@ def test_at_least_above_the_cluster_limit_raises_and_holds_no_lock(
         ({"at_least": 5, "reentrant": True}, "at_least requires a ttl, and no session or reentrant"),
     ],
 )
-def test_invalid_at_least_options_are_rejected(options: dict[str, Any], text: str) -> None:
+def test_invalid_minimum_hold_time_options_are_rejected(options: dict[str, Any], text: str) -> None:
     with LockdClient("127.0.0.1:1") as client, pytest.raises(InvalidArgument, match=text):
         client.lock("a", **options)
 

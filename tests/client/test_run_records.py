@@ -39,7 +39,7 @@ def monday(lockd_server, monkeypatch):
     monkeypatch.setattr(clock, "_unix_offset", 1_704_067_201 - clock.now())
 
 
-def test_function_runs_until_it_succeeds_once_for_each_key(lockd_client):
+def test_run_once_runs_a_function_until_it_succeeds_once_for_each_key(lockd_client):
     @lockd_client.run_once("index", key=lambda version: version, owner="ann")
     def build(version):
         if (current_run().key, current_run().attempt) == ("v1", 1):
@@ -59,7 +59,7 @@ def test_function_runs_until_it_succeeds_once_for_each_key(lockd_client):
         build(None)
 
 
-async def test_waiter_takes_over_from_a_cancelled_task_and_the_rest_skip(lockd_server):
+async def test_one_run_once_waiter_takes_over_from_a_cancelled_task_and_the_rest_skip_the_work(lockd_server):
     started = asyncio.Event()
 
     @lockd_server.async_client().run_once("index", key="v1")
@@ -77,7 +77,7 @@ async def test_waiter_takes_over_from_a_cancelled_task_and_the_rest_skip(lockd_s
     assert [result for result in await others if result is not None] == [2]
 
 
-async def test_coroutine_that_was_not_awaited_is_no_success(lockd_server):
+async def test_run_once_records_no_success_if_the_function_returns_an_unawaited_coroutine(lockd_server):
     async with lockd_server.async_client() as client:
 
         @client.run_once("index", key="v1")
@@ -90,7 +90,7 @@ async def test_coroutine_that_was_not_awaited_is_no_success(lockd_server):
 
 
 @pytest.mark.anyio
-async def test_client_for_django_views_records_success(lockd_server):
+async def test_run_lock_of_the_django_view_client_records_a_successful_run(lockd_server):
     from lockd_client.django.blocking_work import ViewClient
 
     async with ViewClient(lockd_server.endpoint) as client:
@@ -99,7 +99,7 @@ async def test_client_for_django_views_records_success(lockd_server):
         assert [record.succeeded async for record in client.runs()] == [True]
 
 
-def test_running_or_exhausted_work_is_not_mistaken_for_done(lockd_server, lockd_client):
+def test_run_once_raises_if_the_job_is_still_running_or_has_no_attempts_left(lockd_server, lockd_client):
     build = lockd_server.client().run_once("index", key="v1", attempts=1, wait=0)(pytest.fail)
     lock = lockd_client.run_lock("index", "v1")
     lock.acquire()
@@ -114,7 +114,7 @@ def test_running_or_exhausted_work_is_not_mistaken_for_done(lockd_server, lockd_
     assert pickle.loads(pickle.dumps(refusal.value)).record.attempts == 1
 
 
-def test_already_done_from_inside_the_function_is_a_failure(lockd_client):
+def test_run_once_records_no_success_if_the_function_itself_raises_already_done(lockd_client):
     inner = pickle.loads(pickle.dumps(lockd_client.run_lock("inner", "v1")))
     with inner:
         pass
@@ -123,7 +123,7 @@ def test_already_done_from_inside_the_function_is_a_failure(lockd_client):
     assert not lockd_client.run_record("outer", "v1").succeeded
 
 
-def test_record_expires_after_keep(lockd_server, lockd_client):
+def test_run_once_runs_the_function_again_after_the_retention_period(lockd_server, lockd_client):
     build = lockd_client.run_once("index", key="v1", keep=60)(lambda: "built")
     assert build() == "built"
     lockd_server.advance(59)
@@ -133,7 +133,7 @@ def test_record_expires_after_keep(lockd_server, lockd_client):
 
 
 @pytest.mark.parametrize("noticed", [False, True])
-def test_lost_lock_records_no_success(lockd_server, lockd_client, noticed):
+def test_run_once_records_no_success_if_its_lock_is_lost(lockd_server, lockd_client, noticed):
     @lockd_client.run_once("index", key="v1")
     def build():
         return lockd_server.lose(current_run()) if noticed else lockd_server.expire("index")
@@ -157,7 +157,7 @@ def release_during_partition(lockd_server, client, pool):
     return release
 
 
-def test_success_is_recorded_after_an_outage_that_outlasts_the_timeout(lockd_server, lockd_client, pool):
+def test_job_success_is_recorded_after_an_outage_longer_than_the_client_timeout(lockd_server, lockd_client, pool):
     release = release_during_partition(lockd_server, lockd_client, pool)
     lockd_server.heal(lockd_client)
     lockd_server.advance(5)
@@ -165,7 +165,9 @@ def test_success_is_recorded_after_an_outage_that_outlasts_the_timeout(lockd_ser
     assert lockd_client.run_record("index", "v1").succeeded
 
 
-def test_success_is_reported_as_unknown_after_an_outage_that_outlasts_the_lease(lockd_server, lockd_client, pool):
+def test_recording_job_success_has_an_unknown_outcome_after_an_outage_longer_than_the_lease(
+    lockd_server, lockd_client, pool
+):
     release = release_during_partition(lockd_server, lockd_client, pool)
     lockd_server.advance(30)
     with pytest.raises(SuccessNotRecorded, match="succeeded, but it is not known whether") as failure:
@@ -173,7 +175,7 @@ def test_success_is_reported_as_unknown_after_an_outage_that_outlasts_the_lease(
     assert failure.value.is_unknown
 
 
-def test_receiver_of_a_hand_over_records_the_success(lockd_client):
+def test_new_owner_of_a_handed_over_run_lock_records_the_jobs_success(lockd_client):
     with lockd_client.run_lock("index", "v1") as lock:
         with pytest.raises(InvalidArgument, match="cannot be converted"):
             lock.downgrade()
@@ -186,7 +188,7 @@ def test_receiver_of_a_hand_over_records_the_success(lockd_client):
 
 
 @pytest.mark.usefixtures("monday")
-def test_waiter_gives_up_when_its_period_ends(lockd_server, lockd_client, pool):
+def test_periodic_job_waiting_for_its_lock_times_out_when_its_period_ends(lockd_server, lockd_client, pool):
     job = lockd_server.client().run_once("job", every=20)(lambda: current_run().key)
     with lockd_client.run_lock("job", every=20):
         waiter = pool.submit(job)
@@ -207,7 +209,9 @@ def test_weekly_job_adapts_its_wait_to_the_limit_of_the_node(lockd_client, monke
 
 
 @pytest.mark.usefixtures("monday")
-def test_wait_continues_after_each_step_until_the_period_ends(lockd_server, lockd_client, pool, monkeypatch):
+def test_periodic_job_keeps_waiting_for_its_lock_after_one_lock_request_times_out(
+    lockd_server, lockd_client, pool, monkeypatch
+):
     monkeypatch.setattr("lockd_client._core.periodic_hold.DAY_S", 5)
     with lockd_client.lock("job"):
         waiter = pool.submit(lockd_server.client().run_once("job", every=60)(lambda: "ran"))
@@ -217,7 +221,7 @@ def test_wait_continues_after_each_step_until_the_period_ends(lockd_server, lock
     assert waiter.result(TIMEOUT_S) == "ran"
 
 
-def test_examples_of_the_manual_run_their_work_once(lockd_server, capsys):
+def test_documented_run_once_examples_run_once_per_key_or_period(lockd_server, capsys):
     page = {name: Mock() for name in ("remove_partial_index", "write_index", "make_backup", "migrate")}
     decorators, block = examples("once.md", "In Python")
     exec(decorators, page)
@@ -253,6 +257,6 @@ def test_examples_of_the_manual_run_their_work_once(lockd_server, capsys):
         ({"every": DAY_S, "timezone": "Europe"}, "timezone must be UTC or a name"),
     ],
 )
-def test_invalid_arguments_are_refused_when_the_function_is_decorated(arguments, message):
+def test_run_once_decorator_rejects_invalid_arguments_immediately(arguments, message):
     with LockdClient("127.0.0.1:1") as client, pytest.raises(InvalidArgument, match=message):
         client.run_once("job", **arguments)

@@ -263,7 +263,7 @@ def test_changed_credentials_are_reloaded_only_once_they_are_valid(tmp_path: Pat
     assert found.reload() == 2
 
 
-def test_clear_text_token_requires_loopback_or_insecure() -> None:
+def test_sending_an_access_token_in_clear_text_requires_loopback_or_the_insecure_option() -> None:
     for endpoint in ("db1:2080", "10.0.0.1", "[2001:db8::1]:7", "localhost.example.org"):
         with pytest.raises(InvalidArgument, match=r"token would be sent to .* in clear text: set cacert"):
             LockdClient(endpoints=["127.0.0.1", endpoint], token=TOKEN)

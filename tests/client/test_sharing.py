@@ -174,7 +174,9 @@ def test_every_release_of_a_broken_reentrant_lock_raises_lock_lost(node: FakeNod
 
 @pytest.mark.slow
 @pytest.mark.parametrize("code", [grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAUTHENTICATED])
-def test_a_release_that_was_refused_is_repeated(node: FakeNode, client: LockdClient, code: grpc.StatusCode) -> None:
+def test_rejected_lock_release_is_retried_in_the_background(
+    node: FakeNode, client: LockdClient, code: grpc.StatusCode
+) -> None:
     session = client.open_session(ttl=3600)
     lock = client.lock("a", session=session)
     lock.acquire()
@@ -340,7 +342,9 @@ def test_signal_handler_can_use_the_lock_that_the_main_thread_waits_for(
     assert not lock._mutex._queue
 
 
-def test_rollback_does_not_release_a_later_acquisition(node: FakeNode, client: LockdClient) -> None:
+def test_rolling_back_an_earlier_lock_acquisition_does_not_release_a_later_one(
+    node: FakeNode, client: LockdClient
+) -> None:
     lock = client.lock("a", ttl=30)
     assert lock.acquire()
     before = (0, lock.token)
@@ -351,7 +355,9 @@ def test_rollback_does_not_release_a_later_acquisition(node: FakeNode, client: L
     assert list(node.holds) == ["a"]
 
 
-def test_lock_call_during_a_mutex_update_is_rejected_without_effect(node: FakeNode, client: LockdClient) -> None:
+def test_acquire_and_release_raise_while_the_same_thread_is_updating_the_lock_objects_state(
+    node: FakeNode, client: LockdClient
+) -> None:
     lock = client.lock("a", ttl=30)
     for use in (lock.acquire, lock.release):
         with lock._mutex._guard, pytest.raises(RuntimeError, match="while it was updating its state"):

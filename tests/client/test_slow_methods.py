@@ -11,7 +11,9 @@ from lockd_client._rpc import calls
 
 
 @pytest.mark.parametrize(("endpoints", "seconds"), [(1, 30), (3, 15)])
-def test_report_attempt_gets_the_full_timeout_or_half_with_several_endpoints(endpoints: int, seconds: float) -> None:
+def test_report_rpc_attempt_gets_the_full_timeout_with_one_endpoint_and_half_with_several(
+    endpoints: int, seconds: float
+) -> None:
     report = Operation(reports.report("", 0, math.inf, 10), lambda _: None, 0, 30)
     other = Operation(calls.check_token("a", 1), lambda _: None, 0, 30)
     assert (report.unary_timeout(0, endpoints), other.unary_timeout(0, endpoints)) == (seconds, ATTEMPT_S)

@@ -65,7 +65,9 @@ def healthy() -> Iterator[FakeNode]:
 
 @both_clients
 @pytest.mark.parametrize("answers_first", [True, False])
-def test_a_watch_leaves_a_node_that_hangs(first_event: FirstEvent, answers_first: bool, healthy: FakeNode) -> None:
+def test_event_watch_fails_over_from_a_hung_node_to_a_healthy_one(
+    first_event: FirstEvent, answers_first: bool, healthy: FakeNode
+) -> None:
     with FreezingNode(1) as frozen:
         if not answers_first:
             frozen.before.append(frozen.hang)
@@ -74,12 +76,14 @@ def test_a_watch_leaves_a_node_that_hangs(first_event: FirstEvent, answers_first
 
 @both_clients
 @pytest.mark.parametrize("code", [grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN])
-def test_a_watch_resumes_after_a_reset(first_event: FirstEvent, code: grpc.StatusCode, healthy: FakeNode) -> None:
+def test_event_watch_resumes_after_an_http2_stream_reset(
+    first_event: FirstEvent, code: grpc.StatusCode, healthy: FakeNode
+) -> None:
     healthy.before.append(Fail(code, details="Received RST_STREAM with error code 2"))
     assert first_event([healthy.endpoint]) == 1
 
 
-def test_an_internal_error_of_the_node_is_still_raised(healthy: FakeNode) -> None:
+def test_event_watch_raises_call_failed_on_an_internal_server_error(healthy: FakeNode) -> None:
     healthy.before.append(Fail(grpc.StatusCode.INTERNAL, "INTERNAL"))
     with pytest.raises(CallFailed):
         first_event_blocking([healthy.endpoint])

@@ -35,7 +35,7 @@ def arrived(node: FakeNode) -> set[str | None]:
 # ---- what travels
 
 
-def test_every_call_carries_the_token(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_client_sends_the_access_token_with_every_rpc(node: FakeNode, authority: CertificateAuthority) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))
     with LockdClient(port=node.port, token=TOKEN, cacert=authority.ca) as client:
         assert client.try_lock("a", ttl=30)
@@ -46,7 +46,7 @@ def test_every_call_carries_the_token(node: FakeNode, authority: CertificateAuth
     assert {path.rpartition("/")[2] for path, _ in node.guard.seen} == {"Stream", "Lock", "Status", "Watch"}
 
 
-def test_every_call_of_asyncio_carries_the_token(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_asyncio_client_sends_the_access_token_with_every_rpc(node: FakeNode, authority: CertificateAuthority) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))
 
     async def use() -> None:
@@ -164,7 +164,9 @@ def test_tls_client_skips_a_node_without_tls(node: FakeNode, authority: Certific
 # ---- a node that does not know the caller
 
 
-def test_an_unknown_token_fails_at_once(node: FakeNode, authority: CertificateAuthority) -> None:
+def test_unknown_access_token_raises_unauthenticated_immediately(
+    node: FakeNode, authority: CertificateAuthority
+) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token=OTHER, cacert=authority.ca) as client:
         for call in (
             lambda: client.try_lock("a", ttl=30),
@@ -193,7 +195,7 @@ def test_revoked_token_raises_unauthenticated(
             client.is_locked("a")
 
 
-def test_revocation_rejects_pending_reads_and_leaves_writes_unknown(
+def test_access_token_revocation_fails_pending_reads_and_leaves_write_outcomes_unknown(
     node: FakeNode, authority: CertificateAuthority
 ) -> None:
     """A read is reported as rejected, but a write may have taken effect."""
@@ -221,7 +223,7 @@ def test_revocation_rejects_pending_reads_and_leaves_writes_unknown(
     assert {type(error) for error in ends} == {OutcomeUnknown, Unauthenticated}
 
 
-def test_watch_survives_revocation_only_if_its_token_was_replaced(
+def test_event_watch_survives_access_token_revocation_only_if_the_token_was_replaced(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
     node.state.events.append(lockd_pb2.Event(revision=1, token=7))

@@ -120,7 +120,7 @@ def test_create_token_without_the_admin_role_raises_permission_denied(node: Fake
         client.create_token("ci", "lock")
 
 
-def test_unknown_role_is_translated_to_none() -> None:
+def test_unknown_access_role_number_is_decoded_as_none() -> None:
     assert translate.role_of(99) is None
     assert [translate.role_of(translate.role_message(role)) for role in Role] == list(Role)
 

@@ -56,7 +56,9 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
 
 
 @pytest.mark.parametrize("commit", stored_releases())
-def test_replaying_a_released_log_gives_the_same_changes(commit: str, monkeypatch: pytest.MonkeyPatch):
+def test_replaying_the_raft_log_of_an_earlier_release_gives_the_same_state_changes(
+    commit: str, monkeypatch: pytest.MonkeyPatch
+):
     """A node has to, both beside released nodes in one cluster and when it replays its log after an upgrade."""
     log = RELEASES / commit / "log.xz"
     different = rules.first_difference(log)

@@ -12,7 +12,7 @@ from tests.compatibility.released import RELEASES, stored_releases
 
 
 @pytest.mark.parametrize("commit", stored_releases())
-def test_a_released_record_is_encoded_to_the_same_bytes_today(commit: str, tmp_path: Path):
+def test_node_state_stored_by_an_earlier_release_is_reencoded_to_the_same_bytes(commit: str, tmp_path: Path):
     with tarfile.open(RELEASES / commit / "three-nodes.tar.xz") as archive:
         for member in filter(tarfile.TarInfo.isfile, archive):
             path, content = tmp_path / member.name, archive.extractfile(member)

@@ -157,7 +157,7 @@ def test_breaking_package_metadata_change_is_detected():
 
 
 @pytest.mark.parametrize("commit", releases())
-def test_recorded_settings_override_every_default(commit: str):
+def test_config_compatibility_fixture_gives_every_setting_a_non_default_value(commit: str):
     """Every setting must differ from its default in all.yml, or a change of its meaning would go unnoticed."""
     kept = json.loads((RELEASES / commit / "settings.json").read_text())
     same = {place for place, value in kept["least.yml"].items() if kept["all.yml"].get(place) == value}

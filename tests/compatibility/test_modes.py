@@ -46,7 +46,7 @@ def use_every_feature(wire: Wire) -> int:
     return int(freeze.token)
 
 
-def test_released_programs_work_beside_new_lock_modes_and_wait_for_a_freeze(
+def test_old_clients_work_alongside_new_lock_modes_and_wait_for_a_frozen_lock_prefix(
     tmp_path: Path, code_of: Callable[[str], Path]
 ):
     code = code_of(RELEASE)

@@ -16,7 +16,9 @@ pytestmark = pytest.mark.slow
 RELEASE = "aa2acb3"
 
 
-def test_keys_are_refused_until_the_last_node_is_upgraded(tmp_path: Path, code_of: Callable[[str], Path]):
+def test_run_once_lock_requests_are_refused_until_the_last_node_is_upgraded(
+    tmp_path: Path, code_of: Callable[[str], Path]
+):
     code, released = code_of(RELEASE), {3}
     with Cluster(tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
         cluster.start()

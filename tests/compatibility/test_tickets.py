@@ -30,7 +30,7 @@ def upgraded(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[C
         yield cluster, kept.found()
 
 
-def test_stored_ticket_can_be_taken_over_once(upgraded):
+def test_lock_handover_ticket_from_an_earlier_release_can_be_used_only_once(upgraded):
     cluster, found = upgraded
     ticket = found["modes"]["ticket"]
     with cluster.client() as client, client.take_over(ticket) as lock:

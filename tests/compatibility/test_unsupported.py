@@ -14,7 +14,9 @@ pytestmark = pytest.mark.slow
 BEFORE_SEMAPHORES = "ba8620c"
 
 
-def test_a_released_node_rejects_the_new_modes_and_grants_nothing(tmp_path: Path, code_of: Callable[[str], Path]):
+def test_node_of_an_earlier_release_rejects_new_lock_modes_as_unsupported(
+    tmp_path: Path, code_of: Callable[[str], Path]
+):
     wrapper = as_released(code_of(BEFORE_SEMAPHORES))
     with running(tmp_path, 1, under=lambda _: wrapper) as cluster, cluster.client(timeout=60) as client:
         with client.lock("held", ttl=600, shared=True) as lock:

@@ -56,13 +56,13 @@ def test_node_does_not_wait_for_peer_names_to_resolve(tmp_path: Path):
         assert load_to_serve(Flags(cluster=write_file(tmp_path))).me.id == 1
 
 
-def test_a_file_for_other_hosts_is_still_a_configuration_error(tmp_path: Path):
+def test_cluster_file_with_no_node_on_this_machine_is_a_config_error_not_a_dns_error(tmp_path: Path):
     with fake_dns(RECORDS), pytest.raises(ConfigError, match="no node has an address of this machine") as error:
         load_to_serve(Flags(cluster=write_file(tmp_path, (2, 3))))
     assert not isinstance(error.value, UnresolvedHost)
 
 
-def test_names_are_looked_up_in_parallel_and_once(tmp_path: Path):
+def test_node_host_names_are_resolved_in_parallel_and_only_once(tmp_path: Path):
     with ThreadPoolExecutor(1) as pool, fake_dns(RECORDS) as dns:
         dns.answering.clear()
         loading = pool.submit(load_to_serve, Flags(cluster=write_file(tmp_path)))
@@ -72,7 +72,7 @@ def test_names_are_looked_up_in_parallel_and_once(tmp_path: Path):
     assert dns.lookups == dict.fromkeys(RECORDS, 1)
 
 
-def test_a_reload_needs_no_dns(tmp_path: Path):
+def test_config_reload_makes_no_dns_lookups(tmp_path: Path):
     flags = Flags(cluster=write_file(tmp_path))
     with fake_dns(RECORDS) as dns:
         running = load_to_serve(flags)

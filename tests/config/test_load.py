@@ -150,7 +150,7 @@ def test_peer_secret_with_peer_secret_file_is_refused() -> None:
         resolved(OPEN + "peer_secret_file: x\n", Flags(id=1))
 
 
-def test_the_secret_is_not_in_the_repr(tmp_path: Path) -> None:
+def test_config_repr_hides_the_peer_secret(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yml"
     file.write_text(OPEN)
     config = load(Flags(cluster=file, id=1), HOME)
@@ -204,7 +204,9 @@ def test_an_insecure_cluster_warns_of_a_secret_file_that_all_users_can_read(tmp_
     ],
     ids=["writable", "auth", "tls"],
 )
-def test_insecure_allows_no_other_public_secret_file(tmp_path: Path, mode: int, settings: str) -> None:
+def test_insecure_mode_refuses_a_world_readable_peer_secret_if_world_writable_or_with_tls_or_auth(
+    tmp_path: Path, mode: int, settings: str
+) -> None:
     with pytest.raises(ConfigError, match="peer_secret_file: .* is accessible to all users"):
         load(with_secret(tmp_path, "0123456789abcdef", mode, "insecure: true\n" + settings), HOME)
 
@@ -228,7 +230,7 @@ def test_loopback_nodes_share_a_generated_per_user_peer_secret(tmp_path: Path) -
     assert list(path.parent.iterdir()) == [path]
 
 
-def test_nodes_that_start_at_once_agree_on_the_secret(tmp_path: Path) -> None:
+def test_concurrently_starting_nodes_get_the_same_generated_peer_secret(tmp_path: Path) -> None:
     with ThreadPoolExecutor(16) as pool:
         for round in range(20):
             assert len(set(pool.map(users_secret, [tmp_path / str(round)] * 16))) == 1

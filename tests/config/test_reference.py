@@ -28,7 +28,7 @@ def test_documented_defaults_and_ranges_match_the_code() -> None:
     assert found == [number.cells() for number in numbers()]
 
 
-def test_documented_fields_match_the_code() -> None:
+def test_documented_configuration_fields_match_the_code() -> None:
     numbers = {name for name in RANGES if "." not in name}
     nodes, top = set(cluster_file._NODE_FIELDS), set(cluster_file._FIELDS) - numbers - {"nodes", "limits", "history"}
     sections = {f"tls.{name}" for name in security._TLS_FIELDS} | {f"auth.{name}" for name in security._AUTH_FIELDS}

@@ -183,7 +183,7 @@ def test_certificate_grants_require_client_certificates() -> None:
         assert said == ("auth.certificates: requires tls.client_certificates to be required, but it is none")
 
 
-def test_a_certificate_has_one_grant() -> None:
+def test_duplicate_certificate_name_in_the_auth_config_is_refused() -> None:
     said = refusal(NODE + MUTUAL + CERTIFICATE.replace("name: b", "name: a"))
     assert said == "auth.certificates[1].name: a is also used by another entry"
 
@@ -251,7 +251,7 @@ def test_insecurely_exposed_node_is_refused(text: str, flags: Flags, message: st
         (THREE + TLS + SECRET_FILE, Flags(id=1, listen="127.0.0.1:2080")),
     ],
 )
-def test_permitted_exposure_gives_no_warning(text: str, flags: Flags) -> None:
+def test_secured_or_loopback_listen_address_causes_no_config_warning(text: str, flags: Flags) -> None:
     assert resolved(text, flags).warnings == ()
 
 
@@ -339,7 +339,7 @@ def test_missing_token_file_is_refused(tmp_path: Path) -> None:
         loaded(tmp_path, TOKEN)
 
 
-def test_a_secret_belongs_to_one_token(tmp_path: Path) -> None:
+def test_two_access_tokens_with_the_same_secret_are_refused(tmp_path: Path) -> None:
     write(tmp_path / "token", SECRET)
     hash = hashlib.sha256(SECRET.encode()).hexdigest().upper()
     entry = f"{{name: b, role: read, sha256: {hash}}}"

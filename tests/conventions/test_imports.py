@@ -69,7 +69,7 @@ def test_importing_the_cli_loads_no_third_party_package_but_click():
     assert loaded_by("import lockd.cli") & THIRD_PARTIES == {"click"}
 
 
-def test_the_machine_imports_few_modules():
+def test_state_machine_imports_only_allowed_modules():
     strangers = []
     for path in python_files("lockd/machine"):
         for node in ast.walk(tree(path)):
@@ -98,7 +98,7 @@ def imported(node: ast.Import | ast.ImportFrom) -> list[str]:
         "lockd_client.proto.lockapi_pb2_grpc",
     ],
 )
-def test_generated_code_loads(module):
+def test_generated_protobuf_modules_can_be_imported(module):
     importlib.import_module(module)
 
 
@@ -106,13 +106,13 @@ EXTRAS = {"celery", "django", "fasteners", "kazoo", "redis", "sqlalchemy", "tooz
 IN_PLACE_OF_OTHERS = {"distributed_lock", "ensembl", "fence", "redis_lock", "tooz_driver"}
 
 
-def test_the_client_loads_no_extra():
+def test_importing_the_client_loads_no_optional_dependency():
     """Everything that it offers, not just the package."""
     offered = "import lockd_client; [getattr(lockd_client, name) for name in lockd_client.__all__]"
     assert loaded_by(offered) & EXTRAS == set()
 
 
-def test_no_other_module_imports_the_adapters():
+def test_only_client_adapter_modules_import_client_adapter_modules():
     modules, importers = {f"lockd_client.{name}" for name in IN_PLACE_OF_OTHERS}, []
     for path in [*python_files("pyclient/lockd_client"), *python_files("lockd")]:
         if not IN_PLACE_OF_OTHERS & {path.stem, path.parent.name}:

@@ -76,7 +76,7 @@ def test_every_minimum_dependency_version_has_a_test_environment():
 
 
 @pytest.mark.parametrize("name", ["build", "dev", "proto", "site", *(f"floor-{name}" for name in FLOORS)])
-def test_each_package_has_hashes_and_no_address(name):
+def test_requirements_files_have_hashes_for_every_package_and_no_urls(name):
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
     assert "://" not in text
     versions = re.findall(r"^[a-z0-9-]+==", text, re.MULTILINE)  # of one package perhaps two, for different Pythons

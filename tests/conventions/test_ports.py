@@ -22,7 +22,7 @@ def test_another_process_cannot_take_a_reserved_port_on_which_nothing_listens():
         assert f"every port from {reserved} to {reserved} is in use" in take_in_another_process(reserved).stderr
 
 
-def test_a_reservation_ends_with_its_process():
+def test_port_reservation_ends_when_its_process_exits():
     """Binding without listening keeps the system from assigning the port to others, while it still counts as free."""
     with socket.socket() as holder:
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -32,12 +32,12 @@ def test_a_reservation_ends_with_its_process():
         assert free_port(among=[port]) == port
 
 
-def test_a_process_never_gets_a_port_twice():
+def test_port_allocator_never_gives_a_process_the_same_port_twice():
     port = free_port()
     with pytest.raises(RuntimeError, match="in use or reserved"):
         free_port(among=[port])
 
 
-def test_a_port_with_a_server_is_skipped():
+def test_port_allocator_skips_a_port_with_a_listening_server():
     with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(RuntimeError, match="in use or reserved"):
         free_port(among=[server.getsockname()[1]])

@@ -26,17 +26,17 @@ def explained(documented: object, heading: str) -> set[str]:
     return set(re.findall(r"^    \**(\w+): ", section, re.MULTILINE))
 
 
-def test_the_reference_lists_every_public_name_once() -> None:
+def test_python_api_reference_lists_every_public_name_once() -> None:
     listed = re.findall(r"^### (\w+)$", (ROOT / "docs" / "python-api.md").read_text(), re.M)
     assert sorted(listed) == sorted(lockd_client.__all__)
 
 
 @pytest.mark.parametrize("name", METHODS)
-def test_every_argument_is_explained(name: str) -> None:
+def test_client_method_docstrings_describe_every_argument(name: str) -> None:
     assert explained(METHODS[name], "Args") == set(inspect.signature(METHODS[name]).parameters) - {"self"}
 
 
 @pytest.mark.parametrize("name", RESULTS)
-def test_every_field_is_explained(name: str) -> None:
+def test_client_result_class_docstrings_describe_every_field(name: str) -> None:
     result = getattr(values, name)
     assert explained(result, "Attributes") == {field.name for field in fields(result)}

@@ -48,7 +48,7 @@ def test_nothing_imports_from_a_test_module():
     assert imports == [], "move the shared code to a support module or a fixture"
 
 
-def test_no_error_is_swallowed():
+def test_no_catch_all_exception_handler_swallows_the_error():
     """A handler for every exception raises, or hands the exception on as a value; to log it is not enough."""
     swallowed = [
         place(path, handler.lineno)
@@ -87,7 +87,7 @@ def test_no_file_or_folder_has_a_generic_name():
     assert [str(path) for path in all_files() if {path.stem, path.parent.name} & empty_words] == []
 
 
-def test_old_generators_understand_the_public_proto():
+def test_public_proto_file_has_no_optional_fields():
     """Debian 12's for Go refuses a file with an optional field; a oneof of one field is the same in every message."""
     lines = (ROOT / "lockd" / "proto" / "lockd.proto").read_text().splitlines()
     assert [line for line in lines if line.lstrip().startswith("optional ")] == []

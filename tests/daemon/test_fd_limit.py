@@ -17,7 +17,7 @@ def limits(monkeypatch):
     return found
 
 
-def test_soft_limit_is_raised_to_fit_all_connections(limits):
+def test_soft_open_file_limit_is_raised_to_fit_all_connections(limits):
     with capture_logs() as said:
         assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
     assert limits["set"] == (65_536, 65_536)
@@ -26,7 +26,7 @@ def test_soft_limit_is_raised_to_fit_all_connections(limits):
 
 @pytest.mark.parametrize(("hard", "allowed"), [(1_024, 1_024 - RESERVE), (256, 128), (64, 32)])
 @pytest.mark.parametrize("serves_http", [False, True])
-def test_both_ports_together_stay_within_a_low_limit(limits, hard, allowed, serves_http):
+def test_grpc_and_http_connection_limits_together_fit_a_low_open_file_limit(limits, hard, allowed, serves_http):
     limits.update(soft=hard, hard=hard)
     http = allowed // 4 if serves_http else 0
     with capture_logs() as said:

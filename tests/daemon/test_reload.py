@@ -88,7 +88,7 @@ def test_reloader_reports_no_expiry_without_tls(config: Config) -> None:
     assert (renewal.expires(), said(renewal)) == (None, [])
 
 
-def test_every_setting_is_either_reloaded_or_reported(config: Config) -> None:
+def test_every_setting_is_either_reloadable_or_reported_as_needing_a_restart(config: Config) -> None:
     changed: Any = object()
     names = {field.name for field in fields(Config)} - {"me", "nodes", "tls"}
     reported = {name for name in names if needs_restart(config, replace(config, **{name: changed})) == [name]}
@@ -97,7 +97,7 @@ def test_every_setting_is_either_reloaded_or_reported(config: Config) -> None:
     assert needs_restart(config, replace(config, me=replace(config.me, priority=1))) == []
 
 
-def test_a_token_is_revoked_although_another_change_needs_a_restart(config: Config) -> None:
+def test_config_reload_revokes_an_access_token_even_if_another_change_needs_a_restart(config: Config) -> None:
     declared: list[Auth] = []
     token = DeclaredToken(name="leaked", role="admin", sha256=bytes(32))
     renewal = Reloader(replace(config, auth=Auth(tokens=(token,))), lambda material: None, declared.append)

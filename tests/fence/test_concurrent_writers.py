@@ -39,7 +39,7 @@ def a_little_late(token: int) -> float:
     return token + random.Random(token).gauss(0, 8)
 
 
-def test_among_processes_no_token_is_written_after_a_higher_one(resource):
+def test_concurrent_processes_never_write_with_a_lower_fencing_token_after_a_higher_one(resource):
     tokens = list(range(1, RIVALS * TOKENS + 1))
     hands = [sorted(tokens[rival::RIVALS], key=a_little_late) for rival in range(RIVALS)]
     refused = compete(resource, hands)
@@ -50,7 +50,7 @@ def test_among_processes_no_token_is_written_after_a_higher_one(resource):
     assert refused, "some were late"
 
 
-def test_processes_racing_to_create_the_mark_write_in_token_order(resource):
+def test_processes_racing_for_the_first_write_to_a_resource_write_in_fencing_token_order(resource):
     refused = compete(resource, [[token] for token in range(1, RIVALS + 1)])
     done = written(resource)
     assert done == sorted(done)

@@ -27,7 +27,7 @@ def mark(tmp_path: Path) -> Path:
     return tmp_path / "report.csv.fence"
 
 
-def test_a_lower_token_is_refused_before_the_body_runs(path):
+def test_file_write_with_a_stale_fencing_token_is_rejected_and_leaves_the_file_unchanged(path):
     with FileFence(path).write(7) as file:
         file.write_text("by 7")
     with pytest.raises(StaleToken, match="token 5, the highest seen is 7") as refused, FileFence(path).write(5):
@@ -36,20 +36,20 @@ def test_a_lower_token_is_refused_before_the_body_runs(path):
     assert path.read_text() == "by 7"
 
 
-def test_equal_or_higher_token_is_accepted(path):
+def test_file_fence_accepts_an_equal_or_higher_fencing_token(path):
     fence = FileFence(path)
     for token in (3, 3, 4, 2**53 - 1, 2**53 - 1):
         fence.check(token)
 
 
-def test_fence_records_the_token_even_if_the_block_raises(path):
+def test_file_fence_records_the_fencing_token_even_if_the_with_block_raises(path):
     with pytest.raises(ZeroDivisionError), FileFence(path).write(7):
         raise ZeroDivisionError
     with pytest.raises(StaleToken):
         FileFence(path).check(5)
 
 
-def test_shared_token_is_checked_but_not_recorded(path, mark):
+def test_file_fence_checks_but_does_not_record_the_fencing_token_of_a_shared_lock(path, mark):
     fence = FileFence(path)
     fence.check(8, shared=True)
     assert not mark.exists()
@@ -62,7 +62,7 @@ def test_shared_token_is_checked_but_not_recorded(path, mark):
 
 
 @pytest.mark.parametrize("token", [0, -1, 2**53, True, 1.0, "5", None])
-def test_invalid_token_is_rejected(path, token):
+def test_file_fence_rejects_an_invalid_fencing_token(path, token):
     for is_shared in (False, True):
         with pytest.raises(InvalidArgument, match="a number from 1 to 9007199254740991"):
             FileFence(path).check(token, shared=is_shared)
@@ -89,7 +89,7 @@ def test_fence_file_is_one_line_of_text(path, mark):
         b"7\n",
     ],
 )
-def test_damaged_mark_fails_every_check(path, mark, content):
+def test_corrupt_fencing_token_file_fails_every_token_check(path, mark, content):
     mark.write_bytes(content)
     for is_shared in (False, True):
         with pytest.raises(DamagedMark, match=f"then delete the mark.* {mark}") as damaged:
@@ -112,20 +112,20 @@ def test_any_corrupted_byte_or_truncation_of_the_fence_file_is_detected(path, ma
             FileFence(path).check(2**53 - 1)
 
 
-def test_directory_in_place_of_the_mark_fails_every_check(path, mark):
+def test_directory_in_place_of_the_fencing_token_file_fails_every_token_check(path, mark):
     mark.mkdir()
     for is_shared in (False, True):
         with pytest.raises(IsADirectoryError):
             FileFence(path).check(9, shared=is_shared)
 
 
-def test_deleting_the_mark_resets_the_fence(path, mark):
+def test_deleting_the_fencing_token_file_allows_a_lower_token(path, mark):
     FileFence(path).check(7)
     mark.unlink()
     FileFence(path).check(5)
 
 
-def test_partly_written_mark_is_ignored(path, tmp_path):
+def test_partly_written_temporary_fencing_token_file_is_ignored(path, tmp_path):
     FileFence(path).check(7)
     (tmp_path / "report.csv.fence-new").write_bytes(b"lockd-fen")
     with pytest.raises(StaleToken):
@@ -133,7 +133,7 @@ def test_partly_written_mark_is_ignored(path, tmp_path):
     FileFence(path).check(8)
 
 
-def test_body_does_not_run_if_the_mark_cannot_be_written(path, mark):
+def test_protected_file_is_not_written_if_the_fencing_token_cannot_be_saved(path, mark):
     FileFence(path).check(7)
     path.with_name("report.csv.fence-new").mkdir()
     with pytest.raises(OSError), FileFence(path).write(8):  # noqa: PT011  which one is the system's business
@@ -170,7 +170,7 @@ def test_fence_file_of_a_directory_is_stored_outside_the_directory(tmp_path):
     assert list((tmp_path / "data").iterdir()) == []
 
 
-def test_linked_and_relative_folders_lead_to_the_same_mark(tmp_path, monkeypatch):
+def test_symlinked_and_relative_directory_paths_share_one_fencing_token_file(tmp_path, monkeypatch):
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to("real")
     monkeypatch.chdir(tmp_path)
@@ -181,12 +181,12 @@ def test_linked_and_relative_folders_lead_to_the_same_mark(tmp_path, monkeypatch
         FileFence(tmp_path / "link" / "file").check(5)
 
 
-def test_root_directory_cannot_be_fenced():
+def test_file_fence_constructor_rejects_the_filesystem_root_as_its_path():
     with pytest.raises(InvalidArgument, match="must have a parent directory"):
         FileFence("/")
 
 
-def test_file_marks_keep_a_separate_mark_for_each_lock_name(tmp_path):
+def test_file_based_fencing_token_store_tracks_each_lock_name_separately(tmp_path):
     for name in ("a", "A", "a/b", "../a", "x" * 512, "é" * 256):
         FileMarks(tmp_path).check(name, 7)
         FileMarks(tmp_path).check(name, 9, shared=True)
@@ -199,7 +199,7 @@ def test_file_marks_keep_a_separate_mark_for_each_lock_name(tmp_path):
 # ---- who is inside
 
 
-def test_fence_is_busy_during_a_write(path):
+def test_nonblocking_fencing_token_check_raises_busy_while_the_file_is_being_written(path):
     with FileFence(path).write(7):
         for token, is_shared in ((5, False), (9, False), (9, True)):
             with pytest.raises(FenceBusy):
@@ -207,13 +207,13 @@ def test_fence_is_busy_during_a_write(path):
     FileFence(path).check(9, wait=0)
 
 
-def test_readers_share_the_fence_and_exclude_writers(path):
+def test_file_fence_allows_concurrent_readers_and_blocks_writers_while_they_read(path):
     with FileFence(path).read(7), FileFence(path).read(8), pytest.raises(FenceBusy):
         FileFence(path).check(9, wait=0.05)
 
 
 @pytest.mark.parametrize("wait", [None, TIMEOUT_S])
-def test_waiting_check_is_compared_with_the_new_mark(path, wait):
+def test_fencing_token_check_that_waits_for_a_file_writer_with_a_higher_token_is_rejected(path, wait):
     with ThreadPoolExecutor(1) as pool:
         with FileFence(path).write(7):
             begun = threading.Event()
@@ -235,7 +235,7 @@ def run(program: str, path: Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
-def test_killed_writer_releases_the_fence_and_its_token_stays_recorded(path):
+def test_killed_writer_releases_its_file_lock_and_its_fencing_token_stays_recorded(path):
     program = """
         with fence.write(7):
             print("inside", flush=True)
@@ -253,7 +253,7 @@ def test_killed_writer_releases_the_fence_and_its_token_stays_recorded(path):
     FileFence(path).check(9, wait=0)
 
 
-def test_forked_child_neither_releases_nor_retains_its_parents_fence(path):
+def test_forked_child_neither_releases_nor_retains_its_parents_lock_on_a_fenced_file(path):
     program = """
         with fence.write(7):
             if os.fork() == 0:

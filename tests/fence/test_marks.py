@@ -68,7 +68,7 @@ def passes(marks: Marks, name: str, token: int, shared: bool = False) -> int:
 @pytest.mark.slow
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(requests, max_size=12))
-def test_marks_reject_tokens_below_the_highest_exclusive_token_of_each_lock(marks, sequence):
+def test_fencing_token_store_rejects_tokens_below_each_locks_highest_exclusive_token(marks, sequence):
     this_round = next(_rounds)
     highest: dict[str, int] = {}
     for name, token, shared in sequence:
@@ -110,14 +110,16 @@ def compete(marks: Marks, name: str, hands: list[list[int]]) -> list[tuple[int, 
 
 @settings(max_examples=10, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(st.lists(st.integers(1, 50), min_size=5, max_size=20), min_size=THREADS, max_size=THREADS))
-def test_among_threads_no_token_passes_after_a_higher_one_has_passed(tmp_path, threads_take_turns_often, hands):
+def test_concurrent_threads_never_get_a_lower_fencing_token_accepted_after_a_higher_one(
+    tmp_path, threads_take_turns_often, hands
+):
     for marks in (MemoryMarks(), FileMarks(tmp_path)):
         passed = compete(marks, f"round {next(_rounds)}", hands)
         assert [(token, floor) for token, floor in passed if token < floor] == []
         assert max(token for token, _ in passed) == max(map(max, hands))
 
 
-def test_memory_marks_compare_and_update_atomically():
+def test_in_memory_fencing_token_store_compares_and_updates_atomically():
     marks, rival_s = MemoryMarks(), 0.2
     rival = threading.Thread(target=marks.check, args=("a", 7))
 
@@ -138,7 +140,7 @@ def test_memory_marks_compare_and_update_atomically():
     assert passes(marks, "a", 6) == 7
 
 
-def test_full_memory_marks_reject_new_names_and_evict_nothing():
+def test_full_in_memory_fencing_token_store_rejects_new_lock_names_and_evicts_nothing():
     marks = MemoryMarks(names_max=2)
     marks.check("a", 7)
     marks.check("b", 7)
@@ -150,7 +152,7 @@ def test_full_memory_marks_reject_new_names_and_evict_nothing():
 
 
 @pytest.mark.parametrize(("name", "token"), [("", 1), ("x" * 513, 1), ("a\n", 1), ("a", 0), ("a", 2**53), ("a", True)])
-def test_marks_and_fence_reject_invalid_names_and_tokens(marks, name, token):
+def test_fencing_api_rejects_invalid_lock_names_and_fencing_tokens(marks, name, token):
     with pytest.raises(InvalidArgument):
         marks.check(name, token)
     with pytest.raises(InvalidArgument):
@@ -184,7 +186,7 @@ def test_file_and_web_fences_import_no_grpc_protobuf_or_sqlalchemy():
 
 
 @pytest.mark.parametrize("name", ["gpu", "g" * 512])
-def test_slot_token_is_checked_against_both_its_slot_and_the_whole_lock(marks, name):
+def test_semaphore_fencing_token_is_checked_against_both_its_slot_and_the_whole_lock(marks, name):
     marks.check(name, 2)
     for slot, token in ((0, 9), (1, 5), (4095, 3), (0, 9)):
         marks.check(name, token, slot=slot)
@@ -201,7 +203,7 @@ def test_slot_token_is_checked_against_both_its_slot_and_the_whole_lock(marks, n
 
 
 @pytest.mark.parametrize("slot", [-1, 4096, True, "0", (0,)])
-def test_a_slot_must_be_one_valid_number(slot, tmp_path):
+def test_fencing_token_store_rejects_an_invalid_semaphore_slot_number(slot, tmp_path):
     for marks in (MemoryMarks(), FileMarks(tmp_path)):
         with pytest.raises(InvalidArgument, match="slot must be one number from 0 to 4095"):
             marks.check("gpu", 1, slot=slot)

@@ -13,28 +13,28 @@ from lockd_client.fence.web import HEADER, header, parse
 from tests.fence.resources import put_to_asgi
 
 
-def test_the_writers_of_different_slots_do_not_wait_for_each_other(tmp_path):
+def test_file_fence_allows_concurrent_writers_in_different_semaphore_slots(tmp_path):
     fence = FileFence(tmp_path / "data")
     with fence.write(7, slot=0), fence.write(5, slot=1, wait=0), pytest.raises(FenceBusy):
         fence.check(8, slot=0, wait=0)
     assert sorted(path.name for path in tmp_path.glob("*-0*")) == ["data.fence-slot-0", "data.fence-slot-0-lock"]
 
 
-def test_the_writer_of_a_slot_and_the_writer_of_the_whole_file_wait_for_each_other(tmp_path):
+def test_file_fence_makes_semaphore_slot_writers_and_whole_file_writers_exclude_each_other(tmp_path):
     fence = FileFence(tmp_path / "data")
     for first, second in ((0, None), (None, 0)):
         with fence.write(5, slot=first), pytest.raises(FenceBusy):
             fence.check(6, slot=second, wait=0)
 
 
-def test_the_header_has_an_entry_for_each_slot():
+def test_fencing_token_header_has_an_entry_for_each_semaphore_slot():
     fences = (Fence("gpu", 7, slot=0), Fence("gpu", 7, slot=3), Fence("db", 7))
     assert header(*fences) == {HEADER: "gpu 7 slot=0, gpu 7 slot=3, db 7"}
     assert parse(header(*fences)[HEADER]) == fences
 
 
 @pytest.mark.parametrize("value", ["a 1 slot=", "a 1 slot=01", "a 1 slot=4096", "a 1 slot=0, a 2 slot=0"])
-def test_a_malformed_slot_is_rejected(value):
+def test_malformed_semaphore_slot_in_the_fencing_token_header_is_rejected(value):
     with pytest.raises(BadFence):
         parse(value)
 
@@ -69,7 +69,7 @@ def wsgi_service(**options):
 
 
 @pytest.mark.parametrize("service", [asgi_service, wsgi_service])
-def test_a_slot_permits_writing_only_if_the_service_accepts_slots(service):
+def test_middleware_allows_writes_with_a_semaphore_fencing_token_only_if_slots_are_enabled(service):
     assert service()("gpu 9 slot=0")[0] == 428
     put = service(slots=True)
     assert [put(value)[0] for value in ("gpu 9 slot=0", "gpu 5 slot=1")] == [200, 200]

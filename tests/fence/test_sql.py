@@ -69,7 +69,7 @@ def highest(engine: Engine, name: str) -> int:
 # ---- one after the other
 
 
-def test_lower_token_is_rejected_and_the_error_names_the_highest(engine, name):
+def test_sql_fence_rejects_a_lower_fencing_token_and_reports_the_highest_seen(engine, name):
     check(engine, name, 7)
     with pytest.raises(StaleToken, match=f"{name!r}: token 5, the highest seen is 7.") as refused:
         check(engine, name, 5)
@@ -77,7 +77,7 @@ def test_lower_token_is_rejected_and_the_error_names_the_highest(engine, name):
     assert highest(engine, name) == 7
 
 
-def test_equal_or_higher_token_is_accepted(engine, name):
+def test_sql_fence_accepts_an_equal_or_higher_fencing_token(engine, name):
     for token in (3, 3, 4, 2**53 - 1, 2**53 - 1):
         check(engine, name, token)
     assert highest(engine, name) == 2**53 - 1
@@ -90,7 +90,7 @@ def test_similar_lock_names_are_fenced_separately(engine, name):
         assert highest(engine, other) == 2
 
 
-def test_shared_token_is_checked_but_not_recorded(engine, name):
+def test_sql_fence_checks_but_does_not_record_the_fencing_token_of_a_shared_lock(engine, name):
     check(engine, name, 8, shared=True)
     check(engine, name, 5)
     check(engine, name, 9, shared=True)
@@ -100,7 +100,7 @@ def test_shared_token_is_checked_but_not_recorded(engine, name):
     assert highest(engine, name) == 6
 
 
-def test_a_transaction_that_is_rolled_back_leaves_no_mark(engine, name):
+def test_rolled_back_transaction_does_not_record_its_fencing_token(engine, name):
     with engine.connect() as connection:
         FENCE.check(connection, name, 7)
         connection.rollback()
@@ -117,13 +117,13 @@ def test_transaction_stays_usable_after_a_stale_token(engine, name):
 
 
 @pytest.mark.parametrize("token", [0, -1, 2**53, True, 1.0, "5", None])
-def test_invalid_token_is_rejected(engine, name, token):
+def test_sql_fence_rejects_an_invalid_fencing_token(engine, name, token):
     with engine.begin() as connection, pytest.raises(InvalidArgument, match="a number from 1 to 9007199254740991"):
         FENCE.check(connection, name, token)
 
 
 @pytest.mark.parametrize("bad", ["", "x" * 513, "é" * 257, "a\0b", "a\n", "\udcff"])
-def test_invalid_name_is_rejected(engine, bad):
+def test_sql_fencing_token_check_rejects_an_invalid_lock_name(engine, bad):
     with engine.begin() as connection, pytest.raises(InvalidArgument, match="name is"):
         FENCE.check(connection, bad, 1)
 
@@ -145,7 +145,7 @@ ORM.map_imperatively(Report, REPORTS)
 MAPPED = SqlFence(ORM.metadata, table="report_fence")
 
 
-def test_an_orm_session_is_checked_and_written_as_one_transaction(engine, name):
+def test_stale_fencing_token_rolls_back_the_writes_of_an_orm_session(engine, name):
     ORM.metadata.create_all(engine)
     number = next(_numbers)
     with Session(engine) as session, session.begin():
@@ -174,13 +174,13 @@ def test_fence_table_uses_the_given_metadata_name_and_schema():
     assert [column.name for column in fence.table.primary_key] == ["name"]
 
 
-def test_fence_creates_its_own_metadata_by_default(tmp_path):
+def test_fencing_token_table_gets_its_own_sqlalchemy_metadata_by_default(tmp_path):
     fence, engine = SqlFence(), create_engine(f"sqlite:///{tmp_path}/own.db", poolclass=NullPool)
     fence.metadata.create_all(engine)
     assert inspect(engine).get_table_names() == ["lockd_fence"]
 
 
-def test_sql_marks_check_tokens_in_their_own_transaction(engine, name):
+def test_sql_fencing_token_store_runs_each_check_in_its_own_transaction(engine, name):
     marks = SqlMarks(engine, FENCE)
     marks.check(name, 7)
     marks.check(name, 8, shared=True)
@@ -189,7 +189,7 @@ def test_sql_marks_check_tokens_in_their_own_transaction(engine, name):
 
 
 @pytest.mark.parametrize("of_engine", [True, False])
-def test_autocommit_connection_is_rejected(database, name, of_engine):
+def test_fencing_token_check_rejects_an_autocommit_connection(database, name, of_engine):
     engine = engine_of(database, **({"isolation_level": "AUTOCOMMIT"} if of_engine else {}))
     options = {} if of_engine else {"isolation_level": "AUTOCOMMIT"}
     with (
@@ -215,7 +215,7 @@ def engine_in_autocommit(url: str) -> Engine:
     return engine
 
 
-def test_driver_level_autocommit_is_rejected_and_leaves_no_mark(database, name):
+def test_fencing_token_check_rejects_driver_level_autocommit_and_records_no_token(database, name):
     engine = engine_in_autocommit(database)
     for connect in (engine.begin, engine.connect):
         with connect() as connection, pytest.raises(InvalidArgument, match="AUTOCOMMIT"):
@@ -235,7 +235,7 @@ def test_explicit_transaction_is_accepted_despite_driver_level_autocommit(databa
     check(engine_of(database), name, 5)
 
 
-def test_a_check_outside_a_transaction_is_never_committed_on_its_own(database, engine, name):
+def test_fencing_token_checked_outside_an_explicit_transaction_is_not_committed(database, engine, name):
     """SQLAlchemy 2 begins a transaction implicitly. By default, 1.4 commits each statement, so the fence refuses."""
     default_engine = create_engine(database, poolclass=NullPool)
     with default_engine.begin() as connection:
@@ -245,7 +245,7 @@ def test_a_check_outside_a_transaction_is_never_committed_on_its_own(database, e
     assert highest(engine, name) == 5
 
 
-def test_unsupported_dialect_is_rejected(name):
+def test_fencing_token_check_rejects_an_unsupported_sql_dialect(name):
     class Stranger:
         name = "oracle"
 
@@ -307,7 +307,7 @@ def test_concurrent_transaction_with_a_higher_token_waits_for_the_commit(shared_
     assert highest(shared_engine, name) == 7
 
 
-def test_waiting_lower_token_passes_if_the_higher_one_is_rolled_back(shared_engine, name):
+def test_blocked_transaction_with_a_lower_fencing_token_succeeds_if_the_higher_one_rolls_back(shared_engine, name):
     with shared_engine.connect() as fresh:
         FENCE.check(fresh, name, 7)
         with in_a_thread(lambda: check(shared_engine, name, 5)) as stale:
@@ -318,7 +318,7 @@ def test_waiting_lower_token_passes_if_the_higher_one_is_rolled_back(shared_engi
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-def test_old_snapshot_admits_no_stale_token_at_any_isolation_level(server, name, level):
+def test_transaction_with_an_old_snapshot_rejects_a_stale_fencing_token_at_any_isolation_level(server, name, level):
     engine = engine_of(server, isolation_level=level)
     with engine.connect() as stale:
         look(stale)
@@ -348,7 +348,7 @@ def look(connection: Connection) -> None:
     connection.execute(select(WRITTEN)).all()
 
 
-def test_sqlite_lets_nobody_write_between_a_check_and_its_commit(sqlite, name):
+def test_sqlite_blocks_other_writers_between_a_fencing_token_check_and_its_commit(sqlite, name):
     engine = engine_of(sqlite, connect_args={"timeout": 0})
     with engine.connect() as fresh:
         FENCE.check(fresh, name, 7)

@@ -27,7 +27,7 @@ fences = st.builds(Fence, names, st.integers(1, 2**53 - 1), st.booleans())
 
 
 @given(st.lists(fences, min_size=1, max_size=8, unique_by=lambda fence: fence.name))
-def test_header_round_trips_and_is_printable_ascii(holds):
+def test_fencing_token_header_round_trips_and_is_printable_ascii(holds):
     value = header(*holds)[HEADER]
     assert parse(value) == tuple(holds)
     assert value.isascii()
@@ -89,13 +89,13 @@ def test_header_parser_accepts_whitespace_empty_elements_and_needless_escapes():
         ", ".join(f"{number} 1" for number in range(65)),
     ],
 )
-def test_malformed_header_is_rejected(value):
+def test_malformed_fencing_token_header_is_rejected(value):
     with pytest.raises(BadFence, match="`Lockd-Fence: nightly-report 42`"):
         parse(value)
 
 
 @given(st.text(st.characters(max_codepoint=255)))
-def test_arbitrary_header_is_parsed_or_raises_bad_fence(value):
+def test_arbitrary_fencing_token_header_either_round_trips_or_raises_a_parse_error(value):
     try:
         read = parse(value)
     except BadFence:
@@ -103,7 +103,7 @@ def test_arbitrary_header_is_parsed_or_raises_bad_fence(value):
     assert parse(header(*read)[HEADER]) == read
 
 
-def test_header_requires_at_least_one_fence():
+def test_building_a_fencing_token_header_requires_at_least_one_token():
     with pytest.raises(InvalidArgument):
         header()
 
@@ -174,7 +174,7 @@ def guarded(request: pytest.FixtureRequest) -> Callable[..., Ask]:
     return made
 
 
-def test_a_stale_request_is_answered_409_with_the_highest_token_and_does_not_reach_the_handler(guarded):
+def test_request_with_a_stale_fencing_token_gets_409_and_does_not_reach_the_handler(guarded):
     seen: list[tuple[Fence, ...]] = []
     ask = guarded(seen.append, marks=MemoryMarks())
     assert ask("a 7") == (200, {})
@@ -190,7 +190,7 @@ def test_a_stale_request_is_answered_409_with_the_highest_token_and_does_not_rea
 
 
 @pytest.mark.parametrize("value", ["a", "a 0", "", "a 1, a 2"])
-def test_a_header_that_cannot_be_read_is_answered_400_for_any_method(guarded, value):
+def test_malformed_fencing_token_header_gets_400_for_reads_and_writes(guarded, value):
     ask = guarded(accept, marks=MemoryMarks())
     for method in ("PUT", "GET"):
         status, problem = ask(value, method=method)
@@ -198,12 +198,12 @@ def test_a_header_that_cannot_be_read_is_answered_400_for_any_method(guarded, va
 
 
 @pytest.mark.parametrize("method", ["DELETE", "PATCH", "POST", "PUT"])
-def test_write_request_without_a_header_gets_428(guarded, method):
+def test_write_request_without_a_fencing_token_header_gets_428(guarded, method):
     status, problem = guarded(accept, marks=MemoryMarks())(method=method)
     assert (status, problem["status"], problem["reason"]) == (428, 428, "FENCE_REQUIRED")
 
 
-def test_header_of_a_read_request_is_optional_but_checked(guarded):
+def test_fencing_token_header_of_a_read_request_is_optional_but_checked_if_present(guarded):
     seen: list[tuple[Fence, ...]] = []
     ask = guarded(seen.append, marks=MemoryMarks())
     ask("a 7")
@@ -213,13 +213,13 @@ def test_header_of_a_read_request_is_optional_but_checked(guarded):
     assert seen[1:3] == [(), (Fence("a", 8, shared=True),)]
 
 
-def test_a_readers_token_is_not_enough_to_write(guarded):
+def test_write_request_with_only_a_shared_locks_fencing_token_gets_428(guarded):
     ask = guarded(accept, marks=MemoryMarks())
     assert ask("a 7 shared")[0] == 428
     assert ask("a 7, b 7 shared")[0] == 200
 
 
-def test_methods_that_require_the_header_are_configurable(guarded):
+def test_http_methods_that_require_a_fencing_token_are_configurable(guarded):
     assert guarded(accept, marks=MemoryMarks(), methods=())()[0] == 200
     assert guarded(accept, marks=MemoryMarks(), methods={"OPTIONS"})(method="OPTIONS")[0] == 428
 
@@ -241,7 +241,7 @@ def test_middleware_can_derive_the_lock_name_from_the_path(guarded):
     assert ask(path="/open")[0] == ask("no header at all", path="/open")[0] == 200
 
 
-def test_each_lock_of_a_set_is_checked(guarded):
+def test_middleware_checks_the_fencing_token_of_every_lock_in_the_header(guarded):
     ask = guarded(accept, marks=MemoryMarks())
     ask("b 7")
     assert ask("a 5, b 5")[1]["name"] == "b"
@@ -261,7 +261,7 @@ def test_stale_token_raised_by_the_handler_becomes_409(guarded):
     assert ask()[0] == 428
 
 
-def test_handler_does_not_run_if_the_mark_is_damaged(guarded):
+def test_http_handler_does_not_run_if_the_fencing_token_file_is_corrupt(guarded):
     class Damaged:
         def check(self, name: str, token: int, *, shared: bool = False) -> None:
             raise DamagedMark("/srv/a.fence")
@@ -272,7 +272,7 @@ def test_handler_does_not_run_if_the_mark_is_damaged(guarded):
     assert seen == []
 
 
-def test_request_beyond_names_max_gets_503(guarded):
+def test_request_for_a_new_lock_name_gets_503_when_the_fencing_token_store_is_full(guarded):
     ask = guarded(accept, marks=MemoryMarks(names_max=1))
     assert [ask("a 7")[0], ask("b 7")[0], ask("a 8")[0]] == [200, 503, 200]
 
@@ -361,7 +361,7 @@ def test_asgi_replaces_a_started_response_with_409_before_its_body():
     assert (start["status"], json.loads(body["body"])["highest"]) == (409, 7)
 
 
-def test_asgi_sends_response_headers_at_once_for_an_unfenced_request():
+def test_asgi_sends_response_headers_at_once_for_a_request_without_a_fencing_token():
     """An event stream may take a long time to send the first part of its body."""
     sent: list[str] = []
 

@@ -14,7 +14,7 @@ HOSTS = 3
 
 
 @pytest.mark.slow
-def test_one_of_three_schedulers_writes_each_report(lockd_server: InProcessLockd) -> None:
+def test_apscheduler_example_runs_its_job_once_per_period_across_three_schedulers(lockd_server: InProcessLockd) -> None:
     """The schedulers fire every real second, but lockd's clock moves only when the test advances it."""
     (example,) = examples("recipes.md", "Scheduled Python functions")
     example = example.replace("db1,db2,db3", lockd_server.endpoint).replace("hour=4", 'second="*"')

@@ -163,7 +163,9 @@ def test_killed_workers_cause_no_overlap_and_lose_no_task_or_lock(celery: Proces
     assert "raised unexpected" not in "".join(map(celery.log, celery.started))
 
 
-def test_one_beat_sends_and_another_takes_over_when_it_is_killed(celery: Processes, observer: LockdClient) -> None:
+def test_standby_celery_beat_sends_tasks_only_after_the_active_one_is_killed(
+    celery: Processes, observer: LockdClient
+) -> None:
     def sent(beat: "subprocess.Popen[bytes]") -> int:
         return celery.log(beat).count("Sending due task reindex")
 

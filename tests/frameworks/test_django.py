@@ -72,7 +72,7 @@ def rows() -> int:
 # ---- settings
 
 
-def test_celery_task_uses_the_setting_and_can_wait_for_the_commit(other: LockdClient) -> None:
+def test_celery_task_sent_on_commit_takes_its_lock_using_the_django_settings(other: LockdClient) -> None:
     app, held = Celery(broker="memory://", set_as_current=False, fixups=[], task_always_eager=True), []
 
     @app.task(base=UniqueTask, lock_name="{name}", shared=False)
@@ -86,7 +86,7 @@ def test_celery_task_uses_the_setting_and_can_wait_for_the_commit(other: LockdCl
     assert held == [True, True]
 
 
-def test_the_clients_are_shared_and_follow_the_settings(server: InProcessLockd) -> None:
+def test_django_clients_are_cached_until_the_lockd_setting_changes(server: InProcessLockd) -> None:
     assert get_client() is get_client()
     assert get_async_client() is get_async_client()
     with override_settings(LOCKD={"ENDPOINTS": ["127.0.0.1:1", "127.0.0.1:2"]}):
@@ -111,7 +111,7 @@ def test_invalid_setting_raises_improperly_configured_with_the_cause(setting: ob
 # ---- transactions
 
 
-def test_the_lock_is_released_between_the_commit_and_its_callbacks(server: InProcessLockd) -> None:
+def test_atomic_lock_is_released_after_the_commit_and_before_on_commit_callbacks(server: InProcessLockd) -> None:
     seen = []
     with atomic_lock("a") as lock:
         insert()
@@ -143,7 +143,7 @@ def test_exception_rolls_back_the_transaction_and_releases_the_lock(server: InPr
     assert (server.holders("a"), rows()) == ((), 0)
 
 
-def test_a_function_that_would_run_without_the_lock_is_refused() -> None:
+def test_atomic_lock_refuses_to_decorate_a_coroutine_or_generator_function() -> None:
     async def coroutine() -> None: ...
 
     def generator() -> Iterator[None]:
@@ -161,7 +161,7 @@ def test_failed_commit_releases_the_lock(server: InProcessLockd) -> None:
     assert (server.holders("a"), rows()) == ((), 0)
 
 
-def test_a_connection_that_is_closed_keeps_the_lock_until_the_block_ends(server: InProcessLockd) -> None:
+def test_atomic_lock_is_held_until_its_block_ends_if_the_database_connection_closes(server: InProcessLockd) -> None:
     with transaction.atomic():
         with atomic_lock("a"):
             connection.close()
@@ -203,7 +203,7 @@ def test_a_timeout_leaves_the_outer_transaction_usable(other: LockdClient) -> No
 
 
 @pytest.mark.parametrize("tree", [False, True])
-def test_break_that_the_client_has_not_noticed_prevents_the_commit(other, tree):
+def test_atomic_lock_rolls_back_if_the_lock_was_force_released_without_the_client_noticing(other, tree):
     with pytest.raises(LockLost), atomic_lock("a", tree=tree) as lock:
         insert()
         other.break_hold(lock.token, reason="slow")
@@ -245,7 +245,7 @@ def test_tree_lock_over_several_held_locks_is_refused_with_advice():
         atomic_lock("a/", tree=True).__enter__()
 
 
-def test_lock_of_two_databases_lasts_until_both_transactions_end(server):
+def test_atomic_lock_used_on_two_databases_is_held_until_both_transactions_end(server):
     with transaction.atomic("archive"):
         with atomic_lock("a"), atomic_lock("a", using="archive", wait=0):
             insert()
@@ -260,7 +260,7 @@ def test_upgrade_that_times_out_keeps_the_shared_lock(server, other):
         assert len(server.holders("a")) == 2
 
 
-def test_first_of_two_upgrades_waits_and_the_second_is_refused(other):
+def test_first_of_two_shared_lock_upgrades_waits_and_the_second_raises_deadlock_error(other):
     def read_then_write():
         with atomic_lock("a", shared=True), atomic_lock("a"):
             insert()
@@ -289,7 +289,7 @@ IN_THREAD = {
 @pytest.mark.anyio
 @pytest.mark.parametrize("in_thread", IN_THREAD.values(), ids=IN_THREAD)
 @pytest.mark.parametrize("kind", ["lock", "reentrant", "semaphore"])
-async def test_lock_outlasts_the_blocking_work_of_a_cancelled_view(in_thread, kind):
+async def test_cancelled_django_view_holds_its_lock_until_its_work_in_a_thread_ends(in_thread, kind):
     client, started, may_end = get_async_client(), threading.Event(), threading.Event()
     lock = client.semaphore("a", slots=1) if kind == "semaphore" else client.lock("a", reentrant=kind == "reentrant")
 
@@ -316,7 +316,7 @@ async def test_lock_outlasts_the_blocking_work_of_a_cancelled_view(in_thread, ki
 
 
 @pytest.mark.anyio
-async def test_block_that_ends_normally_does_not_wait_for_background_work():
+async def test_django_async_lock_does_not_wait_for_background_threads_on_a_normal_exit():
     may_end = threading.Event()
     async with get_async_client() as client, client.lock("a"):
         background = asyncio.get_running_loop().run_in_executor(None, may_end.wait, 60)
@@ -340,11 +340,11 @@ def command(body: Callable[[Any], object] = lambda _: "ran", **attributes: objec
     return type("Command", (LockedCommandMixin, BaseCommand), members | attributes)(stdout=io.StringIO())
 
 
-def test_a_command_holds_its_lock_while_it_runs(server: InProcessLockd) -> None:
+def test_django_command_holds_its_lock_while_it_runs(server: InProcessLockd) -> None:
     assert call_command(command(lambda _: server.holders(COMMAND_LOCK)[0].reason)) == "manage.py test_django"
 
 
-def test_a_command_fails_or_is_skipped_while_another_runs(other: LockdClient) -> None:
+def test_django_command_fails_or_is_skipped_if_its_lock_is_already_held(other: LockdClient) -> None:
     with other.lock(COMMAND_LOCK, owner="ada@host1"):
         with pytest.raises(CommandError, match="held by ada@host1") as raised:
             call_command(command())
@@ -368,7 +368,7 @@ def test_waiting_command_prints_the_lock_holder(server: InProcessLockd, other: L
     assert said.getvalue() == f"Waiting for the lock '{COMMAND_LOCK}', which ada@host1 holds.\n"
 
 
-def test_a_commands_own_error_is_not_mistaken_for_a_held_lock() -> None:
+def test_skip_if_locked_does_not_swallow_a_lock_timeout_raised_inside_a_django_command() -> None:
     def fail(_: object) -> None:
         raise LockTimeout("another lock")
 
@@ -376,13 +376,15 @@ def test_a_commands_own_error_is_not_mistaken_for_a_held_lock() -> None:
         call_command(command(fail, skip_if_locked=True))
 
 
-def test_a_command_that_lost_its_lock_exits_with_75(server: InProcessLockd) -> None:
+def test_django_command_that_lost_its_lock_exits_with_75(server: InProcessLockd) -> None:
     with pytest.raises(CommandError) as raised:
         call_command(command(lambda self: server.lose(self.lock)))
     assert raised.value.returncode == 75
 
 
-def test_a_command_whose_lease_outlasts_its_minimum_time_releases_before_it_returns(server: InProcessLockd) -> None:
+def test_django_command_waits_out_a_short_lock_at_least_and_releases_its_lock_before_returning(
+    server: InProcessLockd,
+) -> None:
     has_run = threading.Event()
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(call_command, command(lambda _: has_run.set(), lock_at_least=5))
@@ -393,7 +395,7 @@ def test_a_command_whose_lease_outlasts_its_minimum_time_releases_before_it_retu
     assert not server.holders(COMMAND_LOCK)
 
 
-def test_migrate_takes_no_lock_with_plan_check_or_no_lock(other: LockdClient) -> None:
+def test_django_migrate_takes_no_lock_with_the_plan_check_or_no_lock_option(other: LockdClient) -> None:
     with other.lock(f"django/migrate/{connection.settings_dict['NAME']}"):
         for option in ("--plan", "--check", "--no-lock"):
             call_command("migrate", option, "--lock-wait=0", verbosity=0, stdout=io.StringIO())
@@ -401,7 +403,7 @@ def test_migrate_takes_no_lock_with_plan_check_or_no_lock(other: LockdClient) ->
             call_command("migrate", "--lock-wait=0")
 
 
-def test_a_command_exits_with_69_without_a_cluster(server: InProcessLockd) -> None:
+def test_django_command_exits_with_69_without_a_cluster(server: InProcessLockd) -> None:
     ended = threading.Event()
 
     def pass_time() -> None:
@@ -425,7 +427,7 @@ def test_a_command_exits_with_69_without_a_cluster(server: InProcessLockd) -> No
 # ---- run records
 
 
-def test_work_that_runs_once_cannot_start_in_a_transaction() -> None:
+def test_run_once_with_a_key_is_refused_inside_a_django_transaction() -> None:
     load = get_client().run_once("load", key="v1")(transaction.atomic(insert))
     with transaction.atomic():
         with pytest.raises(InvalidArgument, match="in a transaction of the database 'default'"):
@@ -436,7 +438,7 @@ def test_work_that_runs_once_cannot_start_in_a_transaction() -> None:
     assert rows() == 1
 
 
-def test_celery_message_gets_its_record_inside_a_transaction() -> None:
+def test_redelivered_celery_task_wrapped_in_a_django_transaction_runs_once() -> None:
     class AtomicTask(UniqueTask):
         def __call__(self):
             with transaction.atomic():

@@ -130,7 +130,7 @@ def test_workers_of_a_server_never_hold_a_lock_together(folder, observer, name):
     assert ("Set enable-threads" in log) == ("Python threads support is disabled" in log)
 
 
-def test_uwsgi_worker_of_a_connected_parent_names_a_setting_that_helps(folder, observer, monkeypatch):
+def test_fork_error_in_a_uwsgi_worker_suggests_lazy_apps_if_the_parent_was_connected(folder, observer, monkeypatch):
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")
     (answer,) = answers_of(debian_uwsgi, folder, "--enable-threads")
     assert answer.startswith("ForkError")

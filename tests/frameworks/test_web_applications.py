@@ -97,12 +97,12 @@ def test_fastapi_routes_exclude_each_other_under_gunicorn(fastapi: Project, obse
     check_under_gunicorn(fastapi, observer, [*UVICORN, "main:app"], ["/invoices", "/blocking/invoices"])
 
 
-def test_the_fastapi_guides_test_passes(fastapi: Project) -> None:
+def test_example_test_in_the_fastapi_guide_passes(fastapi: Project) -> None:
     fastapi.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     assert "1 passed" in fastapi.run("pytest", "-p", "lockd.testing.plugin", "-p", "no:cacheprovider")
 
 
-def test_the_django_guides_test_passes_without_a_cluster(tmp_path: Path) -> None:
+def test_example_test_in_the_django_guide_passes_without_a_cluster(tmp_path: Path) -> None:
     project = Project(tmp_path, "django.md", f"127.0.0.1:{free_port()}", DJANGO)
     assert "Ran 1 test" in project.run("django", "test")
 
@@ -140,7 +140,7 @@ Migration.operations.append(migrations.RunPython(lose))
     assert "[ ] 0001_initial" in django.run("django", "showmigrations")
 
 
-def test_the_guides_command_runs_once_when_two_hosts_start_it(
+def test_example_command_in_the_django_guide_runs_once_when_started_twice(
     tmp_path: Path, endpoints: str, observer: LockdClient
 ) -> None:
     project = Project(tmp_path, "django.md", endpoints, DJANGO, {"lock_at_least = 50": "lock_at_least = 500"})

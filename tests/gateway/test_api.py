@@ -23,14 +23,14 @@ def run(test: Coroutine[Any, Any, None]) -> None:
 LEFT_TO_GRPC = {("LockService", "Stream"), ("ClusterService", "Backup")}
 
 
-def test_every_call_but_the_stream_has_a_route() -> None:
+def test_every_grpc_method_has_an_http_route_unless_listed_as_grpc_only() -> None:
     calls = {
         (service.name, method.name) for service in pb.DESCRIPTOR.services_by_name.values() for method in service.methods
     }
     assert calls - {(route.service, route.call) for route in ROUTES} == LEFT_TO_GRPC
 
 
-def test_every_reason_has_a_status() -> None:
+def test_every_error_reason_maps_to_an_http_status() -> None:
     assert set(STATUS) == set(Reason)
 
 

@@ -71,7 +71,9 @@ def open_descriptors() -> int:
 
 @on_each_loop
 @pytest.mark.parametrize("uses_tls", [False, True])
-def test_a_burst_of_silent_connections_never_takes_more_descriptors(loop: str, uses_tls: bool, tmp_path: Path) -> None:
+def test_burst_of_idle_connections_uses_no_more_file_descriptors_than_the_connection_limit(
+    loop: str, uses_tls: bool, tmp_path: Path
+) -> None:
     """With TLS these connections are still in the handshake, where no protocol has seen them."""
     authority = CertificateAuthority(tmp_path)
     material = read(authority.ca, *authority.node(1), 1, "127.0.0.1")

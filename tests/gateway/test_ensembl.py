@@ -23,7 +23,7 @@ async def lock(http: httpx.AsyncClient, *values: str) -> Any:
     return answer.json()
 
 
-async def test_lock_can_be_created_read_listed_and_deleted() -> None:
+async def test_ensembl_api_can_create_read_list_and_delete_a_lock() -> None:
     async with serving() as (http, _):
         taken = await lock(http)
         created = taken.pop("created")
@@ -45,7 +45,7 @@ async def test_lock_can_be_created_read_listed_and_deleted() -> None:
         assert await said(http, "GET", "/locks") == (200, [])
 
 
-async def test_reads_are_shared_and_a_conflict_is_424() -> None:
+async def test_ensembl_api_shares_read_locks_and_returns_424_for_a_conflicting_write_lock() -> None:
     async with serving() as (http, _):
         first, second = await lock(http, "read"), await lock(http, "read")
         assert first["resource_lock_id"] != second["resource_lock_id"]
@@ -55,7 +55,7 @@ async def test_reads_are_shared_and_a_conflict_is_424() -> None:
         assert [each["name"] for each in (await http.get("/clients")).json()] == [PIPELINE]  # and no "other"
 
 
-async def test_lock_filters_are_combined_and_unknown_values_match_nothing() -> None:
+async def test_ensembl_api_lock_filters_are_combined_and_unknown_values_match_nothing() -> None:
     async with serving() as (http, _):
         await lock(http, "read", "ann", "a")
         await lock(http, "read", "bob", "a")
@@ -78,7 +78,9 @@ async def test_lock_filters_are_combined_and_unknown_values_match_nothing() -> N
     ("path", "query", "id", "name"),
     [("/clients", "client_name", "client_id", "name"), ("/resources", "resource_uri", "resource_id", "uri")],
 )
-async def test_clients_and_resources_can_be_deleted_only_when_unused(path: str, query: str, id: str, name: str) -> None:
+async def test_ensembl_api_clients_and_resources_can_be_deleted_only_when_unused(
+    path: str, query: str, id: str, name: str
+) -> None:
     async with serving() as (http, _):
         made = (await http.post(path, params={query: "x/ä"})).json()
         assert made == {id: made[id], name: "x/ä"}
@@ -118,7 +120,7 @@ async def test_clients_and_resources_can_be_deleted_only_when_unused(path: str, 
         ("DELETE", "/resources/7", b"", 404, "No resource"),
     ],
 )
-async def test_invalid_request_gets_a_descriptive_error(
+async def test_invalid_ensembl_api_request_gets_a_descriptive_error(
     verb: str, path: str, body: bytes, status: int, error: str
 ) -> None:
     async with serving() as (http, _):
@@ -133,7 +135,7 @@ async def test_non_json_body_returns_415() -> None:
         assert (await said(http, "POST", "/locks", data=wanted()))[0] == 415
 
 
-async def test_lock_is_released_if_the_registry_is_full() -> None:
+async def test_ensembl_api_releases_a_new_lock_if_the_client_and_resource_registry_is_full() -> None:
     async with serving(registered_max=0) as (http, node):
         status, _ = await said(http, "POST", "/locks", json=wanted())
         assert status == 429
@@ -149,7 +151,7 @@ async def _released(events: Any) -> bool:
                 return True
 
 
-async def test_ping_and_root_identify_the_service_and_browsers_are_redirected() -> None:
+async def test_ensembl_api_serves_ping_and_its_title_and_redirects_browsers_to_the_console() -> None:
     async with serving() as (http, _):
         assert await said(http, "GET", "/ping") == (200, {"status": "ok"})
         assert await said(http, "GET", "/") == (200, {"title": "Production resource lock REST endpoints"})

@@ -12,7 +12,7 @@ CONFLICT = (409, {"error": "Lock conflict"})
 NOT_FOUND = (404, {"error": "Not Found"})
 
 
-async def test_lock_and_unlock_accept_the_name_in_the_path() -> None:
+async def test_go_lockd_api_accepts_the_lock_name_in_the_url_path() -> None:
     async with serving() as (http, _):
         for verb, expected in [
             ("GET", NOT_FOUND),
@@ -27,7 +27,7 @@ async def test_lock_and_unlock_accept_the_name_in_the_path() -> None:
 
 
 @pytest.mark.parametrize("base", ["/api", ""])
-async def test_lock_and_unlock_accept_the_name_in_a_json_field(base: str) -> None:
+async def test_go_lockd_api_accepts_the_lock_name_in_a_json_field(base: str) -> None:
     async with serving() as (http, _):
         body = {"json": {"name": "Foo"}}
         assert await said(http, "GET", f"{base}/lock?name=Foo") == NOT_FOUND
@@ -80,7 +80,9 @@ async def test_name_in_the_path_refers_to_the_same_lock_as_in_grpc(path: str, na
         ("POST", "/api/lock", b"[" * 50_000, 400, "the body is not valid JSON"),
     ],
 )
-def test_invalid_request_gets_a_descriptive_error(verb: str, path: str, body: bytes, status: int, error: str) -> None:
+def test_invalid_go_lockd_api_request_gets_a_descriptive_error(
+    verb: str, path: str, body: bytes, status: int, error: str
+) -> None:
     async def go() -> None:
         async with serving() as (http, _):
             headers = {"content-type": "application/json"}
@@ -99,7 +101,7 @@ async def test_non_json_body_returns_415() -> None:
 
 
 @pytest.mark.parametrize("ttl_ms", [0, 10_000])
-async def test_unlocking_a_native_lock_returns_409_with_its_holder(ttl_ms: int) -> None:
+async def test_go_lockd_api_unlock_of_a_native_api_lock_returns_409_with_its_holder(ttl_ms: int) -> None:
     async with serving() as (http, node):
         token = (await node.lock("a", ttl_ms=ttl_ms, owner="ann")).token
         status, answer = await said(http, "DELETE", "/lock/a")

@@ -30,12 +30,12 @@ TOKENS = (
         ("ä" * 200, "ä" * (CHARACTERS_MAX - 1) + "*"),
     ],
 )
-def test_name_template_replaces_numbers_and_ids_with_a_wildcard(name: str, expected: str):
+def test_metric_label_replaces_numbers_and_ids_in_a_lock_name_with_a_wildcard(name: str, expected: str):
     assert template(name) == expected
     assert name.startswith(fixed_prefix(expected))
 
 
-def test_names_beyond_the_template_limit_are_labelled_other():
+def test_lock_names_beyond_the_metric_cardinality_limit_are_labelled_other():
     templates = NameTemplates(2)
     assert [templates.for_name(name) for name in ("a", "b1", "c", "b2", "a", "d")] == [
         "a",
@@ -47,7 +47,7 @@ def test_names_beyond_the_template_limit_are_labelled_other():
     ]
 
 
-async def test_waits_and_holds_are_timed_by_name():
+async def test_wait_and_hold_time_metrics_are_labelled_by_lock_name_pattern():
     async with running_with_http() as (_, http):
         tokens = {}
         for name in ("job/1", "job/2", "other"):

@@ -85,7 +85,7 @@ def test_each_alert_has_a_severity_and_a_description():
         assert len(rule["annotations"]["description"]) > 100
 
 
-def test_panels_do_not_overlap():
+def test_grafana_dashboard_panels_do_not_overlap():
     places = [panel["gridPos"] for panel in json.loads(DASHBOARD.read_text())["panels"]]
     taken = [
         (x, y) for at in places for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])
@@ -106,7 +106,7 @@ def test_alert_rules_pass_their_promtool_tests():
 
 
 @pytest.mark.external
-def test_prometheus_understands_the_dashboard(tmp_path: Path):
+def test_grafana_dashboard_queries_pass_promtool_check(tmp_path: Path):
     rules = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(expressions())]
     file = tmp_path / "panels.yml"
     file.write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules}]}))

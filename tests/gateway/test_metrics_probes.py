@@ -13,7 +13,7 @@ from tests.support.node import running_with_http
 
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])
 @pytest.mark.parametrize("auth", [None, Auth()])
-async def test_probes_accept_any_host_header_and_need_no_token(host: str, auth: Auth | None):
+async def test_health_probes_accept_any_host_header_and_need_no_access_token(host: str, auth: Auth | None):
     async with running_with_http(auth=auth) as (_, http):
         for path in ("/livez", "/readyz"):
             answer = await http.get(path, headers={"Host": host})

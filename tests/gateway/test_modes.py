@@ -60,7 +60,7 @@ def test_lock_mode_calls_have_http_routes_and_metrics():
     over_http(scenario)
 
 
-def test_cancel_reports_a_granted_take_over():
+def test_cancelling_a_completed_lock_takeover_returns_granted_with_its_fencing_token():
     async def scenario(http: httpx.AsyncClient) -> None:
         request = {"id": "b25l", "notAfterMs": 240_000}
         token = (await post(http, "lock", name="a"))["token"]
@@ -85,7 +85,7 @@ def test_a_caller_with_prefixes_sees_only_its_own_semaphores_in_the_metrics():
     over_http(scenario, auth=AUTH)
 
 
-def test_the_compatibility_apis_are_blocked_by_a_freeze_and_cannot_end_it():
+def test_compatibility_apis_are_blocked_by_a_tree_lock_and_cannot_release_it():
     async def scenario(http: httpx.AsyncClient) -> None:
         token = (await post(http, "lock", **FREEZE, metadata={"terraform": json.dumps(info("one"))}))["token"]
         who = f"ops with fencing token {token}, as part of everything under db/ (disk swap)"

@@ -15,7 +15,7 @@ UNNAMED = {"HEAD", "LOCK", "UNLOCK"}
 """These HTTP methods are served but not documented. OpenAPI cannot describe LOCK and UNLOCK."""
 
 
-def test_every_path_is_described_with_its_methods() -> None:
+def test_openapi_document_lists_every_route_with_its_http_methods() -> None:
     paths = document(API)["paths"]
     described = {(path, verb.upper()) for path, verbs in paths.items() for verb in verbs}
     routes = [route for route in compat.routes(None) if isinstance(route, Route)]  # type: ignore[arg-type]
@@ -34,14 +34,14 @@ def test_every_openapi_reference_resolves() -> None:
         assert found
 
 
-def test_operations_have_summaries_and_fields_have_descriptions() -> None:
+def test_openapi_operations_have_summaries_and_fields_have_descriptions() -> None:
     whole = document(API)
     assert all(verb["summary"] for path in whole["paths"].values() for verb in path.values())
     name = whole["components"]["schemas"]["LockRequest"]["properties"]["name"]
     assert name["description"].startswith("1 to 512 bytes")
 
 
-def test_floating_point_fields_are_numbers() -> None:
+def test_floating_point_fields_have_the_openapi_type_number() -> None:
     assert document(API)["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
 
 

@@ -6,7 +6,7 @@ from tests.support.node import running_with_http
 WHOSE = {"prefix": "ci/", "identity": "", "counted": "holds"}
 
 
-async def test_a_quota_is_set_counted_and_removed():
+async def test_http_api_can_set_a_quota_report_its_usage_and_remove_it():
     async with running_with_http() as (_, http):
         assert "lockd_quota_used" not in (await http.get("/metrics")).text
         answer = await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 1})

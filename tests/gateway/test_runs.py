@@ -8,7 +8,7 @@ from tests.support.metrics import metrics, until
 from tests.support.node import running_with_http
 
 
-async def test_a_run_is_recorded_listed_and_forgotten_over_http():
+async def test_job_run_can_be_recorded_listed_and_deleted_over_http():
     async with running_with_http() as (_, http):
         record = {"name": "cron/backup", "key": "a/b c"}
         lock = {**record, "mode": "ONCE", "periodMs": 86_400_000}
@@ -23,7 +23,7 @@ async def test_a_run_is_recorded_listed_and_forgotten_over_http():
         assert (await http.post("/v1/lock", json=lock)).json()["acquired"]
 
 
-async def test_the_most_overdue_visible_jobs_get_the_limited_series():
+async def test_job_metrics_over_the_series_limit_keep_the_most_overdue_jobs_the_caller_may_see():
     async with running_with_http(auth=AUTH) as (_, http):
         http.headers["Authorization"] = f"Bearer {OPS}"
         for name, period_ms in ("a", 86_400_000), ("b", 1), ("db/team/c", 1):

@@ -14,7 +14,7 @@ STATE = "/terraform/prod/network"
 
 
 @pytest.mark.parametrize(("lock", "unlock"), [("LOCK", "UNLOCK"), ("POST", "DELETE")])
-async def test_a_state_is_locked_and_its_holder_is_named(lock: str, unlock: str) -> None:
+async def test_locking_an_already_locked_terraform_state_returns_423_with_its_holder(lock: str, unlock: str) -> None:
     async with serving() as (http, node):
         assert await said(http, lock, STATE, json=info("one")) == (200, {})
         assert await said(http, lock, STATE, json=info("one")) == (200, {})  # its first answer was lost
@@ -30,7 +30,7 @@ async def test_a_state_is_locked_and_its_holder_is_named(lock: str, unlock: str)
 
 
 @pytest.mark.parametrize("body", [b'{"ID": "one", "Who": "", "Created": "0001-01-01T00:00:00Z"}', b""])
-async def test_force_unlock_accepts_a_bare_lock_id_or_an_empty_body(body: bytes) -> None:
+async def test_terraform_force_unlock_accepts_a_bare_lock_id_or_an_empty_body(body: bytes) -> None:
     async with serving() as (http, node):
         await said(http, "LOCK", STATE, json=info("one"))
         sent: dict[str, Any] = {"content": body, "headers": {"content-type": "application/json"}}
@@ -49,7 +49,7 @@ async def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str
         assert (await node.get("prod/network")).holders_count == 1
 
 
-async def test_basic_auth_carries_the_token_and_force_unlock_requires_an_admin() -> None:
+async def test_terraform_api_takes_the_access_token_by_basic_auth_and_force_unlock_requires_an_admin() -> None:
     tokens = (declared("ann", "lock"), declared("bob", "lock"), declared("root", "admin"))
 
     async with serving(auth=Auth(tokens=tokens)) as (http, _):
@@ -79,7 +79,7 @@ def secret_of(name: str) -> str:
         (b'{"ID": "\\ud800"}', "ID is not"),
     ],
 )
-async def test_invalid_request_gets_a_descriptive_error(body: bytes, error: str) -> None:
+async def test_invalid_terraform_lock_request_gets_a_descriptive_error(body: bytes, error: str) -> None:
     async with serving() as (http, _):
         headers = {"content-type": "application/json"}
         status, answer = await said(http, "LOCK", STATE, content=body, headers=headers)

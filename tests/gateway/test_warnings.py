@@ -40,7 +40,7 @@ def test_low_disk_space_and_its_recovery_are_logged(monkeypatch: pytest.MonkeyPa
     assert [line["log_level"] for line in logs] == ["warning", "warning", "info"]
 
 
-def test_disk_space_is_empty_without_a_data_directory():
+def test_no_disk_space_is_reported_without_a_data_directory():
     assert Disk(None).space() == DiskSpace()
     assert Disk(Path("/no/such/folder")).space() == DiskSpace()
 
@@ -82,6 +82,6 @@ def test_leaderless_warning_ignores_time_spent_joining():
     assert logs == []
 
 
-def test_a_peer_that_is_ignored_is_not_blamed_on_the_network():
+def test_leaderless_warning_attributes_an_ignored_peer_to_a_wrong_data_directory():
     (line,) = said(Member(connected=frozenset({2, 3}), ignored=frozenset({3})), 10.0)
     assert "ignores node 3, because one of them has the wrong data directory" in line

@@ -281,7 +281,7 @@ def test_revoked_token_is_refused_on_every_node(cluster: Cluster, id: int, held:
 
 
 @pytest.mark.parametrize("keeps_its_store", [True, False])
-def test_restarted_node_never_rejects_a_token_created_while_it_was_down(
+def test_restarted_node_never_rejects_an_access_token_created_while_it_was_down(
     cluster: Cluster, admin: LockdClient, keeps_its_store: bool
 ) -> None:
     away = cluster.others(cluster.wait_until_healthy())[0]

@@ -27,7 +27,7 @@ def wipe(cluster: Cluster) -> None:
     cluster.empty_data_directory(1)
 
 
-def test_a_client_follows_a_restore_and_starts_afresh_with_a_new_cluster(tmp_path: Path):
+def test_client_keeps_its_locks_after_a_backup_restore_and_drops_them_if_the_cluster_is_replaced(tmp_path: Path):
     with Cluster(tmp_path, 1) as cluster, cluster.client(timeout=TIMEOUT_S) as client:
         start(cluster)
         node, backup = cluster.nodes[1], str(tmp_path / "backup")

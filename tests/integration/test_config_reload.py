@@ -88,7 +88,7 @@ def test_reload_adds_and_removes_access_tokens(cluster: Cluster) -> None:
         ({"compact_entries": 500}, ["compaction"]),
     ],
 )
-def test_reload_applies_tokens_and_warns_of_fields_that_need_a_restart(
+def test_config_reload_applies_access_tokens_and_warns_of_fields_that_need_a_restart(
     cluster: Cluster, changes: dict[str, Any], fields: list[str]
 ) -> None:
     secret = new_secret()
@@ -198,7 +198,7 @@ def expired(authority: CertificateAuthority) -> list[NewFile]:
 
 
 @pytest.mark.slow
-def test_node_keeps_a_token_while_its_file_is_invalid(cluster: Cluster) -> None:
+def test_node_keeps_an_access_token_while_its_file_is_invalid(cluster: Cluster) -> None:
     secured = cluster.secured
     path, right = secured.folder / "dashboard.token", secured.secret("dashboard")
     for content, mode in ((b"short", 0o600), (right.encode(), 0o644)):
@@ -215,7 +215,7 @@ def test_node_keeps_a_token_while_its_file_is_invalid(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_token_stays_valid_until_its_deleted_file_is_replaced(cluster: Cluster) -> None:
+def test_access_token_stays_valid_until_its_deleted_file_is_replaced(cluster: Cluster) -> None:
     path, right = cluster.secured.folder / "dashboard.token", cluster.secured.secret("dashboard")
     with logs(cluster, "access tokens were not reloaded"):
         path.unlink()

@@ -39,7 +39,7 @@ def code(file: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("file", SHOWN, ids=lambda file: str(file.relative_to(ROOT)))
-def test_each_page_has_the_expected_number_of_examples(file: Path) -> None:
+def test_each_documentation_page_has_the_expected_number_of_examples(file: Path) -> None:
     assert (len(sessions(file)), len(code(file))) == SHOWN[file]
 
 

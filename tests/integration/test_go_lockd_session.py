@@ -22,7 +22,7 @@ True
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
-def test_go_lockd_sample_session_runs_unchanged(tmp_path, size):
+def test_go_lockd_python_example_runs_unchanged(tmp_path, size):
     """The cluster file has the Go lockd's format. The address comes from the environment, because port 2080 may be in
     use.
     """
@@ -43,5 +43,5 @@ def test_go_lockd_sample_session_runs_unchanged(tmp_path, size):
             assert run.stdout.count("Expecting:\n    True\nok") == 3
 
 
-def test_migration_guide_contains_the_sample_session():
+def test_migration_guide_contains_the_go_lockd_python_example():
     assert SAMPLE in (ROOT / "docs" / "migrating.md").read_text()

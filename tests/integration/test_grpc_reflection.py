@@ -137,7 +137,7 @@ def test_non_utf8_name_is_an_invalid_argument(client, path):
         ),
     ],
 )
-def test_a_refusal_carries_its_details(client, path, fields, code, reason, said):
+def test_grpc_error_carries_its_reason_in_the_trailers_and_status_details(client, path, fields, code, reason, said):
     lock = client.call("lockd.v1.LockService/Lock", {"name": "moves-the-clock", "ttl_ms": 60_000})
     assert int(lock["clock_ms"]) > 1
     path = f"lockd.v1.LockService/{path}"

@@ -125,7 +125,7 @@ class Relay:
         return lock.detach(TTL_S)
 
 
-def test_no_slot_or_ticket_is_used_twice_and_no_request_starves(tmp_path: Path) -> None:
+def test_failover_grants_no_semaphore_slot_or_lock_handover_twice_and_starves_no_request(tmp_path: Path) -> None:
     work = Work()
     kinds = ("1 of 5 slots", "4 of 5 slots", "sets", "tree locks", "upgrades", "asks", "hand-overs")
     with running(tmp_path) as cluster, ThreadPoolExecutor(32) as pool, ExitStack() as clients:

@@ -92,7 +92,7 @@ def test_all_valid_names_can_be_locked_as_one_set(client):
         assert {holder.name for holder in client.list()} == set(NAMES.values())
 
 
-def test_names_are_not_normalised(client):
+def test_lock_names_are_not_unicode_normalised(client):
     with client.lock("e\u0301", wait=0), client.lock("\u00e9", wait=0):
         assert [holder.name for holder in client.list("e")] == ["e\u0301"]
 

@@ -6,5 +6,5 @@ from tests.integration.one_build import check_one_build
 
 
 @pytest.mark.slow
-async def test_callers_get_one_build_despite_failed_builders_and_a_dead_leader(tmp_path):
+async def test_concurrent_callers_share_one_build_result_despite_builder_failures_and_a_dead_leader(tmp_path):
     await check_one_build(tmp_path, callers=30)

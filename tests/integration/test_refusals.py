@@ -143,7 +143,7 @@ def test_node_exits_on_a_full_disk_and_keeps_acknowledged_locks(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_full_disk_of_the_leader_costs_the_cluster_no_call(tmp_path):
+def test_no_call_fails_when_the_leaders_disk_fills_up(tmp_path):
     with running(tmp_path) as cluster:
         leader = cluster.wait_for_leader()
         cluster.fill_disk(leader, room=20_000)

@@ -19,7 +19,7 @@ log = logging.getLogger("figures")
 
 
 @pytest.mark.slow
-def test_no_call_fails_while_every_node_is_restarted_and_leads(tmp_path: Path):
+def test_no_call_fails_during_a_rolling_restart_and_leadership_transfers(tmp_path: Path):
     with running(tmp_path) as cluster:
         at_the_cluster = ("--cluster", str(cluster.file))
         with Load(mixed(cluster.client, lambda: AsyncLockdClient(endpoints=cluster.endpoints()))) as load:

@@ -8,7 +8,7 @@ from tests.integration.turns import check_nobody_is_passed, turns_of
 from tests.support.tally import Grant, check_grants
 
 
-def test_checker_accepts_consecutive_grants():
+def test_scenario_checker_accepts_consecutive_lock_grants():
     check_grants([Grant("a", 1, 1.0, 2.0), Grant("b", 2, 1.5, None), Grant("a", 3, 2.1, None)])
 
 
@@ -21,12 +21,12 @@ def test_checker_accepts_consecutive_grants():
         ([Grant("a", 2, 1.0, 2.0), Grant("a", 1, 3.0, 4.0)], "token 1 came after 2"),
     ],
 )
-def test_checker_rejects_conflicting_grants(grants, said):
+def test_scenario_checker_rejects_conflicting_lock_grants(grants, said):
     with pytest.raises(AssertionError, match=said):
         check_grants(grants)
 
 
-def test_spread_is_formatted_in_milliseconds():
+def test_median_and_range_of_durations_are_formatted_in_milliseconds():
     assert spread([0.002, 0.5, 0.025]) == "median 25 ms, 2 ms to 500 ms"
 
 
@@ -55,7 +55,7 @@ def granted(revision: int, owner: str, *names: str, mode: Mode = Mode.EXCLUSIVE)
     return event(revision, EventKind.GRANTED, owner, *names, mode=mode)
 
 
-def test_checker_lists_grants_in_arrival_order_with_their_wait_times():
+def test_fairness_checker_lists_grants_in_arrival_order_with_their_wait_times():
     turns = turns_of([granted(1, "at once", "a"), waiting(2, "waits", "a"), granted(5, "waits", "a")])
     assert [(turn.owner, turn.arrived, turn.granted, turn.waited_s) for turn in turns] == [
         ("at once", 1, 1, 0.0),
@@ -72,7 +72,7 @@ def test_checker_lists_grants_in_arrival_order_with_their_wait_times():
         ([waiting(1, "one", "a"), event(2, EventKind.LEFT, "one", "a")], "LEFT"),
     ],
 )
-def test_checker_detects_missing_or_duplicate_turns(events, said):
+def test_fairness_checker_detects_missing_or_duplicate_lock_grants(events, said):
     with pytest.raises(AssertionError, match=said):
         turns_of(events)
 
@@ -86,7 +86,7 @@ def test_checker_detects_missing_or_duplicate_turns(events, said):
         (granted(4, "late", "a"), False),
     ],
 )
-def test_checker_detects_a_request_that_overtakes_a_waiting_lock_set(passing, is_passed):
+def test_fairness_checker_detects_a_request_that_overtakes_a_waiting_lock_set(passing, is_passed):
     events = sorted([waiting(1, "set", "a", "d"), granted(3, "set", "a", "d"), passing], key=lambda one: one.revision)
     turns = turns_of(events)
     if is_passed:
@@ -96,7 +96,7 @@ def test_checker_detects_a_request_that_overtakes_a_waiting_lock_set(passing, is
         assert check_nobody_is_passed(turns) == 0
 
 
-def test_checker_allows_a_reader_to_overtake_a_reader():
+def test_fairness_checker_allows_a_reader_to_overtake_a_reader():
     turns = turns_of(
         [
             waiting(1, "one", "a", mode=Mode.SHARED),

@@ -116,7 +116,7 @@ def trace(*, sync_at: float = 3.0, sync_took: float = 0.5, answer_at: float = 4.
     return list(parse(line for _, line in sorted(lines.items())))
 
 
-def test_trace_checker_accepts_a_response_after_the_sync():
+def test_strace_checker_accepts_a_response_sent_after_fsync():
     calls = trace()
     assert [call.name for call in calls] == ["recvmsg", "write", "fdatasync", "sendmsg"]
     assert (calls[0].began, calls[0].ended) == (1.0, 1.1)
@@ -125,18 +125,18 @@ def test_trace_checker_accepts_a_response_after_the_sync():
 
 
 @pytest.mark.parametrize("late", [{"sync_at": 5.0}, {"sync_took": 1.5}, {"sync_at": 1.5}])
-def test_trace_checker_rejects_a_response_before_the_sync(late):
+def test_strace_checker_rejects_a_response_sent_before_fsync_ends(late):
     with pytest.raises(AssertionError, match="before the leader's sync had ended"):
         check([ANSWER], {1: trace(**late)})
 
 
-def test_trace_checker_requires_a_sync_on_a_quorum():
+def test_strace_checker_requires_fsync_on_a_quorum():
     with pytest.raises(AssertionError, match=r"on the disks of \{1\}"):
         check([ANSWER], {1: trace(), 2: trace(sync_at=5.0), 3: []})
     check([ANSWER], {1: trace(), 2: trace(sync_at=3.2), 3: []})
 
 
-def test_trace_checker_finds_a_message_split_across_sends():
+def test_strace_checker_finds_a_message_split_across_sends():
     parts = [f'1 {at}.0 sendmsg({CONNECTION}, "{hexed(part)}") = 2 <0.1>' for at, part in ((1, b"ab"), (2, b"cd"))]
     assert crossing(parse(parts), SENDS, b"bcd").began == 1.0
     with pytest.raises(Missing):

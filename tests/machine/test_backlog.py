@@ -43,7 +43,7 @@ def reloaded(farm):
     return replica
 
 
-def test_thaw_continues_in_arrival_order():
+def test_releasing_a_tree_lock_grants_waiters_in_arrival_order_across_several_log_entries():
     farm = Farm()
     freeze, jobs = frozen(farm, 600)
     assert len(grants(farm.entry(unlock(freeze)))) == STEPS_PER_ENTRY
@@ -52,14 +52,14 @@ def test_thaw_continues_in_arrival_order():
     assert [farm.token_of(job) for job in jobs] == list(range(2, 602))
 
 
-def test_thaw_under_version_6_takes_one_entry():
+def test_state_machine_version_6_grants_all_waiters_of_a_released_tree_lock_in_one_log_entry():
     farm = Farm(version=versions.MODES)
     freeze, _ = frozen(farm, 300)
     assert len(grants(farm.entry(unlock(freeze)))) == 300
     assert not more_is_due(farm.state)
 
 
-def test_waiters_of_version_6_are_served_after_an_upgrade(small_limits):
+def test_waiters_queued_under_state_machine_version_6_are_granted_after_an_upgrade(small_limits):
     farm = Farm(version=versions.MODES)
     freeze, jobs = frozen(farm, 20)
     farm.begin(1, version=versions.STEPS)
@@ -69,7 +69,7 @@ def test_waiters_of_version_6_are_served_after_an_upgrade(small_limits):
     assert [farm.token_of(job) for job in jobs] == list(range(2, 22))
 
 
-def test_backlog_does_not_delay_the_next_waiter_of_another_lock(machine, small_limits):
+def test_backlog_of_pending_grants_does_not_delay_the_next_waiter_of_another_lock(machine, small_limits):
     freeze, jobs = frozen(machine, 20)
     token, waiter = machine.hold("other"), machine.wait("other")
     machine.entry(unlock(freeze), unlock(token))
@@ -77,7 +77,7 @@ def test_backlog_does_not_delay_the_next_waiter_of_another_lock(machine, small_l
     assert machine.waits(jobs[-1])
 
 
-def test_waiter_in_the_backlog_does_not_time_out(small_limits):
+def test_waiter_does_not_time_out_while_its_grant_is_deferred_to_a_later_log_entry(small_limits):
     farm = Farm()
     freeze, jobs = frozen(farm, 20, wait_ms=100)
     farm.entry(unlock(freeze), at=99)
@@ -97,7 +97,7 @@ def test_calls_of_a_restarted_node_are_granted_only_if_they_are_retried(small_li
     assert len(farm.state.holds) == 2
 
 
-def test_waiter_does_not_time_out_behind_those_that_a_lower_size_refuses(small_limits):
+def test_waiter_does_not_time_out_behind_requests_too_large_for_a_shrunken_semaphore(small_limits):
     farm = Farm()
     farm.hold(slots("gpu", of=4))
     farm.entry(*[lock(slots("gpu", 4, of=4), wait_ms=-1) for _ in range(18)])
@@ -118,7 +118,7 @@ def test_deadlock_with_one_of_many_waiting_readers_is_found():
     assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
 
 
-def test_deadlock_that_samples_from_both_ends_miss_is_found():
+def test_deadlock_is_found_when_sampling_both_ends_of_a_long_wait_queue_misses_it():
     farm = Farm()
     farm.hold("a", agent="p")
     farm.hold("elsewhere")
@@ -160,7 +160,7 @@ MASS_CHANGES = [thaw, resize(4_096), resize(1), resize(0), close_session, restar
 
 
 @pytest.mark.parametrize("prepare", MASS_CHANGES)
-def test_work_of_an_entry_does_not_grow_with_the_queue(prepare, small_limits):
+def test_work_per_log_entry_does_not_grow_with_the_wait_queue(prepare, small_limits):
     small, large = Farm(), Farm()
     few, many = small.lines(prepare(small, 70)), large.lines(prepare(large, 700))
     assert len(many) > 100
@@ -168,7 +168,7 @@ def test_work_of_an_entry_does_not_grow_with_the_queue(prepare, small_limits):
 
 
 @pytest.mark.parametrize("prepare", MASS_CHANGES)
-def test_replica_that_loads_the_state_during_continued_work_agrees(prepare, small_limits):
+def test_replica_restored_while_waiters_are_still_being_processed_reaches_the_same_state(prepare, small_limits):
     farm = Farm()
     farm.entry(prepare(farm, 20))
     assert more_is_due(farm.state)
@@ -179,7 +179,7 @@ def test_replica_that_loads_the_state_during_continued_work_agrees(prepare, smal
         assert whole(replica.state) == whole(farm.state)
 
 
-def test_waiters_with_many_different_limits_are_all_served():
+def test_semaphore_waiters_with_different_slot_limits_are_all_granted():
     farm = Farm()
     token = farm.hold(slots("gpu", 20, of=20))
     jobs = [farm.wait(slots("gpu", of=limit)) for limit in range(1, 21)]
@@ -188,7 +188,7 @@ def test_waiters_with_many_different_limits_are_all_served():
 
 
 @pytest.mark.parametrize("wanted", [["b"], [slots("b", of=2)], [shared("b"), slots("gpu", of=8)], ["b", "out/{}"]])
-def test_deadlock_is_found_behind_a_queue_that_is_longer_than_the_search(wanted, monkeypatch):
+def test_deadlock_is_found_behind_a_wait_queue_longer_than_the_search_limit(wanted, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 1_000)
     farm = Farm()
     farm.hold("a", agent="p")
@@ -200,7 +200,7 @@ def test_deadlock_is_found_behind_a_queue_that_is_longer_than_the_search(wanted,
 
 
 @pytest.mark.slow
-def test_holders_pass_a_freeze_even_if_their_entry_has_too_few_steps_for_all_searches():
+def test_lock_holders_overtake_a_waiting_tree_lock_even_if_deadlock_detection_is_deferred():
     farm, gpu = Farm(), slots("gpu", of=16)
     for number in range(60):
         farm.hold(f"db/held/{number}", agent=f"holder {number}")
@@ -216,7 +216,7 @@ def test_holders_pass_a_freeze_even_if_their_entry_has_too_few_steps_for_all_sea
     assert granted(farm.last_answer(freeze))
 
 
-def test_deadlock_is_found_later_if_its_entry_has_too_few_steps(monkeypatch):
+def test_deadlock_is_found_later_if_the_search_exceeds_the_work_limit_of_one_log_entry(monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 400)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     monkeypatch.setattr("lockd.machine.transaction.FULL_SEARCH_STEPS", 1)
@@ -253,7 +253,7 @@ def test_restored_backup_serves_all_waiters(is_thawed, version, small_limits):
     assert [hold.wants[0].name for hold in farm.state.holds.values()] == [f"db/{number}" for number in range(20)]
 
 
-def test_reader_upgrades_past_a_queue_that_is_longer_than_the_search(monkeypatch):
+def test_shared_lock_upgrade_overtakes_a_wait_queue_longer_than_the_deadlock_search_limit(monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 0)
     farm = Farm()
     token = farm.hold(shared("a"))
@@ -261,7 +261,7 @@ def test_reader_upgrades_past_a_queue_that_is_longer_than_the_search(monkeypatch
     assert granted(farm.run(d.convert(token, "a")))
 
 
-def test_shared_tree_is_granted_when_another_request_makes_it_pass(machine):
+def test_waiting_shared_tree_lock_overtakes_a_writer_when_a_later_request_would_deadlock(machine):
     machine.hold(shared_tree("db/"), agent="p")
     machine.hold("b", agent="q")
     machine.wait(tree("db/"), agent="operator")
@@ -282,7 +282,7 @@ MENU: list[list[Any]] = [
 
 
 @pytest.mark.parametrize("seed", range(settings().max_examples // 10))
-def test_search_of_an_excerpt_gives_the_answers_of_a_full_search(seed, monkeypatch):
+def test_deadlock_search_on_a_subset_of_waiters_matches_a_full_search(seed, monkeypatch):
     if seed % 2:  # so that it affords only samples
         monkeypatch.setattr("lockd.machine.excerpt.BRANCH_STEPS", 10**9 // 3)
         monkeypatch.setattr("lockd.machine.excerpt.Excerpt._affords.__defaults__", (10**9 // 3,))
@@ -304,7 +304,7 @@ def test_search_of_an_excerpt_gives_the_answers_of_a_full_search(seed, monkeypat
         assert passes == expected
 
 
-def test_prefix_minima_agree_with_a_scan(monkeypatch):
+def test_index_of_minimum_values_by_name_prefix_matches_a_linear_scan(monkeypatch):
     monkeypatch.setattr("lockd.machine.index.minima.CHUNK_SIZE", 2)
     chance, minima, expected = Random(1), PrefixMinima(), {}
     for _ in range(2_000):

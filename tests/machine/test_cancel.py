@@ -152,7 +152,7 @@ def test_cancelling_is_idempotent(machine):
     assert [machine.run(cancel(ask)) for _ in range(3)] == [Cancelled()] * 3
 
 
-def test_a_cancelled_set_leaves_all_of_its_queues(machine):
+def test_cancelled_request_for_several_locks_leaves_all_of_their_queues(machine):
     machine.hold("jobs", "mail")
     ask = machine.wait("jobs", "mail")
     machine.run(cancel(ask))

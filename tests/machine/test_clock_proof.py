@@ -27,7 +27,7 @@ def test_no_lease_ends_early():
     assert min(seen[what] for what in ("expired", "renewed", "epochs", "stale")) > 3 * SCHEDULES
 
 
-def test_a_lease_ends_past_its_deadline_because_readings_are_floored():
+def test_lease_does_not_expire_exactly_at_its_deadline_because_the_clock_is_rounded_down():
     """A grant at 0.9 ms is stamped 0. At 10.0 ms the clock is at the deadline, but only 9.1 of 10 ms have passed."""
     machine, reign = Machine(), LeaderTerm(term=1, max_step_s=1)
     reign.begin(clock_ms=0, now=0.0)
@@ -79,5 +79,5 @@ class EndsAtTheDeadline(State):
         pytest.param({"state": EndsAtTheDeadline}, id="ends at the deadline"),
     ],
 )
-def test_schedules_detect_early_expiry_in_each_mutant(mutant):
+def test_random_simulations_detect_early_lease_expiry_in_each_state_machine_mutant(mutant):
     assert any(Schedule(seed, **mutant).run().early for seed in range(SCHEDULES))

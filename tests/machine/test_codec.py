@@ -72,7 +72,7 @@ changes = st.one_of(*map(values, VALUES)).map(change_to)
 
 
 @given(commands)
-def test_command_round_trips(command):
+def test_state_machine_command_round_trips_through_the_codec(command):
     assert codec.decode_command(codec.encode_command(command)) == command
 
 
@@ -102,13 +102,13 @@ def test_zero_and_empty_fields_round_trip(command):
 
 
 @given(uint64s, uint64s, st.lists(commands, max_size=5))
-def test_batch_round_trips(epoch, stamp_ms, asked):
+def test_command_batch_round_trips_through_the_codec(epoch, stamp_ms, asked):
     data = codec.encode_batch(epoch, stamp_ms, [codec.encode_command(command) for command in asked])
     assert codec.decode_entry(data) == c.Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(asked))
 
 
 @given(uint64s, uint32s)
-def test_begin_epoch_entry_round_trips(epoch, version):
+def test_log_entry_that_begins_a_leader_epoch_round_trips_through_the_codec(epoch, version):
     assert codec.decode_entry(codec.encode_begin(epoch, version)) == c.BeginEpoch(epoch=epoch, version=version)
 
 
@@ -116,7 +116,7 @@ def test_begin_epoch_entry_round_trips(epoch, version):
 @example(change_to(t.Scalars()))
 @example(change_to(t.Record(key=c.Key("", b""), asked=b"", outcome="Queued")))
 @example(change_to(t.Delay("", c.Mode.EXCLUSIVE, 0)))
-def test_state_record_round_trips(change):
+def test_state_machine_table_row_round_trips_through_the_codec(change):
     key, value = codec.encode_change(change)
     assert value is not None
     assert list(codec.decode_records(iter([(key, value)]))) == [change]
@@ -124,7 +124,7 @@ def test_state_record_round_trips(change):
 
 
 @pytest.mark.parametrize("value_type", VALUES)
-def test_every_record_field_round_trips(value_type):
+def test_every_field_of_a_state_machine_table_row_round_trips_through_the_codec(value_type):
     change = change_to(filled(value_type))
     key, value = codec.encode_change(change)
     assert value is not None
@@ -132,7 +132,7 @@ def test_every_record_field_round_trips(value_type):
 
 
 @pytest.mark.parametrize("outcome", t.RECORDED)
-def test_every_recorded_outcome_round_trips(outcome):
+def test_every_stored_request_outcome_round_trips_through_the_codec(outcome):
     change = change_to(t.Record(key=c.Key("ann", b"1"), asked=b"", outcome=outcome))
     key, value = codec.encode_change(change)
     assert list(codec.decode_records(iter([(key, value or b"")]))) == [change]
@@ -168,7 +168,7 @@ few_keys = st.one_of(
 
 @given(few_keys, few_keys)
 @settings(max_examples=500)
-def test_no_two_records_share_a_key(one, other):
+def test_distinct_state_machine_table_rows_have_distinct_storage_keys(one, other):
     keys = [codec.encode_change(t.Change(table, key, None))[0] for table, key in (one, other)]
     assert (keys[0] == keys[1]) == (one == other)
 
@@ -209,13 +209,13 @@ def test_arbitrary_bytes_decode_or_raise_codec_error(data):
 
 
 @given(prefixes | st.binary(max_size=4), garbage, garbage)
-def test_garbled_record_decodes_or_raises_codec_error(prefix, key, value):
+def test_garbled_state_store_record_decodes_or_raises_codec_error(prefix, key, value):
     read_record(prefix + key, value)
 
 
 @pytest.mark.slow
 @given(st.data())
-def test_damaged_data_decodes_or_raises_codec_error(data):
+def test_damaged_command_log_entry_or_stored_record_decodes_or_raises_codec_error(data):
     whole = codec.encode_command(data.draw(commands))
     read(codec.decode_command, data.draw(damaged(whole)))
     read(codec.decode_entry, data.draw(damaged(codec.encode_batch(1, 2, [whole, whole]))))
@@ -342,7 +342,7 @@ def test_a_command_without_content_is_a_codec_error(data):
         codec.decode_command(data)
 
 
-def test_unknown_field_from_a_later_version_is_ignored():
+def test_codec_ignores_an_unknown_protobuf_field_in_a_read_command():
     """Read commands may gain fields in later versions (docs/adr/0022)."""
     data = codec.encode_command(c.ListHolds(call=CALL, prefix="a"))
     later = pb.Command.FromString(data)
@@ -357,7 +357,7 @@ def test_entry_with_one_invalid_command_raises_codec_error():
         codec.decode_entry(codec.encode_batch(1, 1, [good, b"", good]))
 
 
-def test_a_large_entry_is_decoded():
+def test_codec_decodes_a_log_entry_larger_than_one_mebibyte():
     name, renews = "n" * 2**20, 2_000
     asked: list[c.Command] = [c.IsLocked(call=CALL, name=name)]
     asked += [c.Renew(call=CALL, caller="ann", token=1, ttl_ms=1)] * renews
@@ -367,26 +367,26 @@ def test_a_large_entry_is_decoded():
 
 
 @pytest.mark.parametrize("key", [b"", b"s", b"s/", b"s/x", b"t/h", b"j/1", b"S/h"])
-def test_error_for_an_unknown_table_includes_the_key(key):
+def test_codec_error_for_an_unknown_state_table_includes_the_storage_key(key):
     with pytest.raises(CodecError, match="no known table") as error:
         list(codec.decode_records(iter([(key, b"")])))
     assert repr(key) in str(error.value)
 
 
-def test_error_for_an_undecodable_record_includes_the_key():
+def test_codec_error_for_an_undecodable_stored_value_includes_the_storage_key():
     with pytest.raises(CodecError) as error:
         list(codec.decode_records(iter([(b"s/h12345678", b"\xff")])))
     assert "s/h12345678" in str(error.value)
 
 
-def test_an_outcome_of_a_later_version_is_a_codec_error():
+def test_stored_request_record_with_an_unknown_outcome_raises_codec_error():
     value = pb.Record(outcome=len(t.RECORDED)).SerializeToString()
     with pytest.raises(CodecError, match=f"a record has the unknown outcome {len(t.RECORDED)}"):
         list(codec.decode_records(iter([(b"s/r", value)])))
 
 
 @pytest.mark.parametrize("value", SOUND, ids=lambda value: type(value).__name__)
-def test_error_for_a_record_under_the_wrong_key_includes_the_key(value):
+def test_codec_error_for_a_value_under_the_wrong_storage_key_includes_that_key(value):
     key, data = codec.encode_change(change_to(value))
     for other in (key + b"x", key[:3] + b"x" + key[4:], key[:-1]):
         with pytest.raises(CodecError) as error:

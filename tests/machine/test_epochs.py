@@ -9,19 +9,19 @@ from lockd.machine.outcomes import Answer, Applied, Granted, Passed, Refusal
 from tests.machine.driver import Machine, barrier, cancel, ended, lock, outcomes, renew, whole
 
 
-def test_a_new_machine_takes_no_batch_before_an_epoch_begins():
+def test_new_state_machine_refuses_commands_before_the_first_leader_epoch():
     machine = Machine(epoch=0)  # BeginEpoch(0) is not greater than the epoch of an empty state
     assert machine.epoch == 0
     assert outcomes(machine.entry(lock("jobs"), at=10, epoch=1)) == [Refusal.STALE_EPOCH]
 
 
-def test_an_epoch_begins_with_the_term_of_its_leader():
+def test_begin_epoch_command_sets_the_leader_epoch_and_the_state_machine_version():
     machine = Machine(version=1)
     machine.begin(7, version=3)
     assert (machine.epoch, machine.state.scalars.version) == (7, 3)
 
 
-def test_begin_epoch_changes_neither_the_clock_nor_any_hold(machine):
+def test_new_leader_epoch_changes_neither_the_cluster_clock_nor_any_held_lock(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
     before = whole(machine.state)[1:]
@@ -44,7 +44,7 @@ def test_begin_epoch_changes_neither_the_clock_nor_any_hold(machine):
         "far ahead",
     ],
 )
-def test_repeated_older_or_wrong_term_begin_epoch_changes_nothing(epoch, append_term, version):
+def test_duplicate_outdated_or_wrong_term_command_to_begin_a_leader_epoch_is_ignored(epoch, append_term, version):
     machine = Machine(epoch=5)
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
@@ -54,7 +54,7 @@ def test_repeated_older_or_wrong_term_begin_epoch_changes_nothing(epoch, append_
     assert machine.changed == []
 
 
-def test_begin_epoch_for_the_current_epoch_only_raises_the_machine_version(machine):
+def test_beginning_the_current_leader_epoch_again_only_raises_the_state_machine_version(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
     before = machine.state.scalars
@@ -64,7 +64,7 @@ def test_begin_epoch_for_the_current_epoch_only_raises_the_machine_version(machi
     assert whole(machine.state)[1:] == rows
 
 
-def test_machine_version_never_decreases():
+def test_state_machine_version_never_decreases():
     machine = Machine(version=1)
     seen = []
     for epoch, version in enumerate((1, 3, 2, 3, 4, 1), start=2):
@@ -78,7 +78,7 @@ def test_machine_version_never_decreases():
     [(4, 4), (4, 5), (5, 6), (6, 6), (6, 5), (5, 4)],
     ids=["old", "old, late", "ours, late", "not begun", "not begun, early", "ours, early"],
 )
-def test_an_entry_of_another_epoch_or_term_changes_nothing_not_even_the_clock(epoch, append_term):
+def test_log_entry_with_the_wrong_leader_epoch_or_raft_term_changes_no_state(epoch, append_term):
     machine = Machine(epoch=5)
     token = machine.hold("jobs", ttl_ms=1_000)
     before = whole(machine.state)
@@ -89,7 +89,7 @@ def test_an_entry_of_another_epoch_or_term_changes_nothing_not_even_the_clock(ep
     assert not counts(machine.state, Batch(epoch=epoch, stamp_ms=5_000), append_term)
 
 
-def test_a_stale_command_can_be_sent_again_under_its_id(machine):
+def test_command_refused_for_a_stale_leader_epoch_can_be_retried_with_the_same_request_id(machine):
     """STALE_EPOCH is not recorded, so the node that received the command can retry it with the next leader."""
     machine.begin(2)
     ask = lock("jobs")
@@ -103,7 +103,7 @@ def test_clock_is_the_highest_applied_timestamp(machine):
         assert machine.clock_ms == clock_ms
 
 
-def test_entry_without_changes_writes_no_records(machine):
+def test_log_entry_that_changes_no_state_writes_nothing_to_the_state_store(machine):
     machine.entry(at=100)
     assert [change.table for change in machine.changed] == ["scalars"]
     assert outcomes(machine.entry(barrier(), at=100)) == [Passed()]
@@ -135,7 +135,7 @@ def test_wait_lock_delay_and_session_keep_their_deadlines_across_a_leader_change
     assert list(machine.names()) == []
 
 
-def test_begin_epoch_grants_nothing_until_the_clock_advances(machine):
+def test_new_leader_grants_no_lock_to_a_waiter_until_the_cluster_clock_advances(machine):
     """Nothing expires until the new leader advances the clock."""
     machine.hold("jobs", ttl_ms=500)
     waiting = machine.wait("jobs")

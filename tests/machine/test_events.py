@@ -26,7 +26,7 @@ def told(applied: Applied):
     return [(event.kind.name, "".join(want.name for want in event.wants)) for event in applied.events]
 
 
-def test_granted_event_reports_the_owner_locks_and_token(machine):
+def test_granted_event_reports_the_owner_locks_and_fencing_token(machine):
     applied = machine.entry(lock("jobs", shared("mail"), owner="ann", reason="nightly"), at=100)
     assert applied.events == (
         Event(
@@ -59,7 +59,7 @@ def test_wait_emits_one_waiting_event_and_then_a_granted_event(machine):
         (lambda machine, ask: [open_node(4, 41)], "node gone"),
     ],
 )
-def test_left_event_reports_why_the_wait_ended(machine: Machine, leave, why):
+def test_event_for_leaving_the_lock_queue_reports_why_the_wait_ended(machine: Machine, leave, why):
     session = machine.session()
     machine.hold("a")
     machine.run(open_node(4, 40))
@@ -110,7 +110,7 @@ def test_end_of_a_lock_delay_emits_an_event_for_each_name(machine):
     assert told(machine.entry(at=112)) == [("DELAY_ENDED", "a"), ("DELAY_ENDED", "b"), ("GRANTED", "a")]
 
 
-def test_closing_a_session_emits_left_then_released_then_granted(machine):
+def test_session_close_emits_events_for_ended_waits_then_releases_then_grants(machine):
     session = machine.session()
     machine.hold("a", session=session)
     machine.wait("a", session=session)
@@ -134,7 +134,7 @@ def test_commands_that_change_no_lock_emit_no_events(machine):
     assert told(machine.entry(*quiet)) == []
 
 
-def test_revisions_rise_by_one_over_entries_epochs_and_restarts():
+def test_event_revisions_are_consecutive_across_leader_changes_and_restarts():
     machine = Machine()
     for turn in range(4):
         machine.entry(lock("a", "b", ttl_ms=10), read_lock("c", ttl_ms=10), lock("a", wait_ms=5), at=20 * turn)
@@ -146,7 +146,7 @@ def test_revisions_rise_by_one_over_entries_epochs_and_restarts():
     assert machine.state.scalars.revision == 24
 
 
-def test_stale_entry_emits_no_events(machine):
+def test_log_entry_from_a_previous_leader_emits_no_lock_events(machine):
     machine.begin(2)
     assert machine.entry(lock("a"), epoch=1).events == ()
     assert machine.state.scalars.revision == 0

@@ -22,7 +22,7 @@ from tests.machine.driver import (
 X, S = EXCLUSIVE, SHARED
 
 
-def test_a_free_name_is_granted(machine):
+def test_request_for_a_free_lock_is_granted(machine):
     assert machine.run(lock("jobs")) == Granted(token=1, lease_remaining_ms=0)
     assert machine.run(lock("mail", ttl_ms=5_000)) == Granted(token=2, lease_remaining_ms=5_000)
 
@@ -80,7 +80,7 @@ def test_commands_in_an_entry_see_the_effects_of_earlier_ones(machine):
     assert [holder.token for holder in seen.holders] == [first + 1]
 
 
-def test_each_answer_goes_to_its_own_call(machine):
+def test_each_command_in_a_log_entry_is_answered_under_its_own_call_id(machine):
     asked = [barrier() for _ in range(3)]
     applied = machine.entry(*reversed(asked))
     assert [answer.call for answer in applied.answers] == [ask.call for ask in reversed(asked)]
@@ -90,7 +90,7 @@ def test_each_answer_goes_to_its_own_call(machine):
 # -- tokens
 
 
-def test_tokens_strictly_rise_over_all_names_and_all_time(machine):
+def test_fencing_tokens_strictly_increase_across_locks_and_leader_changes(machine):
     tokens = []
     for turn in range(20):
         outcome = machine.run(lock(f"name {turn % 3}", ttl_ms=10 * (turn % 2)), at=turn)
@@ -104,7 +104,7 @@ def test_tokens_strictly_rise_over_all_names_and_all_time(machine):
     assert tokens == sorted(set(tokens))
 
 
-def test_a_refusal_uses_up_no_token(machine):
+def test_refused_acquire_consumes_no_fencing_token(machine):
     machine.hold("jobs")
     for _ in range(5):
         machine.run(lock("jobs"))
@@ -175,7 +175,7 @@ def test_cancelling_a_waiting_writer_unblocks_the_readers_behind_it(machine):
     assert granted(machine.last_answer(reader))
 
 
-def test_each_command_serves_the_queues_before_the_next_one_runs(machine):
+def test_released_lock_goes_to_its_waiter_before_the_next_command_in_the_log_entry_runs(machine):
     """Otherwise a later command in the same entry could take a lock to which a waiter is entitled."""
     token = machine.hold("jobs")
     waiting = machine.wait("jobs")
@@ -197,7 +197,7 @@ def test_expired_locks_go_to_waiters_in_arrival_order_before_commands_run(machin
 # -- sets: one request for several names
 
 
-def test_lock_set_is_granted_atomically_with_one_token(machine):
+def test_lock_set_is_granted_atomically_with_one_fencing_token(machine):
     token = machine.hold("jobs", shared("mail"), "post")
     assert [(holder.token, holder.mode, holder.names) for holder in machine.holders("mail")] == [(token, S, 3)]
     assert machine.tokens("jobs") == machine.tokens("post") == [token]
@@ -242,7 +242,7 @@ def test_waiting_lock_set_does_not_block_compatible_requests(machine):
     assert granted(machine.run(read_lock("jobs")))
 
 
-def test_a_set_waits_until_the_last_of_its_names_is_free(machine):
+def test_lock_set_waits_until_all_its_locks_are_free(machine):
     first, second = machine.hold("jobs"), machine.hold("mail")
     both = machine.wait("mail", "jobs")
     machine.run(unlock(second))
@@ -273,7 +273,7 @@ def test_cancelling_a_waiting_lock_set_unblocks_all_its_queues(machine):
     assert [granted(machine.last_answer(ask)) for ask in behind] == [True, True, False]
 
 
-def test_sets_in_any_order_of_names_neither_block_each_other_nor_deadlock(machine):
+def test_overlapping_lock_sets_in_different_name_orders_are_all_granted_without_deadlock(machine):
     sets = [("a", "b"), ("b", "c"), ("c", "a"), ("c", "b", "a")]
     waiting = [lock(*names, wait_ms=-1) for names in sets]
     assert not any(isinstance(outcome, Deadlock) for outcome in outcomes(machine.entry(*waiting)))

@@ -25,7 +25,7 @@ def ask(token, name=""):
     return c.Ask(call=call(), token=token, caller="bob", reason="deploy", name=name)
 
 
-def test_hold_stays_in_use_through_a_wait_a_conversion_and_a_restart(machine):
+def test_lock_flagged_in_use_still_refuses_takeover_after_a_wait_a_conversion_and_a_restart(machine):
     first = machine.hold("a")
     machine.wait("a", in_use=True)
     machine.restart()
@@ -36,25 +36,25 @@ def test_hold_stays_in_use_through_a_wait_a_conversion_and_a_restart(machine):
     assert machine.tokens("b") == [token]
 
 
-def test_holder_turns_a_hold_in_use_into_a_ticket_for_one_receiver(machine):
+def test_holder_can_hand_over_a_lock_flagged_in_use_to_only_one_receiver(machine):
     ticket = machine.run(take_over(machine.hold("a", in_use=True), by_holder=True)).token
     received = machine.run(take_over(ticket, in_use=True)).token
     assert machine.run(take_over(received)) == NotHeld()
 
 
-def test_heir_cannot_claim_to_be_the_holder(machine):
+def test_designated_receiver_cannot_take_over_a_lock_in_use_by_claiming_to_be_its_holder(machine):
     token = machine.run(take_over(machine.hold("a"), in_use=True, heir="bob")).token
     assert machine.run(take_over(token, caller="bob", by_holder=True)) == NotHeld()
 
 
 @pytest.mark.parametrize(("is_global", "outcome"), [(True, Deadlock), (False, Queued)])
-def test_equal_labels_in_two_sessions_are_one_agent_only_if_global(machine, is_global, outcome):
+def test_deadlock_detection_matches_agent_names_across_sessions_only_for_global_agents(machine, is_global, outcome):
     machine.hold("a", session=machine.session(), agent="main", global_agent=is_global)
     again = lock("a", session=machine.session(), agent="main", global_agent=is_global, wait_ms=-1)
     assert isinstance(machine.run(again), outcome)
 
 
-def test_global_agent_reenters_and_unlocks_only_in_the_session_of_its_hold(machine):
+def test_cross_session_agent_reenters_and_releases_a_lock_only_in_the_session_that_holds_it(machine):
     own, other = machine.session(), machine.session()
     how: dict[str, Any] = {"agent": "main", "global_agent": True, "reentrant": True}
     token = machine.hold("a", session=own, **how)
@@ -66,7 +66,7 @@ def test_global_agent_reenters_and_unlocks_only_in_the_session_of_its_hold(machi
 
 
 @pytest.mark.parametrize("target", ["db/a", tree("db/")])
-def test_ask_with_a_name_reaches_a_hold_that_was_converted_twice(machine, target):
+def test_asking_for_release_by_old_fencing_token_and_name_reaches_a_twice_converted_lock(machine, target):
     old = machine.hold("db/a")
     new = machine.run(convert(machine.run(convert(old, shared("db/a"))).token, target)).token
     assert machine.run(ask(old)) == NotHeld()
@@ -74,14 +74,14 @@ def test_ask_with_a_name_reaches_a_hold_that_was_converted_twice(machine, target
     assert machine.state.holds[new].asked.reason == "deploy"
 
 
-def test_ask_with_a_name_does_not_reach_the_next_holder(machine):
+def test_asking_a_former_holder_to_release_a_lock_does_not_reach_the_next_holder(machine):
     old = machine.hold("a")
     machine.run(unlock(old))
     machine.hold("a")
     assert machine.run(ask(old, "a")) == NotHeld()
 
 
-def test_older_machine_version_ignores_the_new_fields():
+def test_older_state_machine_version_ignores_the_in_use_and_global_agent_flags():
     machine = machine_at(versions.MODES)
     old = machine.hold("a", in_use=True, global_agent=True)
     assert granted(machine.run(take_over(old, in_use=True, global_agent=True)))

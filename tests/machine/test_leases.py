@@ -24,7 +24,7 @@ def test_lease_is_still_held_at_its_deadline_with_zero_remaining(machine):
     assert [holder.lease_remaining_ms for holder in outcome.conflict.holders] == [0]
 
 
-def test_leases_end_before_the_commands_of_their_entry(machine):
+def test_overdue_lease_expires_before_the_commands_of_the_same_log_entry_run(machine):
     old = machine.hold("jobs", ttl_ms=1_000)
     applied = machine.entry(renew(old, 1_000), lock("jobs"), at=1_001)
     assert outcomes(applied) == [NotHeld(), Granted(old + 1, 0)]
@@ -37,7 +37,7 @@ def test_a_lease_is_counted_from_the_clock_at_its_grant(machine):
     assert len(ended(machine.entry(at=1_701))) == 1
 
 
-def test_the_clock_never_goes_back(machine):
+def test_log_entry_with_an_older_timestamp_does_not_move_the_cluster_clock_back(machine):
     machine.entry(at=500)
     machine.run(lock("jobs", ttl_ms=1_000), at=200)
     assert machine.clock_ms == 500
@@ -88,7 +88,7 @@ def test_renewal_to_the_same_deadline_updates_the_ttl(machine):
     assert [(lease.deadline_ms, lease.ttl_ms) for lease in machine.state.leases.values()] == [(1_000, 400)]
 
 
-def test_renewing_a_hold_without_a_lease_gives_it_none(machine):
+def test_renewing_a_lock_held_without_a_lease_is_refused(machine):
     token = machine.hold("jobs")
     assert machine.run(renew(token, 1_000)) is Refusal.NO_LEASE
     assert ended(machine.entry(at=10**9)) == []
@@ -182,7 +182,7 @@ def crowded(machine, monkeypatch):
     return machine
 
 
-def test_overdue_lease_beyond_the_entry_limit_stays_held_and_renewable(crowded):
+def test_overdue_lease_whose_expiry_is_deferred_to_a_later_log_entry_can_be_renewed(crowded):
     """A lease is fully valid until it begins to end: others cannot get the lock, and the holder can renew it."""
     refused, granted, renewed = outcomes(crowded.entry(lock("3"), lock("0"), renew(4, 5_000), at=4_000))
     assert isinstance(refused, HeldByOther)

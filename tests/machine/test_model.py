@@ -27,7 +27,7 @@ def bounds():
 
 
 @pytest.mark.parametrize("seed", range(LONG_RUNS))
-def test_machine_matches_the_model_in_long_runs(seed):
+def test_state_machine_matches_the_reference_model_on_long_random_histories(seed):
     """Long runs reach the states that take many steps to arise."""
     chance = random.Random(seed)
     comparison = (Comparison if seed % 3 else ComparisonWithRuns)(chance.choice)
@@ -38,7 +38,7 @@ def test_machine_matches_the_model_in_long_runs(seed):
 
 
 @pytest.mark.parametrize("seed", range(LONG_RUNS))
-def test_machine_matches_the_model_with_long_chains_of_waits(seed):
+def test_state_machine_matches_the_reference_model_with_long_chains_of_waiters(seed):
     """Passing and deadlocks need many agents that hold one lock and wait for another."""
     comparison = Comparison(random.Random(seed).choice)
     comparison.begin()

@@ -10,7 +10,7 @@ from lockd.machine.index.names import SortedNames
 
 
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.2], ids=["as many come as go", "it grows", "it is mostly empty"])
-def test_names_stay_sorted_through_additions_and_removals(monkeypatch: pytest.MonkeyPatch, share: float):
+def test_lock_name_index_stays_sorted_through_additions_and_removals(monkeypatch: pytest.MonkeyPatch, share: float):
     monkeypatch.setattr(sorted_set, "CHUNK_SIZE", 4)
     monkeypatch.setattr(names, "UNSORTED_MAX", 4)
     chance, known = random.Random(1), SortedNames()

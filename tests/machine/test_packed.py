@@ -37,7 +37,7 @@ def test_packed_and_protobuf_entries_decode_to_the_same_batch(asked):
 
 
 @given(st.data())
-def test_damaged_data_decodes_or_raises_codec_error(data):
+def test_log_entry_with_a_damaged_packed_command_decodes_or_raises_codec_error(data):
     packed = codec.pack(data.draw(commands))
     read(codec.decode_entry, packed_entry(1, 2, [packed, data.draw(damaged(packed))], 3))
 

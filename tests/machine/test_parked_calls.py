@@ -31,7 +31,7 @@ def parked(machine):
 # -- attempts
 
 
-def test_higher_attempt_supersedes_the_waiting_one(parked):
+def test_acquire_retry_with_a_higher_attempt_number_supersedes_the_waiting_attempt(parked):
     machine, first = parked
     second = again(first, attempt=2)
     applied = machine.entry(second)
@@ -53,7 +53,7 @@ def test_retry_keeps_its_queue_position(parked):
 
 
 @pytest.mark.parametrize("attempt", [1, 2])
-def test_late_attempt_with_a_lower_or_equal_number_is_superseded(parked, attempt):
+def test_late_acquire_with_a_lower_or_equal_attempt_number_is_superseded(parked, attempt):
     """A later attempt overtook it in flight, so nobody waits for its answer any more."""
     machine, first = parked
     second = again(first, attempt=2)
@@ -66,7 +66,7 @@ def test_late_attempt_with_a_lower_or_equal_number_is_superseded(parked, attempt
     assert granted(machine.last_answer(second))
 
 
-def test_an_attempt_without_a_number_counts_as_higher_than_all_before(parked):
+def test_acquire_retry_without_an_attempt_number_supersedes_all_earlier_attempts(parked):
     machine, first = parked
     calls = [again(first, attempt=attempt) for attempt in (7, 0, 0)]
     for ask in calls:
@@ -82,7 +82,7 @@ def test_reproposed_waiting_call_returns_queued_and_changes_nothing(parked):
     assert whole(machine.state) == before
 
 
-def test_wait_time_counts_from_the_first_entry_of_the_current_attempt(parked):
+def test_reported_lock_wait_time_counts_from_when_the_latest_retry_was_first_applied(parked):
     machine, first = parked
     second = again(first, attempt=2)
     machine.run(second, at=1_000)
@@ -172,7 +172,7 @@ def test_grant_returned_to_a_reproposed_call_can_still_be_withdrawn(parked):
     assert list(machine.names()) == []
 
 
-def test_a_call_in_a_session_is_never_withdrawn(machine):
+def test_withdrawing_an_acquire_made_in_a_client_session_changes_nothing(machine):
     session = machine.session()
     holding = lock("jobs", session=session)
     machine.run(holding)
@@ -182,7 +182,7 @@ def test_a_call_in_a_session_is_never_withdrawn(machine):
     assert whole(machine.state) == before
 
 
-def test_a_withdrawal_before_its_request_changes_nothing(machine):
+def test_withdrawal_that_arrives_before_its_acquire_does_not_stop_it_from_queueing(machine):
     """The node later sees that the request is waiting, and withdraws it again."""
     machine.hold("jobs")
     ask = lock("jobs", wait_ms=-1)
@@ -204,7 +204,7 @@ def test_a_withdrawal_after_the_hold_has_ended_changes_nothing(machine):
 # -- nodes: each incarnation has a lease, under which it parks calls
 
 
-def test_an_attempt_from_a_node_without_a_lease_changes_nothing(machine):
+def test_acquire_through_a_node_without_a_node_lease_is_refused(machine):
     stranger = lock("jobs", call=call(4, 40))
     before = whole(machine.state)
     assert machine.run(stranger) is Refusal.STALE_NODE

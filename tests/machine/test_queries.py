@@ -88,7 +88,7 @@ def check(name, token):
     return CheckToken(call=call(), name=name, token=token)
 
 
-def test_token_is_current_only_while_it_holds_the_given_name(machine):
+def test_fencing_token_is_current_only_while_it_holds_the_given_lock(machine):
     token = machine.hold("jobs", "mail")
     other = machine.hold("post")
     assert machine.run(check("mail", token)) == TokenState(True, machine.holders("mail"))
@@ -97,7 +97,7 @@ def test_token_is_current_only_while_it_holds_the_given_name(machine):
     assert machine.run(check("mail", token)) == TokenState(False)
 
 
-def test_tokens_of_all_shared_holders_are_current(machine):
+def test_fencing_tokens_of_all_shared_holders_are_current(machine):
     tokens = [machine.hold("jobs", mode=SHARED) for _ in range(3)]
     assert [machine.run(check("jobs", token)).is_current for token in tokens] == [True] * 3
 
@@ -202,7 +202,7 @@ def test_page_scans_a_limited_number_of_names_and_returns_a_cursor(listed, monke
     assert listed(owner="nobody", after=NAMES[2]) == ([], NAMES[5])
 
 
-def test_a_set_is_listed_under_each_of_its_names(machine):
+def test_lock_set_is_listed_under_each_of_its_names(machine):
     token = machine.hold("jobs", shared("mail"))
     (jobs, mail) = machine.run(ListHolds(call=call())).holders
     assert [(row.name, row.mode, row.token, row.names) for row in (jobs, mail)] == [
@@ -238,7 +238,7 @@ def rows_of(machine, token, **ask):
     return [(row.name, row.token) for row in page.holders]
 
 
-def test_a_hold_is_found_by_its_token_alone(machine):
+def test_lock_listing_finds_a_holder_by_its_fencing_token_alone(machine):
     machine.hold("jobs", mode=SHARED)
     token = machine.hold("jobs", mode=SHARED, owner="ann")
     machine.hold("mail")
@@ -252,7 +252,7 @@ def test_a_hold_is_found_by_its_token_alone(machine):
     assert rows_of(machine, token) == rows_of(machine, 99) == []
 
 
-def test_a_hold_of_a_set_is_found_under_all_of_its_names_whatever_the_limit(machine):
+def test_listing_by_fencing_token_returns_the_whole_lock_set_regardless_of_the_page_limit(machine):
     names = [f"{number:02}" for number in range(64)]
     token = machine.hold(*names[::-1])
     machine.wait("00")

@@ -39,7 +39,7 @@ def count(machine, name="jobs"):
     return holder.count
 
 
-def test_reentrant_acquire_returns_the_same_token(machine, worker):
+def test_reentrant_acquire_returns_the_same_fencing_token(machine, worker):
     assert machine.run(lock("jobs", **worker)) == Granted(1, 10_000, count=1)
     assert machine.run(lock("jobs", **worker), at=4_000) == Granted(1, 6_000, count=2)
     assert count(machine) == 2
@@ -121,7 +121,7 @@ def test_reentry_requires_the_reentrant_flag(machine, worker):
     assert isinstance(machine.run(lock("jobs", **{**worker, "reentrant": False})), HeldByOther)
 
 
-def test_first_reentrant_acquire_waits_like_any_other(machine, worker):
+def test_reentrant_acquire_waits_for_a_lock_that_someone_else_holds(machine, worker):
     machine.hold("jobs")
     waiting = machine.wait("jobs", **worker)
     machine.run(unlock(1))

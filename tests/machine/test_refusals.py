@@ -166,7 +166,7 @@ def test_refused_command_changes_only_its_own_request_record(busy, case):
 
 
 @cases
-def test_stale_epoch_takes_precedence_over_other_refusals(busy, case):
+def test_stale_leader_epoch_takes_precedence_over_other_reasons_to_refuse_a_command(busy, case):
     busy.begin(2)
     before = whole(busy.state)
     applied = busy.entry(case.ask, at=500, epoch=1)
@@ -196,7 +196,7 @@ STALE = {
 
 
 @pytest.mark.parametrize("ask", STALE.values(), ids=list(STALE))
-def test_valid_command_in_a_stale_entry_changes_nothing(busy, ask):
+def test_valid_command_in_a_log_entry_appended_in_the_wrong_raft_term_changes_nothing(busy, ask):
     """The entry does not advance the clock either, even with a timestamp beyond every deadline."""
     before = whole(busy.state)
     applied = busy.entry(ask, at=10**9, epoch=busy.epoch, append_term=busy.epoch + 1)

@@ -89,12 +89,12 @@ def test_resource_cannot_be_unregistered_while_held_awaited_or_delayed(machine, 
     assert machine.run(unregister(RESOURCE, 1)) == Unregistered(found=True)
 
 
-def test_name_in_use_as_the_other_registry_kind_does_not_block_unregistering(machine):
+def test_unregistering_a_client_or_resource_ignores_a_busy_namesake_of_the_other_kind(machine):
     machine.entry(register(RESOURCE, "ann"), register(CLIENT, "jobs"), lock("jobs", owner="ann"))
     assert outcomes(machine.entry(unregister(RESOURCE, 1), unregister(CLIENT, 2))) == [Unregistered(found=True)] * 2
 
 
-def test_entries_are_listed_in_pages_by_their_ids(machine):
+def test_registered_clients_and_resources_are_listed_in_pages_in_id_order(machine):
     machine.entry(*(register(kind, name) for name in "cab" for kind in (CLIENT, RESOURCE)))
     assert machine.run(registered(CLIENT)) == Registered(CLIENT, ((1, "c"), (3, "a"), (5, "b")))
     assert machine.run(registered(CLIENT, limit=2)) == Registered(CLIENT, ((1, "c"), (3, "a")), next=3)

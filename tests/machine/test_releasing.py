@@ -31,7 +31,7 @@ X, S = EXCLUSIVE, SHARED
 # -- by token
 
 
-def test_release_by_token_frees_the_lock(machine):
+def test_release_by_fencing_token_frees_the_lock(machine):
     token = machine.hold("jobs")
     assert machine.run(unlock(token)) == Released(token)
     assert machine.run(is_locked("jobs")) == LockState()
@@ -53,14 +53,14 @@ def test_release_with_any_name_of_a_lock_set_frees_the_whole_set(machine, name):
     assert list(machine.names()) == []
 
 
-def test_release_with_an_unknown_token_reports_the_current_holder(machine):
+def test_release_with_an_unknown_fencing_token_reports_the_current_holder(machine):
     machine.hold("jobs", owner="ann")
     outcome = machine.run(unlock(99, name="jobs"))
     assert [holder.owner for holder in outcome.holders] == ["ann"]
     assert machine.run(unlock(99)) == NotHeld()
 
 
-def test_a_released_token_is_no_longer_held(machine):
+def test_release_or_renewal_of_an_already_released_lock_returns_not_held(machine):
     token = machine.hold("jobs")
     machine.run(unlock(token))
     assert machine.run(unlock(token)) == NotHeld()
@@ -111,19 +111,19 @@ def test_release_by_name_frees_a_hold_acquired_by_name_without_a_lease(machine):
     [{}, {"ttl_ms": 5_000, "by_name": True}, {"ttl_ms": 5_000}, {"session": 1, "by_name": True}],
     ids=["by token", "with a lease", "by token, with a lease", "in a session"],
 )
-def test_release_by_name_refuses_leased_and_token_based_holds(machine, how):
+def test_release_by_name_refuses_a_lock_that_has_a_lease_or_was_not_acquired_by_name(machine, how):
     machine.session()
     token = machine.hold("jobs", **how)
     assert machine.run(unlock_by_name("jobs")) == NotHeld(machine.holders("jobs"))
     assert machine.tokens("jobs") == [token]
 
 
-def test_release_by_name_ignores_the_token(machine):
+def test_release_by_name_ignores_the_fencing_token(machine):
     token = machine.hold("jobs")
     assert isinstance(machine.run(replace(unlock_by_name("jobs"), token=token)), NotHeld)
 
 
-def test_hold_acquired_by_name_can_be_released_by_token(machine):
+def test_lock_acquired_by_name_can_be_released_by_fencing_token(machine):
     token = machine.hold("jobs", by_name=True)
     assert machine.run(unlock(token)) == Released(token)
 
@@ -148,7 +148,7 @@ def test_forced_release_grants_to_the_next_waiter_unless_there_is_a_lock_delay(m
     assert [granted(machine.last_answer(ask)) for ask in waiting] == [True, False]
 
 
-def test_forced_release_of_an_unknown_token_returns_not_held(machine):
+def test_forced_release_of_an_unknown_fencing_token_returns_not_held(machine):
     machine.hold("jobs")
     assert machine.run(break_lock(99)) == NotHeld()
 
@@ -240,7 +240,7 @@ def test_lock_delay_blocks_only_modes_that_conflict_with_the_lost_hold(machine, 
     assert granted(machine.run(lock("jobs", mode=asked))) is is_granted
 
 
-def test_lock_delay_of_a_set_uses_the_mode_of_each_name(machine):
+def test_lock_delay_of_a_lock_set_uses_the_mode_of_each_lock(machine):
     machine.hold("jobs", shared("mail"), ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)
     assert not granted(machine.run(read_lock("jobs")))

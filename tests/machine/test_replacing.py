@@ -39,14 +39,14 @@ def check(machine, name, token):
     return machine.run(c.CheckToken(call=call(), name=name, token=token))
 
 
-def test_an_upgrade_goes_before_the_writers_that_wait(machine):
+def test_upgrade_to_an_exclusive_lock_is_granted_ahead_of_waiting_writers(machine):
     old = machine.hold(shared("a"))
     writer = machine.wait("a")
     assert machine.run(convert(old, "a")).token > old
     assert machine.waits(writer)
 
 
-def test_an_upgrade_beside_another_reader_changes_nothing(machine):
+def test_upgrade_to_an_exclusive_lock_is_refused_while_another_reader_holds_it(machine):
     mine, other = machine.hold(shared("a")), machine.hold(shared("a"))
     upgrade = convert(mine, "a")
     outcome = machine.run(upgrade)
@@ -56,7 +56,7 @@ def test_an_upgrade_beside_another_reader_changes_nothing(machine):
     assert machine.tokens("a") == [mine, other]
 
 
-def test_a_downgrade_admits_readers_and_keeps_its_lease(machine):
+def test_downgrade_to_a_shared_lock_admits_readers_and_keeps_the_lease(machine):
     old = machine.hold("a", ttl_ms=1_000, lock_delay_ms=500)
     reader = machine.wait(shared("a"))
     assert machine.run(convert(old, shared("a")), at=400).lease_remaining_ms == 600
@@ -64,7 +64,7 @@ def test_a_downgrade_admits_readers_and_keeps_its_lease(machine):
     assert not machine.state.delays
 
 
-def test_a_tree_narrows_to_one_name_without_waiting(machine):
+def test_prefix_lock_converts_to_a_lock_on_one_name_without_waiting(machine):
     old = machine.hold(tree("db/"))
     same, other = machine.wait("db/1"), machine.wait("db/2")
     assert granted(machine.run(convert(old, "db/1")))
@@ -72,7 +72,7 @@ def test_a_tree_narrows_to_one_name_without_waiting(machine):
     assert granted(machine.last_answer(other))
 
 
-def test_slots_keep_their_numbers_even_above_a_lowered_size(machine):
+def test_converting_a_semaphore_hold_keeps_its_slot_numbers_even_after_the_semaphore_shrinks(machine):
     first, old = machine.hold(slots("gpu", 2, of=4)), machine.hold(slots("gpu", 2, of=4))
     machine.run(unlock(first), set_size("gpu", 1))
     assert machine.run(convert(old, slots("gpu", 4))) == TooFewSlots("gpu", 4, 1)
@@ -126,7 +126,7 @@ class TestBothCommands:
         assert check(machine, "a", machine.run(replace_hold(old)).token).asked == asked
 
 
-def test_a_ticket_has_one_receiver_which_may_be_the_heir(machine):
+def test_designated_receiver_can_redeem_a_lock_handover_ticket_only_once(machine):
     ticket = machine.run(take_over(machine.hold(slots("gpu", 2, of=4)), heir="worker")).token
     assert machine.run(take_over(ticket, caller="stranger")) == NotHeld()
     assert machine.run(convert(ticket, "gpu", caller="worker")) == NotHeld()
@@ -135,7 +135,7 @@ def test_a_ticket_has_one_receiver_which_may_be_the_heir(machine):
     assert machine.run(take_over(ticket, caller="worker")) == NotHeld()
 
 
-def test_a_ticket_outlives_its_session_and_ends_with_its_own_lease(machine):
+def test_lock_being_handed_over_outlives_the_holders_session_until_its_own_lease_expires(machine):
     machine.run(take_over(machine.hold("a", session=machine.session(100)), ttl_ms=1_000))
     waiter = machine.wait("a")
     machine.entry(at=1_000)
@@ -144,7 +144,7 @@ def test_a_ticket_outlives_its_session_and_ends_with_its_own_lease(machine):
     assert granted(machine.last_answer(waiter))
 
 
-def test_quotas_count_only_what_a_replacement_adds(machine):
+def test_lock_conversion_or_takeover_counts_only_added_locks_toward_a_quota(machine):
     token = machine.hold("db/1")
     for whose, most in ({"prefix": "db/"}, 1), ({"identity": "worker"}, 0):
         machine.run(
@@ -156,7 +156,7 @@ def test_quotas_count_only_what_a_replacement_adds(machine):
     assert machine.run(take_over(token, caller="worker")).usage.identity == "worker"
 
 
-def test_first_request_to_release_is_kept_and_survives_a_restart(machine):
+def test_first_request_that_a_holder_release_its_lock_is_kept_across_a_restart(machine):
     token = machine.hold("a")
     first = HoldAsked(Asked("deploy", "ops", "bo", 5))
     assert machine.run(c.Ask(call=call(), token=token, caller="bo", reason="deploy", owner="ops"), at=5) == first
@@ -166,7 +166,7 @@ def test_first_request_to_release_is_kept_and_survives_a_restart(machine):
     assert machine.run(c.Ask(call=call(), token=token + 1, caller="bo")) == NotHeld()
 
 
-def test_a_hold_is_wanted_only_while_it_blocks_a_waiter(machine):
+def test_held_lock_is_reported_as_wanted_only_while_it_blocks_a_waiter(machine):
     token = machine.hold(shared("db/1"))
     machine.hold("b")
     machine.wait(shared("db/1"), "b")
@@ -177,7 +177,7 @@ def test_a_hold_is_wanted_only_while_it_blocks_a_waiter(machine):
     assert not check(machine, "db/1", token).wanted
 
 
-def test_a_slot_that_no_waiter_could_use_is_not_wanted(machine):
+def test_semaphore_slot_that_no_waiter_could_use_is_not_reported_as_wanted(machine):
     low, high = machine.hold(slots("gpu", of=2)), machine.hold(slots("gpu", of=2))
     machine.wait(slots("gpu", of=1))
     assert [check(machine, "gpu", token).wanted for token in (low, high)] == [True, False]

@@ -164,7 +164,7 @@ def test_retry_of_an_ended_wait_repeats_its_outcome_even_after_a_restart(machine
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_record_of_an_ended_wait_is_kept_for_the_retention_period(machine, end):
+def test_request_id_of_an_ended_wait_is_remembered_for_the_retention_period(machine, end):
     ask, _ = end(machine)
     over = machine.clock_ms + RECORD_KEEP_MS
     machine.entry(at=over)
@@ -219,7 +219,7 @@ def test_recorded_request_can_be_retried_after_its_id_expires(machine):
     assert machine.run(again(ask), at=100 * RECORD_KEEP_MS) == Granted(1, 0)
 
 
-def test_the_record_of_a_wait_lives_as_long_as_the_wait(machine):
+def test_request_id_of_a_waiter_is_remembered_for_as_long_as_it_waits(machine):
     token = machine.hold("jobs")
     ask = lock("jobs", wait_ms=-1, req=request(not_after_ms=NOT_AFTER_MS))
     machine.run(ask)
@@ -238,7 +238,7 @@ def test_request_record_is_kept_as_long_as_its_hold(machine):
 
 
 @pytest.mark.parametrize("end", ["expiry", "release"])
-def test_grant_record_outlives_its_hold_by_the_retention_period(machine, end):
+def test_request_id_of_a_grant_is_remembered_for_the_retention_period_after_the_hold_ends(machine, end):
     ask = lock("jobs", ttl_ms=1_000, req=request(not_after_ms=NOT_AFTER_MS))
     machine.run(ask)
     machine.entry(at=1_001) if end == "expiry" else machine.run(unlock(1), at=1_000)
@@ -247,7 +247,7 @@ def test_grant_record_outlives_its_hold_by_the_retention_period(machine, end):
     assert machine.run(again(ask), at=over + 1) is Refusal.TOO_OLD
 
 
-def test_refusal_and_release_records_are_kept_for_the_retention_period(machine):
+def test_request_ids_of_refusals_and_releases_are_remembered_for_the_retention_period(machine):
     machine.entry(lock("jobs"), lock("jobs"), unlock(1), unlock(99), at=1_000)
     machine.entry(at=1_000 + RECORD_KEEP_MS)
     assert len(machine.state.records) == 4
@@ -255,7 +255,7 @@ def test_refusal_and_release_records_are_kept_for_the_retention_period(machine):
     assert machine.state.records == {}
 
 
-def test_retry_does_not_extend_the_retention_of_its_record(machine):
+def test_retry_does_not_extend_the_retention_of_its_request_id(machine):
     ask = unlock(99)
     machine.run(ask)
     machine.run(again(ask), at=RECORD_KEEP_MS)
@@ -283,7 +283,7 @@ def test_retried_wait_times_out_at_the_deadline_of_the_first_attempt(machine):
     assert isinstance(machine.last_answer(last), TimedOut)
 
 
-def test_one_entry_drops_a_bounded_number_of_records(machine, monkeypatch):
+def test_one_log_entry_deletes_a_limited_number_of_expired_request_records(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.expiry.RECORDS_PER_ENTRY", 2)
     machine.entry(*(unlock(99) for _ in range(3)))
     machine.entry(at=RECORD_KEEP_MS + 1)

@@ -42,7 +42,7 @@ def limit_runs(most: int) -> c.SetQuota:
     return c.SetQuota(call=call(), request=request(), prefix="a", bounds=(c.QuotaLimit(c.QuotaResource.RUNS, most),))
 
 
-def test_success_dismisses_only_the_waiters_with_its_key_even_behind_others():
+def test_run_once_success_returns_done_only_to_waiters_with_the_same_run_key():
     m = Machine()
     token = m.hold("a", once=ONCE)
     other, plain, same = m.wait("a", once=c.Once("other", KEEP_MS)), m.wait("a"), m.wait("a", once=ONCE)
@@ -52,7 +52,7 @@ def test_success_dismisses_only_the_waiters_with_its_key_even_behind_others():
 
 
 @pytest.mark.parametrize("end", ["expired", "broken", "session is ending"])
-def test_a_hold_that_is_not_current_records_no_success(end):
+def test_run_once_job_cannot_record_success_after_losing_its_lock(end):
     m = Machine()
     token = m.hold("a", once=ONCE, session=m.session(100))
     for _ in range(2 * (end == "session is ending")):
@@ -64,7 +64,7 @@ def test_a_hold_that_is_not_current_records_no_success(end):
     assert m.state.holds[m.hold("a", once=ONCE)].run_attempt == 2
 
 
-def test_a_backlog_of_waiters_gets_done_despite_restarts_timeouts_and_a_short_keep():
+def test_all_waiters_for_a_successful_run_once_job_get_done_despite_restarts_and_timeouts():
     m = Machine()
     token = m.hold("a", once=c.Once("k", 1))
     waiters = [m.wait("a", once=ONCE, wait_ms=-1 if number else 25) for number in reversed(range(30))]
@@ -77,7 +77,7 @@ def test_a_backlog_of_waiters_gets_done_despite_restarts_timeouts_and_a_short_ke
     assert {type(m.last_answer(each)) for each in waiters} == {o.Done}
 
 
-def test_each_waiter_gives_up_at_its_own_limit_on_attempts():
+def test_each_waiter_for_a_run_once_job_gives_up_at_its_own_attempt_limit():
     m = Machine()
     token = m.hold("a", once=ONCE)
     waiters = [m.wait("a", once=c.Once("k", KEEP_MS, most)) for most in (2, 2, 0, 1)]
@@ -87,7 +87,7 @@ def test_each_waiter_gives_up_at_its_own_limit_on_attempts():
     assert [type(m.last_answer(each)) for each in waiters[1:3]] == [o.AttemptsExhausted, o.Granted]
 
 
-def test_a_record_expires_after_the_end_of_its_last_attempt():
+def test_retention_of_a_run_once_result_counts_from_the_end_of_the_last_attempt():
     m = Machine()
     m.run(unlock(m.hold("a", once=ONCE)))
     m.run(succeed(m.hold("a", once=ONCE)), at=5 * KEEP_MS)
@@ -97,7 +97,7 @@ def test_a_record_expires_after_the_end_of_its_last_attempt():
     assert (m.state.runs, m.state.run_bytes) == ({}, 0)
 
 
-def test_records_cause_extra_entries_only_while_too_many_are_overdue():
+def test_expiry_of_run_once_results_needs_extra_log_entries_only_while_too_many_are_overdue():
     m = Machine()
     keep_ms = 2 * RECORD_KEEP_MS
     for name in "abc":
@@ -112,7 +112,7 @@ def test_records_cause_extra_entries_only_while_too_many_are_overdue():
     assert needs_clock_entry(m.state, m.clock_ms, term_began_ms=0)
 
 
-def test_retries_repeat_their_answers_after_the_record_was_forgotten():
+def test_retried_run_once_commands_repeat_their_responses_after_the_run_result_is_deleted():
     m = Machine()
     first = lock("a", once=ONCE)
     assert m.run(first) == m.run(again(first))
@@ -124,7 +124,7 @@ def test_retries_repeat_their_answers_after_the_record_was_forgotten():
     assert not m.state.runs["a", "k"].succeeded
 
 
-def test_a_hand_over_continues_the_attempt():
+def test_lock_handover_does_not_count_as_a_new_attempt_of_a_run_once_job():
     m = Machine()
     token = m.hold("a", once=ONCE)
     waiter = m.wait("a", once=c.Once("k", KEEP_MS, max_attempts=1))
@@ -136,7 +136,7 @@ def test_a_hand_over_continues_the_attempt():
     assert m.last_answer(waiter) == o.Done(released.run)
 
 
-def test_a_waiter_reserves_its_record_in_the_quota_until_it_leaves():
+def test_waiter_for_a_run_once_job_counts_toward_the_run_quota_until_it_leaves_the_queue():
     m = Machine()
     m.hold("a")
     waiter = m.wait("a", once=ONCE)
@@ -147,7 +147,7 @@ def test_a_waiter_reserves_its_record_in_the_quota_until_it_leaves():
     assert granted(m.run(lock("ab", once=ONCE)))
 
 
-def test_a_periodic_job_outlives_its_records_and_still_counts_towards_the_quota():
+def test_periodic_job_still_counts_toward_the_run_quota_after_its_run_results_expire():
     m = Machine()
     m.run(limit_runs(1))
     m.run(succeed(m.hold("a", once=c.Once("monday", KEEP_MS, period_ms=500))))
@@ -161,7 +161,7 @@ def test_a_periodic_job_outlives_its_records_and_still_counts_towards_the_quota(
     assert not m.state.jobs
 
 
-def test_an_invalid_key_from_a_peer_does_not_enter_the_log():
+def test_acquire_with_invalid_run_once_options_fails_validation():
     invalid = c.Once("", 1), c.Once("k", 0), c.Once("k", 2**63), c.Once("k", 1, period_ms=7)
     for command in read_lock("a", once=ONCE), lock("a", "b", once=ONCE), *[lock("a", once=each) for each in invalid]:
         assert validation_error(command).startswith("once")

@@ -12,7 +12,7 @@ SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_scenario_matches_its_transcript(path):
+def test_state_machine_scenario_reproduces_its_saved_transcript(path):
     written = path.read_text()
     now = played(written)
     if os.environ.get("REWRITE_SCENARIOS"):
@@ -22,11 +22,11 @@ def test_scenario_matches_its_transcript(path):
     assert written == now, "\n".join(["REWRITE_SCENARIOS=1 accepts this:", *diff])
 
 
-def test_scenario_files_are_found():
+def test_at_least_twelve_state_machine_scenario_files_are_found():
     assert len(SCENARIOS) >= 12
 
 
-def test_rewriting_a_transcript_is_idempotent():
+def test_regenerating_a_state_machine_scenario_transcript_is_idempotent():
     """Rewriting a transcript a second time changes nothing."""
     for path in SCENARIOS:
         assert played(played(path.read_text())) == played(path.read_text())

@@ -19,7 +19,7 @@ from lockd.machine.versions import FIRST, MODES
 from tests.machine.driver import again, break_lock, call, granted, lock, set_size, shared, slots, tree, unlock
 
 
-def test_holders_get_the_lowest_free_slots_and_keep_them(machine):
+def test_semaphore_holders_get_the_lowest_free_slots_and_keep_them(machine):
     first, second, third = (machine.hold(slots("gpu", take, of=5)) for take in (1, 2, 1))
     machine.run(unlock(first), unlock(third))
     assert machine.slots_of(machine.hold(slots("gpu", 2, of=5))) == (0, 3)
@@ -28,7 +28,7 @@ def test_holders_get_the_lowest_free_slots_and_keep_them(machine):
 
 
 @pytest.mark.parametrize("other", ["gpu", shared("gpu"), tree("g")])
-def test_slots_conflict_with_every_other_mode(machine, other):
+def test_semaphore_slots_conflict_with_exclusive_shared_and_prefix_locks(machine, other):
     token = machine.hold(slots("gpu", of=4))
     pause = machine.wait(other)
     later = machine.wait(slots("gpu", of=4))
@@ -37,7 +37,7 @@ def test_slots_conflict_with_every_other_mode(machine, other):
     assert machine.waits(later)
 
 
-def test_callers_need_not_agree_on_the_number_of_slots(machine):
+def test_semaphore_caller_with_a_higher_slot_limit_is_granted_while_a_lower_one_waits(machine):
     machine.hold(slots("gpu", 2, of=2))
     batch = machine.wait(slots("gpu", of=2))
     assert machine.slots_of(machine.hold(slots("gpu", of=3))) == (2,)
@@ -51,7 +51,7 @@ def test_request_for_more_slots_than_the_limit_is_refused(machine, size, limit, 
     assert machine.run(request) == machine.run(again(request)) == TooFewSlots("gpu", 3, bound)
 
 
-def test_a_large_request_collects_slots_while_small_ones_keep_coming(machine):
+def test_request_for_many_semaphore_slots_is_not_starved_by_small_requests(machine):
     tokens = [machine.hold(slots("gpu", of=5)) for _ in range(5)]
     large = machine.wait(slots("gpu", 4, of=5))
     for token in tokens[:4]:
@@ -61,7 +61,7 @@ def test_a_large_request_collects_slots_while_small_ones_keep_coming(machine):
     assert machine.slots_of(large) == (0, 1, 2, 3)
 
 
-def test_a_set_that_waits_elsewhere_reserves_only_its_share(machine):
+def test_lock_set_waiting_for_another_lock_reserves_only_the_semaphore_slots_it_requested(machine):
     machine.hold("db")
     machine.wait(slots("copy", of=3), "db")
     assert machine.slots_of(machine.hold(slots("copy", 2, of=3))) == (0, 1)
@@ -69,7 +69,7 @@ def test_a_set_that_waits_elsewhere_reserves_only_its_share(machine):
     assert (state.slots_held, state.slots_reserved) == (2, 1)
 
 
-def test_a_grant_can_leave_a_high_slot_for_a_later_waiter(machine):
+def test_later_waiter_gets_a_semaphore_slot_above_an_earlier_waiters_slot_limit(machine):
     machine.hold(slots("gpu", 2, of=4))
     blocker = machine.hold("db")
     machine.wait(slots("gpu", of=4), "db")
@@ -79,7 +79,7 @@ def test_a_grant_can_leave_a_high_slot_for_a_later_waiter(machine):
     assert machine.slots_of(high) == (3,)
 
 
-def test_a_lock_delay_keeps_only_the_lost_slots(machine):
+def test_lock_delay_blocks_only_the_semaphore_slots_of_the_lost_hold(machine):
     lost = [machine.hold(slots("gpu", of=3), lock_delay_ms=delay_ms) for delay_ms in (200, 100)]
     machine.run(*map(break_lock, lost))
     machine.restart()
@@ -91,7 +91,7 @@ def test_a_lock_delay_keeps_only_the_lost_slots(machine):
     assert machine.slots_of(second) == (0,)
 
 
-def test_a_larger_size_serves_waiters_at_once(machine):
+def test_enlarging_a_semaphore_grants_slots_to_waiters_immediately(machine):
     assert machine.run(set_size("gpu", 1)) == SizeSet(0)
     machine.hold(slots("gpu"))
     waiter = machine.wait(slots("gpu"))
@@ -100,7 +100,7 @@ def test_a_larger_size_serves_waiters_at_once(machine):
     assert machine.slots_of(waiter) == (1,)
 
 
-def test_a_smaller_size_keeps_holders_and_refuses_waiters_that_no_longer_fit(machine):
+def test_shrinking_a_semaphore_keeps_holders_and_refuses_waiters_that_no_longer_fit(machine):
     machine.run(set_size("gpu", 4))
     machine.hold(slots("gpu", 4))
     large, small = machine.wait(slots("gpu", 3)), machine.wait(slots("gpu"))
@@ -127,7 +127,7 @@ def test_two_holders_that_each_want_a_second_slot_are_in_a_deadlock(machine):
     assert isinstance(machine.run(lock(slots("gpu", of=2), agent="q", wait_ms=-1)), Deadlock)
 
 
-def test_a_smaller_size_refuses_the_waiter_that_it_leaves_in_a_deadlock(machine):
+def test_shrinking_a_semaphore_refuses_the_waiter_that_it_leaves_in_a_deadlock(machine):
     machine.hold(slots("gpu", of=2), agent="p")
     machine.hold(slots("gpu", of=2), agent="r")
     machine.hold("db", agent="q")
@@ -139,7 +139,7 @@ def test_a_smaller_size_refuses_the_waiter_that_it_leaves_in_a_deadlock(machine)
     assert machine.waits(first)
 
 
-def test_a_long_queue_does_not_exhaust_the_search_for_an_agent_that_nobody_waits_for(machine, monkeypatch):
+def test_deadlock_search_completes_despite_a_long_queue_if_nobody_waits_for_the_requester(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold(slots("gpu", of=1))
@@ -159,7 +159,7 @@ def test_an_unrelated_semaphore_does_not_hide_a_deadlock_of_plain_locks(machine,
     assert isinstance(machine.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
 
 
-def test_a_search_that_reaches_its_limit_lets_the_request_wait(machine, monkeypatch):
+def test_semaphore_request_is_queued_when_the_deadlock_search_reaches_its_limit(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold(slots("gpu", of=1), agent="p")
@@ -168,7 +168,7 @@ def test_a_search_that_reaches_its_limit_lets_the_request_wait(machine, monkeypa
     assert machine.run(set_size("gpu", 1)) == SizeSet(0)
 
 
-def test_an_agent_can_re_enter_its_slots_but_not_add_to_them(machine):
+def test_holder_can_reenter_its_semaphore_slots_but_not_add_to_them(machine):
     how = {"session": machine.session(), "agent": "p", "reentrant": True}
     token = machine.hold(slots("gpu", 2, of=4), **how)
     inner = machine.run(lock(slots("gpu", of=4), **how))
@@ -190,10 +190,10 @@ def test_an_agent_can_re_enter_its_slots_but_not_add_to_them(machine):
         set_size("", 1),
     ],
 )
-def test_invalid_slots_never_enter_the_log(command):
+def test_invalid_semaphore_commands_fail_validation(command):
     assert validation_error(command).startswith(("slots:", "size:", "name:"))
 
 
-def test_only_the_new_modes_need_the_new_version():
+def test_semaphores_and_prefix_locks_need_a_newer_state_machine_version_than_plain_locks():
     assert required_version(lock("a", shared("b"))) == FIRST
     assert {required_version(each) for each in (lock("a", slots("b")), lock(tree("a")), set_size("a", 1))} == {MODES}

@@ -67,7 +67,7 @@ def test_keep_alive_restarts_the_session_ttl(machine):
     assert machine.run(keep_alive(session)) == SessionEnded()
 
 
-def test_holders_show_the_lease_of_the_session(machine):
+def test_lock_holder_in_a_client_session_is_reported_with_the_sessions_lease(machine):
     token = machine.hold("jobs", session=machine.session(1_000), agent="worker")
     machine.entry(at=400)
     (holder,) = machine.holders("jobs")
@@ -107,7 +107,7 @@ def test_expiring_session_removes_its_waiters_before_releasing_its_holds(machine
     assert granted(machine.last_answer(other))
 
 
-def test_a_waiter_is_granted_only_if_its_session_is_alive_at_that_entry(machine):
+def test_waiter_is_not_granted_a_lock_freed_in_the_log_entry_that_expires_its_session(machine):
     """One expiring lease frees the lock, and the waiter's session expires in the same entry."""
     machine.hold("jobs", ttl_ms=1_000)
     dying = machine.wait("jobs", session=machine.session(1_000))
@@ -184,7 +184,7 @@ def names_left(machine):
     return "".join(name for name in machine.names() if name != "held")
 
 
-def test_a_session_ends_over_several_entries_waiters_first(large):
+def test_large_client_session_expires_over_several_log_entries_removing_waiters_first(large):
     left = []
     for _ in range(4):
         large.entry(at=1_001)
@@ -270,7 +270,7 @@ def test_session_expiry_never_splits_a_lock_set_across_entries(machine, small_bo
     assert left == ["bcd", "d", ""]
 
 
-def test_overdue_session_beyond_the_entry_limit_can_still_be_kept_alive(machine, small_bounds):
+def test_overdue_client_session_whose_expiry_is_deferred_can_still_be_kept_alive(machine, small_bounds):
     """The session is still fully valid, so even a late keep-alive saves it."""
     first, second = machine.session(1_000), machine.session(1_001)
     machine.hold("jobs")
@@ -311,7 +311,7 @@ def test_remaining_waiter_of_an_ending_session_can_be_cancelled(large):
     assert large.run(cancel(waiter.key)) == Cancelled()
 
 
-def test_empty_sessions_all_expire_in_one_entry(machine, small_bounds):
+def test_client_sessions_without_locks_all_expire_in_one_log_entry(machine, small_bounds):
     for _ in range(5):
         machine.session(1_000)
     machine.entry(at=1_001)

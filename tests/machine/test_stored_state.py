@@ -115,7 +115,7 @@ def busy(replica):
     return replica
 
 
-def test_sample_state_has_records_in_every_table(busy):
+def test_state_machine_fixture_populates_every_state_table(busy):
     assert {change.table for change in busy.state.all_records()} == set(t.TABLES)
 
 
@@ -132,7 +132,7 @@ def test_empty_store_restores_to_the_initial_state():
     assert list(State.restored(iter([])).all_records()) == list(State().all_records())
 
 
-def test_the_order_of_the_records_does_not_matter(busy):
+def test_state_machine_restores_the_same_state_from_stored_records_in_reverse_order(busy):
     records = list(busy.state.all_records())
     assert list(State.restored(reversed(records)).all_records()) == records
 
@@ -144,7 +144,7 @@ def test_waiters_are_restored_in_the_order_of_their_arrival(replica):
     assert list(restored(replica.store).lock("jobs").queue) == [free_key("c"), free_key("a"), free_key("b")]
 
 
-def test_take_changes_returns_each_record_once_with_its_latest_value(busy):
+def test_pending_state_changes_list_each_key_once_with_its_latest_value(busy):
     state = busy.state
     state.set_scalars(clock_ms=301)
     state.set_scalars(clock_ms=302)
@@ -192,7 +192,7 @@ def test_restored_state_expires_everything_like_the_live_state(busy):
     assert list(busy.state.holds.values())
 
 
-def test_request_records_expire_in_time_order(replica):
+def test_request_deduplication_records_expire_oldest_first(replica):
     for at, id in enumerate(("c", "a", "b")):
         replica.run(release(id, 99), at=at)
     replica.run(at=RECORD_KEEP_MS + 1)
@@ -312,7 +312,7 @@ def changes(values: Iterable[t.Value]) -> list[t.Change]:
     return [t.Change(TABLE_OF[type(value)], None, value) for value in values]
 
 
-def test_consistent_sample_records_are_restored():
+def test_lock_state_is_restored_from_consistent_stored_records():
     state = State.restored(iter(changes((*GRANTED, *WAITING[1:], ENTRY))))
     assert (state.holds, state.waiters) == ({1: HOLD}, {WAITS: WAITER})
 
@@ -339,6 +339,6 @@ def test_consistent_sample_records_are_restored():
         ((SCALARS, ENTRY, replace(ENTRY, id=2)), "two entries of the registry share one name"),
     ],
 )
-def test_records_that_contradict_one_another_are_refused(values, words):
+def test_restoring_lock_state_from_contradictory_stored_records_fails(values, words):
     with pytest.raises(ValueError, match=re.escape(words)):
         State.restored(iter(changes(values)))

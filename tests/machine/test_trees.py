@@ -35,7 +35,7 @@ from tests.machine.driver import (
         (shared_tree("db/"), shared_tree("db/a/"), False),
     ],
 )
-def test_conflicts_are_the_same_in_either_order(machine, one, other, is_conflict):
+def test_tree_lock_conflicts_do_not_depend_on_acquisition_order(machine, one, other, is_conflict):
     for first, second in (one, other), (other, one):
         token = machine.hold(first)
         outcome = machine.run(lock(second))
@@ -43,7 +43,7 @@ def test_conflicts_are_the_same_in_either_order(machine, one, other, is_conflict
         machine.run(unlock(token), unlock(getattr(outcome, "token", 0)))
 
 
-def test_a_freeze_drains_while_holders_finish_and_newcomers_queue(machine):
+def test_waiting_tree_lock_blocks_new_agents_but_lets_current_holders_finish(machine):
     first = machine.hold("db/1", agent="p")
     freeze, newcomer = machine.wait(tree("db/")), machine.wait("db/2", agent="q")
     second = machine.hold("db/2", agent="p")
@@ -53,7 +53,7 @@ def test_a_freeze_drains_while_holders_finish_and_newcomers_queue(machine):
     assert granted(machine.last_answer(newcomer))
 
 
-def test_a_holder_passes_a_freeze_without_a_search(machine, monkeypatch):
+def test_holder_bypasses_a_waiting_tree_lock_without_a_deadlock_search(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 0)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold("db/1", agent="p")
@@ -61,7 +61,7 @@ def test_a_holder_passes_a_freeze_without_a_search(machine, monkeypatch):
     assert granted(machine.run(lock("db/2", agent="p")))
 
 
-def test_waiter_that_bypasses_a_freeze_keeps_its_priority_after_a_restart(machine):
+def test_waiter_that_bypasses_a_waiting_tree_lock_keeps_its_priority_after_a_restart(machine):
     machine.hold("db/1", agent="p")
     other = machine.hold("db/2", agent="q")
     machine.wait(tree("db/"))
@@ -73,7 +73,7 @@ def test_waiter_that_bypasses_a_freeze_keeps_its_priority_after_a_restart(machin
     assert machine.waits(newcomer)
 
 
-def test_indirectly_blocking_waiter_bypasses_a_freeze_to_avoid_a_deadlock(machine):
+def test_waiter_bypasses_a_queued_tree_lock_request_that_it_indirectly_blocks(machine):
     machine.hold("db/1", agent="p")
     machine.wait(tree("db/"))
     machine.hold("a", agent="q")
@@ -82,14 +82,14 @@ def test_indirectly_blocking_waiter_bypasses_a_freeze_to_avoid_a_deadlock(machin
     assert granted(machine.last_answer(behind_the_freeze))
 
 
-def test_an_agent_that_wants_the_tree_above_its_own_lock_is_in_a_deadlock(machine):
+def test_waiting_for_a_tree_lock_above_ones_own_lock_is_a_deadlock(machine):
     machine.hold("db/1", agent="p")
     outcome = machine.run(lock(tree("db/"), agent="p", wait_ms=-1))
     assert isinstance(outcome, Deadlock)
     assert [link.name for link in outcome.cycle] == ["db/"]
 
 
-def test_a_tree_is_not_granted_in_the_same_entry_as_a_name_beneath_it(machine):
+def test_tree_lock_is_not_granted_in_the_same_log_entry_as_a_lock_beneath_it(machine):
     blocker = machine.hold(tree("db/"))
     first, second = machine.wait("db/1"), machine.wait(tree("db/"))
     machine.run(unlock(blocker))
@@ -97,7 +97,7 @@ def test_a_tree_is_not_granted_in_the_same_entry_as_a_name_beneath_it(machine):
     assert machine.waits(second)
 
 
-def test_a_tree_waits_for_an_earlier_waiter_beneath_it(machine):
+def test_tree_lock_waits_for_an_earlier_waiter_beneath_it(machine):
     blocker = machine.hold("a")
     earlier, later = machine.wait("a", "db/1"), machine.wait(tree("db/"))
     machine.run(unlock(blocker))
@@ -105,7 +105,7 @@ def test_a_tree_waits_for_an_earlier_waiter_beneath_it(machine):
     assert machine.waits(later)
 
 
-def test_the_lock_delay_of_a_tree_covers_all_of_it(machine):
+def test_lock_delay_of_a_tree_lock_covers_every_name_beneath_it(machine):
     machine.run(break_lock(machine.hold(tree("db/"), lock_delay_ms=100)))
     waiter = machine.wait("db/1")
     assert machine.lock_state("db/1").delayed_until_ms == 100
@@ -113,7 +113,7 @@ def test_the_lock_delay_of_a_tree_covers_all_of_it(machine):
     assert granted(machine.last_answer(waiter))
 
 
-def test_a_tree_is_shown_under_the_name_that_was_asked_about(machine):
+def test_tree_lock_holder_is_reported_as_the_holder_of_a_name_beneath_it(machine):
     token = machine.hold(tree("db/"), owner="ops")
     (refused,) = machine.run(lock("db/1")).conflict.holders
     assert (refused.name, refused.tree, refused.owner) == ("db/1", "db/", "ops")
@@ -122,7 +122,7 @@ def test_a_tree_is_shown_under_the_name_that_was_asked_about(machine):
     assert machine.run(lock("db/1", wait_ms=-1)) == Queued(0)
 
 
-def test_tree_conflict_lists_a_limited_number_of_holders_beneath_it(machine):
+def test_refused_tree_lock_request_lists_at_most_32_conflicting_holders(machine):
     machine.entry(*[lock(f"db/{number:02}") for number in range(40)])
     refused = lock(tree("db/"))
     outcome = machine.run(refused)
@@ -130,7 +130,7 @@ def test_tree_conflict_lists_a_limited_number_of_holders_beneath_it(machine):
     assert machine.run(again(refused)) == outcome
 
 
-def test_a_listing_begins_with_the_trees_above_its_prefix(machine):
+def test_lock_listing_begins_with_the_tree_locks_above_its_prefix(machine):
     for want in shared("db/a/1"), shared_tree("db/a/b/"), shared_tree("db/"), shared("db/"), shared_tree("x"):
         machine.hold(want)
     found, after = [], ""
@@ -151,13 +151,13 @@ def test_agent_can_reenter_a_name_beneath_its_tree_lock(machine):
     assert machine.run(unlock_in(session, "db/", "p")).count == 0
 
 
-def test_tree_conflict_counts_the_waiters_that_block_it(machine):
+def test_refused_tree_lock_request_counts_the_waiters_that_block_it(machine):
     machine.hold("a")
     machine.wait("a", "db/1")
     assert machine.run(lock(tree("db/"))).conflict.waiters == 1
 
 
-def test_a_tree_and_any_number_of_slots_each_count_as_one_name_of_a_quota(machine):
+def test_tree_lock_and_multi_slot_semaphore_hold_each_count_once_against_a_quota(machine):
     machine.hold(tree("db/a/"))
     machine.run(
         c.SetQuota(call=call(), request=request(), prefix="db/", bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, 2),))

@@ -73,7 +73,7 @@ def test_proposal_with_another_nodes_call_id_is_rejected():
         codec.decode_proposal(codec.encode_command(acquire("a")), 3)
 
 
-def test_a_proposal_fits_into_an_entry():
+def test_proposed_command_too_large_for_a_log_entry_is_rejected():
     large = acquire("a", owner="o" * codec.COMMAND_BYTES_MAX)
     with pytest.raises(CodecError, match="a command has 20962.. bytes; the limit is 2096128"):
         codec.decode_proposal(codec.encode_command(large), NODE)

@@ -13,7 +13,7 @@ from tests.other_languages.nodes import http_endpoint, running
 pytestmark = pytest.mark.external
 
 
-def test_repeating_the_curl_example_takes_no_further_slots(tmp_path: Path) -> None:
+def test_repeating_the_curl_example_acquires_no_more_semaphore_slots(tmp_path: Path) -> None:
     (example,) = re.findall(r"^```sh\n(.*?)^```$", (ROOT / "docs" / "http.md").read_text(), re.M | re.S)
     with running(tmp_path, size=1) as cluster:
         lines = example.replace("127.0.0.1:2081", http_endpoint(cluster.nodes[1].endpoint)).splitlines()

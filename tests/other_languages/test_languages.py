@@ -123,7 +123,7 @@ def test_client_skips_an_unreachable_node(client: Client) -> None:
         assert program.ask("release job") == "released"
 
 
-def test_a_request_whose_answer_was_lost_is_repeated_under_its_id(client: Client) -> None:
+def test_client_retries_with_the_same_request_id_after_a_lost_response(client: Client) -> None:
     with FakeNode() as node, Program(client, [node.endpoint]) as program:
         node.after.append(LOST_ANSWER)
         token_of(program.ask("lock job 30 0"))
@@ -145,7 +145,7 @@ def test_lock_with_an_unknown_outcome_is_reported_and_cancelled(client: Client) 
 # ---- blocks, and closing the client
 
 
-def test_every_way_out_of_a_block_releases_the_lock(
+def test_every_exit_from_a_locked_code_block_releases_the_lock(
     client: Client, program: Program, cluster: Cluster, name: str
 ) -> None:
     with cluster.client() as python:
@@ -165,7 +165,7 @@ def test_closing_the_client_signals_the_loss_of_its_locks(program: Program, clus
         assert python.check_token(name, token).is_current
 
 
-def test_a_block_whose_client_is_closed_ends_with_the_loss(program: Program, name: str) -> None:
+def test_closing_the_client_inside_a_locked_code_block_reports_the_lock_as_lost(program: Program, name: str) -> None:
     assert program.ask(f"block {name} close") == "LockLost"
 
 
@@ -192,7 +192,7 @@ def test_a_cancellation_that_reaches_no_node_does_not_keep_the_process_running(c
 # ---- TLS and access tokens
 
 
-def test_the_code_in_the_readme_runs_with_tls_and_a_token(client: Client, secured: Cluster) -> None:
+def test_client_readme_example_runs_with_tls_and_an_access_token(client: Client, secured: Cluster) -> None:
     """The examples for Node and Ruby also show that an open client does not keep a program from exiting."""
     credentials = {"LOCKD_CACERT": str(secured.secured.authority.ca), "LOCKD_TOKEN": secured.secured.secret("admin")}
     done = subprocess.run(client.example, env=os.environ | credentials, capture_output=True, text=True, timeout=300)
@@ -273,7 +273,9 @@ def test_text_that_ends_in_half_a_character_does_not_break_the_stream(program: P
     assert program.ask("truncated job") in ("done", "Refused INVALID_ARGUMENT")
 
 
-def test_a_wait_continues_under_its_id_when_the_stream_breaks(program: Program, fake: FakeNode) -> None:
+def test_client_keeps_waiting_with_the_same_request_id_after_its_stream_breaks(
+    program: Program, fake: FakeNode
+) -> None:
     first = token_of(program.ask("lock job 3600 0"))
     program.tell("lock job 3600 for-ever")
     eventually(lambda: fake.state.waiters)
@@ -331,7 +333,7 @@ def test_a_renewal_without_an_answer_does_not_extend_the_lease(program: Program,
     assert program.ask("release job") == "LockLost"
 
 
-def test_a_grant_that_arrives_after_its_lease_is_not_used(program: Program, fake: FakeNode) -> None:
+def test_client_discards_a_grant_that_arrives_after_its_lease_has_expired(program: Program, fake: FakeNode) -> None:
     fake.after.append(fake.hang)
     program.tell("lock job 1 for-ever")
     eventually(lambda: fake.holds and not fake.after)
@@ -350,7 +352,7 @@ def test_a_grant_after_a_long_wait_is_renewed_and_kept(program: Program, fake: F
     assert not fake.calls(lockd_pb2.CancelRequest)
 
 
-def test_frequent_checks_do_not_speed_up_the_lease_clock(program: Program, fake: FakeNode) -> None:
+def test_polling_a_lock_for_loss_does_not_shorten_its_lease(program: Program, fake: FakeNode) -> None:
     """A lease of one second lasts at least 0.93 s by the client's rules. A busy machine can only make it longer."""
     assert program.ask("many warm-up 1") == "done"
     began = time.monotonic()
@@ -363,12 +365,14 @@ def test_frequent_checks_do_not_speed_up_the_lease_clock(program: Program, fake:
 # ---- fencing tokens that outlive their cluster
 
 
-def test_a_lock_is_marked_as_in_use_so_that_no_ticket_takes_it(program: Program, fake: FakeNode) -> None:
+def test_client_sets_the_in_use_flag_in_its_lock_request(program: Program, fake: FakeNode) -> None:
     token_of(program.ask("lock job 30 0"))
     assert fake.calls(lockd_pb2.LockRequest)[0].in_use
 
 
-def test_a_release_spares_the_holder_of_the_same_token_in_a_new_cluster(program: Program, tmp_path: Path) -> None:
+def test_release_does_not_free_a_lock_with_the_same_fencing_token_in_a_new_cluster(
+    program: Program, tmp_path: Path
+) -> None:
     with running(tmp_path, size=1) as cluster:
         program.open(*cluster.endpoints())
         token = token_of(program.ask("lock job 3600 0"))
@@ -415,7 +419,7 @@ def test_lock_granted_by_a_replacement_cluster_can_be_released(program: Program,
     assert program.ask("release job") == "released"
 
 
-def test_a_new_node_is_not_used_until_it_knows_its_cluster(program: Program, fake: FakeNode) -> None:
+def test_client_sends_no_lock_request_until_a_new_node_has_a_cluster_id(program: Program, fake: FakeNode) -> None:
     fake.cluster_id, fake.clock_ms = "", 0
     program.tell("lock job 30 0")
     eventually(lambda: len(fake.calls(lockd_pb2.StatusRequest)) > 2)

@@ -151,7 +151,7 @@ def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster,
     run(code, *cluster.endpoints(), python=python)
 
 
-def test_the_isf_functions_in_the_readme_use_the_locks_of_the_adapter(cluster: Cluster) -> None:
+def test_readme_lock_functions_for_isf_contend_with_locks_held_through_the_isf_adapter(cluster: Cluster) -> None:
     code = """
         from pathlib import Path
         for name in ("/data/résultats 1", Path("/data/résultats 1")):
@@ -169,7 +169,7 @@ def test_the_isf_functions_in_the_readme_use_the_locks_of_the_adapter(cluster: C
         reader.release()
 
 
-def test_a_client_certificate_is_presented(tmp_path: Path) -> None:
+def test_single_file_client_presents_its_tls_certificate(tmp_path: Path) -> None:
     with running(tmp_path, size=1, tls="required") as cluster:
         files = {name: str(file) for name, file in cluster.secured.credentials().items() if name != "token_file"}
         code = f"""
@@ -181,7 +181,7 @@ def test_a_client_certificate_is_presented(tmp_path: Path) -> None:
         run(code, *cluster.endpoints())
 
 
-def test_invalid_settings_are_rejected_by_name(cluster: Cluster) -> None:
+def test_single_file_client_error_names_the_invalid_setting(cluster: Cluster) -> None:
     code = """
         for bad in ([], "", "db1", "db1:port", "db1:99999", "ftp://db1:21", "http://me:secret@db1:2081"):
             raises(ValueError, "endpoints", Client, bad)
@@ -195,7 +195,7 @@ def test_invalid_settings_are_rejected_by_name(cluster: Cluster) -> None:
     run(code, *cluster.endpoints())
 
 
-def test_older_nodes_are_not_sent_a_field_that_they_reject() -> None:
+def test_single_file_client_does_not_send_the_in_use_flag_to_older_nodes() -> None:
     with FakeNode() as node:
         node.machine_version = 6
         run("client.acquire('job').release()", node.endpoint)

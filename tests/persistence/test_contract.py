@@ -61,7 +61,7 @@ def test_batch_applies_puts_and_deletes(store: Store):
     assert everything(store) == {b"b": b"2", b"c": b""}
 
 
-def test_an_empty_batch_changes_nothing(store: Store):
+def test_empty_write_batch_leaves_the_store_unchanged(store: Store):
     write(store, {b"a": b"1"})
     write(store, {})
     assert everything(store) == {b"a": b"1"}
@@ -83,13 +83,13 @@ def test_a_scan_under_way_does_not_see_later_writes(store: Store):
 
 
 @pytest.mark.parametrize("key", [b"", b"\x00", b"\x00n"])
-def test_a_bookkeeping_key_is_refused_and_nothing_of_its_batch_written(store: Store, key: bytes):
+def test_store_rejects_a_whole_batch_that_contains_a_reserved_key(store: Store, key: bytes):
     with pytest.raises(ValueError, match="zero byte"):
         write(store, {b"a": b"1", key: b"2"})
     assert everything(store) == {}
 
 
-def test_bookkeeping_is_not_scanned(store: Store):
+def test_store_rejects_a_scan_of_its_reserved_key_prefix(store: Store):
     view = store.view()
     for scan in (store.scan, view.scan):
         with pytest.raises(ValueError, match="zero byte"):
@@ -97,7 +97,7 @@ def test_bookkeeping_is_not_scanned(store: Store):
     view.close()
 
 
-def test_view_does_not_see_later_writes(store: Store):
+def test_store_read_view_does_not_see_later_writes(store: Store):
     write(store, {b"a": b"1", b"b": b"2"})
     view = store.view()
     write(store, {b"a": None, b"b": b"3", b"c": b"4"})
@@ -107,7 +107,7 @@ def test_view_does_not_see_later_writes(store: Store):
     assert everything(store) == {b"b": b"3", b"c": b"4"}
 
 
-def test_a_view_is_read_in_another_thread_while_the_store_is_written(store: Store):
+def test_store_read_view_in_another_thread_is_unaffected_by_concurrent_writes(store: Store):
     before = {b"%04d" % number: b"x" for number in range(2000)}
     write(store, before)
     view = store.view()
@@ -198,7 +198,7 @@ def test_store_directory_is_created_with_mode_0700(tmp_path: Path):
     assert path.stat().st_mode & 0o777 == 0o700
 
 
-def test_only_large_writes_are_offloaded(tmp_path: Path):
+def test_store_offloads_only_large_writes_from_the_event_loop(tmp_path: Path):
     offloaded: list[Callable[[], object]] = []
 
     def offload(blocking: Callable[[], object]) -> Awaitable[object]:
@@ -231,7 +231,7 @@ def test_store_reopens_with_all_records_after_concurrent_writes(tmp_path: Path):
     again.close()
 
 
-def test_only_the_newest_batch_numbers_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_store_keeps_only_the_newest_write_batch_sequence_numbers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("lockd.persistence.leveldb.WINDOW", 10)
     for rounds in range(1, 6):
         store = level(tmp_path)

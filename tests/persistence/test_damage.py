@@ -280,20 +280,20 @@ def test_deleted_log_is_detected_only_with_the_ack_file(tables: Path, marked: bo
         assert held(tables) == 80, "nothing is left that could tell: docs name this"
 
 
-def test_deleted_table_raises_store_corrupt(tables: Path):
+def test_deleted_leveldb_table_file_raises_store_corrupt(tables: Path):
     sorted(tables.glob("*.ldb"))[0].unlink()
     with pytest.raises(StoreCorrupt, match="missing file"):
         held(tables)
 
 
-def test_truncated_table_raises_store_corrupt(tables: Path):
+def test_truncated_leveldb_table_file_raises_store_corrupt(tables: Path):
     table = sorted(tables.glob("*.ldb"))[0]
     table.write_bytes(table.read_bytes()[:-100])
     with pytest.raises(StoreCorrupt, match="a table file is truncated"):
         held(tables)
 
 
-def test_swapped_tables_are_read_whole_or_refused(tables: Path):
+def test_store_with_swapped_leveldb_table_files_loses_no_data_or_raises_store_corrupt(tables: Path):
     first, second = sorted(tables.glob("*.ldb"))
     first.rename(tables / "between")
     second.rename(first)
@@ -329,7 +329,9 @@ def test_corruption_error_names_a_missing_first_batch(data: Path):
         held(data)
 
 
-def test_corruption_error_names_a_batch_older_than_the_window(data: Path, monkeypatch: pytest.MonkeyPatch):
+def test_store_corruption_error_names_a_batch_number_that_should_have_been_pruned(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(leveldb, "WINDOW", 100)
     with pytest.raises(StoreCorrupt, match="batch 1 is still on record"):
         held(data)
@@ -387,7 +389,7 @@ def test_format_1_store_is_migrated_to_format_2(data: Path):
         held(data)
 
 
-def test_batch_number_window_covers_two_full_logs(tmp_path: Path):
+def test_store_keeps_enough_batch_numbers_to_cover_two_full_leveldb_logs(tmp_path: Path):
     """Checks the calculation at WINDOW against LevelDB itself, with the smallest batches, unsynced to save time."""
     db = plyvel.DB(str(tmp_path), create_if_missing=True, write_buffer_size=leveldb.WRITE_BUFFER_BYTES)
     count = 0

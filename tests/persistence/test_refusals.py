@@ -43,7 +43,7 @@ def test_opening_a_store_twice_raises_store_in_use(tmp_path: Path):
     assert contents(tmp_path) == {b"a": b"1"}
 
 
-def test_a_directory_is_not_shared_between_processes(tmp_path: Path):
+def test_store_directory_cannot_be_opened_by_two_processes(tmp_path: Path):
     store = open_store(tmp_path, node_id=1)
     program = (
         "import sys; from pathlib import Path; from lockd.persistence.open_store import open_store\n"
@@ -70,14 +70,14 @@ def test_newer_store_format_raises_store_too_new(tmp_path: Path):
         contents(tmp_path)
 
 
-def test_a_directory_of_another_node_is_refused_with_both_ids(tmp_path: Path):
+def test_opening_another_nodes_store_fails_with_both_node_ids_in_the_error(tmp_path: Path):
     make(tmp_path, node_id=3)
     with pytest.raises(StoreForeign, match=r"belongs to node 3; this is node 1\."):
         contents(tmp_path)
 
 
 @pytest.mark.parametrize("identity", [b"", b"\x00\x00", b"\x00\x01", b"\x00\x01" + bytes(9)])
-def test_malformed_identity_raises_store_corrupt(tmp_path: Path, identity: bytes):
+def test_store_with_a_malformed_node_identity_raises_store_corrupt(tmp_path: Path, identity: bytes):
     make(tmp_path)
     put_identity(tmp_path, identity)
     with pytest.raises(StoreCorrupt):

@@ -27,7 +27,7 @@ def test_new_snapshot_store_is_empty(shelf: SnapshotFiles):
     assert shelf.size("snapshot-1") == 0
 
 
-def test_a_file_is_put_in_chunks_and_read_in_pieces(shelf: SnapshotFiles):
+def test_snapshot_file_is_written_and_read_in_chunks(shelf: SnapshotFiles):
     shelf.put("snapshot-1", [b"abc", b"", b"def"])
     assert shelf.names() == ["snapshot-1"]
     assert shelf.size("snapshot-1") == 6
@@ -47,7 +47,7 @@ def test_snapshot_file_can_be_overwritten_and_removed(shelf: SnapshotFiles):
     assert shelf.names() == ["a"]
 
 
-def test_failed_put_leaves_existing_files_unchanged(shelf: SnapshotFiles):
+def test_failed_snapshot_write_leaves_existing_files_unchanged(shelf: SnapshotFiles):
     def breaking() -> Iterator[bytes]:
         yield b"new"
         raise ConnectionError
@@ -60,7 +60,7 @@ def test_failed_put_leaves_existing_files_unchanged(shelf: SnapshotFiles):
     assert whole(shelf, "a") == b"old"
 
 
-def test_append_writes_at_its_offset_and_truncates_the_rest(shelf: SnapshotFiles):
+def test_snapshot_file_append_writes_at_its_offset_and_truncates_the_rest(shelf: SnapshotFiles):
     shelf.append("a", 0, b"abc")
     shelf.append("a", 3, b"def")
     assert whole(shelf, "a") == b"abcdef"
@@ -71,7 +71,7 @@ def test_append_writes_at_its_offset_and_truncates_the_rest(shelf: SnapshotFiles
 
 
 @pytest.mark.parametrize("offset", [-1, 4])
-def test_append_rejects_an_offset_outside_the_file(shelf: SnapshotFiles, offset: int):
+def test_snapshot_file_append_rejects_an_offset_outside_the_file(shelf: SnapshotFiles, offset: int):
     shelf.append("a", 0, b"abc")
     with pytest.raises(ValueError, match="3 bytes"):
         shelf.append("a", offset, b"x")
@@ -92,7 +92,7 @@ def test_invalid_snapshot_names_are_refused(shelf: SnapshotFiles, name: str):
     assert shelf.names() == []
 
 
-def test_an_absent_file_is_not_read_as_an_empty_one(shelf: SnapshotFiles):
+def test_missing_snapshot_file_is_not_read_as_empty(shelf: SnapshotFiles):
     with pytest.raises(StoreFailed, match="No such file"):
         shelf.read("a", 0, 1)
 
@@ -100,7 +100,7 @@ def test_an_absent_file_is_not_read_as_an_empty_one(shelf: SnapshotFiles):
 # Tests of the files on disk only:
 
 
-def test_reopening_keeps_complete_files_and_deletes_partial_ones(tmp_path: Path):
+def test_reopening_the_snapshot_directory_deletes_only_partial_files(tmp_path: Path):
     SnapshotDirectory(tmp_path).put("a", [b"abc"])
     (tmp_path / "b.part").write_bytes(b"half")
     again = SnapshotDirectory(tmp_path)

@@ -50,7 +50,7 @@ RECORDS = st.lists(st.integers(1, 700) | st.integers(30_000, 70_000), min_size=1
 )
 
 
-def test_examine_understands_a_real_leveldb_log(tmp_path: Path):
+def test_wal_check_accepts_a_real_leveldb_log_and_detects_a_torn_write(tmp_path: Path):
     db = plyvel.DB(str(tmp_path), create_if_missing=True)
     for number in range(50):
         db.put(b"%d" % number, os.urandom(3000), sync=True)
@@ -85,7 +85,7 @@ def test_truncated_log_is_not_reported_as_damage(records: list[bytes], data: st.
 
 
 @given(records=RECORDS, data=st.data())
-def test_garbled_last_record_is_not_reported_as_damage(records: list[bytes], data: st.DataObject):
+def test_garbled_last_wal_record_is_not_reported_as_damage(records: list[bytes], data: st.DataObject):
     """The last record's pages reach the disk in any order, so each may be intact, zeroed or garbage."""
     log, ends = log_of(*records)
     start = ends[-2] if len(ends) > 1 else 0
@@ -99,7 +99,9 @@ def test_garbled_last_record_is_not_reported_as_damage(records: list[bytes], dat
 
 @given(records=RECORDS.filter(lambda records: len(records) > 1), data=st.data())
 @example(records=[b"a" * 100, b"b" * 100, b"c" * 100], data=None)
-def test_any_flipped_byte_before_the_last_record_is_damage(records: list[bytes], data: st.DataObject | None):
+def test_flipped_byte_before_the_last_wal_record_is_reported_as_damage(
+    records: list[bytes], data: st.DataObject | None
+):
     """This includes a damaged length, which makes the rest of the block unreachable by following the records."""
     log, ends = log_of(*records)
     offsets = [4, 5, 6, 106] if data is None else [data.draw(st.integers(0, ends[-2] - 1))]
@@ -114,14 +116,14 @@ def is_filler(log: bytes, offset: int) -> bool:
     return BLOCK_SIZE - offset % BLOCK_SIZE < 7 and not any(log[offset : offset - offset % BLOCK_SIZE + BLOCK_SIZE])
 
 
-def test_valid_fragments_out_of_sequence_are_reported_as_damage():
+def test_wal_fragments_out_of_sequence_are_reported_as_damage():
     begun = fragment(FIRST, b"a")
     assert examine(begun + fragment(FULL, b"b")) == Damage(offset=0, readable_again=len(begun))
     continued = fragment(LAST, b"a")
     assert examine(continued + fragment(FULL, b"b")) == Damage(offset=0, readable_again=len(continued))
 
 
-def test_a_block_of_zeros_between_records_is_damage():
+def test_zeroed_block_between_wal_records_is_reported_as_damage():
     """LevelDB would mistake the block for preallocated space, and continue after it."""
     log, _ = log_of(*(os.urandom(1000) for _ in range(100)))
     holed = log[:BLOCK_SIZE] + bytes(BLOCK_SIZE) + log[2 * BLOCK_SIZE :]

@@ -59,7 +59,7 @@ def files(tmp_path: Path) -> Files:
     return Files(tmp_path)
 
 
-def test_files_issued_by_lockd_load_without_warnings(tmp_path: Path) -> None:
+def test_certificates_issued_by_lockd_load_without_warnings(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     cert, key = authority.node(1, days=100)
     found = read(authority.ca, cert, key, 1, "127.0.0.1")
@@ -90,7 +90,7 @@ def test_certificates_from_third_party_cas_are_accepted(files: Files, names, use
     assert files.of(ROOT, forge.node(ROOT, names, uses=uses)).read(host)
 
 
-def test_intermediate_in_node_file_is_accepted_and_limits_expiry(files: Files) -> None:
+def test_node_certificate_chain_expires_no_later_than_its_intermediate_ca(files: Files) -> None:
     between = forge.authority("between", ROOT, days=(-1, 20))
     node = forge.node(between)
     found = files.write(ROOT.cert, node.cert + between.cert, node.key).read()
@@ -141,7 +141,7 @@ def test_group_readable_key_causes_a_warning(files: Files) -> None:
 
 
 @pytest.mark.parametrize(("place", "field"), [(0, "tls.ca"), (1, "tls.cert"), (2, "tls.key")])
-def test_unreadable_file_error_names_field_and_path(files: Files, place: int, field: str) -> None:
+def test_error_for_an_unreadable_tls_file_names_the_setting_and_path(files: Files, place: int, field: str) -> None:
     path = files.of(ROOT, forge.node(ROOT)).paths[place]
     path.unlink()
     assert files.refusal() == f"{field}: {path}: No such file or directory"

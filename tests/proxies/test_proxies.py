@@ -47,7 +47,7 @@ def test_one_grpc_stream_carries_more_than_a_megabyte(proxy: Proxy, backend: Bac
 
 
 @pytest.mark.parametrize("prefix", ["", "/console"])
-def test_lock_names_arrive_unchanged(proxy: Proxy, prefix: str) -> None:
+def test_lock_names_with_special_characters_pass_through_a_proxy_unchanged(proxy: Proxy, prefix: str) -> None:
     name = f"{proxy.name}{prefix}//a b/./%2F?"
     assert proxy.http.post(f"{prefix}/v1/lock", json={"name": name, "ttlMs": 600_000}).json()["acquired"]
     holders = proxy.http.get(f"{prefix}/v1/locks/{quote(name, safe='')}").json()["holders"]
@@ -63,7 +63,7 @@ def test_server_sent_events_are_not_buffered(proxy: Proxy, backend: Backend) -> 
         assert next(messages)["events"][0]["wants"][0]["name"] == name
 
 
-def test_a_watch_and_a_wait_survive_a_short_timeout(
+def test_watch_stream_and_waiting_lock_request_survive_a_short_proxy_timeout(
     proxy: Proxy, backend: Backend, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name, cuts, classify = f"{proxy.name}/quiet", list[Failure](), watch_cursor.as_lost_connection
@@ -97,7 +97,7 @@ def visit(page: Page, url: str) -> list[str]:
     return failed
 
 
-def test_the_console_works_under_a_prefix(proxy: Proxy, backend: Backend, chromium: Browser) -> None:
+def test_web_console_works_behind_a_proxy_with_a_url_prefix(proxy: Proxy, backend: Backend, chromium: Browser) -> None:
     name = f"{proxy.name}/by hand"
     with looking(chromium, f"{proxy.url}/console", ignore_https_errors=True) as page:
         failed = visit(page, f"{proxy.url}/console")
@@ -117,12 +117,12 @@ def test_the_console_works_under_a_prefix(proxy: Proxy, backend: Backend, chromi
     assert failed == []
 
 
-def test_the_api_of_a_workflow_service_works_under_a_prefix(proxy: Proxy) -> None:
+def test_workflow_openapi_document_is_served_behind_a_proxy_with_a_url_prefix(proxy: Proxy) -> None:
     assert proxy.http.get("/handover/openapi.json").json()["paths"].keys() >= {"/v1/handovers", "/v1/status"}
 
 
 @pytest.mark.parametrize("proxy", ["nginx"], indirect=True)
-def test_the_pages_of_a_workflow_service_work_under_a_prefix(proxy: Proxy, chromium: Browser) -> None:
+def test_workflow_web_ui_works_behind_a_proxy_with_a_url_prefix(proxy: Proxy, chromium: Browser) -> None:
     with looking(chromium, f"{proxy.url}/handover/", ignore_https_errors=True) as page:
         failed = visit(page, f"{proxy.url}/handover/ui")
         expect(page.get_by_role("button", name="Hand over a database…")).to_be_visible()

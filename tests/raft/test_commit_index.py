@@ -34,7 +34,7 @@ def appends(cluster: Cluster) -> list[tuple[int, int]]:
     return seen
 
 
-def test_a_busy_leader_sends_entries_and_nothing_else(cluster: Cluster):
+def test_busy_leader_sends_no_empty_append_messages_other_than_heartbeats(cluster: Cluster):
     leader, seen = cluster.leader, appends(cluster)
     first = leader.replica.journal.last
     began = cluster.world.now

@@ -48,7 +48,7 @@ def test_state_digests_are_compared_periodically():
 
 
 @pytest.mark.slow
-def test_a_record_that_was_lost_on_disk_is_found_soon_after_the_restart():
+def test_node_that_lost_stored_state_is_reported_as_diverged_soon_after_its_restart():
     cluster = started(locks=140)
     first = compared(cluster)
     member = cluster.followers[0]
@@ -63,7 +63,7 @@ def test_a_record_that_was_lost_on_disk_is_found_soon_after_the_restart():
 
 
 @pytest.mark.slow
-def test_a_diverged_leader_hands_over_and_answers_nobody_until_it_is_replaced():
+def test_leader_with_diverged_state_steps_down_and_refuses_requests_until_its_store_is_emptied():
     cluster = started()
     wrong = cluster.leader
     change_a_hold(wrong)
@@ -81,7 +81,7 @@ def test_a_diverged_leader_hands_over_and_answers_nobody_until_it_is_replaced():
     assert not any(map(problems, cluster.alive))
 
 
-def test_without_a_majority_for_one_state_all_nodes_report_and_keep_serving():
+def test_two_node_cluster_with_diverged_states_reports_the_divergence_and_keeps_serving():
     cluster = started(2)
     one, two = cluster.members.values()
     change_a_hold(one)

@@ -15,12 +15,12 @@ TESTED = {
 }
 
 
-def test_documented_faults_match_the_numbered_tests():
+def test_documented_pysyncobj_faults_match_the_numbered_tests():
     assert [int(number) for number, _ in ROWS] == sorted(TESTED)
 
 
 @pytest.mark.parametrize(("number", "where"), ROWS)
-def test_documented_fault_refers_to_existing_code(number: str, where: str):
+def test_documented_pysyncobj_fault_refers_to_existing_code(number: str, where: str):
     parts = re.findall(r"`([\w/.]+)`(?: \(([^)]+)\))?", where)
     assert parts
     for file, names in parts:

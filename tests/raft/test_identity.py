@@ -58,7 +58,7 @@ def test_a_cluster_gets_its_id_when_its_last_node_is_upgraded():
     assert not any(map(problems, cluster.alive))
 
 
-def test_a_node_that_has_the_id_only_in_its_log_can_be_elected():
+def test_node_with_the_cluster_id_only_in_its_log_can_be_elected():
     """The leader dies after it has applied the ID and before its followers hear that the entry is committed."""
     cluster = Cluster()
     cluster.until(lambda: any(member.replica.state.scalars.cluster_since for member in cluster.alive))
@@ -72,7 +72,7 @@ def test_a_node_that_has_the_id_only_in_its_log_can_be_elected():
 
 
 @pytest.mark.parametrize("options", [{}, {"compact_entries": 8}, {"version": BEFORE}], ids=["log", "snapshot", "no ID"])
-def test_a_foreign_node_is_not_elected_even_if_it_starts_first(options: dict[str, int]):
+def test_node_with_another_clusters_data_is_not_elected_even_if_it_starts_first(options: dict[str, int]):
     old, cluster = older_cluster(**options), started()
     one, two, three = cluster.members.values()
     (ours,), state = ids(cluster), list(one.replica.state.holds)
@@ -98,7 +98,7 @@ def test_a_foreign_node_is_not_elected_even_if_it_starts_first(options: dict[str
     assert len(cluster.alive) == 3
 
 
-def test_an_id_that_was_never_committed_does_not_keep_its_node_out():
+def test_uncommitted_cluster_id_does_not_exclude_its_node_from_the_cluster():
     cluster, first = Cluster(), list[Member]()
 
     def cut_off_the_first_with_an_id(source: int, _target: int, envelope: Envelope) -> Content:
@@ -117,7 +117,7 @@ def test_an_id_that_was_never_committed_does_not_keep_its_node_out():
     cluster.do(range(3, 5), through=first[0])
 
 
-def test_a_short_log_from_before_cluster_ids_is_foreign_in_an_upgraded_cluster():
+def test_upgraded_cluster_detects_another_clusters_short_log_that_predates_cluster_ids():
     """The foreign log ends before the entry with the ID, and its terms match, so Raft would take it for a prefix."""
     old, cluster = started(seed=7, version=BEFORE, locks=2), started(version=BEFORE, locks=20)
     upgrade(cluster)
@@ -149,7 +149,7 @@ def test_nodes_of_two_clusters_exchange_nothing_but_status_messages():
 
 
 @pytest.mark.parametrize("version", [BEFORE, IDENTITY])
-def test_the_directory_of_a_single_node_does_not_grant_locks_beside_the_cluster(version: int):
+def test_member_started_with_a_standalone_nodes_data_grants_no_locks_on_its_own(version: int):
     """Such a directory is left by a package that starts a node as soon as it is installed."""
     alone, cluster = started(1, seed=7, version=version, locks=0), started()
     alone.do(range(50, 51))
@@ -162,7 +162,7 @@ def test_the_directory_of_a_single_node_does_not_grant_locks_beside_the_cluster(
     assert problems(stranger) == [(ProblemKind.FOREIGN_NODE, 1)]
 
 
-def test_foreign_single_node_store_is_quarantined_even_with_an_uncommitted_id():
+def test_member_with_a_standalone_nodes_data_is_quarantined_even_if_its_cluster_id_is_uncommitted():
     alone, cluster = started(1, seed=7, locks=0), started()
     alone.until(lambda: alone.leader.replica.cluster_id)
     stored = alone.leader.disk.journal
@@ -176,7 +176,7 @@ def test_foreign_single_node_store_is_quarantined_even_with_an_uncommitted_id():
 
 
 @pytest.mark.parametrize("is_emptied", [False, True])
-def test_foreign_node_rejoins_with_its_own_data_directory_or_an_empty_one(is_emptied: bool):
+def test_node_that_had_another_clusters_data_rejoins_with_its_own_or_an_empty_directory(is_emptied: bool):
     old, cluster = older_cluster(version=BEFORE), started()
     member = cluster.followers[0]
     member.kill()

@@ -45,7 +45,7 @@ def test_peer_message_with_a_number_near_overflow_is_rejected(data: bytes):
         pb.Manifest(index=9, term=6, size=1, sha256=SHA256),
     ],
 )
-def test_an_offer_that_cannot_be_a_snapshot_is_refused(manifest: pb.Manifest):
+def test_invalid_snapshot_offer_is_refused(manifest: pb.Manifest):
     """An empty snapshot, or a checksum too long for a file name, would fail in the file system and stop the node."""
     with pytest.raises(CodecError, match="a snapshot of .* is offered in term 5"):
         peer_messages.decode(envelope(manifest=manifest))

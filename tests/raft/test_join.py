@@ -181,7 +181,7 @@ def test_blank_node_waits_for_all_members_before_joining():
     cluster.until(lambda: joined(lost))
 
 
-def test_a_node_that_joined_stays_joined():
+def test_node_does_not_need_to_rejoin_the_cluster_after_a_restart():
     cluster = Cluster()
     cluster.do(range(3))
     follower = cluster.followers[0]
@@ -194,7 +194,7 @@ def test_a_node_that_joined_stays_joined():
 # -- the engine
 
 
-def test_blank_engine_neither_votes_nor_campaigns(clock: ManualClock):
+def test_unjoined_raft_node_neither_votes_nor_campaigns(clock: ManualClock):
     ours = Ours(clock, joined=False)
     for term in range(1, 5):
         ours.receives(2, ask_vote(term))
@@ -204,7 +204,7 @@ def test_blank_engine_neither_votes_nor_campaigns(clock: ManualClock):
     assert ours.engine.role == "follower"
 
 
-def test_a_blank_engine_follows_once_it_knows_the_highest_term(clock: ManualClock):
+def test_unjoined_raft_node_accepts_entries_once_it_knows_the_highest_term(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(3)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
@@ -213,7 +213,7 @@ def test_a_blank_engine_follows_once_it_knows_the_highest_term(clock: ManualCloc
     assert [index for index, _, _ in ours.applied] == [2, 3, 4]
 
 
-def test_blank_engine_ignores_leaders_until_it_knows_the_highest_term(clock: ManualClock):
+def test_unjoined_raft_node_ignores_leaders_until_it_knows_the_highest_term(clock: ManualClock):
     """A deposed leader could make the node acknowledge entries that contradict those it has forgotten."""
     ours = Ours(clock, joined=False)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
@@ -222,7 +222,7 @@ def test_blank_engine_ignores_leaders_until_it_knows_the_highest_term(clock: Man
     assert ours.engine.journal.last == 1
 
 
-def test_joined_engine_votes_only_after_the_highest_reported_term(clock: ManualClock):
+def test_newly_joined_raft_node_votes_only_in_terms_above_the_highest_reported_term(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(5)
     ours.engine.join()
@@ -233,7 +233,7 @@ def test_joined_engine_votes_only_after_the_highest_reported_term(clock: ManualC
     assert [message["type"] for _, message in ours.sends()] == ["response_vote"]
 
 
-def test_abstaining_never_lowers_the_term(clock: ManualClock):
+def test_joining_node_does_not_lower_its_raft_term_when_told_of_an_earlier_one(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(9)
     ours.engine.abstain_through(5)
@@ -243,7 +243,7 @@ def test_abstaining_never_lowers_the_term(clock: ManualClock):
 # -- PeerReports
 
 
-def test_peer_reports_track_missing_members_and_the_highest_term():
+def test_joining_node_tracks_the_highest_term_and_the_peers_that_have_not_replied():
     joining = PeerReports(frozenset({2, 3}))
     assert (joining.missing, joining.may_bootstrap) == ([2, 3], False)
     joining.note(2, 4, LogReport(blank=True, last_index=1))
@@ -253,7 +253,7 @@ def test_peer_reports_track_missing_members_and_the_highest_term():
     assert joining.highest_term == 7
 
 
-def test_peer_reports_keep_the_first_log_report_and_the_highest_term():
+def test_joining_node_keeps_a_peers_first_reported_log_state_and_highest_term():
     joining = PeerReports(frozenset({2}))
     joining.note(2, 4, LogReport(blank=True, last_index=1))
     joining.note(2, 5, LogReport(blank=False, last_index=9))

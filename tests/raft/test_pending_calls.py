@@ -34,7 +34,7 @@ def cluster() -> Cluster:
     return Cluster(3)
 
 
-def test_a_cancelled_caller_leaves_the_queue(cluster: Cluster):
+def test_cancelled_lock_call_leaves_the_wait_queue_after_the_reconnect_grace_period(cluster: Cluster):
     node = cluster.leader
     start(node, 1)
     waiting = start(node, 2, wait_ms=-1)
@@ -84,7 +84,7 @@ def test_queued_call_is_resent_until_its_outcome_is_known(cluster: Cluster):
     assert [one.commands for one in calls.take_unsent(leader, 1001.0)] == [[command]]  # the first was lost
 
 
-def test_follower_resends_a_flood_of_calls_in_parts_but_renewals_at_once(cluster: Cluster):
+def test_follower_resends_pending_calls_in_limited_batches_but_keep_alives_at_once(cluster: Cluster):
     calls, leader = cluster.followers[0].replica.calls, cluster.leader.id
     commands: list[c.Command] = [asking(calls, number) for number in range(REDIRECTED_MAX + 10)]
     renewal = c.KeepAlive(call=calls.new_call(), caller="test", session=1)

@@ -61,11 +61,11 @@ def assert_granted(cluster, proposals):
         pytest.param([0.005, *[0.064] * 64], 0.004, 0.008, id="near follower lost"),
     ],
 )
-def test_entries_overlap_only_if_a_round_is_much_longer_than_a_sync(rounds_s, sync_s, gap_s):
+def test_log_entries_are_pipelined_only_if_a_round_trip_is_much_longer_than_a_disk_sync(rounds_s, sync_s, gap_s):
     assert pipeline_after(rounds_s, sync_s).opens_at() == gap_s
 
 
-def test_entry_of_another_leader_is_not_taken_for_the_one_in_flight():
+def test_replication_pipeline_does_not_mistake_another_leaders_entry_for_its_own():
     assert pipeline_after([], 0.0).finish(100, b"theirs", 1.0) is None
 
 
@@ -80,7 +80,7 @@ def test_requests_take_one_round_trip_while_others_are_in_flight():
     assert {type(proposal.outcome) for proposal in proposals} == {Granted}
 
 
-def test_isolated_leader_limits_its_entries_and_drops_them_in_one_round_trip():
+def test_isolated_leader_limits_its_uncommitted_entries_and_catches_up_quickly_on_reconnecting():
     cluster = distant_cluster()
     old = cluster.leader
     cluster.isolate(old)
@@ -95,7 +95,7 @@ def test_isolated_leader_limits_its_entries_and_drops_them_in_one_round_trip():
 
 
 @pytest.mark.parametrize("kind", ["membership", "revocation"])
-def test_no_entry_follows_a_barrier_until_it_is_applied(kind):
+def test_leader_appends_nothing_until_a_membership_change_or_revocation_is_applied(kind):
     cluster = distant_cluster()
     leader, other = cluster.leader, cluster.followers[0].id
     journal = leader.replica.journal
@@ -110,7 +110,7 @@ def test_no_entry_follows_a_barrier_until_it_is_applied(kind):
     assert_granted(cluster, proposals)
 
 
-def test_version_upgrade_is_alone_in_flight_under_load():
+def test_state_machine_upgrade_entry_is_not_pipelined_with_other_entries():
     cluster = Cluster(boot=False)
     for member in cluster.members.values():
         member.machine_version = VERSION - 1
@@ -127,7 +127,7 @@ def test_version_upgrade_is_alone_in_flight_under_load():
     assert_granted(cluster, proposals)
 
 
-def test_transfer_drains_the_pipeline_under_load():
+def test_leadership_transfer_drains_the_replication_pipeline_under_load():
     cluster = distant_cluster()
     leader = cluster.leader
     proposals = stream(cluster, leader, range(10, 20))
@@ -154,7 +154,7 @@ def test_entries_after_a_lost_message_are_resent_once():
     assert max(map(sent.count, sent)) == 2
 
 
-def test_learner_beyond_the_quorum_is_promoted_under_load():
+def test_learner_slower_than_the_quorum_is_promoted_under_load():
     cluster = distant_cluster(Cluster(3))
     leader, removed = cluster.leader, cluster.followers[0]
     leader.propose(lambda call: c.ChangeMember(call=call, part=REMOVED, node=removed.id))

@@ -129,7 +129,7 @@ print(hashlib.sha256(repr(sorted(simulation.referee._entries.items())).encode())
 
 
 @pytest.mark.slow
-def test_a_schedule_does_not_depend_on_the_hash_seed():
+def test_simulated_raft_run_does_not_depend_on_the_python_hash_seed():
     """PySyncObj iterates over sets of nodes. lockd's nodes are integers, and it sorts the recipients."""
     runs = [
         subprocess.Popen(

@@ -169,7 +169,7 @@ def test_12_lockd_neither_sends_nor_accepts_apply_command_messages(clock: Manual
     assert ours.end == end
 
 
-def test_12_lockd_appends_each_entry_in_the_term_of_its_epoch():
+def test_12_lockd_appends_each_entry_in_the_raft_term_in_which_it_was_built():
     """Commands keep coming through every node while leaders are cut off and killed; each is done once."""
     cluster = Cluster(seed=3)
     proposals = []

@@ -53,7 +53,7 @@ def due_for_renewal(ttl_ms: int = TTL_MS) -> tuple[Cluster, int]:
     return cluster, token
 
 
-def test_renewals_through_all_nodes_share_entries():
+def test_lease_renewals_through_all_nodes_are_batched_into_shared_log_entries():
     cluster = Cluster()
     grants = [cluster.leader.propose(leased(n)) for n in range(200)]
     cluster.run(10)
@@ -96,7 +96,7 @@ def test_routine_session_keep_alive_is_delayed_like_a_renewal():
     [(16, TTL_MS), (29.9, TTL_MS), (1, TTL_MS), (10, 2 * TTL_MS)],
     ids=["overdue", "nearly expired", "renewed a moment ago", "another TTL"],
 )
-def test_a_renewal_that_is_not_routine_is_not_delayed(after_s, ttl_ms):
+def test_early_late_or_ttl_changing_lease_renewal_is_not_delayed_for_batching(after_s, ttl_ms):
     cluster = Cluster()
     token = hold(cluster)
     cluster.run(after_s)
@@ -152,7 +152,7 @@ def queued(commands: list[tuple[str, Make]]) -> ProposalQueue:
     return queue
 
 
-def test_renewals_pass_a_backlog_of_other_callers_but_leave_room_for_it():
+def test_lease_renewals_overtake_queued_commands_without_starving_them():
     backlog: list[tuple[str, Make]] = [(f"new {n}", lambda call: acquire(call, call.number)) for n in range(1000)]
     queue = queued(backlog + [(f"holder {n}", renew(n)) for n in range(1000)])
     taken = queue.take(BATCH_BYTES, BATCH_WEIGHT)
@@ -163,7 +163,7 @@ def test_renewals_pass_a_backlog_of_other_callers_but_leave_room_for_it():
     assert [each.queue_key for each in taken[first:]] == [f"new {n}" for n in range(BATCH_WEIGHT - first)]
 
 
-def test_renewals_do_not_reduce_the_share_of_a_single_busy_caller():
+def test_lease_renewals_do_not_reduce_a_single_busy_callers_share_of_a_log_entry():
     queue = queued([("busy", lambda call: acquire(call, call.number))] * 1000 + [("holder", renew(1))])
     taken = queue.take(BATCH_BYTES, BATCH_WEIGHT)
     assert [each.queue_key for each in taken] == [RENEWAL_QUEUE, *["busy"] * (BATCH_WEIGHT - 1)]

@@ -184,7 +184,7 @@ def test_overlapping_proposals_queue_each_command_once():
     assert list(map(codec.unpack, encoded(commands.take(10**6, weight_max=1000)))) == asked
 
 
-def test_caller_can_fill_an_entry_only_without_competing_callers():
+def test_caller_can_fill_a_log_entry_only_without_competing_callers():
     commands = ProposalQueue()
     waiting_for(commands, "greedy", 1200, first=0)
     assert len(commands.take(bytes_max=10**6, weight_max=160)) == 160
@@ -219,7 +219,7 @@ def test_queued_command_is_denied_if_its_credential_is_revoked():
     assert (len(commands), commands.size("")) == (0, 0)
 
 
-def test_batch_respects_its_weight_limit():
+def test_proposal_batch_respects_its_weight_limit():
     commands = ProposalQueue()
     for number, heavy in enumerate((100, 100, 100, 1, 500, 1)):
         commands.put(proposed(number, b"x", weight=heavy))
@@ -241,7 +241,7 @@ def test_batch_respects_its_weight_limit():
         (c.ListRegistered(call=c.CallId(1, 1, 1), kind=c.RegistryKind.CLIENT, limit=1000, id=1), 1),
     ],
 )
-def test_weight_of_a_read_grows_with_the_rows_it_may_scan(command, expected):
+def test_batching_cost_of_a_read_command_grows_with_how_much_it_may_scan(command, expected):
     assert weight(command) == expected
 
 

@@ -170,7 +170,7 @@ def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:
 
 
 @pytest.mark.parametrize(("quotas", "needed"), [([], 3), ([1], 4), ([1, None], 4)], ids=["none", "set", "removed"])
-def test_backup_requires_only_the_machine_version_that_its_content_needs(quotas: list[int | None], needed: int):
+def test_backup_requires_only_the_state_machine_version_that_its_content_needs(quotas: list[int | None], needed: int):
     cluster = Cluster(1)
     cluster.do(range(2))
     for number, most in enumerate(quotas):
@@ -183,7 +183,7 @@ def test_backup_requires_only_the_machine_version_that_its_content_needs(quotas:
     assert backup.header.cluster_id == cluster.leader.replica.cluster_id
 
 
-def test_every_restore_has_a_new_id_and_names_the_cluster_that_it_came_from(backup: bytes):
+def test_each_backup_restore_gets_a_new_cluster_id_and_records_the_original_one(backup: bytes):
     old = read(backup).state.scalars.cluster_id
     one, other = (restored_state(backup, taken_ms=0, now_ms=0).scalars for _ in range(2))
     assert len({old, one.cluster_id, other.cluster_id} - {0}) == 3
@@ -192,7 +192,7 @@ def test_every_restore_has_a_new_id_and_names_the_cluster_that_it_came_from(back
 
 @pytest.mark.parametrize("second_taken_s", [0, -86_400, 86_400], ids=["same backup", "older one", "newer one"])
 @pytest.mark.parametrize("was_restored_before", [False, True])
-def test_later_restore_starts_with_higher_tokens_lease_ids_and_revisions(
+def test_later_backup_restore_starts_with_higher_fencing_tokens_lease_ids_and_revisions(
     backup: bytes, second_taken_s: int, was_restored_before: bool
 ):
     day_ms, taken_ms = 86_400_000, 1_800_000_000_000

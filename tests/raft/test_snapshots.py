@@ -195,7 +195,7 @@ def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pyt
     assert list(follower.replica.state.all_records()) == list(leader.replica.state.all_records())
 
 
-def test_a_partial_file_is_removed_when_the_node_catches_up_from_the_log(made):
+def test_partly_fetched_snapshot_is_removed_when_the_node_catches_up_from_the_log(made):
     manifest, body = made
     cluster = Cluster()
     cluster.do(range(3))
@@ -239,7 +239,7 @@ def test_snapshot_that_became_outdated_during_its_fetch_is_not_installed():
     assert list(follower.replica.state.all_records()) == before
 
 
-def test_state_log_and_indices_are_installed_in_one_write():
+def test_snapshot_installation_stores_state_log_and_indices_in_one_write():
     cluster = lagging()
     follower = next(m for m in cluster.members.values() if (m.id, cluster.leader.id) in cluster.cut)
     before = len(follower.disk.batches)

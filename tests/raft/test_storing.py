@@ -56,7 +56,9 @@ def test_short_lived_hold_is_never_written_to_the_stored_state(node: Member):
     assert len(held) == len(set(held)) == len([key for key in node.disk.records if key.startswith(codec.STATE + b"h")])
 
 
-def test_state_is_stored_at_the_limit_of_entries_or_changes(node: Member, monkeypatch: pytest.MonkeyPatch):
+def test_lock_state_is_written_to_disk_when_unsaved_entries_or_changes_reach_their_limit(
+    node: Member, monkeypatch: pytest.MonkeyPatch
+):
     journal = node.replica.journal
     behind = []
     for number in range(2 * ENTRIES_MAX):

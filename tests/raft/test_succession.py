@@ -30,7 +30,7 @@ def prefer(member, priority=1):
 
 
 @pytest.mark.parametrize("sync_s", [0.03, 0.2])
-def test_slow_leader_steps_aside_once_despite_its_priority(sync_s):
+def test_leader_with_a_slow_disk_transfers_leadership_once_despite_its_priority(sync_s):
     cluster = Cluster()
     slow, term = cluster.leader, cluster.leader.replica.engine.term
     prefer(slow)
@@ -45,7 +45,7 @@ def test_slow_leader_steps_aside_once_despite_its_priority(sync_s):
 
 
 @pytest.mark.parametrize("case", ["slow everywhere", "starved of CPU", "turned off", "older peers"])
-def test_leader_with_long_syncs_stays(case):
+def test_slow_leader_stays_if_cpu_starved_or_no_peer_is_known_to_be_faster_or_transfer_is_disabled(case):
     cluster = Cluster(boot=False)
     if case == "starved of CPU":
         cluster.settings = replace(cluster.settings, cpu_clock=lambda: cluster.world.now)
@@ -67,7 +67,7 @@ def test_leader_with_long_syncs_stays(case):
     assert leader.replica.succession.disk.is_slow == (case == "turned off")
 
 
-def test_preferred_node_takes_over_but_not_from_an_operators_choice():
+def test_preferred_node_takes_leadership_unless_an_operator_chose_the_leader():
     cluster = Cluster()
     preferred, chosen = cluster.followers
     prefer(preferred)

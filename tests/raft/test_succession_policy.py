@@ -47,7 +47,7 @@ def test_disk_is_slow_only_if_it_stays_far_slower_than_the_quorum(syncs_ms, quor
     assert any(verdicts(syncs_ms, quorum_s, pause_s)) == is_slow
 
 
-def test_slow_disk_recovers_only_well_below_the_limit():
+def test_disk_stays_marked_slow_until_its_sync_time_is_well_below_the_threshold():
     assert verdicts([200] * 20 + [30] * 20, 0.01, 0.1)[-1]
     assert not verdicts([200] * 20 + [15] * 8, 0.01, 0.1)[-1]
 
@@ -68,15 +68,15 @@ def test_slow_disk_recovers_only_well_below_the_limit():
         pytest.param([FAST, PREFERRED._replace(can_lead=False), FAST], None, id="preferred but stopping"),
     ],
 )
-def test_successor_is_chosen_by_health_and_then_priority(reports, expected):
+def test_leadership_transfer_target_is_chosen_by_health_and_then_priority(reports, expected):
     assert first_transfer(Policy(1), reports, seconds=60)[0] == expected
 
 
-def test_slow_leader_stays_if_stepping_aside_is_off():
+def test_slow_leader_keeps_leadership_if_automatic_transfer_is_disabled():
     assert first_transfer(Policy(1), [SLOW, FAST, FAST], seconds=60, steps_aside=False)[0] is None
 
 
-def test_operators_choice_suspends_priorities_but_not_health():
+def test_operator_chosen_leader_ignores_priorities_for_a_time_but_steps_down_if_slow():
     for own, expected_s in ((FAST, PINNED_S), (SLOW, 3)):
         policy = Policy(1)
         policy.pin(0)
@@ -92,7 +92,7 @@ def test_preferred_node_waits_longer_each_time_that_it_loses_leadership():
     assert waits == [WAIT_S, 15, 45, 135, 405, 600, 600, 15]
 
 
-def test_recovered_disk_does_not_take_over_at_once():
+def test_node_whose_disk_has_recovered_does_not_take_leadership_at_once():
     policy = Policy(1)
     policy.observe(0, 1, 3, {1: FAST, 2: SLOW, 3: FAST})
     assert first_transfer(policy, [FAST, PREFERRED, FAST])[1] == RECOVERY_S

@@ -48,7 +48,7 @@ def stopped(member: Member) -> str:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_new_version_is_enabled_when_all_nodes_support_it(size: int):
+def test_new_state_machine_version_is_enabled_when_all_nodes_support_it(size: int):
     cluster = cluster_of(*[NEXT] * size)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     begun = [entry for entry in entries(cluster.leader) if isinstance(entry, c.BeginEpoch)]
@@ -56,7 +56,7 @@ def test_new_version_is_enabled_when_all_nodes_support_it(size: int):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_new_cluster_enables_the_newest_version_before_its_first_command(size: int):
+def test_new_cluster_enables_the_newest_state_machine_version_before_its_first_command(size: int):
     cluster = cluster_of(*[apply.VERSION] * size)
     cluster.do(range(1))
     assert [getattr(entry, "version", None) for entry in entries(cluster.leader)[:2]] == [FIRST, apply.VERSION]
@@ -67,7 +67,7 @@ def entries(member: Member) -> list[c.Entry]:
     return [codec.decode_entry(data[1:]) for data, _, _ in journal if data[:1] == b"\0"]
 
 
-def test_on_demand_version_is_enabled_only_when_requested():
+def test_on_demand_state_machine_version_is_enabled_only_when_requested():
     cluster = cluster_of(*[ON_DEMAND] * 3)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     cluster.run(2.0)
@@ -76,7 +76,7 @@ def test_on_demand_version_is_enabled_only_when_requested():
         cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
 
 
-def test_abandoned_request_does_not_enable_a_version_later():
+def test_abandoned_request_does_not_enable_a_state_machine_version_later():
     """The upgrade would prevent downgrades although no caller needs it any more."""
     cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
@@ -89,7 +89,7 @@ def test_abandoned_request_does_not_enable_a_version_later():
     assert in_force(cluster) == {AUTOMATIC}
 
 
-def test_older_node_blocks_a_new_version_until_it_is_upgraded():
+def test_older_node_blocks_a_new_state_machine_version_until_it_is_upgraded():
     cluster = cluster_of(NEXT, NEXT, FIRST)
     cluster.run(2.0)
     assert in_force(cluster) == {FIRST}
@@ -97,7 +97,7 @@ def test_older_node_blocks_a_new_version_until_it_is_upgraded():
     cluster.until(lambda: in_force(cluster) == {NEXT})
 
 
-def test_node_can_be_downgraded_before_the_new_version_is_enabled():
+def test_node_can_be_downgraded_before_the_new_state_machine_version_is_enabled():
     cluster = cluster_of(NEXT, NEXT, FIRST)
     cluster.run(1.0)
     change(cluster.members[1], FIRST)
@@ -107,7 +107,7 @@ def test_node_can_be_downgraded_before_the_new_version_is_enabled():
     assert in_force(cluster) == {FIRST}, "what a node knew in its former life does not count"
 
 
-def test_offline_node_blocks_a_new_version():
+def test_offline_node_blocks_a_new_state_machine_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.run(0.01)
     cluster.members[3].kill()
@@ -117,7 +117,7 @@ def test_offline_node_blocks_a_new_version():
     cluster.until(lambda: in_force(cluster) == {NEXT})
 
 
-def test_enabled_version_survives_restarts_and_leader_changes():
+def test_enabled_state_machine_version_survives_restarts_and_leader_changes():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     for member in list(cluster.alive):
@@ -129,7 +129,7 @@ def test_enabled_version_survives_restarts_and_leader_changes():
     assert in_force(cluster) == {NEXT}
 
 
-def test_older_release_stops_at_the_entry_that_enables_a_newer_version():
+def test_older_release_stops_at_the_entry_that_enables_a_newer_state_machine_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     behind = cluster.followers[0]
     cluster.until(lambda: in_force(cluster) == {NEXT})
@@ -137,7 +137,7 @@ def test_older_release_stops_at_the_entry_that_enables_a_newer_version():
     assert "Upgrade this node" in stopped(behind)
 
 
-def test_an_older_release_does_not_open_a_state_with_newer_rules():
+def test_older_release_refuses_a_store_with_a_newer_state_machine_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     behind = cluster.followers[0]
@@ -150,7 +150,7 @@ def test_an_older_release_does_not_open_a_state_with_newer_rules():
         change(behind, FIRST)
 
 
-def test_an_older_release_refuses_a_snapshot_with_newer_rules():
+def test_older_release_refuses_a_snapshot_with_a_newer_state_machine_version():
     cluster = cluster_of(NEXT, NEXT, NEXT, compact_entries=8)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     behind = cluster.followers[0]
@@ -161,7 +161,7 @@ def test_an_older_release_refuses_a_snapshot_with_newer_rules():
     assert "Upgrade this node" in stopped(behind)
 
 
-def test_blank_node_gets_the_enabled_version_from_a_snapshot():
+def test_empty_node_gets_the_enabled_state_machine_version_from_a_snapshot():
     cluster = cluster_of(NEXT, NEXT, NEXT, compact_entries=8)
     cluster.until(lambda: in_force(cluster) == {NEXT})
     behind = cluster.followers[0]
@@ -172,7 +172,7 @@ def test_blank_node_gets_the_enabled_version_from_a_snapshot():
     assert in_force(cluster) == {NEXT}
 
 
-def test_a_new_command_enters_the_log_once_its_version_is_in_force(monkeypatch: pytest.MonkeyPatch):
+def test_new_command_enters_the_log_once_its_state_machine_version_is_enabled(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setitem(apply.COMMANDS, c.Barrier, dataclasses.replace(apply.COMMANDS[c.Barrier], since=NEXT))
     cluster = cluster_of(NEXT, NEXT, FIRST)
     follower = next(member for member in cluster.followers if member.id != 3)

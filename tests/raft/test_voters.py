@@ -35,7 +35,7 @@ def test_cluster_file_without_a_majority_of_the_voters_is_refused(size: int, fil
     assert is_granted(member, 9)
 
 
-def test_file_without_a_majority_is_refused_with_replicated_membership():
+def test_node_with_replicated_membership_stops_if_its_cluster_file_omits_most_voters():
     cluster = grown()
     cluster.settle()
     restart_with(cluster.members[1], 1)

@@ -89,7 +89,7 @@ def script(tmp_path: Path) -> Iterator[Script]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_signal_stops_all_nodes(script, number):
+def test_cluster_script_stops_all_nodes_on_a_signal(script, number):
     script.start()
     script.wait_until_ready()
     nodes = script.children()
@@ -100,7 +100,7 @@ def test_a_signal_stops_all_nodes(script, number):
     assert "All nodes have stopped." in script.output()
 
 
-def test_killing_the_parent_process_stops_all_nodes(script):
+def test_killing_the_parent_of_the_cluster_script_stops_all_nodes(script):
     """make forwards SIGTERM to the script, but it cannot forward SIGKILL."""
     script.start(under_a_shell=True)
     script.wait_until_ready()
@@ -133,7 +133,7 @@ def test_failed_node_stops_the_cluster_and_its_log_is_shown(script):
     assert "    no disk" in script.output()
 
 
-def test_a_node_that_does_not_stop_is_killed(script):
+def test_cluster_script_kills_a_node_that_does_not_stop(script):
     (script.state / "node3.stays").touch()
     script.start("--stop-within-s", "1")
     script.wait_until_ready()
@@ -152,7 +152,7 @@ def test_port_in_use_is_reported_before_any_node_starts(script):
     assert list(script.state.iterdir()) == []
 
 
-def test_log_of_the_previous_run_is_kept(script):
+def test_cluster_script_keeps_the_node_log_of_its_previous_run(script):
     for _ in range(2):
         script.start()
         script.wait_until_ready()
@@ -168,7 +168,7 @@ def test_invalid_cluster_file_is_refused(script):
     assert f"run_cluster: {script.cluster}: nodes: " in script.output()
 
 
-def test_script_parses_the_cluster_file_like_the_daemon(script):
+def test_cluster_script_parses_the_cluster_file_like_the_daemon(script):
     """The file has a byte-order mark, and a number that YAML 1.1 would read as octal."""
     port = f"port: {script.ports[0]}"
     script.cluster.write_text("\ufeff" + script.cluster.read_text().replace(port, f"port: 0{script.ports[0]}", 1))

@@ -16,7 +16,7 @@ from tests.support.eventually import async_eventually
 from tests.support.node import Node, Refusal, StreamClient, running
 
 
-async def test_unknown_token_gets_no_leader_error_on_a_leaderless_node():
+async def test_unknown_access_token_gets_a_no_leader_error_on_a_leaderless_node():
     async with running(auth=AUTH, leads=False) as node:
         with pytest.raises(Refusal) as refusal:
             await ask(node, "w" * 40, "Status")
@@ -152,7 +152,7 @@ async def test_watching_shows_no_name_outside_of_the_prefixes():
         assert await outside.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
-async def test_an_answer_shows_no_holder_outside_of_the_prefixes():
+async def test_unlock_response_shows_no_holder_outside_the_callers_prefixes():
     """Fencing tokens are sequential, so a caller could guess another's token to find out which locks it holds."""
 
     async with running(auth=AUTH) as node:
@@ -192,7 +192,7 @@ async def test_deadlock_cycle_hides_waits_outside_the_callers_prefixes():
 # -- tokens of the log
 
 
-async def test_token_can_be_created_used_listed_and_revoked():
+async def test_access_token_can_be_created_used_listed_and_revoked():
     async with running(auth=AUTH) as node:
         id = await create(node, "n" * 40, prefixes=("new/",))
         assert (await ask(node, "n" * 40, "Lock", name="new/a")).acquired
@@ -221,7 +221,7 @@ async def test_restricted_admin_breaks_by_fencing_token_only_within_its_prefixes
         assert (await ask(node, ADMIN, "IsLocked", name="b/x")).is_locked
 
 
-async def test_restricted_admin_cannot_create_tokens():
+async def test_prefix_restricted_admin_cannot_create_access_tokens():
     async with running(auth=AUTH) as node:
         await create(node, "n" * 40, role=pb.ADMIN, prefixes=("a/",))
         fields = {"name": "more", "role": pb.ADMIN, "secret_sha256": hashed("m" * 40)}
@@ -248,7 +248,7 @@ async def test_create_token_error_names_the_invalid_field(fields, said):
             await ask(node, ADMIN, "CreateToken", **{**good, **fields})
 
 
-async def test_a_secret_belongs_to_one_token_and_tokens_have_a_limit():
+async def test_creating_an_access_token_fails_for_a_reused_secret_or_at_the_token_limit():
     async with running(auth=AUTH, tokens_max=2) as node:
         await create(node, "n" * 40)
         with pytest.raises(Refusal, match="SECRET_IN_USE"):
@@ -258,7 +258,7 @@ async def test_a_secret_belongs_to_one_token_and_tokens_have_a_limit():
             await create(node, "k" * 40)
 
 
-async def test_streams_and_watches_of_a_revoked_token_end():
+async def test_revoking_an_access_token_ends_its_request_and_watch_streams():
     """The daemon checks for revoked tokens regularly. This test triggers the check itself."""
 
     async with running(auth=AUTH) as node:
@@ -287,7 +287,7 @@ async def test_streams_and_watches_of_a_revoked_token_end():
         await async_eventually(lambda: not node.replica.state.waiters)
 
 
-async def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
+async def test_revoking_an_access_token_cancels_its_waits_even_if_the_client_is_not_reading():
     """The stream cannot end until the client reads, but its requests stop waiting at once."""
 
     async with running(auth=AUTH) as node:
@@ -318,7 +318,7 @@ async def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
         assert not node.replica.state.holds
 
 
-async def test_watch_ends_when_its_token_loses_access_to_the_prefix():
+async def test_watch_stream_ends_when_its_access_token_no_longer_covers_the_prefix():
     """Reloading cluster.yml can change the prefixes, and further events would then reveal names that are now hidden."""
 
     async with running(auth=AUTH) as node:

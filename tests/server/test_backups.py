@@ -58,7 +58,7 @@ async def test_backup_contains_every_acknowledged_lock():
                 assert backup.header.is_complete
 
 
-async def test_a_restored_cluster_keeps_sizes_slots_trees_asks_and_tickets():
+async def test_restored_cluster_keeps_semaphores_tree_locks_release_requests_and_takeovers():
     async with running() as node:
         assert (await taken(node)).header.machine < MODES
         await node.locks.SetSize(pb.SetSizeRequest(name="gpu", size=3))
@@ -119,7 +119,7 @@ async def test_backup_is_refused_before_the_node_has_joined():
             await parts(node)
 
 
-async def test_cancelled_backups_free_their_slots():
+async def test_cancelled_backups_do_not_count_against_the_concurrent_backup_limit():
     async with running() as node:
         for _ in range(2 * BACKUPS_MAX):
             call = node.cluster.Backup(pb.BackupRequest())

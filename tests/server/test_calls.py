@@ -92,7 +92,7 @@ async def test_responses_report_when_a_lock_delay_ends():
         assert (found.is_locked, found.delayed_until_ms) == (False, refused.delayed_until_ms)
 
 
-async def test_lists_are_filtered_and_come_in_pages():
+async def test_lock_listing_is_filtered_and_paginated():
     async with running() as node:
         for number in range(4):
             await node.lock(f"jobs/{number}", mode=number % 2, owner=f"owner{number // 2}")
@@ -160,7 +160,7 @@ async def test_retried_request_gets_its_original_response():
         assert len(tokens) == 1
 
 
-async def test_later_attempt_supersedes_an_earlier_one():
+async def test_retry_of_a_waiting_lock_request_supersedes_the_earlier_attempt():
     async with running() as node:
         held = await node.lock("a")
         attempts = []

@@ -148,7 +148,7 @@ def test_peer_of_parses_grpc_peer_strings(text: str, peer: Peer | None) -> None:
     assert peer_of(text) == peer
 
 
-def test_sweep_forgets_closed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_cert_tracker_forgets_closed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.server.client_certs.CONNECTIONS_MAX", 4)
     guests = ClientCertTracker(client_cert_status, OLD.cert)
     certificate = make_client(OLD, "ann").cert

@@ -56,7 +56,7 @@ def hear(node: Node, **fields: Any) -> None:
     node.replica.monitor.note_health(2, status.SerializeToString())
 
 
-def test_a_missing_peer_is_named_even_without_a_leader() -> None:
+def test_cluster_diagnosis_reports_an_unreachable_peer_even_without_a_leader() -> None:
     async def scenario(node: Node) -> None:
         found = await diagnose(node)
         assert [each.node_id for each in found.nodes] == [1]
@@ -67,7 +67,7 @@ def test_a_missing_peer_is_named_even_without_a_leader() -> None:
 
 
 @pytest.mark.usefixtures("connected")
-def test_the_disk_certificate_and_clock_of_a_peer_are_checked() -> None:
+def test_cluster_diagnosis_reports_a_peers_low_disk_space_expiring_certificate_and_clock_skew() -> None:
     async def scenario(node: Node) -> None:
         now_ms = int(time.time() * 1000)
         late = {"certificate_expires_ms": now_ms + 90_000_000, "unix_ms": now_ms + 3_700_000}
@@ -92,7 +92,7 @@ def test_a_delayed_message_is_not_taken_for_a_wrong_clock() -> None:
 
 
 @pytest.mark.usefixtures("connected")
-def test_a_restricted_caller_gets_no_totals_of_a_peer() -> None:
+def test_cluster_diagnosis_hides_peer_totals_from_a_prefix_restricted_caller() -> None:
     async def scenario(node: Node) -> None:
         hear(node, held_locks=7, recently_refused={"waiters_per_name_max": 3})
         assert "waiters_per_name_max" in await problems(node)
@@ -103,7 +103,9 @@ def test_a_restricted_caller_gets_no_totals_of_a_peer() -> None:
 
 
 @pytest.mark.usefixtures("connected")
-def test_an_older_or_silent_peer_has_no_status(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_diagnosis_omits_an_unreadable_peer_status_and_reports_a_silent_peer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario(node: Node) -> None:
         for unusable in (b"", b"\xff"):
             hear(node)

@@ -31,7 +31,7 @@ async def test_slow_disk_appears_in_the_metrics():
         assert "lockd_raft_slow_disk 1.0" in (await http.get("/metrics")).text
 
 
-def test_doctor_reports_priorities_that_differ_between_files():
+def test_doctor_reports_leader_priorities_that_differ_between_cluster_files():
     statuses = [
         status_of(pb.StatusResponse(node_id=node, members=[pb.Member(node_id=1, address="a:1", priority=priority)]))
         for node, priority in ((1, 5), (2, 5), (3, 0))

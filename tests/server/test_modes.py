@@ -21,7 +21,7 @@ def request_id(id: bytes) -> pb.RequestId:
 # -- semaphores
 
 
-async def test_slots_are_numbered_counted_and_shown_as_shared():
+async def test_semaphore_slots_are_numbered_counted_and_reported_as_shared_holds():
     async with running() as node:
         first = await node.lock("gpu", mode=pb.SLOTS, slots=4, take=3)
         assert list(first.granted) == [pb.Want(name="gpu", mode=pb.SHARED, take=3, slots=4, held_slots=[0, 1, 2])]
@@ -37,7 +37,7 @@ async def test_slots_are_numbered_counted_and_shown_as_shared():
         assert (await waiting).granted[0].held_slots == [0, 1]
 
 
-async def test_sizes_are_set_listed_and_removed():
+async def test_semaphore_sizes_can_be_set_listed_and_removed():
     async with running() as node:
         assert (await node.lock("gpu/a", mode=pb.SLOTS)).outcome == pb.TOO_FEW_SLOTS
         for name in ("gpu/a", "gpu/b", "other"):
@@ -59,7 +59,7 @@ async def test_sizes_are_set_listed_and_removed():
 # -- tree locks
 
 
-async def test_a_tree_appears_under_the_name_that_was_asked_about():
+async def test_tree_lock_is_reported_as_the_holder_of_a_name_beneath_it():
     async with running() as node:
         freeze = await node.lock("db/", mode=pb.EXCLUSIVE_TREE, owner="ops", reason="disk swap")
         check = await node.call("CheckToken", name="db/a", token=freeze.token)
@@ -71,7 +71,7 @@ async def test_a_tree_appears_under_the_name_that_was_asked_about():
         assert (listed.name, listed.tree) == ("db/", "db/")
 
 
-async def test_awaited_trees_are_listed_once_with_a_holder_that_blocks_them():
+async def test_awaited_tree_lock_is_listed_once_with_a_holder_that_blocks_it():
     async with running() as node:
         for name in ("db/a/1", "db/b/1"):
             await node.lock(name, owner=name)
@@ -92,7 +92,7 @@ async def test_awaited_trees_are_listed_once_with_a_holder_that_blocks_them():
             assert await awaited(prefix="db/b/", after=after) == [last]
 
 
-async def test_each_watcher_sees_a_tree_above_it_under_its_own_prefix():
+async def test_watcher_sees_an_enclosing_tree_lock_under_the_watched_prefix():
     async with running() as node:
         async with node.watch("db/a") as beneath, node.watch("d") as above, node.watch("db2") as beside:
             for watch in (beneath, above, beside):
@@ -109,7 +109,7 @@ async def test_each_watcher_sees_a_tree_above_it_under_its_own_prefix():
 # -- replacing a hold, and asking for one
 
 
-async def test_watch_and_history_link_the_tokens_of_a_hold():
+async def test_lock_events_and_history_link_fencing_tokens_across_convert_and_take_over():
     async with running() as node:
         gpu, tree = pb.Want(name="gpu", mode=pb.SLOTS, take=2, slots=4), pb.Want(name="db/", mode=pb.SHARED_TREE)
         first = (await node.lock(wants=[gpu])).token
@@ -156,7 +156,7 @@ async def test_watch_and_history_link_the_tokens_of_a_hold():
         assert not (await node.call("History", name="db/a")).entries
 
 
-async def test_history_keeps_the_links_of_plain_holds_that_end_in_one_entry():
+async def test_lock_history_keeps_takeover_and_release_request_details_when_a_session_closes():
     async with running() as node:
         session = await node.open_session(TTL_MS)
         before = (await node.lock("a")).token
@@ -185,7 +185,7 @@ async def test_a_page_of_history_stays_small_when_its_holds_have_many_slots():
         assert page.ByteSize() < 2**20
 
 
-async def test_stream_supports_convert_ask_and_take_over_and_cancel_reports_grants():
+async def test_stream_supports_lock_conversion_release_requests_takeover_and_cancellation():
     async with running() as node:
         token = (await node.lock("index", mode=pb.SHARED)).token
         convert = pb.ConvertRequest(token=token, wants=[pb.Want(name="index")], request=request_id(b"c"))
@@ -252,7 +252,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
-async def test_bad_input_names_its_field_and_does_not_enable_the_machine_version():
+async def test_invalid_lock_mode_request_is_refused_without_raising_the_state_machine_version():
     async with running(machine_version=MODES) as node:
         for method, fields, expected in BAD_INPUT:
             refusal = await refused(node, method, **fields)
@@ -264,7 +264,7 @@ async def test_bad_input_names_its_field_and_does_not_enable_the_machine_version
 
 
 @pytest.mark.parametrize(("method", "fields"), FIRST_USES)
-async def test_first_use_of_a_new_lock_mode_enables_its_machine_version(method: str, fields: dict[str, Any]):
+async def test_first_use_of_a_new_lock_mode_enables_its_state_machine_version(method: str, fields: dict[str, Any]):
     async with running(machine_version=MODES) as node:
         await node.lock("a")
         assert (await ask(node, "Status")).version_in_force == IDENTITY
@@ -273,7 +273,7 @@ async def test_first_use_of_a_new_lock_mode_enables_its_machine_version(method: 
         assert not node.admission.caller_limits.in_flight
 
 
-async def test_an_older_node_makes_each_new_call_fail_without_effect():
+async def test_calls_that_need_new_lock_modes_fail_without_effect_while_a_node_runs_an_older_lockd():
     async with running(machine_version=IDENTITY) as node:
         await node.lock("a")
         for method, fields in FIRST_USES:
@@ -287,13 +287,13 @@ async def test_an_older_node_makes_each_new_call_fail_without_effect():
         assert not node.admission.caller_limits.in_flight
 
 
-async def test_without_a_leader_the_first_use_does_not_blame_older_nodes():
+async def test_first_use_of_a_new_feature_on_a_leaderless_node_reports_no_leader_instead_of_older_nodes():
     async with running(leads=False, default_deadline_ms=100) as node:
         assert (await refused(node, "Ask", token=1)).reason == "NO_LEADER"
         assert (await refused(node, "ListSizes")).reason == "NO_LEADER"
 
 
-async def test_disconnect_during_a_version_upgrade_clears_the_pending_request():
+async def test_client_disconnect_withdraws_its_pending_request_for_a_state_machine_upgrade():
     async with running(leads=False) as node:
         gate = node.replica.version_gate
         operation = pb.Operation(id=1, timeout_ms=TTL_MS, lock=pb.LockRequest(name="a", mode=pb.EXCLUSIVE_TREE))
@@ -304,7 +304,7 @@ async def test_disconnect_during_a_version_upgrade_clears_the_pending_request():
         assert not node.admission.caller_limits.in_flight
 
 
-async def test_requests_that_wait_for_the_machine_version_keep_their_order():
+async def test_lock_requests_that_wait_for_a_state_machine_upgrade_keep_their_order():
     async with running(machine_version=MODES, default_deadline_ms=60_000) as node:
         gate, calls = node.replica.version_gate, []
         with patch.object(gate, "agreed", lambda _: IDENTITY):

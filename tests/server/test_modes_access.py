@@ -30,7 +30,7 @@ def caller_of(node: Node, secret: str) -> Caller:
     return Caller("test", None, identity.name, identity.credential)
 
 
-async def test_trees_conversions_and_sizes_must_lie_within_the_prefixes():
+async def test_tree_locks_lock_conversions_and_semaphore_sizes_are_denied_outside_the_callers_prefixes():
     async with running(auth=AUTH) as node:
         token = await token_of(node, "Lock", TEAM, name="db/team/", mode=pb.EXCLUSIVE_TREE)
         await ask(node, "SetSize", LEAD, name="db/team/gpu", size=2)
@@ -49,7 +49,7 @@ async def test_trees_conversions_and_sizes_must_lie_within_the_prefixes():
         assert convert.outcome == pb.NOT_HELD
 
 
-async def test_only_an_heir_with_prefixes_for_all_names_takes_over():
+async def test_lock_takeover_requires_the_named_successor_with_access_to_all_lock_names():
     async with running(auth=AUTH) as node:
         token = await token_of(node, "Lock", OPS, wants=[{"name": "db/team/a"}, {"name": "db/secret"}])
         ticket = await token_of(node, "TakeOver", OPS, token=token, ttl_ms=TTL_MS, heir="team")
@@ -62,7 +62,7 @@ async def test_only_an_heir_with_prefixes_for_all_names_takes_over():
         assert (await ask(node, "Get", TEAM, name="db/team/a")).holders[0].identity == "team"
 
 
-async def test_node_catches_up_before_authorizing_an_unknown_ticket():
+async def test_node_catches_up_before_authorizing_a_takeover_with_an_unknown_fencing_token():
     """The heir's call arrives before this node has applied the entry that made the ticket, as on a follower."""
 
     async with running(auth=AUTH) as node:
@@ -100,7 +100,7 @@ async def test_a_granted_conversion_or_take_over_is_not_withdrawn_when_its_calle
             assert (await ask(node, "CheckToken", OPS, name="a", token=token)).is_current
 
 
-async def test_a_caller_may_ask_for_any_hold_that_covers_one_of_its_names():
+async def test_caller_may_request_release_of_any_lock_that_covers_a_name_in_its_prefixes():
     async with running(auth=AUTH) as node:
         hidden = await token_of(node, "Lock", OPS, name="other")
         assert (await ask(node, "Ask", TEAM, token=hidden)).outcome == pb.NOT_HELD
@@ -153,7 +153,7 @@ async def test_enclosing_tree_lock_reveals_nothing_outside_the_callers_prefixes(
         watch.call.cancel()
 
 
-async def test_sizes_asks_and_heirs_are_audited():
+async def test_semaphore_resize_release_request_and_naming_a_lock_successor_are_audited():
     with capture_logs() as lines:
         async with running(auth=AUTH) as node:
             for size in (4, 0):

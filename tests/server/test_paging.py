@@ -75,7 +75,7 @@ async def test_pages_of_a_large_lock_set_contain_every_name():
         assert [holder.name for page in found for holder in page.holders] == [want.name for want in wants]
 
 
-def test_token_and_registry_lists_are_paginated_by_size():
+def test_access_token_and_registry_lists_are_paginated_by_size():
     prefixes = tuple(f"{number:0512}" for number in range(64))
     same: Any = {"name": "ci", "role": Role.LOCK, "prefixes": prefixes, "created_ms": 0, "created_by": "ops"}
     shown = tuple(o.CredentialInfo(id=id, **same) for id in range(1, 101))

@@ -57,7 +57,7 @@ async def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
         ({"identity": "a b", "holds": 1}, "identity is not valid: it must be"),
     ],
 )
-async def test_bad_quotas_are_refused_with_the_field(fields: dict[str, Any], said: str):
+async def test_invalid_quota_is_refused_with_the_field_name(fields: dict[str, Any], said: str):
     async with running(auth=AUTH) as node:
         refusal = await refused(node, "SetQuota", ADMIN, **fields)
         assert (refusal.reason, said in refusal.message) == ("INVALID_ARGUMENT", True), refusal.message
@@ -69,7 +69,7 @@ async def test_identity_quota_is_refused_when_auth_is_disabled():
         assert "authentication is disabled" in refusal.message
 
 
-async def test_machine_version_rises_only_when_the_first_quota_is_set():
+async def test_state_machine_version_rises_only_when_the_first_quota_is_set():
     async with running(machine_version=4) as node:
         await async_eventually(lambda: node.replica.state.scalars.version == MEMBERS)
         before = (await ask(node, "Status")).version_in_force

@@ -9,7 +9,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.support.node import Refusal, running
 
 
-async def test_only_repeated_and_recent_refusals_are_a_problem(monkeypatch):
+async def test_cluster_diagnosis_reports_an_exceeded_limit_only_after_repeated_recent_refusals(monkeypatch):
     monkeypatch.setattr("lockd.access.audit.monotonic", lambda: 1000)
     async with running() as node:
         for problems in (0, 0, 1):
@@ -21,7 +21,7 @@ async def test_only_repeated_and_recent_refusals_are_a_problem(monkeypatch):
         assert (list(limits([status])), status.refused) == ([], {"name_bytes": 3})
 
 
-def test_slow_write_on_an_idle_node_is_forgotten(monkeypatch):
+def test_slow_disk_write_expires_from_the_latency_metrics_of_an_idle_node(monkeypatch):
     writes = WriteMetrics()
     monkeypatch.setattr("lockd.metrics.writes.monotonic", lambda: 1000)
     writes.record([(4.0, {})])

@@ -58,7 +58,7 @@ async def test_client_or_resource_in_use_cannot_be_unregistered():
             assert (await ask(node, "Unregister", kind=kind, id=id)).removed
 
 
-async def test_entries_are_listed_in_pages():
+async def test_registered_resources_are_listed_in_pages():
     async with running() as node:
         ids = [await register(node, pb.RESOURCE, name) for name in "cab"]
         first = await ask(node, "ListRegistered", kind=pb.RESOURCE, limit=2)
@@ -117,7 +117,7 @@ async def test_registry_enforces_roles_and_prefixes():
 
 
 @pytest.mark.parametrize("consistency", [pb.LINEARIZABLE, pb.STALE])
-async def test_a_hold_is_found_by_its_token_within_the_callers_prefixes(consistency):
+async def test_listing_by_fencing_token_returns_only_locks_within_the_callers_prefixes(consistency):
     async with running(auth=AUTH) as node:
 
         async def names(secret: str, token: int, **fields: Any) -> list[str]:

@@ -40,7 +40,7 @@ async def ends(waiting: "asyncio.Task[Any]") -> None:
         await asyncio.wait_for(waiting, TIMEOUT_S)
 
 
-async def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
+async def test_revoking_an_access_token_ends_its_lock_waits_with_or_without_a_client_session():
     async with running(auth=AUTH) as node:
         id = await create(node, OLD)
         await held(node, "a", "b", "c")
@@ -56,7 +56,7 @@ async def test_revoking_a_token_ends_its_waits_with_or_without_a_session():
         others.cancel()
 
 
-async def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
+async def test_revoked_waiter_can_retry_with_another_access_token_of_the_same_identity():
     async with running(auth=AUTH) as node:
         id = await create(node, OLD)
         await create(node, NEW)
@@ -73,7 +73,7 @@ async def test_revoked_waiter_can_retry_with_another_token_of_the_same_name():
         assert (await asyncio.wait_for(again, TIMEOUT_S)).acquired
 
 
-async def test_removing_a_declared_token_ends_its_waits():
+async def test_removing_an_access_token_from_the_config_ends_its_lock_waits():
     async with running(auth=AUTH) as node:
         (token,) = await held(node, "ci/a")
         waiting = await wait_for(node, "ci/a", CI)

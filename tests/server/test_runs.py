@@ -22,7 +22,7 @@ async def succeed(node: Node, *secret: str, **fields: Any) -> Any:
     return (await ask(node, "Unlock", *secret, token=grant.token, succeeded=True)).run
 
 
-async def test_waiters_get_done_after_the_second_attempt_succeeds():
+async def test_run_once_waiters_get_the_done_outcome_after_the_second_attempt_succeeds():
     async with running() as node:
         began_ms = int(1000 * time.time())
         first = await node.call("Lock", **ONCE)
@@ -43,7 +43,7 @@ async def test_waiters_get_done_after_the_second_attempt_succeeds():
         assert not node.admission.caller_limits.waiting
 
 
-async def test_records_are_paged_by_name_and_then_newest_first():
+async def test_list_runs_pages_are_sorted_by_lock_name_and_then_newest_first():
     async with running() as node:
         for name, key in ("b/1:x", "z"), ("b/2", "k"), ("b/1:x", "a"), ("a", "k"), ("c", "k"):
             await succeed(node, name=name, key=key)
@@ -54,7 +54,7 @@ async def test_records_are_paged_by_name_and_then_newest_first():
         assert [run.key for run in (await node.call("ListRuns", name="b/1:x", key="z")).runs] == ["z"]
 
 
-async def test_a_periodic_job_is_overdue_until_it_is_forgotten():
+async def test_overdue_periodic_job_is_listed_until_forget_run_removes_it():
     async with running() as node:
         assert (await succeed(node, name="often", period_ms=1)).keep_ms == DAY_MS
         assert (await succeed(node, name="weekly", period_ms=7 * DAY_MS)).keep_ms == 14 * DAY_MS
@@ -90,7 +90,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
-async def test_bad_input_names_its_field_and_changes_nothing():
+async def test_invalid_run_once_request_is_refused_with_the_field_name_and_changes_nothing():
     async with running() as node:
         await node.call("Lock", **ONCE | {"name": "held"})
         for method, fields, expected in BAD_INPUT:
@@ -99,7 +99,7 @@ async def test_bad_input_names_its_field_and_changes_nothing():
         assert (node.replica.state.scalars.revision, len(node.replica.state.runs)) == (1, 1)
 
 
-async def test_a_key_is_refused_until_all_nodes_support_run_records():
+async def test_run_once_key_is_refused_until_all_nodes_support_it():
     async with running(machine_version=RUNS - 1) as node:
         assert "does not know run records" in (await refused(node, "Lock", **ONCE)).message
         assert (await refused(node, "SetQuota", prefix="a", runs=1)).reason == "OLDER_NODES"
@@ -107,7 +107,7 @@ async def test_a_key_is_refused_until_all_nodes_support_run_records():
         assert not node.replica.state.holds
 
 
-async def test_a_full_table_refuses_only_new_keys():
+async def test_runs_max_limit_refuses_only_new_run_once_keys():
     async with running(runs_max=1) as node:
         grant = await node.call("Lock", **ONCE, ttl_ms=TTL_MS)
         refusal = await refused(node, "Lock", **ONCE | {"key": "new"}, wait_ms=-1)
@@ -118,7 +118,7 @@ async def test_a_full_table_refuses_only_new_keys():
         assert (await succeed(node, key="new")).succeeded
 
 
-async def test_brief_records_leave_a_tenth_of_the_table_to_periodic_jobs():
+async def test_short_lived_run_once_records_leave_a_tenth_of_runs_max_to_periodic_jobs():
     async with running(runs_max=10) as node:
         for number in range(9):
             await succeed(node, key=str(number), keep_ms=TTL_MS)
@@ -126,7 +126,7 @@ async def test_brief_records_leave_a_tenth_of_the_table_to_periodic_jobs():
         assert (await succeed(node, keep_ms=TTL_MS, period_ms=1_000)).succeeded
 
 
-async def test_records_leave_half_of_the_memory_limit_to_locks():
+async def test_run_once_records_leave_half_of_the_memory_limit_to_locks():
     async with running(state_bytes_max=2**20) as node:
         await succeed(node)
         node.replica.state.run_bytes = 2**19
@@ -134,14 +134,14 @@ async def test_records_leave_half_of_the_memory_limit_to_locks():
         assert (await node.lock("a")).acquired
 
 
-async def test_a_quota_limits_the_records_of_a_prefix():
+async def test_quota_limits_the_run_once_records_of_a_prefix():
     async with running() as node:
         await succeed(node)
         assert (await ask(node, "SetQuota", prefix="a", runs=1)).quota.runs == pb.QuotaBound(most=1, used=1)
         assert (await refused(node, "Lock", **ONCE | {"key": "new"})).reason == "QUOTA_REACHED"
 
 
-async def test_only_the_same_identity_or_an_admin_forgets_a_record_within_its_prefixes():
+async def test_forget_run_requires_the_same_identity_or_an_admin_within_its_prefixes():
     async with running(auth=AUTH) as node:
         await succeed(node, OPS, name="db/secret")
         await succeed(node, OPS, name="db/team/ops")

@@ -66,7 +66,7 @@ def test_search_keeps_each_sort_order_across_pages() -> None:
     with_locks(scenario)
 
 
-def test_owner_filter_matches_a_user_or_a_host() -> None:
+def test_lock_search_owner_filter_matches_a_user_or_a_host() -> None:
     async def scenario(node: Node) -> None:
         assert await names(node, owner="ada") == ["ci/b/1", "db/main"]
         assert await names(node, owner="ada@host1") == ["db/main"]
@@ -81,7 +81,7 @@ def test_owner_filter_matches_a_user_or_a_host() -> None:
     with_locks(scenario)
 
 
-def test_a_row_shows_the_holder_that_matches() -> None:
+def test_lock_search_result_shows_the_holder_that_matches_the_filter() -> None:
     async def scenario(node: Node) -> None:
         session = await node.open_session(60_000)
         await node.lock("read", mode=pb.SHARED, owner="first")
@@ -108,7 +108,7 @@ def test_search_groups_names_by_their_next_path_segment() -> None:
     with_locks(scenario)
 
 
-def test_bad_requests_name_the_field() -> None:
+def test_invalid_lock_search_request_is_refused_with_the_field_name() -> None:
     async def scenario(node: Node) -> None:
         bad: list[dict[str, Any]] = [{"order": 9}, {"mode": 9}, {"limit": 1001}, {"prefix": "x" * 513}]
         bad += [{"owner": "x" * 257}]
@@ -147,7 +147,7 @@ def test_searches_run_one_at_a_time_and_only_a_few_may_wait(monkeypatch: pytest.
     with_locks(scenario)
 
 
-async def test_a_restricted_caller_finds_only_its_own_prefixes() -> None:
+async def test_lock_search_returns_only_locks_within_the_callers_prefixes() -> None:
     async with running(auth=AUTH) as node:
         both = pb.LockRequest(wants=[pb.Want(name="ci/a"), pb.Want(name="cid/secret"), pb.Want(name="db/secret")])
         await node.locks.Lock(both, metadata=bearer(ADMIN))
@@ -157,7 +157,7 @@ async def test_a_restricted_caller_finds_only_its_own_prefixes() -> None:
             assert "secret" not in str(found)
 
 
-def test_a_semaphore_has_its_size_and_a_frozen_lock_its_freeze() -> None:
+def test_lock_search_reports_semaphore_sizes_and_blocking_tree_locks() -> None:
     async def scenario(node: Node) -> None:
         await node.call("SetSize", name="gpu", size=8)
         await node.lock("gpu", mode=pb.SLOTS, take=3)
@@ -174,7 +174,7 @@ def test_a_semaphore_has_its_size_and_a_frozen_lock_its_freeze() -> None:
     with_locks(scenario)
 
 
-async def test_a_restricted_caller_sees_a_tree_above_its_prefix_but_no_lock_of_that_name() -> None:
+async def test_restricted_search_shows_an_enclosing_tree_lock_but_no_plain_lock_of_that_name() -> None:
     async with running(auth=AUTH) as node:
         for name, mode, owner in (
             ("c", pb.SHARED, "secret"),

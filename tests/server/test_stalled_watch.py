@@ -31,7 +31,7 @@ async def refusal(watch: StreamClient) -> Refusal:
                 return found
 
 
-async def test_progress_messages_carry_the_revision_and_come_only_on_request():
+async def test_watch_stream_sends_progress_notifications_only_on_request():
     async with running() as node, with_progress(node, "a") as asked, node.watch("a") as plain:
         assert (await asked.read()).progress
         assert not (await plain.read()).progress
@@ -44,14 +44,14 @@ async def test_progress_messages_carry_the_revision_and_come_only_on_request():
         assert [event.revision for event in (await plain.read()).events] == [2]
 
 
-async def test_a_node_without_a_leader_accepts_a_watch_and_then_ends_it():
+async def test_leaderless_node_accepts_a_watch_stream_and_ends_it_with_a_no_leader_error():
     async with running(leads=False) as node, node.watch() as watch:
         assert (await watch.read()).revision == 0
         ended = await refusal(watch)
         assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
 
 
-async def test_a_hung_disk_ends_watches_if_there_are_other_nodes(monkeypatch: pytest.MonkeyPatch):
+async def test_hung_disk_ends_watch_streams_only_in_a_multi_node_cluster(monkeypatch: pytest.MonkeyPatch):
     async with running() as node, with_progress(node) as watch:
         monkeypatch.setattr(Replica, "writing_s", 60.0)
         for _ in range(5):
@@ -63,7 +63,7 @@ async def test_a_hung_disk_ends_watches_if_there_are_other_nodes(monkeypatch: py
         assert "disk" in ended.message
 
 
-async def test_server_sent_events_end_with_the_reason():
+async def test_http_watch_stream_on_a_leaderless_node_ends_with_a_no_leader_event():
     async with serving(leads=False) as (http, _):
         text = (await http.get("/v1/watch")).text
         assert text.startswith("id: 0\n")

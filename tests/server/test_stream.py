@@ -44,7 +44,7 @@ def error(result: pb.Result) -> tuple[int, str, str]:
     return result.error.code, result.error.reason, result.error.message
 
 
-async def test_every_operation_is_answered_under_its_id():
+async def test_every_stream_operation_gets_a_result_with_its_operation_id():
     async with running() as node:
         session = await node.open_session()
         operations = [
@@ -147,7 +147,7 @@ async def test_invalid_operation_fails_without_affecting_the_others():
             assert results[5].WhichOneof("what") == "is_locked", "an id whose operation has ended may be used again"
 
 
-async def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
+async def test_stream_result_that_cannot_be_encoded_does_not_fail_other_operations(monkeypatch):
     """After such a bug in lockd, the other operations of the message are answered, and the node keeps running."""
     broken = replace(BY_FIELD["is_locked"], encode=lambda _outcome, _clock_ms: {"is_locked": "no truth value"})
     monkeypatch.setitem(BY_FIELD, "is_locked", broken)
@@ -160,7 +160,7 @@ async def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
         assert (await talk.result()).lock.acquired
 
 
-async def test_errors_of_the_machine_have_their_codes():
+async def test_stream_returns_a_state_machine_error_with_its_grpc_code_and_reason():
     async with (
         running() as node,
         node.stream(pb.Operation(id=1, keep_alive=pb.KeepAliveRequest(session_id=99))) as talk,
@@ -194,7 +194,7 @@ async def test_timeout_ms_does_not_limit_a_lock_wait():
 # -- how a stream ends
 
 
-async def test_a_client_that_has_sent_everything_still_gets_all_answers():
+async def test_client_that_half_closes_its_stream_still_gets_all_results():
     async with running() as node:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), is_locked(2, "a")) as talk:
@@ -283,7 +283,7 @@ async def test_stopping_node_answers_pending_operations_and_ends_its_streams():
 # -- limits
 
 
-async def test_each_stale_list_runs_in_its_own_loop_iteration():
+async def test_stream_runs_each_stale_read_listing_in_its_own_event_loop_iteration():
     """A stale List scans thousands of names at once, and 300 of them in one message once stalled a node for seconds."""
 
     async with running() as node:
@@ -418,7 +418,7 @@ async def test_streams_over_the_limit_are_refused():
         assert raised.value.message.startswith("streams_max: 1 of 1 are in use")
 
 
-async def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
+async def test_stream_applies_backpressure_to_a_client_that_reads_slowly(monkeypatch):
     """The client's requests wait on its side of the connection, and none is lost."""
     monkeypatch.setattr(module, "UNSENT_BYTES_MAX", 1_000)
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 500)

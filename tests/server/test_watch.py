@@ -33,7 +33,9 @@ async def test_watch_sends_the_current_revision_and_then_new_events():
             assert (granted.owner, [want.name for want in granted.wants]) == ("me", ["b"])
 
 
-async def test_past_and_live_events_are_delivered_without_a_tick(monkeypatch: pytest.MonkeyPatch):
+async def test_watch_stream_delivers_past_and_live_events_without_waiting_for_the_periodic_timer(
+    monkeypatch: pytest.MonkeyPatch,
+):
     async with running() as node:
         await node.lock("a")
         await async_eventually(lambda: node.feed.revision == 1)
@@ -77,7 +79,7 @@ async def test_watch_resumes_from_the_given_revision():
             assert message.clock_ms > 0
 
 
-async def test_each_replay_message_carries_the_revision_of_its_last_event(monkeypatch):
+async def test_each_replayed_watch_response_carries_the_revision_of_its_last_event(monkeypatch):
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 100)
 
     async with running() as node:
@@ -137,7 +139,7 @@ async def test_a_node_that_stops_ends_its_watches():
         assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.UNAVAILABLE, "STOPPING")
 
 
-async def test_concurrent_replays_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPatch):
+async def test_watch_streams_that_replay_past_events_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     """The test counts the work done in one event-loop iteration, rather than timing it."""
     looked_at: list[int] = []
     part = module.Watches._encode

@@ -44,7 +44,7 @@ def test_watcher_receives_only_events_under_its_prefix():
     assert revisions(disks) == [3]
 
 
-def test_a_watcher_may_begin_in_the_past_or_in_the_future():
+def test_watcher_can_start_at_a_past_or_future_revision():
     feed = fed("a", "b", "a")
     past, now, future = feed.watch("a", 1), feed.watch("a", 0), feed.watch("a", 5)
     for _ in range(3):

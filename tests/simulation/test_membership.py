@@ -20,7 +20,7 @@ FIRST_SEEDS = {
 
 
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
-def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) -> None:
+def test_simulator_detects_a_bug_injected_into_membership_changes(is_detected, mutant: str, first: int) -> None:
     assert is_detected(members.simulate, MUTANTS, mutant, first)
 
 

@@ -21,5 +21,7 @@ FIRST_SEEDS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
-def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) -> None:
+def test_simulator_detects_a_bug_injected_into_the_guards_against_operator_mistakes(
+    is_detected, mutant: str, first: int
+) -> None:
     assert is_detected(simulate, MUTANTS, mutant, first)

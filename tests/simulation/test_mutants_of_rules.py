@@ -30,5 +30,5 @@ FIRST_SEEDS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
-def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) -> None:
+def test_simulator_detects_a_bug_injected_into_lock_lease_or_client_logic(is_detected, mutant: str, first: int) -> None:
     assert is_detected(simulate, MUTANTS, mutant, first)

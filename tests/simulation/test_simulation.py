@@ -44,7 +44,7 @@ def test_invariants_hold_in_five_node_simulations() -> None:
 
 
 @pytest.mark.slow
-def test_slow_leaders_step_aside_without_breaking_a_promise() -> None:
+def test_invariants_hold_when_leaders_with_slow_disks_transfer_leadership() -> None:
     with mutated({}, "slow-leaders", is_control=True):
         result = run_simulation(Simulation, 1, 3)
     assert not result.failure

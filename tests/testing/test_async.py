@@ -28,7 +28,7 @@ def test_advance_async_renews_expires_and_grants_locks(lockd_server, lockd_async
     asyncio.run(main())
 
 
-def test_wait_ends_when_the_clock_reaches_its_timeout(lockd_server, lockd_async_client):
+def test_async_lock_wait_ends_when_the_manual_clock_reaches_its_timeout(lockd_server, lockd_async_client):
     async def main() -> None:
         await lockd_server.async_client().lock("a").acquire()
         waits = asyncio.create_task(lockd_async_client.lock("a").acquire(timeout=5))
@@ -80,7 +80,7 @@ def test_async_client_recovers_after_a_partition_heals(lockd_server, lockd_async
     asyncio.run(main())
 
 
-def test_lose_and_expire_work_inside_an_event_loop(lockd_server, lockd_async_client):
+def test_in_process_server_simulates_lock_loss_and_expiry_inside_an_event_loop(lockd_server, lockd_async_client):
     async def main() -> None:
         one, other = lockd_async_client.lock("a"), lockd_async_client.lock("b")
         await one.acquire()
@@ -129,7 +129,7 @@ def test_blocking_server_methods_are_rejected_in_an_event_loop(lockd_server):
     asyncio.run(main())
 
 
-def test_server_works_as_an_async_context_manager():
+def test_in_process_server_works_as_an_async_context_manager():
     async def main() -> None:
         async with InProcessLockd() as lockd:
             client = lockd.async_client()

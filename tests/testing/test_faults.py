@@ -148,7 +148,7 @@ def test_a_client_of_another_cluster_cannot_be_cut_off(lockd_server):
         lockd_server.partition(stranger)
 
 
-def test_a_lease_that_ends_on_the_node_is_noticed_when_it_is_renewed(lockd_server, lockd_client, in_thread):
+def test_client_detects_a_simulated_lease_expiry_at_its_next_renewal(lockd_server, lockd_client, in_thread):
     lock = lockd_client.lock("a", ttl=30)
     lock.acquire()
     other = lockd_server.client().lock("a")
@@ -162,7 +162,7 @@ def test_a_lease_that_ends_on_the_node_is_noticed_when_it_is_renewed(lockd_serve
     assert waits.result(TIMEOUT_S)
 
 
-def test_a_lease_that_ends_on_the_node_is_noticed_when_the_lock_is_released(lockd_server, lockd_client):
+def test_release_raises_lock_lost_after_a_simulated_lease_expiry(lockd_server, lockd_client):
     lock = lockd_client.lock("a", lock_delay=5)
     lock.acquire()
     lockd_server.expire("a")
@@ -189,7 +189,7 @@ def test_expire_rejects_a_lock_that_is_unheld_or_has_no_lease(lockd_server, lock
         lockd_server.expire("a")
 
 
-def test_lose_marks_a_lock_lost_but_the_node_holds_it_until_release(lockd_server, lockd_client):
+def test_simulated_lock_loss_notifies_the_client_but_the_node_keeps_the_lock_until_release(lockd_server, lockd_client):
     said = []
     lock = lockd_client.lock("a")
     lock.on_lost(lambda: said.append("lost"))
@@ -215,6 +215,6 @@ def test_losing_a_session_loses_its_locks(lockd_server, lockd_client):
         lockd_client.lock("b", session=session).acquire()
 
 
-def test_lose_rejects_an_unheld_lock(lockd_server, lockd_client):
+def test_simulating_the_loss_of_an_unheld_lock_raises_not_owned(lockd_server, lockd_client):
     with pytest.raises(NotOwned):
         lockd_server.lose(lockd_client.lock("a"))

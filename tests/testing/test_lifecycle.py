@@ -16,14 +16,14 @@ from lockd_client.errors import ClientClosed
 from tests.support.eventually import eventually
 
 
-def test_only_one_server_can_run_at_a_time():
+def test_only_one_in_process_server_can_run_at_a_time():
     with InProcessLockd(), pytest.raises(RuntimeError, match="they share a clock"):
         InProcessLockd().start()
     with InProcessLockd() as lockd:
         assert lockd.holders("a") == ()
 
 
-def test_restarted_server_has_fresh_state():
+def test_restarted_in_process_server_has_fresh_state():
     lockd = InProcessLockd()
     for _ in range(2):
         with lockd:
@@ -33,7 +33,7 @@ def test_restarted_server_has_fresh_state():
     lockd.close()
 
 
-def test_closing_the_server_closes_its_clients():
+def test_closing_the_in_process_server_closes_its_clients():
     with InProcessLockd() as lockd:
         client = lockd.client()
         client.is_locked("a")
@@ -51,7 +51,7 @@ def test_server_closes_despite_a_partitioned_clients_pending_call():
         client.is_locked("a")
 
 
-def test_clock_resumes_after_close_without_going_backwards():
+def test_clock_resumes_without_going_backwards_after_the_in_process_server_closes():
     with InProcessLockd() as lockd:
         lockd.advance(86_400)
         last = now()
@@ -89,13 +89,13 @@ assert not structlog.is_configured()
 
 
 @pytest.mark.slow
-def test_server_prints_nothing_and_logs_through_logging():
+def test_in_process_server_prints_nothing_and_uses_the_logging_module():
     """This runs in its own process, because another test may have configured structlog."""
     done = subprocess.run([sys.executable, "-c", LOGGING], capture_output=True, text=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-def test_server_does_not_change_an_existing_structlog_configuration():
+def test_in_process_server_does_not_change_an_existing_structlog_configuration():
     structlog.configure(processors=[structlog.testing.LogCapture()])
     with contextlib.ExitStack() as stack:
         stack.callback(structlog.reset_defaults)
@@ -105,7 +105,7 @@ def test_server_does_not_change_an_existing_structlog_configuration():
         assert structlog.get_config() == before
 
 
-def test_server_does_not_change_the_open_file_limit():
+def test_in_process_server_does_not_change_the_open_file_limit():
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     below = (soft - 1, hard)
     resource.setrlimit(resource.RLIMIT_NOFILE, below)
@@ -132,12 +132,12 @@ def test_advance_raises_if_the_node_has_stopped():
 
 
 @pytest.mark.parametrize("patience", [0, -1, float("nan")])
-def test_patience_must_be_positive(patience):
+def test_in_process_server_rejects_a_non_positive_patience_timeout(patience):
     with pytest.raises(ValueError, match="must be a positive number of seconds"):
         InProcessLockd(patience=patience)
 
 
-def test_patience_can_be_infinite():
+def test_in_process_server_accepts_an_infinite_patience_timeout():
     with InProcessLockd(patience=float("inf")) as lockd:
         lockd.advance(1)
 

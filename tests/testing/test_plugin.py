@@ -52,7 +52,7 @@ def test_each_test_has_a_cluster_and_clients_of_its_own(run):
     result.assert_outcomes(passed=2)
 
 
-def test_unused_plugin_imports_neither_server_nor_client(run):
+def test_unused_pytest_plugin_imports_neither_server_nor_client(run):
     result = run(
         """
         import sys

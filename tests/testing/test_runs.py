@@ -9,7 +9,7 @@ from lockd_client.proto.lockd_pb2_grpc import LockServiceStub
 HOUR_S = 3_600
 
 
-def test_advancing_the_clock_makes_a_job_overdue_and_expires_its_record():
+def test_advancing_the_clock_makes_a_periodic_job_overdue_and_expires_its_run_once_record():
     with InProcessLockd() as lockd, grpc.insecure_channel(lockd.endpoint) as channel:
         locks = LockServiceStub(channel)
         lockd.advance(40 * 24 * HOUR_S)

@@ -38,7 +38,7 @@ def shared(real: Cluster) -> Iterator[LockdClient]:
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_used_client_and_its_lock_objects_follow_each_server_and_return(shared, reentrant):
+def test_existing_client_is_redirected_to_each_in_process_server_and_then_restored(shared, reentrant):
     lock, endpoints = shared.lock("stock", 50, reentrant=reentrant), shared.endpoints
     look = shared.synchronized("report")(lambda server: server.holders("report"))
     with lock:
@@ -55,7 +55,7 @@ def test_used_client_and_its_lock_objects_follow_each_server_and_return(shared, 
         assert lock.token == token + 1
 
 
-def test_partition_of_a_captured_client_ends_with_its_test(shared):
+def test_simulated_partition_of_a_shared_client_ends_with_the_in_process_server(shared):
     for _ in range(2):
         with InProcessLockd() as server:
             lock = shared.lock("stock", ttl=30)
@@ -65,7 +65,7 @@ def test_partition_of_a_captured_client_ends_with_its_test(shared):
             assert lock.lost.is_set()
 
 
-def test_lock_left_by_a_test_cannot_release_a_later_hold_with_the_same_token(shared):
+def test_lock_left_by_a_test_cannot_release_a_later_hold_with_the_same_fencing_token(shared):
     with InProcessLockd():
         left = shared.lock("stock")
         left.acquire()
@@ -97,7 +97,7 @@ def test_lock_held_on_the_real_cluster_survives_a_test(shared, reentrant, caplog
     assert "Its existing lock objects stay there" in caplog.text
 
 
-def test_token_from_the_real_cluster_can_be_unlocked_after_a_test(shared):
+def test_real_cluster_lock_can_be_released_by_fencing_token_after_the_in_process_server_closes(shared):
     token = shared.try_lock("by token", ttl=TTL_S).token
     with InProcessLockd():
         assert not shared.is_locked("by token")
@@ -105,7 +105,7 @@ def test_token_from_the_real_cluster_can_be_unlocked_after_a_test(shared):
 
 
 @pytest.mark.anyio
-async def test_asyncio_client_is_captured_on_a_running_loop(real):
+async def test_asyncio_client_is_redirected_to_the_in_process_server_on_a_running_loop(real):
     async with AsyncLockdClient(endpoints=real.endpoints(), **real.secured.credentials()) as client:
         cluster_id = (await client.status()).cluster_id
         for _ in range(2):
@@ -115,7 +115,7 @@ async def test_asyncio_client_is_captured_on_a_running_loop(real):
         assert (await client.status()).cluster_id == cluster_id
 
 
-def test_asyncio_client_is_captured_with_a_new_loop_in_each_test():
+def test_asyncio_client_is_redirected_to_the_in_process_server_with_a_new_loop_per_test():
     client = AsyncLockdClient("127.0.0.1", free_port())
     for _ in range(2):
         with InProcessLockd() as server:
@@ -124,7 +124,7 @@ def test_asyncio_client_is_captured_with_a_new_loop_in_each_test():
     asyncio.run(client.close())
 
 
-def test_copies_and_pickles_of_a_client_are_captured(shared):
+def test_copied_and_unpickled_clients_are_redirected_to_the_in_process_server(shared):
     pickled, copies = pickle.dumps(shared), [copy.copy(shared)]
     for _ in range(2):
         with InProcessLockd() as server:
@@ -136,7 +136,7 @@ def test_copies_and_pickles_of_a_client_are_captured(shared):
 
 
 @pytest.mark.parametrize("names_endpoint", [False, True])
-def test_client_of_a_module_that_a_test_imports_is_captured(names_endpoint, tmp_path, monkeypatch):
+def test_client_created_at_import_is_redirected_to_the_in_process_server(names_endpoint, tmp_path, monkeypatch):
     endpoint = f"127.0.0.1:{free_port()}"
     monkeypatch.setenv("LOCKD_ENDPOINTS", endpoint)
     monkeypatch.syspath_prepend(tmp_path)
@@ -160,7 +160,7 @@ def test_client_that_one_test_created_works_in_the_next():
         assert server.holders("stock")
 
 
-def test_celery_client_is_captured_without_its_production_files(tmp_path):
+def test_celery_client_uses_the_in_process_server_without_its_production_ca_file(tmp_path):
     app = Celery(broker="memory://", set_as_current=False, fixups=[])
     app.conf.lockd_options = {"endpoints": f"127.0.0.1:{free_port()}", "cacert": tmp_path / "missing.crt"}
 
@@ -198,23 +198,23 @@ with InProcessLockd() as server:
 
 
 @pytest.mark.slow
-def test_django_clients_are_captured_unless_the_test_overrides_their_endpoints():
+def test_django_clients_use_the_in_process_server_unless_the_test_overrides_their_endpoints():
     """This runs in its own process, because Django can be configured only once."""
     endpoints = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     subprocess.run([sys.executable, "-c", DJANGO, *endpoints], check=True)
 
 
-def test_client_to_which_the_test_gives_endpoints_is_left_alone(real):
+def test_client_given_endpoints_by_a_test_is_not_redirected_to_the_in_process_server(real):
     with InProcessLockd() as server, real.client() as client, client.lock("elsewhere"):
         assert not server.holders("elsewhere")
 
 
-def test_capture_can_be_turned_off(shared):
+def test_in_process_server_with_capture_false_does_not_redirect_clients(shared):
     with InProcessLockd(capture=False) as server, shared.lock("elsewhere"):
         assert not server.holders("elsewhere")
 
 
-def test_closed_client_stays_closed(shared):
+def test_in_process_server_does_not_reopen_a_closed_client(shared):
     with InProcessLockd():
         shared.close()
     with InProcessLockd(), pytest.raises(ClientClosed):

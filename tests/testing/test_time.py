@@ -19,7 +19,7 @@ def test_lock_is_renewed_while_the_clock_advances(lockd_server, lockd_client):
 
 
 @pytest.mark.slow
-def test_lock_with_the_shortest_ttl_survives_a_long_advance(lockd_server, lockd_client):
+def test_lock_with_the_shortest_ttl_survives_a_long_advance_of_the_manual_clock(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=2)
     states: list[State] = []
     lock.on_state(states.append)
@@ -70,7 +70,7 @@ def test_waiter_gives_up_when_the_clock_reaches_its_timeout(lockd_server, lockd_
 
 
 @pytest.mark.slow
-def test_wait_without_a_timeout_survives_a_long_advance(lockd_server, lockd_client, in_thread):
+def test_lock_wait_without_a_timeout_survives_a_long_advance_of_the_manual_clock(lockd_server, lockd_client, in_thread):
     """Calls without a session wait under the node's own lease, which the node keeps renewing."""
     lock = lockd_client.lock("a", ttl=600)
     lock.acquire()
@@ -108,7 +108,7 @@ def test_callbacks_run_before_advance_returns(lockd_server, lockd_client):
     assert said == ["lost"]
 
 
-def test_lock_granted_during_an_advance_is_renewed(lockd_server, in_thread):
+def test_lock_granted_while_the_manual_clock_advances_is_renewed(lockd_server, in_thread):
     """The next holder keeps its lock, however far the clock is advanced in one call."""
     lockd_server.client().lock("a", ttl=30, auto_renew=False).acquire()
     other = lockd_server.client().lock("a", ttl=30)
@@ -152,7 +152,7 @@ def test_advance_rejects_negative_and_non_finite_durations(lockd_server, seconds
         lockd_server.advance(seconds)
 
 
-def test_nested_advance_is_rejected(lockd_server, lockd_client):
+def test_nested_advance_of_the_manual_clock_is_rejected(lockd_server, lockd_client):
     refused = []
 
     def callback() -> None:
@@ -178,7 +178,7 @@ def test_directly_created_client_follows_the_manual_clock(lockd_server):
 
 
 @pytest.mark.slow
-def test_busy_threads_do_not_block_advance(lockd_server, lockd_client, in_thread):
+def test_busy_threads_do_not_block_advancing_the_manual_clock(lockd_server, lockd_client, in_thread):
     is_over = threading.Event()
 
     def lock_and_unlock() -> int:

@@ -64,7 +64,7 @@ def test_fields_named_like_a_password_are_masked() -> None:
 
 
 @given(st.text("aZ1 @:/?#&[]ü", min_size=1, max_size=12))
-def test_any_password_is_masked_and_can_be_encoded(password: str) -> None:
+def test_arbitrary_password_in_a_database_url_is_masked_and_survives_url_encoding(password: str) -> None:
     url = f"postgresql://ann@corp:{password}@db1:5432/jobs"
     parsed = make_url(encode_credentials(url))
     assert (parsed.username, parsed.password, parsed.host) == ("ann@corp", password, "db1")

@@ -27,7 +27,7 @@ def test_options_override_the_environment_which_overrides_the_file(tmp_path: Pat
         ("staging_uri: a\nstaging_uri: b", "line 2: staging_uri appears twice"),
     ],
 )
-def test_an_invalid_file_is_explained(tmp_path: Path, content: str, message: str) -> None:
+def test_invalid_settings_file_is_refused_with_the_reason(tmp_path: Path, content: str, message: str) -> None:
     file = tmp_path / "handover.yml"
     file.write_text(content)
     with pytest.raises(BadSetting, match=message):
@@ -66,27 +66,29 @@ def test_common_settings_are_parsed_and_their_repr_hides_passwords(tmp_path: Pat
         ({"report_server": ["a"]}, "report_server must be a string"),
     ],
 )
-def test_an_invalid_value_is_reported_with_its_limits(tmp_path: Path, values: dict[str, object], message: str) -> None:
+def test_invalid_workflow_setting_is_refused_with_the_reason(
+    tmp_path: Path, values: dict[str, object], message: str
+) -> None:
     with pytest.raises(BadSetting, match=message):
         CommonSettings.of(values, tmp_path)
 
 
 @pytest.mark.parametrize("value", ["\n# - plants", "''", "' '", "[]", "null"])
-def test_restriction_without_a_value_is_refused(tmp_path: Path, value: str) -> None:
+def test_empty_allowed_targets_in_the_settings_file_is_refused(tmp_path: Path, value: str) -> None:
     file = tmp_path / "handover.yml"
     file.write_text(f"allowed_targets: {value}\n")
     with pytest.raises(BadSetting, match="allowed_targets is empty in .*handover.yml"):
         gather({"allowed_targets": ""}, options={}, environ={}, file=file)
 
 
-def test_empty_restriction_is_refused_in_the_environment_and_in_an_option() -> None:
+def test_empty_allowed_divisions_is_refused_in_the_environment_and_on_the_command_line() -> None:
     with pytest.raises(BadSetting, match="allowed_divisions is empty in the environment"):
         gather(NAMES, options={}, environ={"ALLOWED_DIVISIONS": ""})
     with pytest.raises(BadSetting, match="allowed_divisions is empty in --set"):
         gather(NAMES, options={"allowed_divisions": ""}, environ={})
 
 
-def test_values_without_effect_cause_warnings() -> None:
+def test_settings_without_effect_cause_warnings() -> None:
     warnings: list[str] = []
     environ = {"STAGING_URI": "", "MAIL_FROM": "a@b", "ALLOWED_DIVISION": "plants", "LOCKD_TOKEN": "x", "HOME": "/"}
     gather(NAMES, options={}, environ=environ, warn=warnings.append)

@@ -26,12 +26,12 @@ def gone(file: Path) -> bool:
     return not psutil.pid_exists(int(file.read_text()))
 
 
-def test_a_command_gets_the_event_and_its_output_is_kept():
+def test_subprocess_gets_its_input_and_returns_its_exit_status_stdout_and_stderr():
     ended = run("cat; echo $EVENT >&2; exit 3", EVENT="é")
     assert ended == subprocesses.CommandResult(3, '{"type": "new"}', "é\n")
 
 
-def test_the_end_of_a_long_output_is_kept():
+def test_long_subprocess_output_is_truncated_to_its_last_64_kib():
     ended = run("seq 100000; exec >&-; sleep 0.1")
     assert (len(ended.stdout), ended.stdout[-7:], ended.status) == (64 * 1024, "100000\n", 0)
 
@@ -55,7 +55,7 @@ def test_child_processes_end_with_their_command(tmp_path):
     assert gone(tmp_path / "pid")
 
 
-def test_a_stopped_job_terminates_its_command_first(tmp_path):
+def test_stopping_a_job_terminates_its_subprocess(tmp_path):
     def pause(seconds: float) -> None:
         if (tmp_path / "pid").exists() and (tmp_path / "pid").read_text():
             raise Stopped

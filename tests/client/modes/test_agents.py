@@ -35,7 +35,9 @@ def test_deadlock_is_found_across_kinds_of_locks(lockd_server, client, other, in
     waiting.result(TIMEOUT_S)
 
 
-def test_reentrant_holder_passes_a_freeze_that_waits_for_it(lockd_server, client, other, in_thread):
+def test_reentrant_lock_holder_can_take_another_lock_under_a_pending_prefix_freeze(
+    lockd_server, client, other, in_thread
+):
     with client.lock("db/users", reentrant=True):
         freeze = in_thread(other.freeze, "db/", reason="disk swap")
         lockd_server.until_waiting("db/users")
@@ -44,7 +46,7 @@ def test_reentrant_holder_passes_a_freeze_that_waits_for_it(lockd_server, client
     assert freeze.result(TIMEOUT_S)
 
 
-def test_thread_can_wait_for_its_own_independent_hold(lockd_server, client, in_thread):
+def test_thread_can_wait_for_a_lock_that_it_acquired_with_the_independent_option(lockd_server, client, in_thread):
     first = client.lock("a", independent=True)
     first.acquire()
     in_thread(lambda: lockd_server.until_waiting("a") and first.release())

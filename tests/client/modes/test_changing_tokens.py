@@ -12,21 +12,21 @@ from tests.support.eventually import TIMEOUT_S, eventually
 @pytest.mark.parametrize(
     "options", [{}, {"ttl": 0}, {"reentrant": True}, {"at_least": 5}, {"independent": True}, {"auto_renew": False}]
 )
-def test_token_of_a_lock_in_use_is_not_a_ticket(client, other, options):
+def test_fencing_token_of_a_lock_in_use_is_refused_as_a_handover_ticket(client, other, options):
     with client.lock("billing", **options) as lock:
         with pytest.raises(LockLost, match="in use"):
             other.take_over(lock.token).acquire()
         assert client.check_token("billing", lock.token)
 
 
-def test_token_of_a_freeze_or_of_a_received_lock_is_not_a_ticket(client, other):
+def test_fencing_token_of_a_prefix_freeze_or_a_taken_over_lock_is_refused_as_a_handover_ticket(client, other):
     with client.take_over(client.try_lock("a", ttl=60).token) as received:
         for token in received.token, client.freeze("db/", reason="disk swap"):
             with pytest.raises(LockLost):
                 other.take_over(token).acquire()
 
 
-def test_ticket_for_another_name_is_refused_and_stays_valid(client, other):
+def test_handover_ticket_for_another_lock_is_refused_and_stays_valid(client, other):
     with client.lock("billing") as lock:
         ticket = lock.detach(600)
     with pytest.raises(LockLost, match="does not hold 'export/7'") as refused:
@@ -44,7 +44,7 @@ def test_token_from_try_lock_is_invalid_after_the_cluster_is_replaced(lockd_serv
     assert client.check_token("a", token)
 
 
-def test_conversion_first_repeats_a_renewal_that_raced_with_the_previous_conversion(client, in_thread):
+def test_lock_conversion_retries_a_lease_renewal_that_raced_with_the_previous_conversion(client, in_thread):
     faults = Faults(client)
     with client.lock("part/0") as lock:
         faults.withholding.add("convert")
@@ -59,7 +59,7 @@ def test_conversion_first_repeats_a_renewal_that_raced_with_the_previous_convers
         assert [response.outcome for response in faults.responses("renew")] == [NOT_HELD, RENEWED]
 
 
-def test_ask_reaches_a_holder_that_converts_before_each_of_its_calls(client, other, monkeypatch):
+def test_release_request_reaches_a_holder_that_keeps_converting_its_lock(client, other, monkeypatch):
     def convert_and_ask(*arguments):
         assert lock.convert([("index", not lock.names[0][1])])
         return ask_hold(*arguments)

@@ -40,14 +40,14 @@ def test_a_lock_is_upgraded_renewed_downgraded_and_released(lockd_server, client
     assert not client.is_locked("a")
 
 
-def test_an_upgrade_beside_another_reader_changes_nothing(client, other):
+def test_shared_lock_upgrade_fails_and_keeps_the_lock_if_another_reader_holds_it(client, other):
     with client.lock("a", shared=True) as lock, other.lock("a", shared=True):
         token = lock.token
         assert lock.upgrade() is False
         assert (lock.token, lock.names) == (token, (("a", True),))
 
 
-def test_a_conversion_does_not_move_the_deadline(lockd_server, client):
+def test_lock_downgrade_does_not_change_the_lease_deadline(lockd_server, client):
     lock = client.lock("a", ttl=30, auto_renew=False)
     lock.acquire()
     lockd_server.advance(20)
@@ -105,7 +105,7 @@ def test_converting_a_broken_lock_reports_the_loss(client, reentrant):
     assert lock.lost.is_set()
 
 
-def test_a_hold_is_converted_by_its_token(client):
+def test_client_converts_a_held_lock_given_its_fencing_token(client):
     token = client.try_lock("a", ttl=30).token
     answer = client.convert(token, [Slots("gpu", slots=2)])
     assert answer.held_slots == {"gpu": (0,)}
@@ -126,5 +126,5 @@ def test_a_hold_is_converted_by_its_token(client):
         ([Slots("a", 4)], [("a", True)], []),
     ],
 )
-def test_common_items_are_those_held_both_before_and_after_a_conversion(before, after, common):
+def test_common_items_returns_the_locks_held_both_before_and_after_a_conversion(before, after, common):
     assert list(common_items(tuple(before), tuple(after))) == common

@@ -50,7 +50,7 @@ def test_tree_lock_examples_hold_the_names_beneath_the_tree(client):
     assert (seen, list(client.list())) == ([Mode.SHARED, Mode.EXCLUSIVE, Mode.EXCLUSIVE], [])
 
 
-def test_ask_examples_stop_working_when_asked_for_the_lock(lockd_server, client, other, capsys):
+def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_server, client, other, capsys):
     loop, ask, callbacks = examples("asking.md")
     steps = iter(range(10))
 

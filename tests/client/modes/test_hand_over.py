@@ -14,7 +14,7 @@ def ticket_of(client, ttl=600):
         return lock.detach(ttl)
 
 
-def test_a_set_is_handed_over_to_one_receiver_before_any_waiter(lockd_server, client, other, in_thread):
+def test_lock_set_is_handed_over_to_one_receiver_ahead_of_any_waiter(lockd_server, client, other, in_thread):
     with client.lock_all(["a", Tree("b/", shared=True), Slots("gpu", slots=4, take=2)], reason="export") as giver:
         waiting = in_thread(other.lock("a").acquire)
         lockd_server.until_waiting("a")
@@ -40,7 +40,7 @@ def test_a_set_is_handed_over_to_one_receiver_before_any_waiter(lockd_server, cl
     assert waiting.result(TIMEOUT_S)
 
 
-def test_a_ticket_expires(lockd_server, client):
+def test_unused_lock_handover_ticket_expires_and_frees_the_lock(lockd_server, client):
     ticket = ticket_of(client, ttl=60)
     lockd_server.advance(60)
     assert not client.is_locked("a")
@@ -59,7 +59,7 @@ def test_taken_over_lock_expires_by_its_own_ttl_and_not_the_tickets(lockd_server
     assert not client.is_locked("a")
 
 
-def test_a_lock_moves_out_of_one_session_and_into_another(client, other):
+def test_lock_can_be_handed_over_from_one_client_session_to_another(client, other):
     with client.open_session() as session, client.lock("a", session=session) as lock:
         ticket = lock.detach(60)
     with other.open_session() as session:
@@ -68,7 +68,7 @@ def test_a_lock_moves_out_of_one_session_and_into_another(client, other):
     assert not client.is_locked("a")
 
 
-def test_a_detached_object_can_be_used_again_after_its_release(client):
+def test_lock_object_can_be_acquired_again_after_detach_and_release(client):
     lock = client.lock("a")
     lock.acquire()
     ticket = lock.detach(60)
@@ -94,7 +94,7 @@ def test_a_rejected_detach_keeps_the_lock(lockd_server, client):
     assert not client.is_locked("a")
 
 
-def test_a_renewal_during_a_detach_does_not_report_a_loss(client, in_thread):
+def test_lease_renewal_during_a_lock_detach_does_not_report_the_lock_as_lost(client, in_thread):
     faults = Faults(client)
     with client.lock("a") as lock:
         faults.withholding.add("take_over")
@@ -120,7 +120,9 @@ def test_a_detach_with_an_unknown_outcome_loses_and_releases_the_lock(lockd_serv
 
 
 @pytest.mark.parametrize(("fault", "is_still_valid"), [("failing", False), ("dropping", True)])
-def test_a_take_over_with_an_unknown_outcome_holds_nothing(lockd_server, client, other, fault, is_still_valid):
+def test_lock_takeover_with_an_unknown_outcome_leaves_the_receiver_without_the_lock(
+    lockd_server, client, other, fault, is_still_valid
+):
     ticket, faults = ticket_of(client), Faults(other)
     getattr(faults, fault).add("take_over")
     lock = other.take_over(ticket)
@@ -132,7 +134,9 @@ def test_a_take_over_with_an_unknown_outcome_holds_nothing(lockd_server, client,
 
 @pytest.mark.parametrize("has_response", [False, True])
 @pytest.mark.parametrize("call", ["detach", "take_over"])
-def test_a_cancelled_task_leaves_no_hold_behind(lockd_server, lockd_async_client, call, has_response):
+def test_asyncio_task_cancelled_during_a_lock_handover_leaves_the_lock_free(
+    lockd_server, lockd_async_client, call, has_response
+):
     async def test():
         faults = Faults(lockd_async_client)
         async with lockd_async_client.lock("a") as lock:

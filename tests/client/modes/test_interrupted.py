@@ -29,7 +29,7 @@ def interrupt_line_by_line(attempt: Callable[[Tracing], None]) -> None:
     assert attempts * STRIDE > LINES_MIN
 
 
-def test_an_interrupted_upgrade_keeps_the_lock_and_learns_its_token(lockd_server, client):
+def test_interrupted_lock_upgrade_keeps_the_lock_with_the_current_fencing_token(lockd_server, client):
     def attempt(tracing: Tracing) -> None:
         with client.lock("a", shared=True) as lock:
             with contextlib.suppress(Interrupted), tracing:
@@ -41,7 +41,7 @@ def test_an_interrupted_upgrade_keeps_the_lock_and_learns_its_token(lockd_server
     interrupt_line_by_line(attempt)
 
 
-def test_an_interrupted_detach_keeps_the_lock_or_releases_it(lockd_server, client):
+def test_interrupted_lock_detach_leaves_no_orphaned_lock_on_the_server(lockd_server, client):
     def attempt(tracing: Tracing) -> None:
         tickets = []
         with client.lock("a") as lock:
@@ -88,7 +88,7 @@ def test_an_interrupted_freeze_leaves_nothing_frozen(lockd_server, client):
 @pytest.mark.parametrize(
     ("owner", "step"), [(Replacement, "begin"), (Engine, "submit"), (Replacement, "_decode"), (Replacement, "settle")]
 )
-def test_an_interrupted_asyncio_downgrade_never_claims_more_than_it_holds(
+def test_interrupted_asyncio_lock_downgrade_leaves_client_and_server_agreeing_on_the_mode(
     lockd_server, lockd_async_client, client, monkeypatch, owner, step
 ):
     """A client that has moved to threads defers signal handlers, and runs them between the steps of a call."""

@@ -45,7 +45,7 @@ def test_unpickled_clients_share_a_connection_that_closing_one_leaves_open(clien
     assert not second.is_locked("a")
 
 
-def test_subclass_keeps_its_attributes(lockd_server):
+def test_unpickled_client_subclass_keeps_its_attributes(lockd_server):
     with NamedClient("billing", lockd_server.endpoint) as client:
         assert (sent(sent(client)).name, sent(client).is_locked("a")) == ("billing", False)
         assert sent(client).own_lock.acquire()
@@ -77,7 +77,7 @@ def test_access_token_is_pickled_only_if_it_was_an_argument(monkeypatch, tmp_pat
     assert bytes(tmp_path / "token") in pickle.dumps(clients[2])
 
 
-def test_errors_keep_their_type_message_and_attributes(client, other):
+def test_unpickled_errors_keep_their_type_message_and_attributes(client, other):
     with other.lock("a", metadata={"job": "7"}), pytest.raises(LockTimeout) as timeout, client.lock("a", wait=0):
         pass
     kinds = [kind for kind in vars(lockd_client.errors).values() if hasattr(kind, "default_reason")]

@@ -33,7 +33,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_only_the_heir_can_take_over_for_another_identity(cluster):
+def test_another_identity_can_take_over_a_lock_only_if_the_handover_ticket_names_it(cluster):
     with cluster.client(token="web") as web, cluster.client(token="worker") as worker:
         with web.lock("app/export/1") as lock:
             ticket = lock.detach(600)
@@ -56,7 +56,7 @@ def test_only_an_admin_can_thaw_the_freeze_of_another_identity(cluster):
         assert admin.thaw("app/export/frozen/", force=True).identity == "web"
 
 
-def test_explain_says_that_it_cannot_see_everything_beneath_a_waiting_freeze(cluster):
+def test_explain_is_marked_incomplete_if_the_caller_cannot_see_the_locks_blocking_a_freeze(cluster):
     with cluster.client(token="worker") as worker, cluster.client() as admin:
         with admin.lock("app/other"):
             freezer = threading.Thread(target=admin.freeze, args=("app/",), kwargs={"reason": "test"})
@@ -94,7 +94,7 @@ print("done")
 
 
 @pytest.mark.parametrize("library", ["threads", *PATCH])
-def test_wanted_works_across_a_fork_and_with_greenlets(cluster, library):
+def test_lock_holder_is_notified_of_a_release_request_after_a_fork_and_with_greenlets(cluster, library):
     credentials = {key: str(value) for key, value in cluster.secured.credentials().items()}
     program = PROGRAM.format(patch=PATCH.get(library, ""))
     command = [sys.executable, "-W", "ignore", "-c", program, cluster.nodes[1].endpoint, repr(credentials)]
@@ -102,7 +102,7 @@ def test_wanted_works_across_a_fork_and_with_greenlets(cluster, library):
     assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
 
 
-def test_names_without_a_watch_are_still_checked(cluster, monkeypatch):
+def test_lock_holder_polls_for_waiters_and_release_requests_beyond_the_watch_stream_limit(cluster, monkeypatch):
     """One name is beyond the number that a set watches, and the node rejects the watch on another."""
     monkeypatch.setattr(wanted, "WATCHES_MAX", WATCHERS_MAX)
     monkeypatch.setattr(wanted, "CHECK_S", 0.1)

@@ -31,7 +31,7 @@ def test_holders_get_the_lowest_free_slots_and_keep_them_while_they_renew(lockd_
             client.semaphore("gpu", slots=4, wait=0).__enter__()
 
 
-def test_a_set_has_slots_of_several_semaphores(client):
+def test_lock_all_acquires_slots_of_several_semaphores(client):
     with client.lock_all([Slots("copy", slots=4, take=2), "db", Slots("gpu", slots=1)]) as lock:
         assert lock.held_slots == {"copy": (0, 1), "gpu": (0,)}
         assert sorted(lock.names) == [("copy", True), ("db", False), ("gpu", True)]
@@ -40,7 +40,9 @@ def test_a_set_has_slots_of_several_semaphores(client):
     assert lock.held_slots == {}
 
 
-def test_a_large_request_reserves_slots_and_explain_counts_them(lockd_server, client, other, in_thread):
+def test_waiting_semaphore_request_reserves_the_free_slots_and_explain_counts_them(
+    lockd_server, client, other, in_thread
+):
     small = client.semaphore("gpu", slots=5, take=2)
     assert small.acquire()
     large = other.semaphore("gpu", slots=5, take=4)
@@ -55,7 +57,7 @@ def test_a_large_request_reserves_slots_and_explain_counts_them(lockd_server, cl
     assert large.slots == (0, 1, 2, 3)
 
 
-def test_an_admin_sets_lists_and_removes_sizes(client, monkeypatch):
+def test_client_sets_lists_and_removes_semaphore_sizes(client, monkeypatch):
     monkeypatch.setattr(sizes, "PAGE", 1)
     with pytest.raises(TooFewSlots, match="It takes 1 of 'gpu/a'"):
         client.semaphore("gpu/a").acquire()
@@ -70,7 +72,7 @@ def test_an_admin_sets_lists_and_removes_sizes(client, monkeypatch):
     assert (client.remove_size("gpu/a"), client.remove_size("gpu/a")) == (2, None)
 
 
-def test_a_lower_size_ends_the_wait_of_a_request_that_no_longer_fits(lockd_server, client, other, in_thread):
+def test_shrinking_a_semaphore_fails_a_waiting_request_that_no_longer_fits(lockd_server, client, other, in_thread):
     client.set_size("gpu", 3)
     with client.semaphore("gpu") as held:
         waiting = in_thread(other.semaphore("gpu", take=3).acquire)
@@ -81,7 +83,7 @@ def test_a_lower_size_ends_the_wait_of_a_request_that_no_longer_fits(lockd_serve
         held.check()
 
 
-def test_events_and_history_have_the_slots(client):
+def test_watch_events_and_lock_history_include_semaphore_slot_numbers(client):
     start = client.status().revision + 1
     with client.semaphore("gpu", slots=4, take=2):
         event = next(client.watch("gpu", start))
@@ -127,7 +129,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("message", BAD)
-def test_a_bad_argument_is_rejected_before_anything_is_sent(message):
+def test_client_rejects_an_invalid_argument_before_sending_a_request(message):
     client = LockdClient()
     client.close()  # Any call to the cluster would raise ClientClosed.
     with pytest.raises(InvalidArgument, match=f"^{re.escape(message)}"):

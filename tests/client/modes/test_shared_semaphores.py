@@ -16,7 +16,7 @@ def held(client):
 
 
 @pytest.mark.parametrize("as_set", [False, True])
-def test_threads_fill_all_slots_and_each_sees_its_own(client, in_thread, as_set):
+def test_threads_sharing_a_semaphore_object_each_see_their_own_slot(client, in_thread, as_set):
     gpus = client.lock_all([Slots("gpu", 3)]) if as_set else client.semaphore("gpu", slots=3)
     together = threading.Barrier(3, timeout=TIMEOUT_S)
 
@@ -31,7 +31,7 @@ def test_threads_fill_all_slots_and_each_sees_its_own(client, in_thread, as_set)
 
 
 @pytest.mark.anyio
-async def test_many_tasks_fill_all_slots_with_a_limited_number_of_requests(lockd_server, other):
+async def test_tasks_sharing_a_semaphore_object_queue_a_limited_number_of_requests(lockd_server, other):
     async def job():
         async with gpus:
             assert gpus.slots not in used
@@ -49,7 +49,9 @@ async def test_many_tasks_fill_all_slots_with_a_limited_number_of_requests(lockd
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_dispatcher_waits_for_slots_that_other_threads_release(lockd_server, client, in_thread, size):
+def test_thread_holding_all_semaphore_slots_can_wait_for_another_thread_to_release_one(
+    lockd_server, client, in_thread, size
+):
     gpus = client.semaphore("gpu", slots=size)
     assert [gpus.acquire(blocking=False) for _ in range(size + 1)] == [True] * size + [False]
     for _ in range(2):
@@ -63,7 +65,7 @@ def test_dispatcher_waits_for_slots_that_other_threads_release(lockd_server, cli
 
 
 @pytest.mark.anyio
-async def test_task_keeps_its_own_slot_when_another_task_awaits_its_calls(lockd_server, other):
+async def test_task_keeps_its_own_semaphore_slot_when_acquire_and_release_are_shielded(lockd_server, other):
     async def job():
         await asyncio.shield(gpus.acquire())
         slots = gpus.slots
@@ -77,7 +79,7 @@ async def test_task_keeps_its_own_slot_when_another_task_awaits_its_calls(lockd_
             assert held(other) == [0]
 
 
-def test_exit_stacks_release_their_own_slots_in_any_order(client):
+def test_exit_stacks_release_their_own_semaphore_slots_in_any_order(client):
     gpus = client.semaphore("gpu", slots=2)
     with ExitStack() as first, ExitStack() as second:
         assert [stack.enter_context(gpus).slots for stack in (first, second)] == [(0,), (1,)]
@@ -85,7 +87,7 @@ def test_exit_stacks_release_their_own_slots_in_any_order(client):
         assert held(client) == [1]
 
 
-def test_block_that_was_released_early_does_not_release_another(client, in_thread):
+def test_semaphore_with_block_released_early_does_not_release_another_threads_slot(client, in_thread):
     def job():
         with gpus:
             gpus.release()
@@ -96,7 +98,7 @@ def test_block_that_was_released_early_does_not_release_another(client, in_threa
         assert held(client) == [0]
 
 
-def test_block_that_ends_in_another_thread_releases_its_own_slot(client, in_thread):
+def test_semaphore_with_block_that_exits_in_another_thread_releases_its_own_slot(client, in_thread):
     def dependency():
         with gpus as mine:
             yield mine.slots
@@ -108,7 +110,7 @@ def test_block_that_ends_in_another_thread_releases_its_own_slot(client, in_thre
         assert held(client) == left
 
 
-def test_numbered_slots_that_other_threads_release_stay_held_until_the_last_release(client, in_thread):
+def test_numbered_semaphore_slots_released_by_other_threads_stay_held_until_the_last_release(client, in_thread):
     gpus = client.semaphore("gpu", slots=2)
     assert [gpus.acquire() and gpus.slots for _ in range(2)] == [(0,), (1,)]
     for call in lambda: gpus.slots, lambda: gpus.token:
@@ -119,14 +121,14 @@ def test_numbered_slots_that_other_threads_release_stay_held_until_the_last_rele
         assert held(client) == left
 
 
-def test_nested_blocks_that_need_more_slots_than_exist_are_a_deadlock(client):
+def test_nesting_more_with_blocks_than_a_semaphore_has_slots_raises_deadlock_error(client):
     gpus = client.semaphore("gpu", slots=2)
     with gpus, gpus, pytest.raises(DeadlockError), gpus:
         pass
     assert held(client) == []
 
 
-def test_losing_one_slot_runs_the_callback_and_spares_the_others(lockd_server, client):
+def test_losing_one_semaphore_slot_calls_on_lost_and_keeps_the_other_slots_held(lockd_server, client):
     gpus, lost = client.semaphore("gpu", slots=2), threading.Event()
     gpus.on_lost(lost.set)
     any_lost = gpus.lost

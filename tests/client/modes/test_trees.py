@@ -8,7 +8,7 @@ from lockd_client import DeadlockError, EventKind, LockTimeout, Tree
 from tests.support.eventually import TIMEOUT_S
 
 
-def test_a_shared_tree_admits_only_readers(client, other):
+def test_shared_tree_lock_allows_only_shared_locks_under_its_prefix(client, other):
     with client.lock("db/", tree=True, shared=True, owner="ada") as tree:
         assert tree.names == (("db/", True),)
         assert other.try_lock("db/a", ttl=30, shared=True)
@@ -20,14 +20,14 @@ def test_a_shared_tree_admits_only_readers(client, other):
     assert [entry.tree for entry in client.history("db/").entries] == ["db/"]
 
 
-def test_a_tree_is_locked_if_any_name_beneath_it_is(client):
+def test_tree_lock_reports_locked_if_any_name_under_its_prefix_is_held(client):
     tree = client.lock_all([Tree("db/"), "deploy"])
     assert not tree.locked()
     with client.lock("db/a"):
         assert tree.locked()
 
 
-def test_the_holder_of_a_tree_can_lock_beneath_it_only_re_entrantly(client):
+def test_tree_lock_holder_can_lock_a_name_under_its_prefix_only_reentrantly(client):
     with client.lock("db/", tree=True), pytest.raises(DeadlockError):
         client.lock("db/a").acquire()
     with client.lock("db/", tree=True, reentrant=True) as tree, client.lock("db/a", reentrant=True) as inner:
@@ -35,7 +35,7 @@ def test_the_holder_of_a_tree_can_lock_beneath_it_only_re_entrantly(client):
     assert not client.is_locked("db/a")
 
 
-def test_a_freeze_outlives_its_client_until_it_is_thawed(lockd_server, client, other):
+def test_frozen_lock_prefix_stays_frozen_after_its_client_closes_until_it_is_thawed(lockd_server, client, other):
     token = client.freeze("db/", reason="disk swap")
     client.close()
     lockd_server.advance(3600)
@@ -47,14 +47,14 @@ def test_a_freeze_outlives_its_client_until_it_is_thawed(lockd_server, client, o
     assert other.try_lock("db/a", ttl=30)
 
 
-def test_a_forced_thaw_is_recorded_as_a_break(client):
+def test_forced_thaw_of_a_frozen_prefix_appears_in_history_as_a_broken_lock(client):
     client.freeze("db/", reason="disk swap")
     assert client.thaw("db/", force=True, owner="ada")
     (entry,) = client.history("db/").entries
     assert (entry.end, entry.by) == (EventKind.BROKEN, "ada")
 
 
-def test_thaw_leaves_other_tree_locks_alone(client):
+def test_thawing_a_prefix_does_not_release_locks_that_freeze_did_not_create(client):
     for lock in (
         client.lock("db/", tree=True, reason="has a lease"),
         client.lock("db/", 0, tree=True),
@@ -66,7 +66,7 @@ def test_thaw_leaves_other_tree_locks_alone(client):
             assert client.thaw("db/") is None
 
 
-def test_a_freeze_that_times_out_names_the_holders_that_are_left(lockd_server, client, other, in_thread):
+def test_timeout_while_freezing_a_prefix_names_the_remaining_lock_holders(lockd_server, client, other, in_thread):
     with other.lock("db/a", owner="ada"), other.lock("db/b", owner="bob"):
         freezing = in_thread(client.freeze, "db/", reason="disk swap")
         lockd_server.until_waiting("db/")
@@ -77,7 +77,7 @@ def test_a_freeze_that_times_out_names_the_holders_that_are_left(lockd_server, c
     assert not client.is_locked("db/a")
 
 
-def test_explain_shows_holders_beneath_a_waiting_tree_and_waiters_that_bypass_it(
+def test_explain_shows_holders_that_block_a_queued_tree_lock_and_waiters_that_bypass_it(
     lockd_server, client, other, in_thread
 ):
     has_first, may_continue = threading.Event(), threading.Event()
@@ -108,7 +108,9 @@ def test_explain_shows_holders_beneath_a_waiting_tree_and_waiters_that_bypass_it
     assert freezing.result(TIMEOUT_S)
 
 
-def test_a_freeze_is_not_the_leader_of_an_election_beneath_it(lockd_server, client, other, in_thread):
+def test_election_under_a_frozen_prefix_has_no_leader_until_the_prefix_is_thawed(
+    lockd_server, client, other, in_thread
+):
     start = client.status().revision + 1
     client.freeze("service/", reason="maintenance")
     assert next(client.watch("service/web", start)).trees == ("service/",)
@@ -122,7 +124,7 @@ def test_a_freeze_is_not_the_leader_of_an_election_beneath_it(lockd_server, clie
     leaders.close()
 
 
-def test_expire_ends_the_trees_above_a_name_and_all_slots_of_a_semaphore(lockd_server, client):
+def test_expiring_a_name_on_the_test_server_frees_enclosing_tree_locks_and_all_semaphore_slots(lockd_server, client):
     locks = [client.lock("db/", tree=True), client.semaphore("gpu", slots=2), client.semaphore("gpu", slots=2)]
     assert all(lock.acquire() for lock in locks)
     lockd_server.expire("db/a")

@@ -27,7 +27,7 @@ def rejected_renewal(lock, faults):
     assert faults.responses("renew")[0].outcome == lockd_pb2.NOT_HELD
 
 
-def test_rejected_renewal_during_a_conversion_does_not_lose_the_lock(lockd_server, client, in_thread):
+def test_rejected_renewal_during_a_lock_upgrade_does_not_lose_the_lock(lockd_server, client, in_thread):
     faults = Faults(client)
     with client.lock("a", shared=True) as lock:
         faults.withholding.add("convert")
@@ -43,7 +43,9 @@ def test_rejected_renewal_during_a_conversion_does_not_lose_the_lock(lockd_serve
         assert [response.outcome for response in faults.responses("renew")][1:] == [lockd_pb2.RENEWED]
 
 
-def test_late_rejection_of_the_old_token_does_not_lose_a_converted_lock(lockd_server, client, in_thread):
+def test_late_rejection_of_a_renewal_with_the_old_fencing_token_does_not_lose_an_upgraded_lock(
+    lockd_server, client, in_thread
+):
     faults = Faults(client)
     with client.lock("a", shared=True) as lock:
         faults.withholding.update({"convert", "renew"})
@@ -58,7 +60,7 @@ def test_late_rejection_of_the_old_token_does_not_lose_a_converted_lock(lockd_se
         assert lock.owned
 
 
-def test_break_during_a_conversion_is_detected_once_the_outcome_is_known(lockd_server, client):
+def test_lock_broken_during_its_upgrade_is_reported_lost_once_the_outcome_is_known(lockd_server, client):
     faults = Faults(client)
     lock = client.lock("a", shared=True)
     lock.acquire()
@@ -73,7 +75,9 @@ def test_break_during_a_conversion_is_detected_once_the_outcome_is_known(lockd_s
     assert lock.lost.is_set()
 
 
-def test_lock_is_lost_if_the_hold_from_an_unconfirmed_conversion_has_ended(lockd_server, client, other, in_thread):
+def test_lock_is_lost_if_it_is_broken_after_an_upgrade_whose_response_never_arrives(
+    lockd_server, client, other, in_thread
+):
     faults = Faults(client)
     lock = client.lock("a", shared=True, ttl=0)
     lock.acquire()
@@ -87,7 +91,7 @@ def test_lock_is_lost_if_the_hold_from_an_unconfirmed_conversion_has_ended(lockd
     assert lock.lost.wait(TIMEOUT_S)
 
 
-def test_after_an_unknown_downgrade_the_lock_counts_as_shared_and_learns_its_token(lockd_server, client):
+def test_lock_counts_as_shared_after_a_downgrade_with_an_unknown_outcome(lockd_server, client):
     faults = Faults(client)
     with client.lock("a") as lock:
         faults.failing.add("convert")
@@ -102,7 +106,7 @@ def test_after_an_unknown_downgrade_the_lock_counts_as_shared_and_learns_its_tok
     assert not client.is_locked("a")
 
 
-def test_abandoned_conversion_has_no_effect_if_it_arrives_late(lockd_server, client):
+def test_abandoned_lock_downgrade_has_no_effect_if_it_reaches_the_server_late(lockd_server, client):
     faults = Faults(client)
     with client.lock("a") as lock:
         token = lock.token
@@ -116,7 +120,7 @@ def test_abandoned_conversion_has_no_effect_if_it_arrives_late(lockd_server, cli
         assert (lock.token, lock.names, held(lockd_server, "a")) == (token, (("a", False),), [(token, Mode.EXCLUSIVE)])
 
 
-def test_an_unknown_conversion_claims_no_lock_or_slot_that_may_be_gone(lockd_server, client):
+def test_lock_set_reports_only_what_it_certainly_holds_after_a_conversion_with_an_unknown_outcome(lockd_server, client):
     faults = Faults(client)
     with client.lock_all(["a", Slots("gpu", slots=4, take=3)]) as lock:
         for target, names in ([Slots("gpu", slots=4)], (("gpu", True),)), (["b"], ()):
@@ -137,7 +141,7 @@ def test_an_unknown_conversion_claims_no_lock_or_slot_that_may_be_gone(lockd_ser
 
 @pytest.mark.parametrize("fault", ["failing", "dropping"])
 @pytest.mark.parametrize("then", ["release", "upgrade", "detach"])
-def test_next_call_first_resolves_a_conversion_with_an_unknown_outcome(lockd_server, client, fault, then):
+def test_next_call_on_a_lock_first_resolves_its_upgrade_with_an_unknown_outcome(lockd_server, client, fault, then):
     faults = Faults(client)
     with client.lock("a", shared=True, ttl=0) as lock:
         getattr(faults, fault).add("convert")
@@ -158,7 +162,9 @@ def test_next_call_first_resolves_a_conversion_with_an_unknown_outcome(lockd_ser
 
 @pytest.mark.parametrize("fault", ["failing", "dropping"])
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_release_after_an_unresolved_conversion_completes_in_the_background(lockd_server, client, fault, reentrant):
+def test_release_after_a_lock_upgrade_with_an_unknown_outcome_completes_in_the_background(
+    lockd_server, client, fault, reentrant
+):
     faults = Faults(client)
     lock = client.lock("a", shared=True, reentrant=reentrant)
     lock.acquire()
@@ -177,7 +183,7 @@ def test_release_after_an_unresolved_conversion_completes_in_the_background(lock
     assert lock.acquire(blocking=False)
 
 
-def test_a_release_during_a_conversion_releases_the_new_token(lockd_server, client, in_thread):
+def test_release_during_a_lock_upgrade_releases_the_upgraded_lock(lockd_server, client, in_thread):
     faults = Faults(client)
     with client.lock("a", shared=True, ttl=0) as lock:
         faults.withholding.add("convert")
@@ -190,7 +196,7 @@ def test_a_release_during_a_conversion_releases_the_new_token(lockd_server, clie
     assert (lock.token, client.is_locked("a")) == (0, False)
 
 
-def test_lock_is_lost_if_the_outcome_of_its_conversion_cannot_be_resolved(lockd_server, client):
+def test_lock_is_lost_if_the_outcome_of_its_downgrade_cannot_be_determined(lockd_server, client):
     faults = Faults(client)
     lock = client.lock("a")
     lock.acquire()
@@ -200,7 +206,7 @@ def test_lock_is_lost_if_the_outcome_of_its_conversion_cannot_be_resolved(lockd_
     assert lock.lost.wait(TIMEOUT_S)
 
 
-def test_closing_the_client_during_a_conversion_loses_the_lock(client, in_thread):
+def test_closing_the_client_during_a_lock_downgrade_loses_the_lock(client, in_thread):
     faults = Faults(client)
     lock = client.lock("a")
     lock.acquire()
@@ -214,7 +220,7 @@ def test_closing_the_client_during_a_conversion_loses_the_lock(client, in_thread
 
 
 @pytest.mark.parametrize("partition_s", [15, 45])
-def test_a_partition_during_a_conversion_costs_the_lock_only_after_its_ttl(
+def test_partition_during_a_lock_upgrade_loses_the_lock_only_if_it_outlasts_the_ttl(
     lockd_server, client, in_thread, partition_s
 ):
     faults = Faults(client)
@@ -234,7 +240,9 @@ def test_a_partition_during_a_conversion_costs_the_lock_only_after_its_ttl(
 
 
 @pytest.mark.parametrize("has_response", [False, True])
-def test_a_cancelled_task_keeps_its_lock_under_the_new_token(lockd_server, lockd_async_client, has_response):
+def test_lock_stays_held_with_its_new_fencing_token_if_the_task_upgrading_it_is_cancelled(
+    lockd_server, lockd_async_client, has_response
+):
     async def test():
         faults = Faults(lockd_async_client)
         async with lockd_async_client.lock("a", shared=True) as lock:

@@ -20,7 +20,7 @@ def no_watch_from_an_earlier_test():
     eventually(lambda: not watch_threads())
 
 
-def test_lock_starts_no_watch_or_token_check_unless_wanted_is_used(lockd_server, client, other):
+def test_lock_holder_does_not_monitor_waiters_unless_its_wanted_event_is_used(lockd_server, client, other):
     faults = Faults(client)
     with client.lock("a") as lock:
         other.ask("a")
@@ -39,7 +39,9 @@ def test_lock_starts_no_watch_or_token_check_unless_wanted_is_used(lockd_server,
         ([Slots("gpu", slots=2)], [Slots("gpu", slots=2, take=2)]),
     ],
 )
-def test_the_watch_reports_a_waiter_and_ends_with_the_hold(client, other, in_thread, held, requested):
+def test_lock_holder_is_notified_of_a_waiter_and_stops_watching_after_release(
+    client, other, in_thread, held, requested
+):
     """The clock stands still, so only an event can cause the state to be read again."""
     faults = Faults(client)
     with client.lock_all(held) as lock:
@@ -52,7 +54,9 @@ def test_the_watch_reports_a_waiter_and_ends_with_the_hold(client, other, in_thr
     eventually(lambda: not watch_threads())
 
 
-def test_wanted_follows_the_waiters_and_is_up_to_date_after_advance(lockd_server, client, other, in_thread):
+def test_lock_wanted_event_is_set_when_a_waiter_queues_and_cleared_when_it_times_out(
+    lockd_server, client, other, in_thread
+):
     calls: list[str] = []
     with client.lock("a") as lock:
         for expected in (1, 2):
@@ -66,7 +70,7 @@ def test_wanted_follows_the_waiters_and_is_up_to_date_after_advance(lockd_server
             assert (waiting.result(TIMEOUT_S), lock.wanted.is_set()) == (False, False)
 
 
-def test_a_downgrade_that_admits_the_waiter_clears_wanted(lockd_server, client, other, in_thread):
+def test_lock_wanted_event_is_cleared_when_a_downgrade_admits_the_waiter(lockd_server, client, other, in_thread):
     with client.lock("a") as lock:
         waiting = in_thread(other.lock("a", shared=True).acquire)
         assert lock.wanted.wait(TIMEOUT_S)
@@ -76,7 +80,7 @@ def test_a_downgrade_that_admits_the_waiter_clears_wanted(lockd_server, client, 
         assert (lock.wanted.is_set(), lock.owned) == (False, True)
 
 
-def test_first_release_request_is_reported_once_and_survives_a_hand_over(lockd_server, client, other):
+def test_first_request_to_release_a_lock_reaches_its_holder_once_and_survives_a_handover(lockd_server, client, other):
     asks: list[Asked] = []
     lock = client.lock("a")
     lock.on_asked(asks.append)
@@ -101,7 +105,7 @@ def test_first_release_request_is_reported_once_and_survives_a_hand_over(lockd_s
         assert [ask.reason for ask in asks] == ["deploy", "again"]
 
 
-def test_an_ask_during_a_partition_is_not_missed(lockd_server, client, other):
+def test_request_to_release_a_lock_reaches_its_holder_after_a_partition_heals(lockd_server, client, other):
     with client.lock("a", ttl=300) as lock:
         assert not lock.wanted.is_set()
         lockd_server.advance(0)
@@ -113,7 +117,7 @@ def test_an_ask_during_a_partition_is_not_missed(lockd_server, client, other):
         assert lock.wanted.is_set()
 
 
-def test_a_lock_that_is_watched_notices_a_break_before_its_renewal(client, other):
+def test_holder_watching_for_waiters_detects_a_broken_lock_before_its_next_renewal(client, other):
     lock = client.lock("a")
     lock.on_wanted(lambda: None)
     lock.acquire()
@@ -133,7 +137,7 @@ def test_a_watched_lock_can_be_garbage_collected(client, other):
     assert not event.is_set()
 
 
-def test_a_task_awaits_wanted_and_its_callback_runs_on_the_loop(lockd_async_client):
+def test_asyncio_lock_holder_is_notified_of_a_release_request_on_its_event_loop(lockd_async_client):
     async def test():
         loops = asyncio.Queue[asyncio.AbstractEventLoop]()
         async with lockd_async_client.lock("a") as lock:
@@ -147,7 +151,7 @@ def test_a_task_awaits_wanted_and_its_callback_runs_on_the_loop(lockd_async_clie
     asyncio.run(test())
 
 
-def test_the_watch_of_an_asyncio_lock_outlives_its_event_loop(lockd_async_client, other):
+def test_asyncio_lock_holder_is_notified_of_a_release_request_after_its_event_loop_closes(lockd_async_client, other):
     lock = lockd_async_client.lock("a")
     lock.on_wanted(lambda: None)
     asyncio.run(lock.acquire())
@@ -156,7 +160,9 @@ def test_the_watch_of_an_asyncio_lock_outlives_its_event_loop(lockd_async_client
     assert lock.asked is not None
 
 
-def test_the_watch_of_an_asyncio_lock_leaves_a_loop_that_has_stopped(lockd_async_client, other):
+def test_asyncio_lock_holder_is_notified_of_a_release_request_while_its_event_loop_is_stopped(
+    lockd_async_client, other
+):
     faults, lock = Faults(lockd_async_client), lockd_async_client.lock("a")
     event = lock.wanted
     with asyncio.Runner() as first_loop:

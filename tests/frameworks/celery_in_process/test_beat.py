@@ -61,7 +61,7 @@ def beats(request, broker, runs, tmp_path, monkeypatch):
         beat.close()
 
 
-def test_standby_that_started_later_does_not_repeat_a_run(beats, other):
+def test_standby_celery_beat_that_started_later_does_not_resend_a_task_after_takeover(beats, other):
     one, two = beats.start(0), beats.start(10)
     assert beats.sent(60, one) == [1]
     beats.stop(one)
@@ -69,7 +69,7 @@ def test_standby_that_started_later_does_not_repeat_a_run(beats, other):
     assert len(list(other.runs(f"{two.app.conf.lockd_prefix}beat/"))) == 1
 
 
-def test_run_that_falls_due_while_the_active_beat_is_dead_is_sent(beats, server):
+def test_standby_celery_beat_sends_a_task_that_fell_due_while_the_active_one_was_dead(beats, server):
     one, two = beats.start(0), beats.start(10)
     assert beats.sent(59, one, two) == [0, 0]
     assert beats.sent(60, two) == [0]
@@ -78,7 +78,7 @@ def test_run_that_falls_due_while_the_active_beat_is_dead_is_sent(beats, server)
     assert beats.sent(61, two, one) == [1, 0]
 
 
-def test_restarts_without_a_schedule_file_do_not_delay_a_run(beats, runs):
+def test_restarting_celery_beat_without_its_schedule_file_does_not_delay_a_task(beats, runs):
     for minute in (0, 40, 65, 100, 125):
         beat = beats.start(minute)
         beats.sent(minute, beat)
@@ -87,7 +87,7 @@ def test_restarts_without_a_schedule_file_do_not_delay_a_run(beats, runs):
 
 
 @pytest.mark.parametrize("what", ["lockd", "broker"])
-def test_run_is_sent_once_after_an_outage(beats, broker, monkeypatch, what):
+def test_celery_beat_sends_an_overdue_task_once_after_an_outage(beats, broker, monkeypatch, what):
     beat = beats.start(0)
     beats.sent(0, beat)
     with monkeypatch.context() as patch:
@@ -97,7 +97,7 @@ def test_run_is_sent_once_after_an_outage(beats, broker, monkeypatch, what):
 
 
 @pytest.mark.parametrize("how", ["crash", "Ctrl-C"])
-def test_task_runs_once_if_a_beat_ends_between_sending_and_recording(beats, broker, runs, request, how):
+def test_task_runs_once_if_celery_beat_exits_right_after_publishing_it(beats, broker, runs, request, how):
     def die(**_):
         signals.after_task_publish.disconnect(die)
         sys.exit() if how == "crash" else signal.raise_signal(signal.SIGINT)
@@ -114,7 +114,7 @@ def test_task_runs_once_if_a_beat_ends_between_sending_and_recording(beats, brok
 
 
 @pytest.mark.parametrize("error", [Unsupported, LimitReached])
-def test_standby_follows_the_schedule_if_records_are_refused(beats, monkeypatch, error):
+def test_standby_celery_beat_keeps_the_schedule_if_the_cluster_refuses_run_records(beats, monkeypatch, error):
     refuse_records(monkeypatch, error)
     one, two = beats.start(0), beats.start(1)
     assert beats.sent(61, one, two) == [1, 0]

@@ -31,7 +31,7 @@ def test_different_tasks_with_one_unique_name_both_run(broker):
     assert [result.result for result in results] == ["a", "b"]
 
 
-def test_dropped_call_is_logged_and_a_call_from_the_task_itself_is_a_warning(broker, caplog):
+def test_dropped_duplicate_task_is_logged_as_info_or_as_a_warning_if_the_task_queued_itself(broker, caplog):
     caplog.set_level(logging.INFO, "lockd_client.celery")
     job = broker.task(UniqueTask)(lambda self: self.apply_async(countdown=1).id)
     first, _ = job.delay(), job.delay()
@@ -41,7 +41,7 @@ def test_dropped_call_is_logged_and_a_call_from_the_task_itself_is_a_warning(bro
 
 
 @pytest.mark.parametrize("end", ["revoked here", "revoked elsewhere", "expired", "unknown task", "invalid"])
-def test_call_is_queued_after_the_earlier_one_has_ended_without_running(broker, job, runs, end):
+def test_unique_task_can_be_queued_again_after_its_message_is_revoked_expired_or_rejected(broker, job, runs, end):
     first = job.apply_async(expires=datetime.now(UTC) - timedelta(seconds=1) if end == "expired" else None)
     (message,) = broker.take()
     if end == "revoked here":
@@ -56,7 +56,7 @@ def test_call_is_queued_after_the_earlier_one_has_ended_without_running(broker, 
 
 @pytest.mark.parametrize("where", ["before_start", "run"])
 @pytest.mark.parametrize("error", [KeyError, Ignore, Reject])
-def test_marker_is_freed_however_the_task_ends(broker, other, where, error):
+def test_unique_task_that_raises_leaves_nothing_locked(broker, other, where, error):
     def fail(*_):
         raise error
 
@@ -66,7 +66,7 @@ def test_marker_is_freed_however_the_task_ends(broker, other, where, error):
     assert list(other.list()) == []
 
 
-def test_calls_after_a_purge_run(broker, job, runs, server):
+def test_unique_task_can_be_queued_again_after_a_celery_queue_purge(broker, job, runs, server):
     for number in range(3):
         job.delay(number)
     server.advance(1)
@@ -76,7 +76,7 @@ def test_calls_after_a_purge_run(broker, job, runs, server):
     assert all(result.successful() for result in results)
 
 
-def test_lost_message_is_sent_again_even_if_its_queue_is_never_empty(broker, job, runs, server):
+def test_lost_unique_task_message_is_resent_even_if_its_queue_is_never_empty(broker, job, runs, server):
     job.delay("lost")
     broker.take()
     job.delay("other")
@@ -86,7 +86,7 @@ def test_lost_message_is_sent_again_even_if_its_queue_is_never_empty(broker, job
     assert runs == ["other", "lost"]
 
 
-def test_message_that_waits_in_a_worker_gets_few_copies_and_runs_once(broker, job, runs):
+def test_unique_task_waiting_in_a_worker_is_resent_only_a_few_times_and_runs_once(broker, job, runs):
     first = job.apply_async(countdown=600)
     messages = broker.take()
     for _ in range(20):
@@ -99,7 +99,7 @@ def test_message_that_waits_in_a_worker_gets_few_copies_and_runs_once(broker, jo
     assert runs == [None]
 
 
-def test_no_copy_stands_in_for_a_message_with_a_callback(broker, job, runs):
+def test_unique_task_is_not_deduplicated_against_a_prefetched_message_with_a_callback(broker, job, runs):
     first = job.apply_async(link=job.si("callback"))
     (message,) = broker.take()
     assert job.delay().id != first.id
@@ -109,7 +109,7 @@ def test_no_copy_stands_in_for_a_message_with_a_callback(broker, job, runs):
     assert runs == [None, None, "callback"]
 
 
-def test_no_copy_is_sent_if_the_cluster_has_no_records(broker, job, monkeypatch):
+def test_unique_task_is_not_resent_if_the_cluster_does_not_support_run_records(broker, job, monkeypatch):
     refuse_records(monkeypatch, Unsupported)
     first = job.delay()
     (message,) = broker.take()
@@ -117,7 +117,7 @@ def test_no_copy_is_sent_if_the_cluster_has_no_records(broker, job, monkeypatch)
     broker.deliver(message)
 
 
-def test_retry_with_other_arguments_keeps_out_only_calls_with_those(broker):
+def test_unique_task_retried_with_new_arguments_is_deduplicated_by_the_new_arguments(broker):
     job = broker.task(UniqueTask)(lambda self, page: page if page == 2 else self.retry(args=(2,)))
     first = job.delay(1)
     broker.deliver_all()
@@ -125,7 +125,7 @@ def test_retry_with_other_arguments_keeps_out_only_calls_with_those(broker):
     assert broker.deliver_all() + broker.deliver_all() == ["SUCCESS", "RETRY", "SUCCESS"]
 
 
-def test_only_the_first_call_waits_for_lockd_during_an_outage(broker, job, monkeypatch):
+def test_only_the_first_unique_task_call_waits_for_lockd_during_an_outage(broker, job, monkeypatch):
     waited = []
 
     def time_out(*_, **__):
@@ -153,7 +153,9 @@ def test_only_the_first_call_waits_for_lockd_during_an_outage(broker, job, monke
         ({"countdown": 600}, {"countdown": 600}, 1),
     ],
 )
-def test_call_is_queued_if_the_earlier_one_expires_too_soon_or_is_due_too_late(broker, job, earlier, later, count):
+def test_duplicate_task_is_queued_if_the_original_expires_too_soon_or_is_due_too_late(
+    broker, job, earlier, later, count
+):
     job.apply_async(**earlier)
     assert job.apply_async(**later).id == job.apply_async(**later).id
     assert broker.deliver_all() == ["SUCCESS"] * count

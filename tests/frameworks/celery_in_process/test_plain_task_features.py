@@ -55,7 +55,7 @@ class NamesGrandparent(Derived):
     "base",
     [NamesTaskFirst, SkipsAncestors, NamesGrandparent, Derived, MixinFirst, MixinLast, Conditional, "annotation"],
 )
-def test_class_that_overrides_call_keeps_its_lock(broker, other, base):
+def test_celery_task_that_overrides_the_call_method_still_takes_its_lock(broker, other, base):
     if base == "annotation":
         base, broker.app.conf.task_annotations = UniqueTask, {"job": {"__call__": InContext.__call__}}
 
@@ -71,7 +71,7 @@ def test_class_that_overrides_call_keeps_its_lock(broker, other, base):
 
 
 @pytest.mark.parametrize("by_name", [False, True])
-def test_override_that_delegates_can_supply_the_argument_that_names_the_lock(broker, by_name):
+def test_overridden_call_method_of_a_celery_task_can_supply_the_lock_name_argument(broker, by_name):
     class ForTenant(LockedTask):
         def __call__(self):
             return super().__call__(tenant="acme")
@@ -101,7 +101,9 @@ class Order:
         ({(1, 2): 3j}, {(1, 2): 3j}, {(1, 2): 4j}),
     ],
 )
-def test_pickled_arguments_are_compared_and_survive_a_postponement(broker, other, value, equal, different):
+def test_unique_task_with_pickled_arguments_is_deduplicated_and_keeps_them_when_postponed(
+    broker, other, value, equal, different
+):
     broker.app.conf.accept_content = ["json", "pickle"]
     runs = []
     job = broker.task(UniqueTask, lock_name="a")(lambda self, what: runs.append(what))
@@ -114,13 +116,13 @@ def test_pickled_arguments_are_compared_and_survive_a_postponement(broker, other
 
 
 @pytest.mark.parametrize("text", ["two\nlines", "ü" * 600], ids=["control character", "too long"])
-def test_argument_that_is_no_valid_lock_name_is_hashed(broker, text):
+def test_celery_task_argument_that_is_invalid_in_a_lock_name_is_hashed(broker, text):
     job = broker.task(UniqueTask, unique_name="u/{text}", lock_name="l/{text}")(lambda self, text: None)
     assert job.delay(text).id == job.delay(text).id != job.delay(f"{text}!").id
     assert broker.deliver_all() == ["SUCCESS"] * 2
 
 
-def test_decorator_can_add_an_argument(broker):
+def test_unique_task_is_deduplicated_when_a_decorator_injects_an_argument(broker):
     def work(self, session, number):
         return [session, number]
 
@@ -129,7 +131,7 @@ def test_decorator_can_add_an_argument(broker):
     assert broker.deliver_all() == ["SUCCESS"] * 2
 
 
-def test_options_can_be_positional_and_defaults_need_not_be_serializable(broker):
+def test_unique_task_accepts_positional_options_and_unserializable_default_arguments(broker):
     job = broker.task(UniqueTask)(lambda self, number, convert=str: convert(number))
     with pytest.raises(TypeError, match="number"):
         job.delay()

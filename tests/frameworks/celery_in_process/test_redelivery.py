@@ -16,7 +16,9 @@ from tests.frameworks.celery_in_process.broker import break_publishing, make_unr
 
 @pytest.mark.parametrize("base", [LockedTask, UniqueTask])
 @pytest.mark.parametrize("end", ["SUCCESS", "FAILURE", "RETRY"])
-def test_copy_of_a_handled_message_neither_runs_nor_stores_a_state(broker, other, monkeypatch, base, end):
+def test_redelivery_of_a_handled_celery_message_neither_runs_the_task_nor_stores_a_result(
+    broker, other, monkeypatch, base, end
+):
     runs, stored = [], []
 
     @broker.task(base, lock_name="a", track_started=True)
@@ -41,7 +43,7 @@ def test_copy_of_a_handled_message_neither_runs_nor_stores_a_state(broker, other
 
 
 @pytest.mark.parametrize("sender", ["delay", "send_task"])
-def test_copy_that_arrives_during_a_long_task_is_dropped_afterwards(broker, sender):
+def test_celery_message_redelivered_while_its_task_runs_is_dropped_afterwards(broker, sender):
     states = []
 
     @broker.task(LockedTask)
@@ -99,7 +101,7 @@ def test_chain_continues_if_the_worker_dies_before_it_has_queued_the_next_task(b
     assert (broker.deliver_all(), last.result) == (["SUCCESS"], 2)
 
 
-def test_chord_counts_a_repeated_message_once(broker):
+def test_celery_chord_counts_a_redelivered_message_once(broker):
     job = broker.task(UniqueTask)(lambda self, value: value)
     result = chord([job.s(1), job.s(1)], job.s(), app=broker.app).delay()
     first, second = broker.take()
@@ -123,14 +125,14 @@ def test_new_message_with_a_used_task_id_runs(broker, sender):
     assert len(runs) == 3
 
 
-def test_task_can_replace_itself(broker):
+def test_unique_task_supports_celery_task_replace(broker):
     job = broker.task(UniqueTask)(lambda self, left: self.replace(self.s(left - 1)) if left else "end")
     result = job.delay(2)
     assert [broker.deliver_all() for _ in range(3)] == [["PENDING"], ["PENDING"], ["SUCCESS"]]
     assert result.result == "end"
 
 
-def test_broadcast_runs_once_on_each_worker(broker):
+def test_celery_broadcast_task_runs_once_on_each_worker(broker):
     hosts = []
     job = broker.task(LockedTask)(lambda self: hosts.append(self.request.hostname))
     job.delay()
@@ -141,7 +143,7 @@ def test_broadcast_runs_once_on_each_worker(broker):
     assert hosts == ["a", "b"]
 
 
-def test_record_expires_after_its_ttl_unless_the_message_was_redelivered(broker, server):
+def test_celery_run_record_expires_after_its_ttl_unless_the_message_was_redelivered(broker, server):
     runs = []
     broker.task(LockedTask, record_ttl=60)(lambda self: runs.append(1)).delay()
     (message,) = broker.take()
@@ -153,7 +155,7 @@ def test_record_expires_after_its_ttl_unless_the_message_was_redelivered(broker,
 
 
 @pytest.mark.parametrize("error", [Unsupported, LimitReached, PermissionDenied])
-def test_task_runs_under_its_lock_if_records_are_refused(broker, monkeypatch, caplog, error):
+def test_celery_task_runs_under_its_lock_if_the_cluster_refuses_run_records(broker, monkeypatch, caplog, error):
     refuse_records(monkeypatch, error)
     result = broker.task(UniqueTask)(lambda self: self.lock.owned).delay()
     assert (broker.deliver_all(), result.result) == (["SUCCESS"], True)
@@ -161,7 +163,7 @@ def test_task_runs_under_its_lock_if_records_are_refused(broker, monkeypatch, ca
 
 
 @pytest.mark.parametrize("options", [{"at_least": 600}, {"key": "today"}])
-def test_retry_under_run_once_does_the_work(broker, other, server, options):
+def test_run_once_does_not_skip_the_retry_of_a_failed_celery_task(broker, other, server, options):
     runs = []
 
     @broker.task(Task, autoretry_for=(KeyError,))
@@ -180,7 +182,7 @@ def test_retry_under_run_once_does_the_work(broker, other, server, options):
 
 
 @pytest.mark.parametrize("has_run", [True, False])
-def test_expired_message_is_stored_as_revoked_only_if_it_has_not_run(broker, monkeypatch, has_run):
+def test_expired_celery_task_is_marked_revoked_only_if_it_has_not_run(broker, monkeypatch, has_run):
     job, stored, acknowledge = broker.task(UniqueTask)(lambda self: None), [], MagicMock()
     job.delay()
     (message,) = broker.take()

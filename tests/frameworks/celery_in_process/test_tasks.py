@@ -41,7 +41,7 @@ def test_a_task_is_postponed_without_using_up_its_retries(broker: Broker, other:
     assert (result.result, job.lock) == (["prices/acme/2000", 0], None)
 
 
-def test_slots_limit_the_tasks_and_a_redelivered_message_waits(broker: Broker) -> None:
+def test_lock_slots_limits_concurrent_celery_tasks_and_a_redelivered_message_waits(broker: Broker) -> None:
     @broker.task(LockedTask, lock_slots=2)
     def job(self: Any) -> object:
         slots = list(self.lock.slots)
@@ -67,7 +67,7 @@ def test_a_task_is_postponed_while_lockd_is_unreachable(broker: Broker, monkeypa
     assert broker.deliver_all() == ["SUCCESS"]
 
 
-def test_a_message_that_cannot_be_postponed_is_requeued(
+def test_celery_message_that_cannot_be_postponed_is_requeued(
     broker: Broker, other: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker.task(LockedTask)(lambda self: None).delay()
@@ -85,7 +85,7 @@ def test_a_task_that_lost_its_lock_fails(broker: Broker, server: InProcessLockd)
 
 
 @pytest.mark.parametrize("base", [LockedTask, UniqueTask])
-def test_direct_and_eager_calls_take_the_lock(broker: Broker, base: type) -> None:
+def test_direct_and_eager_celery_task_calls_take_the_lock(broker: Broker, base: type) -> None:
     @broker.task(base)
     def job(self: Any) -> object:
         if self.request.is_eager and not self.request.retries:
@@ -112,7 +112,7 @@ def test_invalid_lock_name_or_option_is_named_in_the_error(broker: Broker) -> No
 # ---- UniqueTask
 
 
-def test_equal_calls_are_queued_once_until_the_task_has_ended(broker: Broker) -> None:
+def test_unique_task_calls_with_equal_arguments_are_queued_once_until_the_task_ends(broker: Broker) -> None:
     @broker.task(UniqueTask)
     def job(self: Any, what: object, fast: bool = False) -> object:
         return job.delay(what).id
@@ -126,7 +126,7 @@ def test_equal_calls_are_queued_once_until_the_task_has_ended(broker: Broker) ->
     broker.deliver_all()
 
 
-def test_one_more_call_can_be_queued_while_the_task_runs(broker: Broker) -> None:
+def test_queue_while_running_lets_one_duplicate_be_queued_while_a_unique_task_runs(broker: Broker) -> None:
     @broker.task(UniqueTask, queue_while_running=True, unique_name="reindex")
     def job(self: Any, again: bool) -> object:
         return [job.delay(False).id for _ in range(2 * again)]
@@ -151,7 +151,9 @@ def test_duplicates_are_not_queued_while_the_task_is_postponed_or_retried(broker
         assert broker.deliver_all() == [state]
 
 
-def test_a_message_runs_even_if_its_ticket_has_expired_or_was_used(broker: Broker, server: InProcessLockd) -> None:
+def test_unique_task_succeeds_even_if_its_deduplication_lock_has_expired_or_was_taken_over(
+    broker: Broker, server: InProcessLockd
+) -> None:
     job = broker.task(UniqueTask, unique_name="a", queue_ttl=100)(lambda self: len(server.holders("a/job/queued")))
     first = job.delay()
     server.advance(90)
@@ -162,7 +164,9 @@ def test_a_message_runs_even_if_its_ticket_has_expired_or_was_used(broker: Broke
     assert [broker.deliver(message).result for message in (expired, valid, valid)] == [1, 1, 1]
 
 
-def test_equal_calls_exclude_each_other_in_a_semaphore(broker: Broker, other: LockdClient) -> None:
+def test_unique_task_waits_for_a_running_duplicate_even_with_free_semaphore_slots(
+    broker: Broker, other: LockdClient
+) -> None:
     broker.task(UniqueTask, unique_name="a", lock_slots=3)(lambda self: None).delay()
     with other.lock("a"):
         assert broker.deliver_all() == ["RETRY"]
@@ -189,19 +193,21 @@ def test_a_failure_before_the_task_has_started_postpones_it(
     assert broker.deliver_all() == ["SUCCESS"]
 
 
-def test_a_failure_to_publish_leaves_nothing_locked(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_publish_a_unique_task_leaves_nothing_locked(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     break_publishing(broker, monkeypatch)
     with pytest.raises(OperationalError):
         broker.task(UniqueTask)(lambda self: None).delay()
 
 
-def test_an_expired_message_leaves_nothing_locked(broker: Broker) -> None:
+def test_expired_unique_task_message_leaves_nothing_locked(broker: Broker) -> None:
     job = broker.task(UniqueTask)(lambda self: None)
     job.apply_async(expires=datetime.now(UTC) - timedelta(seconds=1))
     assert broker.deliver_all() == ["REVOKED"]
 
 
-def test_deduplication_is_skipped_in_a_group_or_while_lockd_is_unreachable(
+def test_task_deduplication_is_skipped_in_a_celery_group_or_while_lockd_is_unreachable(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job = broker.task(UniqueTask)(lambda self: None)
@@ -238,7 +244,7 @@ def test_worker_with_another_access_token_takes_over_a_unique_tasks_lock(
 
 
 @pytest.mark.parametrize("extra", ["celery", "django"])
-def test_a_missing_extra_names_the_command_that_installs_it(extra: str) -> None:
+def test_import_error_for_a_missing_package_extra_shows_the_pip_install_command(extra: str) -> None:
     program = f"import sys; sys.modules[{extra!r}] = None; import lockd_client.{extra}"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stderr.strip().endswith(f"[{extra}]'")
@@ -246,7 +252,9 @@ def test_a_missing_extra_names_the_command_that_installs_it(extra: str) -> None:
 
 
 @pytest.mark.parametrize("has_name", [True, False], ids=["current message", "message without the name"])
-def test_message_does_not_take_over_the_ticket_of_another_lock(broker: Broker, other: LockdClient, has_name) -> None:
+def test_celery_message_with_the_fencing_token_of_an_unrelated_lock_does_not_take_it_over(
+    broker: Broker, other: LockdClient, has_name
+) -> None:
     broker.task(UniqueTask, unique_name="a")(lambda self: None).delay()
     (message,) = broker.take()
     other.unlock(int(message.headers["lockd_ticket"]))

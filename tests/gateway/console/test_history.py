@@ -91,7 +91,7 @@ def test_the_timeline_works_with_the_keyboard(page: Page, night: Night) -> None:
     assert moved_to == pytest.approx(start + HOUR_MS / 4, abs=HOUR_MS / 100)
 
 
-def test_dragging_pans_the_bars_and_zooms_the_axis(page: Page, night: Night) -> None:
+def test_console_timeline_pans_when_its_bars_are_dragged_and_zooms_when_its_axis_is(page: Page, night: Night) -> None:
     start = open_the_incident(page, night)
     axis = page.locator("#axis").bounding_box()
     assert axis
@@ -109,7 +109,7 @@ def test_dragging_pans_the_bars_and_zooms_the_axis(page: Page, night: Night) -> 
     assert drag(0.5, 0.75, 10) == pytest.approx((start + HOUR_MS / 4, HOUR_MS / 4), abs=20_000)
 
 
-def test_a_click_on_a_chart_opens_that_time(page: Page, night: Night) -> None:
+def test_clicking_a_console_chart_opens_the_timeline_at_the_clicked_time(page: Page, night: Night) -> None:
     page.goto("/ui/?last=6h")
     expect(page.get_by_text("in total")).to_be_visible()
     address = page.url
@@ -118,7 +118,7 @@ def test_a_click_on_a_chart_opens_that_time(page: Page, night: Night) -> None:
     assert start < night.until_unix_ms - 3 * HOUR_MS + length / 2 < start + 2 * length < night.until_unix_ms
 
 
-def test_no_page_calls_an_unknown_period_quiet(page: Page, night: Night) -> None:
+def test_console_reports_a_history_gap_as_incomplete_data_rather_than_no_activity(page: Page, night: Night) -> None:
     def with_gap(route: Route) -> None:
         found = route.fetch().json()
         gap = {"fromUnixMs": "1000", "untilUnixMs": "2000", "reason": "GAP_EXPIRED"}
@@ -155,7 +155,7 @@ def test_history_pages_show_unusual_names_as_plain_text(page: Page, node: Nodes)
         expect(page.locator("main img")).to_have_count(0)
 
 
-def test_links_show_a_freeze_with_many_waiters_and_exactly_one_owner(page: Page, node: Nodes) -> None:
+def test_console_timeline_links_select_an_off_page_tree_lock_and_filter_by_exact_owner(page: Page, node: Nodes) -> None:
     with httpx.Client(base_url=f"{node.url()}/v1", timeout=60, trust_env=False, verify=False) as http:
         freeze = http.post("lock", json={"name": "frozen/", "mode": "EXCLUSIVE_TREE", "owner": "ops"}).json()
         for number, owner in enumerate(["", *(f"job@host:{pid}" for pid in range(1, 50))]):
@@ -177,7 +177,7 @@ def test_links_show_a_freeze_with_many_waiters_and_exactly_one_owner(page: Page,
     expect(page).not_to_have_url(re.compile("label="))
 
 
-def test_pages_show_skipped_jobs_and_an_outage_on_a_phone(chromium, tmp_path):
+def test_console_shows_refused_lock_attempts_and_an_outage_on_a_phone_screen(chromium, tmp_path):
     with Nodes(tmp_path, 1) as cluster, ThreadPoolExecutor(1) as thread:
         thread.submit(write_troubled_night, cluster.nodes[1].data).result()
         cluster.start()

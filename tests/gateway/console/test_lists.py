@@ -10,7 +10,7 @@ from tests.support.night import CULPRIT, CULPRIT_LOCK
 pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
 
 
-def test_locks_are_grouped_sorted_and_found_by_part_of_an_owner(page: Page, node: Nodes) -> None:
+def test_console_lock_list_can_be_grouped_sorted_and_filtered_by_owner_substring(page: Page, node: Nodes) -> None:
     for name, owner in (("in/a/1", "zoe@host1:1"), ("in/a/2", "ada@host1:4711"), ("in/b", "bob@host2:2")):
         node.post("lock", name=name, owner=owner, reason=f"needs {name}")
     names = page.locator("#rows th a")
@@ -28,7 +28,7 @@ def test_locks_are_grouped_sorted_and_found_by_part_of_an_owner(page: Page, node
     expect(names).to_have_text(["in/a/2"])
 
 
-def test_a_list_that_is_cut_short_links_to_the_rest(page: Page, node: Nodes) -> None:
+def test_truncated_console_lock_list_links_to_the_full_list(page: Page, node: Nodes) -> None:
     node.post("lock", wants=[{"name": f"many/{number:02}"} for number in range(60)])
     page.goto("/ui/?prefix=many/")
     page.get_by_role("link", name="See all 60 locks").click()
@@ -37,7 +37,7 @@ def test_a_list_that_is_cut_short_links_to_the_rest(page: Page, node: Nodes) -> 
     expect(page.locator("#rows th")).to_have_text([f"many/{number}" for number in range(50, 60)])
 
 
-def test_a_free_lock_links_to_its_history(page: Page) -> None:
+def test_console_search_for_a_free_lock_links_to_its_history(page: Page) -> None:
     page.goto("/")
     page.get_by_label("Name begins with").fill(CULPRIT_LOCK)
     page.get_by_role("link", name="See its history").click()
@@ -45,7 +45,7 @@ def test_a_free_lock_links_to_its_history(page: Page) -> None:
     expect(page.get_by_role("row", name=CULPRIT)).to_contain_text("40 min")
 
 
-def test_a_session_links_to_its_locks(page: Page, node: Nodes) -> None:
+def test_console_links_a_client_session_to_its_locks(page: Page, node: Nodes) -> None:
     sessions = [node.post("sessions", ttlMs=600_000, owner=owner)["sessionId"] for owner in ("ada@one:1", "bob@two:2")]
     for session in sessions:
         node.post("lock", name=f"of/{session}", sessionId=session)
@@ -56,7 +56,7 @@ def test_a_session_links_to_its_locks(page: Page, node: Nodes) -> None:
     expect(page.get_by_role("rowheader")).to_have_text([f"of/{sessions[1]}"])
 
 
-def test_a_quota_is_added_used_up_and_removed(page: Page, client: LockdClient) -> None:
+def test_console_can_add_a_quota_show_its_usage_and_remove_it(page: Page, client: LockdClient) -> None:
     page.goto("/ui/quotas")
     page.get_by_role("button", name="Add a quota").click()
     page.get_by_label("Prefix or identity").fill("limited/")

@@ -9,7 +9,7 @@ from tests.gateway.console.browsing import Nodes, row
 pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
 
 
-def test_a_semaphore_shows_its_slots_and_is_resized(page: Page, node: Nodes) -> None:
+def test_console_shows_the_slots_of_a_semaphore_and_can_resize_it(page: Page, node: Nodes) -> None:
     node.post("lock", name="gpu", mode="SLOTS", slots=4, take=2, owner="train")
     node.post("lock", name="gpu", mode="SLOTS", slots=4, owner="<b>render</b>")
     page.goto("/ui/locks")
@@ -26,7 +26,7 @@ def test_a_semaphore_shows_its_slots_and_is_resized(page: Page, node: Nodes) -> 
     expect(row(page, "gpu")).to_contain_text("3 of 2")
 
 
-def test_lock_page_shows_an_enclosing_freeze_and_can_release_it(page: Page, node: Nodes) -> None:
+def test_console_lock_page_shows_an_enclosing_tree_lock_and_can_release_it(page: Page, node: Nodes) -> None:
     node.post("lock", name="cold/", mode="EXCLUSIVE_TREE", owner="ops", reason="disk swap")
     page.goto("/ui/locks?prefix=cold/users")
     expect(row(page, "cold/")).to_contain_text("frozen")

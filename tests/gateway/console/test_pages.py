@@ -14,7 +14,7 @@ from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED
 FIRST_PAGE_BYTES_MAX = 200_000
 
 
-def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> None:
+def test_console_can_acquire_find_and_release_a_lock(page: Page, client: LockdClient) -> None:
     page.goto("/")
     page.get_by_role("button", name="Acquire a lock").click()
     page.get_by_label("Lock", exact=True).fill("deploy/shop")
@@ -92,7 +92,7 @@ def test_pages_pass_accessibility_checks_on_a_phone(chromium: Browser, node: Nod
     httpx.delete(f"{node.url()}/v1/quotas?prefix=seen", trust_env=False, verify=False).raise_for_status()
 
 
-def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
+def test_console_home_page_stays_under_its_download_size_limit(chromium: Browser, node: Nodes) -> None:
     sizes: list[int] = []
     with looking(chromium, node.url()) as page:
         page.on("requestfinished", lambda request: sizes.append(request.sizes()["responseBodySize"]))
@@ -100,7 +100,7 @@ def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
     assert 0 < sum(sizes) < FIRST_PAGE_BYTES_MAX
 
 
-def test_console_respects_the_role_and_prefixes_of_a_token(chromium: Browser, tmp_path: Path) -> None:
+def test_console_respects_the_role_and_prefixes_of_an_access_token(chromium: Browser, tmp_path: Path) -> None:
     with nodes(tmp_path, 1, tls="none") as cluster, cluster.client() as client:
         client.Lock("ci/build")
         client.Lock("db/main")
@@ -135,7 +135,7 @@ def test_console_respects_the_role_and_prefixes_of_a_token(chromium: Browser, tm
             assert [each.name for each in client.list_tokens()] == ["backup"]
 
 
-def test_the_cluster_page_shows_the_id_and_a_foreign_node(chromium: Browser, node: Nodes) -> None:
+def test_console_shows_the_cluster_id_and_flags_a_node_from_another_cluster(chromium: Browser, node: Nodes) -> None:
     def with_foreign_peer(route: Route) -> None:
         peer = {"nodeId": 2, "address": "db2:2080", "connected": True}
         problem = {"kind": "foreign_node", "nodeId": 2, "message": "Node 2 is from <b>another</b> cluster."}

@@ -88,7 +88,7 @@ def locks() -> Locks:
     return Locks(Cluster())
 
 
-def test_each_hold_has_a_row_that_says_why_it_ended(locks):
+def test_lock_history_records_why_each_hold_ended(locks):
     released = locks.take("a", owner="cron", reason="nightly")
     locks.free(released)
     broken = locks.take("a", owner="stuck")
@@ -111,7 +111,7 @@ def test_each_hold_has_a_row_that_says_why_it_ended(locks):
     assert 2_000 <= rows[1].ended_ms - rows[1].began_ms < 3_000
 
 
-def test_a_row_can_be_read_before_the_next_tick(locks, monkeypatch):
+def test_lock_history_includes_holds_not_yet_written_to_disk(locks, monkeypatch):
     locks.churn("a", 1)
     leader = locks.cluster.leader
     monkeypatch.setattr(leader.replica, "_run_periodic_work", lambda _now: None)
@@ -150,7 +150,7 @@ def test_timed_out_wait_has_a_history_row(locks):
     assert row.ended_ms - row.began_ms >= 1_000
 
 
-def test_a_set_has_a_row_under_each_of_its_names(locks):
+def test_lock_set_appears_in_the_history_of_each_of_its_locks(locks):
     token = locks.take("b", "a", "c")
     for name in "abc":
         assert [row.token for row in everywhere(locks.cluster, name)] == [token]
@@ -271,7 +271,9 @@ def test_snapshot_installed_during_backfill_resets_the_start_of_history():
     assert mine.head.begin == 10
 
 
-def test_history_is_complete_only_after_a_gap_left_by_an_older_release(monkeypatch: pytest.MonkeyPatch):
+def test_lock_history_is_reported_incomplete_for_the_time_that_an_older_lockd_did_not_record(
+    monkeypatch: pytest.MonkeyPatch,
+):
     """A release without history leaves the history's records untouched."""
     monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
     cluster = Cluster(1)
@@ -291,7 +293,7 @@ def test_history_is_complete_only_after_a_gap_left_by_an_older_release(monkeypat
     assert found.rows[1].ended_ms <= found.complete_since_ms <= found.rows[0].ended_ms
 
 
-def test_damaged_history_head_raises_an_error():
+def test_loading_lock_history_with_a_damaged_header_raises_an_error():
     cluster = Cluster(1)
     Locks(cluster).churn("a", 1)
     (member,) = cluster.alive

@@ -19,7 +19,7 @@ def contents(node: Node) -> object:
     return holds, node.totals(), sum(attempts for attempts, _ in node.refusals())
 
 
-def test_migration_survives_a_crash_after_every_write(monkeypatch):
+def test_history_migration_survives_a_crash_after_every_write(monkeypatch):
     monkeypatch.setattr(jobs, "STEP_RECORDS", 3)
     monkeypatch.setattr(sorting, "BATCH_NAMES", 4)
     machine = Recording()
@@ -35,7 +35,7 @@ def test_migration_survives_a_crash_after_every_write(monkeypatch):
     assert contents(node) == contents(machine.node)
 
 
-def test_migrated_routine_rows_are_kept_for_the_full_time():
+def test_migrated_history_of_uncontended_holds_is_kept_for_the_full_retention_period():
     machine = Recording()
     traffic(machine)
     node = Node(machine.state, machine.node.old_records(), routine_bytes=1)
@@ -47,7 +47,7 @@ def test_migrated_routine_rows_are_kept_for_the_full_time():
         assert node.page().rows == rows
 
 
-def test_period_that_an_older_release_sampled_is_unknown():
+def test_lock_history_that_an_older_lockd_downsampled_is_reported_as_incomplete():
     machine = Recording()
     traffic(machine)
     revision, clock_ms = machine.state.scalars.revision, machine.clock_ms
@@ -60,7 +60,7 @@ def test_period_that_an_older_release_sampled_is_unknown():
     assert node.unknown() == [(0, clock_ms, "missing")]
 
 
-def test_rows_that_a_downgraded_node_fetched_again_are_not_counted_twice():
+def test_history_rows_refetched_by_a_downgraded_node_are_not_counted_twice():
     machine = Recording()
     traffic(machine)
     machine.node.restart()
@@ -74,7 +74,7 @@ def test_rows_that_a_downgraded_node_fetched_again_are_not_counted_twice():
 
 @pytest.mark.parametrize("routine_bytes", [1, 10**6])
 @pytest.mark.parametrize("interrupted_after", [1, 3, 5])
-def test_backfill_counts_everything_once(monkeypatch, routine_bytes, interrupted_after):
+def test_history_backfill_from_a_peer_counts_each_hold_once(monkeypatch, routine_bytes, interrupted_after):
     monkeypatch.setattr(export, "RECORDS_PER_CHUNK", 4)
     machine = Recording(routine_bytes=routine_bytes)
     peer, node = machine.node, Node(machine.state)
@@ -97,7 +97,7 @@ def test_backfill_counts_everything_once(monkeypatch, routine_bytes, interrupted
     assert node.unknown() == []
 
 
-def test_hold_that_ends_before_the_backfill_gets_its_wait():
+def test_history_backfill_adds_the_wait_time_to_a_hold_that_has_already_ended():
     machine = Recording()
     first = machine.hold("a")
     machine.wait("a")
@@ -109,7 +109,7 @@ def test_hold_that_ends_before_the_backfill_gets_its_wait():
     assert contents(node) == contents(machine.node)
 
 
-def test_replaced_node_learns_which_incidents_were_dropped():
+def test_history_backfill_tells_a_replaced_node_which_periods_were_pruned():
     machine = Recording(notable_bytes=1_000)
     for _ in range(4):
         traffic(machine)
@@ -120,7 +120,7 @@ def test_replaced_node_learns_which_incidents_were_dropped():
     assert node.unknown() == machine.node.unknown() != []
 
 
-def test_peer_that_is_behind_does_not_close_a_gap():
+def test_history_backfill_from_a_lagging_peer_raises_peer_behind():
     machine = Recording()
     behind = Node(machine.state)
     traffic(machine)

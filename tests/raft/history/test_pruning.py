@@ -19,7 +19,7 @@ def kept(machine: Recording) -> set[int]:
     return {row.token for row in machine.node.page().rows}
 
 
-def test_busy_application_loses_only_its_own_routine_rows(monkeypatch):
+def test_history_pruning_drops_only_the_uncontended_holds_of_the_busy_application(monkeypatch):
     monkeypatch.setattr(filing, "BLOCK_BYTES", 500)
     machine = Recording(routine_bytes=5_000)
     machine.churn("cron/report", 3)
@@ -34,7 +34,7 @@ def test_busy_application_loses_only_its_own_routine_rows(monkeypatch):
     assert machine.node.page("cron/").complete_since_ms == 0 < machine.node.page("shop/").complete_since_ms
 
 
-def test_old_routine_rows_remain_as_one_total_per_minute_and_part():
+def test_history_pruning_reduces_old_uncontended_holds_to_totals_per_minute_and_prefix():
     machine = Recording()
     for count in 2, 3:
         machine.churn("shop/{}", count)
@@ -48,7 +48,7 @@ def test_old_routine_rows_remain_as_one_total_per_minute_and_part():
     assert [(each.part, each.holds) for each in machine.node.blocks()] == [("", 1), ("", 1), ("shop/", 4), ("shop/", 6)]
 
 
-def test_ids_in_first_parts_leave_room_for_other_applications():
+def test_history_groups_numbered_lock_prefixes_to_leave_room_for_other_applications():
     machine = Recording(parts=4)
     machine.churn("user{}/cart", 20)
     for name in "cron/a", "mail/a", "shop/a":
@@ -58,7 +58,7 @@ def test_ids_in_first_parts_leave_room_for_other_applications():
 
 
 @pytest.mark.parametrize("pattern", ["{}/cart", "{}:order:17", "{}-cart", "{}17/cart"])
-def test_user_names_in_first_parts_do_not_push_out_a_later_application(pattern):
+def test_per_user_lock_prefixes_do_not_evict_the_history_of_a_later_application(pattern):
     machine = Recording(parts=32, routine_bytes=5_000)
     for number, letters in enumerate(product("cmnor", repeat=3)):
         machine.churn(pattern.format("".join(letters)), 1)
@@ -71,7 +71,7 @@ def test_user_names_in_first_parts_do_not_push_out_a_later_application(pattern):
 
 
 @pytest.mark.parametrize("damage", [{WALL: b"bad"}, {notable_key(0, 1): b"bad"}], ids=["key", "value"])
-def test_background_job_logs_a_damaged_record_and_retries_later(damage):
+def test_history_background_job_logs_a_damaged_record_and_retries_later(damage):
     machine = Recording(notable_bytes=1)
     machine.incident("db/orders", 100)
     machine.sleep(31 * DAY_MS)
@@ -90,7 +90,7 @@ def test_background_job_logs_a_damaged_record_and_retries_later(damage):
     retry.close()
 
 
-def test_least_harmful_incidents_are_dropped_whole_and_their_periods_are_unknown():
+def test_history_pruning_drops_the_mildest_contention_incidents_and_marks_their_periods_unknown():
     machine, incidents, starts = Recording(notable_bytes=1_200), {}, {}
     for wait_ms in 9_000, 100, 5_000, 300, 200:
         starts[wait_ms] = machine.clock_ms
@@ -102,7 +102,7 @@ def test_least_harmful_incidents_are_dropped_whole_and_their_periods_are_unknown
     assert machine.node.unknown("shop/") == []
 
 
-def test_incident_includes_the_holds_beneath_a_tree():
+def test_contention_incident_includes_the_holds_beneath_a_tree_lock():
     machine = Recording(notable_bytes=2_000)
     first, second = machine.hold("db/a"), machine.hold("db/b")
     machine.wait(tree("db/"))
@@ -116,7 +116,7 @@ def test_incident_includes_the_holds_beneath_a_tree():
     assert {first, second, second + 1} < kept(machine)
 
 
-def test_worse_incidents_of_a_busy_application_do_not_push_out_those_of_a_quiet_one():
+def test_contention_history_of_a_busy_application_does_not_evict_that_of_a_quiet_one():
     machine = Recording(notable_bytes=4_000)
     quiet = machine.incident("cron/report", 10)
     for _ in range(30):
@@ -126,7 +126,7 @@ def test_worse_incidents_of_a_busy_application_do_not_push_out_those_of_a_quiet_
     assert machine.node.history.summary.notable_bytes <= 4_000
 
 
-def test_incident_that_has_just_begun_is_dropped_last():
+def test_history_pruning_keeps_an_ongoing_contention_incident_despite_worse_finished_ones():
     machine = Recording(notable_bytes=2_000)
     machine.hold("db/hung")
     machine.run(cancel(machine.wait("db/hung")))
@@ -137,7 +137,7 @@ def test_incident_that_has_just_begun_is_dropped_last():
 
 
 @pytest.mark.parametrize("other_wait_ms", [1, MINUTE_MS])
-def test_endless_incident_keeps_its_newest_rows_and_leaves_room_for_others(other_wait_ms):
+def test_history_pruning_trims_an_endless_contention_incident_to_its_newest_rows(other_wait_ms):
     machine = Recording(notable_bytes=4_000)
     other = machine.incident("queue", other_wait_ms)
     first = machine.hold("queue")
@@ -150,7 +150,7 @@ def test_endless_incident_keeps_its_newest_rows_and_leaves_room_for_others(other
     assert kept(machine) == {*other, *range(oldest, 101)}
 
 
-def test_large_harmful_incident_is_kept_before_many_small_ones():
+def test_history_pruning_keeps_a_severe_contention_incident_over_many_small_ones():
     machine = Recording(notable_bytes=10_000)
     large = machine.incident("db/orders", MINUTE_MS, waiters=45)
     for _ in range(20):
@@ -160,7 +160,7 @@ def test_large_harmful_incident_is_kept_before_many_small_ones():
     assert machine.node.unknown("web/")
 
 
-def test_pruning_names_without_a_part_does_not_concern_other_prefixes():
+def test_pruning_history_of_ungrouped_lock_names_leaves_unrelated_prefixes_marked_complete():
     machine = Recording(routine_bytes=0)
     machine.release(machine.hold("accounts/1", "orders/1"))
     machine.churn("c{}f3", 2)
@@ -168,7 +168,7 @@ def test_pruning_names_without_a_part_does_not_concern_other_prefixes():
     assert machine.node.page("cron/").complete_since_ms == 0 < machine.node.page("orders/").complete_since_ms
 
 
-def test_nothing_remains_after_the_time_for_notable_rows():
+def test_lock_history_is_empty_after_the_longest_retention_period():
     machine = Recording(notable_bytes=1_000)
     machine.churn("shop/{}", 3)
     for _ in range(4):
@@ -185,7 +185,7 @@ def test_nothing_remains_after_the_time_for_notable_rows():
     assert machine.node.unknown() == [(0, machine.clock_ms - 30 * DAY_MS, "expired")]
 
 
-def test_pruning_uses_small_writes_and_can_be_interrupted_after_each(monkeypatch):
+def test_history_pruning_uses_small_writes_and_can_be_interrupted_after_each(monkeypatch):
     monkeypatch.setattr(filing, "BLOCK_BYTES", 200)
     monkeypatch.setattr(jobs, "STEP_RECORDS", 20)
     machine = Recording(routine_bytes=500, notable_bytes=1_000)

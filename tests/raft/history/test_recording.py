@@ -32,7 +32,7 @@ def notable_holds(machine: Recording) -> set[int]:
     return {row.token for row in machine.node.notable() if row.token}
 
 
-def test_long_expired_and_broken_holds_are_notable(machine):
+def test_history_marks_long_expired_and_broken_holds_for_longer_retention(machine):
     machine.release(machine.hold("short"), 9_999)
     machine.release(long := machine.hold("long"), 10_000)
     expired = machine.hold("expired", ttl_ms=10)
@@ -44,7 +44,9 @@ def test_long_expired_and_broken_holds_are_notable(machine):
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("held", "wanted"), CONFLICTS)
-def test_hold_is_notable_even_if_its_waiter_has_left(machine, held, wanted, restarts):
+def test_history_marks_a_contended_hold_for_longer_retention_even_if_its_waiter_has_left(
+    machine, held, wanted, restarts
+):
     culprit, bystander = machine.hold(held), machine.hold("other")
     machine.entry(cancel(machine.wait(wanted)), at=100)
     if restarts:
@@ -57,7 +59,7 @@ def test_hold_is_notable_even_if_its_waiter_has_left(machine, held, wanted, rest
 
 
 @pytest.mark.parametrize(("held", "wanted"), CONFLICTS)
-def test_refusal_names_the_hold_in_its_way(machine, held, wanted):
+def test_history_of_a_refused_lock_request_names_the_blocking_hold(machine, held, wanted):
     culprit = machine.hold(held)
     machine.hold(shared("bystander"))
     machine.attempt(wanted, shared("bystander"))
@@ -66,32 +68,32 @@ def test_refusal_names_the_hold_in_its_way(machine, held, wanted):
     assert notable_holds(machine) == {culprit}
 
 
-def test_refusal_behind_a_waiter_names_the_hold_in_that_waiters_way(machine):
+def test_history_of_a_request_refused_behind_a_waiter_names_the_hold_blocking_that_waiter(machine):
     culprit = machine.hold("db/a")
     machine.wait(tree("db/"))
     machine.attempt("db/b")
     assert machine.node.refusals() == [(1, (culprit,))]
 
 
-def test_refusal_during_a_lock_delay_names_no_hold(machine):
+def test_history_of_a_request_refused_during_a_lock_delay_names_no_blocking_hold(machine):
     machine.run(break_lock(machine.hold("a", lock_delay_ms=1_000)))
     machine.attempt("a")
     assert machine.node.refusals() == [(1, ())]
 
 
-def test_refused_upgrade_names_only_the_other_reader(machine):
+def test_history_of_a_refused_lock_upgrade_names_only_the_other_reader(machine):
     own, other = machine.hold("a", mode=Mode.SHARED), machine.hold("a", mode=Mode.SHARED)
     machine.run(convert(own, "a"))
     assert machine.node.refusals() == [(1, (other,))]
 
 
-def test_retry_of_a_refused_request_is_not_counted_again(machine):
+def test_history_does_not_count_the_retry_of_a_refused_lock_request_again(machine):
     token, first = machine.hold("a"), lock("a")
     machine.run(first, lock("a", req=first.request))
     assert machine.node.refusals() == [(1, (token,))]
 
 
-def test_polling_leaves_one_row_per_minute(machine):
+def test_polling_a_held_lock_adds_one_history_row_per_minute(machine):
     token = machine.hold("a")
     for number in range(120):
         machine.attempt("a", owner=f"cron:{number}")
@@ -100,7 +102,7 @@ def test_polling_leaves_one_row_per_minute(machine):
     assert machine.node.refusals() == [(60, (token,))] * 2
 
 
-def test_count_of_refusals_survives_a_restart(machine):
+def test_history_count_of_refused_lock_requests_survives_a_restart(machine):
     token = machine.hold("a")
     machine.attempt("a")
     machine.node.restart()
@@ -111,7 +113,7 @@ def test_count_of_refusals_survives_a_restart(machine):
     assert [row.refused for row in machine.node.page().rows] == [2]
 
 
-def test_reading_a_period_finds_long_holds_and_skips_later_rows(machine):
+def test_history_time_range_query_includes_overlapping_holds_and_skips_later_ones(machine):
     long, early = machine.hold("long"), machine.incident("a", 100)
     machine.sleep(2 * MINUTE_MS)
     machine.incident("a", 100)
@@ -123,7 +125,7 @@ def test_reading_a_period_finds_long_holds_and_skips_later_rows(machine):
     ("name", "part"),
     [("shop/order/7", "shop/"), ("/app/x", "/app/"), ("cache:a", "cache:"), ("order-7", "order"), ("fe09-1c", "")],
 )
-def test_first_part_of_a_name(name, part):
+def test_history_groups_a_lock_name_by_its_first_segment(name, part):
     assert Summary().part_of(name, 8) == part
 
 
@@ -147,7 +149,7 @@ def test_quick_change_of_leader_is_no_outage(machine):
     assert outages(machine.node.view) == []
 
 
-def test_jump_of_the_leaders_wall_clock_is_only_a_possible_outage(machine):
+def test_leader_wall_clock_jump_is_recorded_as_an_unconfirmed_outage(machine):
     machine.hold("a")
     machine.wall_offset_ms += MINUTE_MS
     machine.sleep(5)
@@ -156,7 +158,7 @@ def test_jump_of_the_leaders_wall_clock_is_only_a_possible_outage(machine):
 
 
 @pytest.mark.parametrize("error_ms", [DAY_MS, -DAY_MS])
-def test_leader_with_a_wrong_clock_causes_no_outage_and_hides_no_period(machine, error_ms):
+def test_leader_with_a_wrong_clock_records_no_outage_and_hides_no_history(machine, error_ms):
     machine.sleep(10 * MINUTE_MS)
     machine.fail_over(error_ms)
     machine.sleep(MINUTE_MS)
@@ -168,7 +170,7 @@ def test_leader_with_a_wrong_clock_causes_no_outage_and_hides_no_period(machine,
     assert [each.duration_ms for each in outages(machine.node.view)] == [20_000]
 
 
-def test_outage_under_an_older_release_is_a_possible_one(machine):
+def test_outage_in_history_written_by_an_older_lockd_is_reported_as_unconfirmed(machine):
     machine.fail_over(20_000)
     upgraded = Node(machine.state, machine.node.old_records())
     assert [(each.duration_ms, each.is_certain) for each in outages(upgraded.view)] == [(20_000, False)]
@@ -189,7 +191,7 @@ def test_idle_time_before_an_outage_does_not_count_as_part_of_it():
 
 
 @pytest.mark.parametrize(("names", "is_notable"), [(EXAMINED_MAX, False), (EXAMINED_MAX + 1, True)])
-def test_tree_lock_is_notable_if_it_has_too_many_wanted_names_to_examine(names, is_notable):
+def test_history_assumes_a_tree_lock_was_contended_if_it_covers_too_many_requested_names_to_check(names, is_notable):
     machine = Recording()
     earlier = machine.hold(tree("db/"))
     for number in range(names):

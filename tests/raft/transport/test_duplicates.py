@@ -21,7 +21,7 @@ async def test_duplicate_node_id_is_refused_and_reported_on_both_sides():
         assert told_real.told[told_real.told.index(("up", 1)) :] == [("up", 1)]
 
 
-async def test_a_node_notices_its_own_id_on_the_host_of_another_node():
+async def test_node_reports_a_duplicate_when_a_peer_connects_with_the_same_node_id():
     """The host of node 2 was started as node 1 too, so the two dial each other."""
 
     addresses, events = addresses_of(1, 2), Events()

@@ -96,7 +96,7 @@ async def unharmed(link: TcpLink, events: Events) -> None:
 
 
 @pytest.mark.parametrize("attack", REFUSED)
-async def test_invalid_hello_is_refused_with_the_reason(attack):
+async def test_invalid_peer_handshake_is_refused_with_the_reason(attack):
     make, reason = REFUSED[attack]
 
     async with links(1, members=3) as nodes:
@@ -112,7 +112,7 @@ async def test_invalid_hello_is_refused_with_the_reason(attack):
 
 
 @pytest.mark.parametrize("attack", CLOSED)
-async def test_garbage_is_closed_without_an_answer(attack):
+async def test_peer_connection_that_sends_garbage_is_closed_without_a_response(attack):
     async with links(1, members=3) as nodes:
         raw = await Raw.dial(nodes[1][0])
         with capture_logs() as lines:
@@ -122,7 +122,7 @@ async def test_garbage_is_closed_without_an_answer(attack):
         await unharmed(*nodes[1])
 
 
-async def test_a_refusal_is_logged_once_for_each_peer_and_reason():
+async def test_refused_handshake_is_logged_once_per_peer_and_reason():
     async with links(1, members=3) as nodes:
         with capture_logs() as lines:
             for me in (2, 2, 3, 2, 3):
@@ -132,7 +132,7 @@ async def test_a_refusal_is_logged_once_for_each_peer_and_reason():
         assert [line["peer"] for line in lines if line["event"] == "peer refused"] == [2, 3]
 
 
-async def test_a_replayed_hello_is_refused():
+async def test_replayed_peer_handshake_is_refused():
     async with links(1, members=3) as nodes:
         raw = await Raw.dial(nodes[1][0])
         recorded = framed(hello(await raw.frame()))
@@ -147,7 +147,7 @@ async def test_a_replayed_hello_is_refused():
         await unharmed(*nodes[1])
 
 
-async def test_a_hello_reflected_to_its_sender_is_refused():
+async def test_peer_handshake_reflected_to_its_sender_is_refused():
     """A dialler without the secret claims to be node 2, and replays node 1's own proof to it."""
 
     async with raw_listener() as (address, accepted):
@@ -229,7 +229,9 @@ async def refusal(raw: Raw, challenge: AcceptorHandshake) -> None:
     "impostor",
     [no_proof, reflected_proof, welcome_without_challenge, short_nonce, garbage, other_protocol, refusal],
 )
-async def test_an_impostor_that_is_dialled_gets_no_frame(impostor: Callable[[Raw, AcceptorHandshake], Awaitable[None]]):
+async def test_node_sends_no_raft_messages_to_a_listener_without_the_peer_secret(
+    impostor: Callable[[Raw, AcceptorHandshake], Awaitable[None]],
+):
     async with raw_listener() as (address, accepted):
         link, events = TcpLink(1, {**addresses_of(1), 2: address}, SECRET), Events()
         await link.start(events)
@@ -257,7 +259,7 @@ async def test_outgoing_connection_is_closed_if_the_peer_sends_a_frame_on_it():
         await link.stop()
 
 
-def test_proofs_cover_each_field_unambiguously():
+def test_peer_handshake_authentication_code_changes_with_every_field():
     base = Claim(from_node=1, to_node=2, purpose=RAFT, acceptor_nonce=b"a" * 32, dialler_nonce=b"b" * 32)
     changes: list[dict[str, Any]] = [
         {},

@@ -385,7 +385,7 @@ def test_superseding_connection_closes_all_earlier_ones(loop):
 
 
 @on_each_loop
-def test_replacement_connection_that_sends_before_the_welcome_is_closed(loop):
+def test_replacement_peer_connection_that_sends_data_before_its_handshake_ends_is_closed(loop):
     async def scenario():
         async with links(1, members=2) as nodes:
             link, events = nodes[1]
@@ -401,7 +401,7 @@ def test_replacement_connection_that_sends_before_the_welcome_is_closed(loop):
 
 
 @on_each_loop
-def test_peer_in_a_handshake_during_renewal_is_asked_to_redial(loop, authority):
+def test_peer_in_a_handshake_during_certificate_renewal_is_asked_to_reconnect(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         async with links(1, members=2, security=security.get) as nodes:
@@ -418,7 +418,7 @@ def test_peer_in_a_handshake_during_renewal_is_asked_to_redial(loop, authority):
     run_on(loop, scenario())
 
 
-def test_a_link_without_tls_cannot_be_renewed(authority):
+def test_certificate_renewal_is_rejected_on_a_peer_link_without_tls(authority):
     link = TcpLink(1, addresses_of(1), SECRET)
     with pytest.raises(ValueError, match="enabling it requires a restart"):
         link.renew(security_of(authority.ca, pair=authority.node(1)))

@@ -16,7 +16,7 @@ HOST = "db2.lockd.test"
 
 
 @on_each_loop
-def test_a_lookup_may_take_longer_than_the_handshake_timeout(loop):
+def test_peer_dns_lookup_may_take_longer_than_the_handshake_timeout(loop):
     async def scenario():
         addresses, limits = addresses_of(1, 2), LinkLimits(handshake_s=0.5)
         one, events = TcpLink(1, {**addresses, 2: (HOST, addresses[2][1])}, SECRET, limits=limits), Events()
@@ -71,7 +71,7 @@ def test_slow_dns_response_updates_the_cache_in_the_background():
         asyncio.run(scenario())
 
 
-def test_the_cache_survives_an_outage_but_not_the_removal_of_the_name():
+def test_cached_peer_address_survives_a_dns_outage_but_not_removal_of_its_dns_record():
     async def scenario():
         resolver = Resolver()
 
@@ -92,6 +92,6 @@ def test_the_cache_survives_an_outage_but_not_the_removal_of_the_name():
         asyncio.run(scenario())
 
 
-def test_an_invalid_name_is_an_ordinary_failure():
+def test_resolving_an_invalid_host_name_raises_gaierror():
     with pytest.raises(socket.gaierror, match="not a valid host name"):
         asyncio.run(Resolver().resolve("a" * 70 + ".invalid"))

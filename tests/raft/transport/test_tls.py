@@ -56,7 +56,7 @@ def reasons(lines, peer: int | None) -> set[str]:
 
 
 @on_each_loop
-def test_links_exchange_frames_and_snapshots(loop, security):
+def test_peers_exchange_frames_and_snapshots_over_tls(loop, security):
     async def scenario():
         data = random.Random(5).randbytes(5 * 1024 * 1024)
         async with links(3, security=security, body=body_of(data)) as nodes:

@@ -185,7 +185,7 @@ async def test_oversized_frame_closes_its_connection_and_is_logged_once():
         assert [line["reason"] for line in mine] == ["frame of 16777217 bytes, at most 16777216 are accepted"]
 
 
-async def test_a_newer_connection_supersedes_the_older():
+async def test_new_connection_from_a_peer_closes_its_previous_one():
     async with links(1, members=3) as nodes:
         link, events = nodes[1]
         old = await Raw.authenticated(link, 2)
@@ -295,7 +295,7 @@ def test_a_lost_connection_is_redialled_at_once_and_failures_back_off():
     assert pause.after_loss(lived_s=1.0) == 0.0
 
 
-async def test_sockets_notice_a_peer_that_vanished():
+async def test_peer_sockets_enable_tcp_keepalive_nodelay_and_user_timeout():
     async with pair() as ((one, _), (two, _)):
         dialled = one._diallers[2]._connection
         assert dialled is not None

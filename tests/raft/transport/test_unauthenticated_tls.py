@@ -109,7 +109,7 @@ def test_pending_tls_handshakes_are_limited_and_do_not_block_peers(loop, securit
 
 @pytest.mark.slow
 @on_each_loop
-def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security):
+def test_tls_handshake_memory_is_freed_without_the_garbage_collector(loop, security):
     """The daemon runs the garbage collector rarely, so surviving a flood must not depend on it."""
 
     def alive():

@@ -46,7 +46,7 @@ def reasons(response):
     return {gap.reason for gap in response.coverage.gaps}
 
 
-async def test_incident_and_totals_outlast_the_routine_rows():
+async def test_report_keeps_contention_and_totals_after_uncontended_holds_are_pruned_from_history():
     night = recording(routine_bytes=10_000)
     incident(night, 10)
     short_holds(night, "shop/order/", 600)
@@ -64,7 +64,7 @@ async def test_incident_and_totals_outlast_the_routine_rows():
         assert (deeper.totals.holds, deeper.coverage.complete, reasons(deeper)) == (0, False, {pb.GAP_ROUTINE})
 
 
-async def test_timeline_lists_a_quiet_application_beside_the_totals_of_a_busy_one(monkeypatch):
+async def test_lock_timeline_lists_the_locks_of_a_quiet_prefix_but_only_totals_for_a_busy_one(monkeypatch):
     monkeypatch.setattr("lockd.server.reports.routine.LISTED_MAX", 20)
     night = recording()
     short_holds(night, "shop/", 50)
@@ -82,7 +82,7 @@ async def test_timeline_lists_a_quiet_application_beside_the_totals_of_a_busy_on
     ("held", "wanted"),
     [("a/b", ["a/b"]), (tree("a/"), ["a/b"]), (slots("a/b", of=1), [slots("a/b", of=1)]), ("a/b", ["a/a", "a/b"])],
 )
-async def test_report_and_timeline_name_the_holder_that_turned_attempts_away(held, wanted):
+async def test_report_and_timeline_name_the_holder_that_caused_lock_requests_to_be_refused(held, wanted):
     night = recording()
     (token,) = night.entry(10, lock(held, owner="hung"))
     for minute in range(1, 6):
@@ -99,7 +99,7 @@ async def test_report_and_timeline_name_the_holder_that_turned_attempts_away(hel
             assert {group.holder.owner for group in row.refusals} == {"hung"}
 
 
-async def test_refused_attempt_counts_once_for_each_owner_that_still_holds_the_lock():
+async def test_report_counts_a_refused_lock_request_once_for_each_blocking_owner():
     async with running() as node:
         for owner in ("ann", "ann", "bob"):
             await node.lock("a", mode=pb.SHARED, owner=owner)
@@ -112,7 +112,7 @@ async def test_refused_attempt_counts_once_for_each_owner_that_still_holds_the_l
         assert report.totals.refused == 1
 
 
-async def test_totals_and_refusals_reveal_nothing_outside_the_callers_prefix():
+async def test_report_totals_and_refused_requests_reveal_nothing_outside_the_callers_prefix():
     night = recording(routine_bytes=1)
     short_holds(night, "secret/", 20)
     short_holds(night, "ci/", 3)
@@ -125,7 +125,7 @@ async def test_totals_and_refusals_reveal_nothing_outside_the_callers_prefix():
         assert not any(word in f"{report}{timeline}" for word in ("secret", "spy"))
 
 
-async def test_outage_counts_as_waiting_and_is_blamed_on_nobody():
+async def test_report_counts_a_cluster_outage_as_wait_time_but_attributes_it_to_no_holder():
     night = recording()
     (token,) = night.entry(1_000, lock("a", owner="ann"), lock("a", owner="bob", wait_ms=-1))
     night.entry(2_000)
@@ -145,7 +145,7 @@ async def test_outage_counts_as_waiting_and_is_blamed_on_nobody():
         assert not (await node.call("Report", until_unix_ms=START + 1_500)).coverage.outages
 
 
-async def test_node_without_a_leader_does_not_claim_to_know_the_present():
+async def test_report_from_a_leaderless_node_marks_the_latest_period_as_incomplete():
     night = recording()
     incident(night, 10)
     async with serving(night, leads=False) as node:
@@ -158,7 +158,7 @@ async def test_node_without_a_leader_does_not_claim_to_know_the_present():
 @pytest.mark.parametrize(
     ("retention", "reason"), [({"notable_bytes": 500}, pb.GAP_DROPPED), ({"notable_ms": HOUR_MS}, pb.GAP_EXPIRED)]
 )
-async def test_period_of_a_deleted_incident_is_a_gap(retention, reason):
+async def test_report_marks_the_period_of_pruned_contention_history_as_incomplete(retention, reason):
     night = recording(**retention)
     for minute in range(1, 6):
         incident(night, minute * MINUTE_MS, "harmless", 10)
@@ -171,7 +171,7 @@ async def test_period_of_a_deleted_incident_is_a_gap(retention, reason):
         assert [bucket.complete for bucket in buckets] == [False, True]
 
 
-async def test_follower_that_cannot_catch_up_declares_a_gap(monkeypatch):
+async def test_report_from_a_follower_that_cannot_catch_up_is_marked_incomplete(monkeypatch):
     async with running(leads=False) as node:
         monkeypatch.setattr("lockd.server.services.reports.CATCH_UP_S", 0.01)
         monkeypatch.setattr(type(node.replica), "reaches_leader", True)
@@ -179,7 +179,7 @@ async def test_follower_that_cannot_catch_up_declares_a_gap(monkeypatch):
         assert (report.coverage.complete, reasons(report)) == (False, {pb.GAP_NO_CONTACT})
 
 
-async def test_long_period_of_polling_fits_in_little_memory(monkeypatch):
+async def test_report_on_hours_of_lock_polling_stays_within_its_memory_limit(monkeypatch):
     monkeypatch.setattr("lockd.server.reports.source.MEMORY_MAX_BYTES", 30_000)
     night = recording()
     (token,) = night.entry(10, lock("a", owner="primary"))

@@ -72,7 +72,7 @@ async def test_report_agrees_with_the_responses_to_real_calls() -> None:
         assert report.coverage.staleness.applied_index
 
 
-async def test_the_timeline_filters_pages_and_resolves_merged_spans_on_zooming_in() -> None:
+async def test_lock_timeline_supports_filtering_pagination_and_zooming() -> None:
     async with running(records=night().records()) as node:
 
         async def labels(**fields: Any) -> list[str]:
@@ -111,7 +111,7 @@ async def test_the_owner_filter_of_the_timeline_is_exact() -> None:
 
 
 @pytest.mark.parametrize("bar_bytes", [timeline.BAR_BYTES, 20])
-async def test_a_timeline_stays_within_its_size_and_keeps_the_longest_span(
+async def test_lock_timeline_stays_within_its_size_limit_and_keeps_the_longest_interval(
     monkeypatch: pytest.MonkeyPatch, bar_bytes: int
 ) -> None:
     monkeypatch.setattr(timeline, "BARS_MAX", 400)
@@ -143,7 +143,7 @@ async def test_report_times_are_correct_after_cluster_downtime() -> None:
             assert {bucket.held for bucket in buckets} == {1}
 
 
-async def test_a_caller_sees_only_its_prefixes() -> None:
+async def test_reports_show_only_locks_within_the_callers_prefixes() -> None:
     async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="secret", owner="spy")
         wants = [pb.Want(name="secret"), pb.Want(name="ci/x")]
@@ -166,7 +166,7 @@ async def test_a_caller_sees_only_its_prefixes() -> None:
                 await ask(node, "w" * 40, call, **{field: "ci/x"})
 
 
-async def test_a_name_above_the_callers_prefix_reveals_nothing_unless_it_is_a_tree() -> None:
+async def test_reports_hide_a_non_tree_lock_above_the_callers_prefix() -> None:
     async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="ci", owner="spy")
         await ask(node, ADMIN, "Lock", name="ci", owner="late", wait_ms=5)
@@ -201,7 +201,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
-async def test_bad_input_is_refused_with_its_field_and_limit() -> None:
+async def test_invalid_contention_report_request_is_refused_with_the_field_name_and_limit() -> None:
     async with running() as node:
         for call, fields, message in BAD_INPUT:
             with pytest.raises(Refusal, match="INVALID_ARGUMENT") as refusal:
@@ -209,7 +209,7 @@ async def test_bad_input_is_refused_with_its_field_and_limit() -> None:
             assert message in refusal.value.message
 
 
-async def test_extreme_but_valid_periods_get_answers() -> None:
+async def test_reports_accept_extreme_but_valid_time_ranges() -> None:
     periods = [{"from_unix_ms": 1}, {"until_unix_ms": 1}, {"until_unix_ms": 2**64 - 1}, {"duration_ms": 1}]
 
     async with running() as node:
@@ -236,7 +236,7 @@ async def test_a_report_that_exceeds_a_limit_is_refused(
         assert (await node.call("Report")).totals.holds == 2_000
 
 
-async def test_locks_are_served_while_reports_queue_and_cancelled_reports_free_their_places(
+async def test_full_report_queue_does_not_block_locking_and_is_freed_by_cancellation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     started: list[Any] = []

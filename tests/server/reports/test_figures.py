@@ -131,7 +131,7 @@ def test_generated_histories_exercise_every_total_of_holds_and_waits() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_blockers_match_the_reference_model(seed: int) -> None:
+def test_reported_blockers_of_a_lock_wait_match_the_reference_model(seed: int) -> None:
     story, expected = story_of(seed), expected_of(seed, views_of(seed)[0])
     for wait, caused in list(expected.caused.items())[::3]:
         request = pb.BlockersRequest(name=wait.wants[-1].name, owner=wait.request.owner, began_ms=wait.start)
@@ -143,7 +143,7 @@ def test_blockers_match_the_reference_model(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_activity_matches_the_reference_model(seed: int) -> None:
+def test_lock_activity_histogram_matches_the_reference_model(seed: int) -> None:
     _, start, stop = view = views_of(seed)[2]
     expected = expected_of(seed, view)
     found = computed(story_of(seed), *view, lambda selection: activity(selection, 7)).buckets
@@ -163,7 +163,7 @@ def test_activity_matches_the_reference_model(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("by_owner", [False, True])
-def test_the_timeline_shows_or_counts_every_span_once(seed: int, by_owner: bool) -> None:
+def test_lock_timeline_shows_or_counts_every_hold_and_wait_once(seed: int, by_owner: bool) -> None:
     view = views_of(seed)[1]
     expected = expected_of(seed, view)
     layout = Layout(by_owner=by_owner, name_contains="", owner_contains="", offset=0, limit=200, columns=1 + seed)
@@ -195,7 +195,7 @@ def test_the_timeline_shows_or_counts_every_span_once(seed: int, by_owner: bool)
 # -- the examples of docs/reports.md, with figures that were worked out separately
 
 
-def test_each_holder_in_a_queue_is_blamed_for_those_behind_it() -> None:
+def test_report_attributes_wait_time_to_each_successive_holder_of_a_lock() -> None:
     story = Story()
     ann, bob, eve = story.ask(10, "ann", "a"), story.ask(20, "bob", "a"), story.ask(30, "eve", "a")
     story.finish(100, ann)
@@ -204,7 +204,7 @@ def test_each_holder_in_a_queue_is_blamed_for_those_behind_it() -> None:
     assert blame_of(story) == {"ann": 80 + 70, "bob": 5}
 
 
-def test_shared_holders_split_the_blame_also_for_a_reader_behind_the_writer() -> None:
+def test_report_splits_wait_time_among_shared_holders_even_for_a_reader_behind_a_writer() -> None:
     story = Story()
     ann, bob = story.ask(1, "ann", shared("a")), story.ask(2, "bob", shared("a"))
     writer = story.ask(10, "writer", "a")
@@ -215,7 +215,7 @@ def test_shared_holders_split_the_blame_also_for_a_reader_behind_the_writer() ->
     assert blame_of(story) == {"ann": 10 + 5, "bob": 10 + 5 + 2 * 20, "writer": 7}
 
 
-def test_a_wait_behind_a_set_is_blamed_on_the_holder_of_the_sets_other_lock() -> None:
+def test_wait_behind_a_lock_set_is_attributed_to_the_holder_of_its_other_lock() -> None:
     story = Story()
     story.ask(1, "ann", "a")
     story.ask(10, "both", "a", "b")
@@ -246,7 +246,7 @@ def test_a_tree_lock_waits_for_the_holders_beneath_it_and_then_blocks_the_names_
     assert (row.worst.name, row.worst.tree, row.caused_wait_ms) == ("db/", True, 7)
 
 
-def test_slot_holders_are_blamed_unless_another_lock_of_the_set_is_held() -> None:
+def test_wait_is_attributed_to_semaphore_holders_only_while_no_other_requested_lock_is_held() -> None:
     story, slot = Story(), Want("gpu", Mode.SLOTS)
     ann, _, eve = story.ask(1, "ann", slot), story.ask(2, "bob", slot), story.ask(3, "eve", "data")
     story.ask(10, "both", slot, "data")
@@ -255,7 +255,7 @@ def test_slot_holders_are_blamed_unless_another_lock_of_the_set_is_held() -> Non
     assert blame_of(story) == {"eve": 7, "ann": 10, "bob": 10}
 
 
-def test_a_lock_delay_is_unattributed() -> None:
+def test_report_attributes_waiting_during_a_lock_delay_to_no_holder() -> None:
     story = Story()
     ann = story.ask(1, "ann", "a", lock_delay_ms=30)
     bob = story.ask(10, "bob", "a")
@@ -265,7 +265,7 @@ def test_a_lock_delay_is_unattributed() -> None:
     assert (blame_of(story), report_of(story).totals.unattributed_ms) == ({"ann": 10}, 40)
 
 
-def test_the_work_does_not_multiply_with_the_length_of_a_queue_of_different_sets() -> None:
+def test_wait_attribution_cost_is_not_quadratic_in_a_queue_of_different_lock_sets() -> None:
     def pauses(size: int) -> int:
         story = Story()
         readers = [story.ask(1, "reader", shared("a")) for _ in range(size)]
@@ -293,7 +293,7 @@ def test_the_work_does_not_multiply_with_the_length_of_a_queue_of_different_sets
         (["1/2", "3/4"], {}),
     ],
 )
-def test_patterns_sum_up_the_names_that_they_match(names: list[str], patterns: dict[str, int]) -> None:
+def test_report_sums_contention_by_lock_name_pattern(names: list[str], patterns: dict[str, int]) -> None:
     locks = [Contention(name, waited_ms=10, waits=3, longest_wait_ms=4, timeouts=1) for name in names]
     assert result_of(top_patterns(locks, 10)) == [
         Contention(name, False, 10 * count, 3 * count, 4, count, count) for name, count in patterns.items()

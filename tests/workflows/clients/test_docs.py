@@ -18,7 +18,7 @@ PAGE = DOCS / "ensembl-clients.md"
 
 
 @pytest.mark.timeout(300)
-def test_the_examples_print_the_documented_output(tmp_path: Path, events: Events) -> None:  # noqa: F811
+def test_workflow_client_examples_print_the_documented_output(tmp_path: Path, events: Events) -> None:  # noqa: F811
     handovers, others = tmp_path / "handovers", tmp_path / "events"
     handovers.mkdir()
     others.mkdir()

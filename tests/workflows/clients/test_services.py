@@ -121,7 +121,9 @@ def test_delete_succeeds_if_its_retry_finds_the_job_gone(server: Server) -> None
         (500, ServiceError),
     ],
 )
-def test_refusal_raises_its_reason_without_a_retry(server: Server, status: int, error: type[Exception]) -> None:
+def test_handover_client_raises_the_servers_error_for_a_refused_request_without_retrying(
+    server: Server, status: int, error: type[Exception]
+) -> None:
     server.answers = [(status, {"error": "because"})]
     with pytest.raises(error, match="because"):
         HandoverClient(server.uri).list_handovers()
@@ -144,7 +146,9 @@ def test_no_answer_error_explains_how_to_find_or_retry_the_submission() -> None:
         EventClient(uri, timeout=0.3).submit_event({"type": "a", "genome": "x"}, id="mine")
 
 
-def test_token_is_not_sent_to_proxies_redirects_or_remote_http(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_access_token_is_not_sent_to_proxies_redirects_or_remote_http(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     server.answers = [(200, [])]
     monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_port()}")
     HandoverClient(server.uri, token=TOKEN).list_handovers(100)
@@ -239,7 +243,7 @@ def test_a_summary_has_the_last_handover_of_each_database(caplog: pytest.LogCapt
     assert "Handover successful: done on 2026-12-18 05:00" in caplog.text
 
 
-def test_no_password_is_logged(server: Server, caplog: pytest.LogCaptureFixture) -> None:
+def test_handover_client_does_not_log_the_database_password(server: Server, caplog: pytest.LogCaptureFixture) -> None:
     server.answers = [(200, "t")]
     with caplog.at_level("DEBUG"):
         HandoverClient(server.uri).submit_handover(SPEC)

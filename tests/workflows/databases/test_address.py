@@ -45,7 +45,7 @@ def test_a_file_has_one_lock_by_whichever_path_it_is_reached(tmp_path: Path, mon
 
 
 @pytest.mark.parametrize("password", [SECRET, f"{SECRET}@:/?#%", f"ü{SECRET}"])
-def test_a_password_is_kept_and_never_shown(password: str) -> None:
+def test_database_address_keeps_its_password_but_omits_it_when_printed(password: str) -> None:
     from urllib.parse import quote
 
     address = Address.of(f"mysql://ada:{quote(password, safe='')}@db1/x")

@@ -43,7 +43,7 @@ def test_database_can_be_inspected_and_dropped(database: Address) -> None:
     assert len(asked) == 1
 
 
-def test_drop_keeps_the_database_if_its_check_raises(database: Address) -> None:
+def test_database_is_not_dropped_if_the_check_callback_raises(database: Address) -> None:
     def refuse() -> None:
         raise RuntimeError("lost")
 

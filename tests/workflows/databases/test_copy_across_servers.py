@@ -96,7 +96,9 @@ def test_a_random_database_is_copied_exactly_and_any_damage_is_caught(servers, n
     drop(source)
 
 
-def test_tables_and_objects_work_on_the_target(servers: list[Address], new_name: Callable[[], str]) -> None:
+def test_tables_views_and_routines_work_after_a_copy_to_another_server(
+    servers: list[Address], new_name: Callable[[], str]
+) -> None:
     source, target = (server.with_name(new_name()) for server in servers)
     create(source, COMMON, PORTABLE)
     for _ in range(2):  # The second copy replaces a target that has objects.
@@ -113,7 +115,7 @@ def test_tables_and_objects_work_on_the_target(servers: list[Address], new_name:
     assert rows(target, "SELECT * FROM exon") == [(71,)]
 
 
-def test_defaults_that_the_server_prints_inexactly_are_kept(servers: list[Address], new_name) -> None:
+def test_database_copy_keeps_column_defaults_that_the_server_prints_inexactly(servers: list[Address], new_name) -> None:
     source, target = (server.with_name(new_name()) for server in servers)
     script = """CREATE TABLE t (a VARCHAR(9) NOT NULL DEFAULT '😀''?', b CHAR(1) DEFAULT '?',
         c FLOAT NOT NULL DEFAULT -0.123456789, d FLOAT DEFAULT 1.2345678e30, e FLOAT DEFAULT 1.5);
@@ -128,7 +130,7 @@ def test_defaults_that_the_server_prints_inexactly_are_kept(servers: list[Addres
     assert dump(target) == dump(source)
 
 
-def test_labels_that_the_server_prints_inexactly_are_kept_or_refused(mariadb, mysql8, new_name) -> None:
+def test_emoji_enum_and_set_labels_are_copied_from_mariadb_and_refused_from_mysql8(mariadb, mysql8, new_name) -> None:
     script = "CREATE TABLE t (e ENUM('?', 'a😀'), s SET('b', '😀')); INSERT INTO t VALUES (2, 3);"
     source, target = create(mariadb.with_name(new_name()), script, PORTABLE), mariadb.with_name(new_name())
     copy(source, target, TOKEN)
@@ -139,7 +141,9 @@ def test_labels_that_the_server_prints_inexactly_are_kept_or_refused(mariadb, my
         copy(source, target, TOKEN)
 
 
-def test_a_question_mark_in_a_mysql_label_is_accepted_only_if_it_is_real(mysql8, new_name) -> None:
+def test_check_copy_accepts_a_question_mark_in_a_mysql_enum_unless_it_may_hide_another_character(
+    mysql8, new_name
+) -> None:
     script = """CREATE TABLE t (used ENUM('a', '?'), bits SET('a', 'b', '?'), unused ENUM('a', '?'),
         emoji ENUM('a', '😀')); INSERT INTO t VALUES (2, 5, 1, 1);"""
     source, target = create(mysql8.with_name(new_name()), script, PORTABLE), mysql8.with_name(new_name())
@@ -167,7 +171,9 @@ def test_mysql_client_copies_mysql8_types(mysql8: Address, new_name: Callable[[]
     assert dump(target) == dump(source)
 
 
-def test_fingerprint_detects_a_change_despite_cached_statistics(mysql8: Address, new_name: Callable[[], str]) -> None:
+def test_database_fingerprint_detects_a_change_despite_cached_mysql_statistics(
+    mysql8: Address, new_name: Callable[[], str]
+) -> None:
     source = create(mysql8.with_name(new_name()), "CREATE TABLE gene (id INT); INSERT INTO gene VALUES (1);")
     rows(source, "SHOW TABLE STATUS")
     before = fingerprint_of(source)
@@ -192,7 +198,7 @@ def test_check_copy_names_unsupported_features(mariadb: Address, mysql8: Address
     assert "near 'uuid" in uuid
 
 
-def test_a_value_that_the_target_would_alter_is_refused(mariadb, mysql8, new_name) -> None:
+def test_database_copy_fails_if_the_target_server_alters_a_value(mariadb, mysql8, new_name) -> None:
     script = "CREATE TABLE t (id INT, score DOUBLE); INSERT INTO t VALUES (1, -0e0);"
     source = create(mysql8.with_name(new_name()), script, PORTABLE)
     with pytest.raises(CopyDiffers, match="table t has different values in score$"):
@@ -206,7 +212,7 @@ def documented_privileges(user: str) -> str:
     return ", ".join(dict.fromkeys(re.findall(r"`([A-Z ]+)`", "".join(cells))))
 
 
-def test_the_privileges_in_the_manual_are_enough(servers: list[Address], new_name) -> None:
+def test_documented_mysql_privileges_are_enough_to_copy_a_database(servers: list[Address], new_name) -> None:
     source, target = (server.with_name(new_name()) for server in servers)
     create(source, COMMON, PORTABLE)
     reader = changed(source, user=source.name, password="a\nb#")

@@ -73,7 +73,9 @@ def test_a_damaged_copy_cannot_replace_its_target(source: Address, target: Addre
 @pytest.mark.parametrize(
     "change", ["UPDATE gene SET a = 'AB' WHERE id = 1", "ALTER TABLE gene DROP note", "DROP TABLE gene"]
 )
-def test_a_source_that_changes_during_the_copy_is_noticed(source: Address, target: Address, change: str) -> None:
+def test_mysql_copy_fails_if_the_source_changes_after_the_copy_is_planned(
+    source: Address, target: Address, change: str
+) -> None:
     job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Heartbeat())
     with open_session(source) as execute:
         execute(change)
@@ -83,7 +85,9 @@ def test_a_source_that_changes_during_the_copy_is_noticed(source: Address, targe
     restore(target, TOKEN)
 
 
-def test_invalid_dates_and_history_are_copied(mariadb: Address, target: Address, new_name: Callable[[], str]) -> None:
+def test_database_copy_keeps_invalid_dates_and_the_history_of_system_versioned_tables(
+    mariadb: Address, target: Address, new_name: Callable[[], str]
+) -> None:
     script = """
         SET sql_mode = 'ALLOW_INVALID_DATES';
         CREATE TABLE sample (taken DATE, id UUID, ip INET4);
@@ -122,7 +126,7 @@ def test_global_server_settings_do_not_affect_a_copy(mariadb: Address, source: A
     assert rows(target, "SELECT * FROM gene") == rows(source, "SELECT * FROM gene")
 
 
-def test_a_row_that_no_statement_can_hold_is_refused(source: Address, target: Address) -> None:
+def test_database_copy_refuses_a_table_row_too_large_for_max_allowed_packet(source: Address, target: Address) -> None:
     with open_session(source) as execute:
         execute("CREATE TABLE large (a LONGBLOB) ENGINE=MyISAM SELECT REPEAT(X'00', @@max_allowed_packet - 100) AS a")
     with pytest.raises(Failed, match="table large has a row too large for max_allowed_packet"):
@@ -149,7 +153,7 @@ def test_tables_are_copied_in_parallel_and_a_stop_ends_them_all(mariadb, source:
 
 
 @given(st.lists(st.binary(max_size=30).map(lambda row: row.replace(b"\x1a", b"") + b"\x1a\n")), st.integers(3, 40))
-def test_batches_hold_whole_rows_and_respect_their_size(stream: list[bytes], size: int) -> None:
+def test_mysql_copy_batches_contain_whole_table_rows_and_respect_the_size_limit(stream: list[bytes], size: int) -> None:
     batches = list(mysql_rows._batches(BytesIO(b"".join(stream) + b"(cut off").read, size))
     assert b"".join(batches) == b"".join(stream)
     assert all(batch.endswith(b"\x1a\n") and (len(batch) <= size or batch in stream) for batch in batches)

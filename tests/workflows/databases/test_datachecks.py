@@ -74,7 +74,7 @@ def test_group_runs_its_own_datachecks_and_the_common_ones(database: Address, tm
     assert problems(database, found, ["variation"]) == []
 
 
-def test_a_query_that_fails_or_takes_too_long_is_a_problem(database: Address, tmp_path: Path) -> None:
+def test_datacheck_reports_a_query_that_fails_or_times_out(database: Address, tmp_path: Path) -> None:
     endless = (
         "WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 100000000) SELECT COUNT(*) FROM n"
         if database.engine == "sqlite"

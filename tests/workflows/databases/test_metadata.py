@@ -46,7 +46,7 @@ def kinds(loaded: metadata.Loaded) -> list[tuple[str, str]]:
     return [(event["type"], event["genome"]) for event in loaded.events]
 
 
-def test_load_emits_events_for_new_genome_data(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_metadata_load_emits_events_for_new_genome_data(store: Address, handed_over: Callable[..., Address]) -> None:
     def load(token: str, assembly: str, genebuild: str) -> list[tuple[str, str]]:
         database = handed_over("zea_mays_core_100_7", ("zea_mays", assembly, genebuild))
         return kinds(metadata.load(store, database, token=token, release=100))
@@ -62,7 +62,9 @@ def test_load_emits_events_for_new_genome_data(store: Address, handed_over: Call
     assert load("e", "B74", "2020-03") == [("new_assembly", "zea_mays")], "what d had loaded never stayed"
 
 
-def test_a_collection_has_events_for_each_species(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_metadata_load_of_a_multi_species_database_emits_events_for_each_species(
+    store: Address, handed_over: Callable[..., Address]
+) -> None:
     name = "bacteria_0_collection_core_47_100_1"
     metadata.load(store, handed_over(name, ("e_coli", "1", "1"), ("b_subtilis", "1", "1")), token="a", release=100)
     database = handed_over(name, ("e_coli", "1", "2"), ("b_subtilis", "1", "1"), ("s_aureus", "1", "1"))
@@ -86,13 +88,15 @@ def test_non_core_database_emits_an_event_of_type_other(
     assert kinds(metadata.load(store, handed_over(name), token="a", release=100)) == [("other", genome)]
 
 
-def test_load_accepts_a_copy_with_a_nonstandard_name(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_metadata_load_accepts_a_database_copy_with_a_nonstandard_name(
+    store: Address, handed_over: Callable[..., Address]
+) -> None:
     source = handed_over("zea_mays_core_100_7")
     loaded = metadata.load(store, handed_over("zea_mays_core_100_7_staged"), token="a", release=100, source=source)
     assert kinds(loaded) == [("new_genome", "zea_mays"), ("new_assembly", "zea_mays")]
 
 
-def test_a_new_assembly_supersedes_the_former_one_of_the_same_release(
+def test_database_of_a_new_genome_assembly_supersedes_the_previous_one_of_its_ensembl_release(
     store: Address, handed_over: Callable[..., Address]
 ) -> None:
     for name in ("x_core_99_7", "x_core_100_7", "x_variation_100_7", "xy_core_100_7"):
@@ -107,7 +111,9 @@ def test_a_new_assembly_supersedes_the_former_one_of_the_same_release(
     assert metadata.superseded(store, new) == []
 
 
-def test_load_is_recorded_in_the_lockd_loads_table(store: Address, handed_over: Callable[..., Address]) -> None:
+def test_metadata_load_is_recorded_in_the_lockd_loads_table(
+    store: Address, handed_over: Callable[..., Address]
+) -> None:
     database = handed_over("zea_mays_core_100_7", ("zea_mays", "7", "1"))
     source = Address.of("mysql://u:S3cret@db1/zea_mays_core_100_7")
     metadata.load(store, database, token="a", release=100, contact="ada@example.org", comment="ü", source=source)

@@ -106,7 +106,9 @@ def test_a_database_with_the_longest_name_can_be_copied(mariadb: Address, source
     assert described(target) == described(source)
 
 
-def test_objects_of_an_unknown_definer_get_the_copying_user(mariadb: Address, source: Address, target: Address) -> None:
+def test_views_and_procedures_with_an_unknown_definer_work_after_a_database_copy(
+    mariadb: Address, source: Address, target: Address
+) -> None:
     with open_session(source) as execute:
         execute("CREATE DEFINER=ghost@nowhere SQL SECURITY DEFINER VIEW haunted AS SELECT gene_id FROM gene")
         execute("CREATE DEFINER=ghost@nowhere PROCEDURE haunt() SELECT 1")
@@ -137,13 +139,13 @@ def test_password_with_special_characters_works_and_is_not_in_the_process_list(
 
 @pytest.mark.parametrize("field", ["user", "password"])
 @pytest.mark.parametrize("value", ["x" * 5000, "a\0b"], ids=["long", "NUL"])
-def test_a_value_that_an_option_file_cannot_hold_is_refused(field: str, value: Any) -> None:
+def test_mysql_connection_setting_that_is_too_long_or_contains_nul_is_refused(field: str, value: Any) -> None:
     address = changed(Address.of("mysql://ada@127.0.0.1:1/unused"), **{field: value})
     with pytest.raises(Failed, match=f"the {field} contains a NUL character or is longer than 4000 bytes"):
         run(address, b"SELECT 1")
 
 
-def test_a_swap_that_an_earlier_version_began_can_be_undone(mariadb: Address, target: Address) -> None:
+def test_mysql_table_swap_begun_by_an_older_lockd_release_can_be_rolled_back(mariadb: Address, target: Address) -> None:
     """Up to version 0.4.5, the notes held the objects as a script for the command-line client."""
     old = swap.working_names(target, "0123abcd").old
     script = "ALTER DATABASE CHARACTER SET latin1;\nDELIMITER ;;\nCREATE PROCEDURE former() BEGIN SELECT 7; END ;;\n"
@@ -159,7 +161,7 @@ def test_a_swap_that_an_earlier_version_began_can_be_undone(mariadb: Address, ta
     assert rows(target, "CALL former()") == [(7,)]
 
 
-def test_a_target_in_use_is_waited_for_and_keeps_its_triggers(
+def test_replacing_a_mysql_database_in_use_raises_try_again_and_leaves_it_unchanged(
     source: Address, target: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("lockd.workflows.databases.mysql.swap.IN_USE_S", 1)
@@ -190,14 +192,16 @@ def test_broken_view_is_refused_in_the_source_and_dropped_from_the_target(source
         copy(source, target, TOKEN)
 
 
-def test_foreign_keys_from_elsewhere_are_not_lost(mariadb: Address, source: Address, target: Address) -> None:
+def test_copy_is_refused_if_another_database_has_a_foreign_key_to_the_target(
+    mariadb: Address, source: Address, target: Address
+) -> None:
     other = mariadb.with_name(target.name + "2")
     create(other, f"CREATE TABLE t (a INT, FOREIGN KEY (a) REFERENCES `{target.name}`.gene (gene_id));")
     with pytest.raises(Failed, match=f"foreign key of {other.name}/t"):
         copy(source, target, TOKEN)
 
 
-def test_a_killed_worker_does_not_disturb_the_next(source: Address, target: Address) -> None:
+def test_database_copy_succeeds_after_the_previous_worker_was_killed_mid_copy(source: Address, target: Address) -> None:
     """The last statements of the killed worker may still be running on the server."""
     with open_session(source) as execute:
         execute("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_300000")
@@ -243,7 +247,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
 
 
 @pytest.mark.parametrize("act", [replace, restore, finalize])
-def test_swap_operation_interrupted_at_any_point_succeeds_on_retry(
+def test_mysql_table_swap_interrupted_at_any_point_succeeds_on_retry(
     act: Callable[[Address, str], None], mariadb: Address, target: Address, new_name: Callable[[], str]
 ) -> None:
     source = create(mariadb.with_name(new_name()), OTHER)

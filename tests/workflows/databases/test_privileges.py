@@ -60,7 +60,7 @@ def test_select_on_the_source_is_enough_to_hand_over_tables(source: Address, tar
     assert described(target) == described(source)
 
 
-def test_objects_that_may_not_be_read_are_left_out_with_a_warning(source: Address, target: Address) -> None:
+def test_database_copy_skips_unreadable_schema_objects_with_a_warning(source: Address, target: Address) -> None:
     create(source, TABLES + "CREATE VIEW genes AS SELECT * FROM gene;")
     reader = user(source, "reader", f"SELECT ON {source.name}.*")
     [warning] = check_copy(reader, target).warnings
@@ -89,7 +89,7 @@ def test_missing_privileges_are_named_with_the_grants_that_supply_them(source: A
     assert described(target) == described(source)
 
 
-def test_the_privileges_of_a_default_role_count(source: Address, target: Address) -> None:
+def test_check_copy_accepts_privileges_granted_through_a_default_role(source: Address, target: Address) -> None:
     create(source, TABLES)
     with open_session(source) as execute:
         execute("CREATE OR REPLACE ROLE staging")
@@ -99,7 +99,9 @@ def test_the_privileges_of_a_default_role_count(source: Address, target: Address
     assert check_copy(source, writer).problems == []
 
 
-def test_tables_that_reach_beyond_their_database_are_refused(source: Address, target: Address, payroll: str) -> None:
+def test_check_copy_refuses_cross_database_merge_tables_and_sequence_defaults(
+    source: Address, target: Address, payroll: str
+) -> None:
     script = f"""
         CREATE TABLE merged (amount INT) ENGINE=MERGE UNION=({payroll}.pay);
         CREATE SEQUENCE numbers; CREATE TABLE numbered (id INT DEFAULT NEXTVAL(numbers));
@@ -171,7 +173,9 @@ def test_triggers_and_events_must_stay_in_their_database_or_have_a_definer(sourc
         rows(target, "INSERT INTO gene VALUES (3)")
 
 
-def test_a_definer_on_the_same_server_is_kept_if_it_may_use_the_target(source: Address, target: Address) -> None:
+def test_view_copied_within_a_server_keeps_its_definer_only_if_that_user_can_read_the_target(
+    source: Address, target: Address
+) -> None:
     create(source, TABLES)
     user(source, "either", f"SELECT ON {source.name}.*", f"SELECT ON {target.name}.*")
     user(source, "one", f"SELECT ON {source.name}.*")
@@ -232,7 +236,7 @@ def trigger(body: str, sql_mode: str = "") -> StoredObject:
         "INSERT INTO total VALUES (1) ON DUPLICATE KEY UPDATE total.n = total.n + 1",
     ],
 )
-def test_code_that_stays_in_its_database_is_accepted(body: str) -> None:
+def test_trigger_that_accesses_only_its_own_database_is_accepted(body: str) -> None:
     assert escape_of(trigger(body), "own", {"payroll"}) == ""
 
 
@@ -272,5 +276,5 @@ def test_code_that_stays_in_its_database_is_accepted(body: str) -> None:
         ("BEGIN NULL; END", "ORACLE"),
     ],
 )
-def test_code_that_may_leave_its_database_is_refused(body: str, sql_mode: str) -> None:
+def test_trigger_that_may_access_another_database_is_refused(body: str, sql_mode: str) -> None:
     assert escape_of(trigger(body, sql_mode), "own", {"payroll"})

@@ -44,7 +44,7 @@ def test_server_drops_the_temporary_database_of_a_killed_process(request, kind, 
     eventually(lambda: not beside(target))
 
 
-def test_database_that_a_server_crash_has_left_is_dropped_by_the_next_rehearsal(mariadb, new_name):
+def test_check_copy_drops_a_temporary_database_left_by_a_server_crash(mariadb, new_name):
     left = make_empty(mariadb.with_name(f"{new_name()}_lockd_0123abcd_try"))
     check_copy(create(mariadb.with_name(new_name()), TABLE), mariadb.with_name(new_name()))
     assert beside(left) == []

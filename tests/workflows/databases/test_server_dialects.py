@@ -38,7 +38,7 @@ def test_default_collation_of_mysql57_is_kept_on_mysql8(mysql57, mysql8, new_nam
     assert rows(target, query) == [("utf8mb4_general_ci",) * 4]
 
 
-def test_defaults_and_code_that_mariadb_respells_are_accepted(mysql8, mariadb, new_name):
+def test_check_copy_accepts_column_defaults_and_stored_programs_that_mariadb_reformats(mysql8, mariadb, new_name):
     script = r"""SET NAMES utf8mb4 COLLATE utf8mb4_general_ci;
         CREATE TABLE t (a TEXT DEFAULT ('x'), b INT DEFAULT (-5), c DATETIME DEFAULT (NOW()),
           d ENUM('a') CHARSET binary);
@@ -47,7 +47,7 @@ def test_defaults_and_code_that_mariadb_respells_are_accepted(mysql8, mariadb, n
     assert check_copy(create(mysql8.with_name(new_name()), script), mariadb.with_name(new_name())).problems == []
 
 
-def test_clauses_that_the_target_would_skip_are_refused_by_name(mysql8, mariadb, new_name):
+def test_check_copy_names_the_ddl_clauses_that_the_target_server_would_ignore(mysql8, mariadb, new_name):
     script = """CREATE TABLE site (height INT, spot POINT SRID 3857, KEY unused (height) INVISIBLE,
         CONSTRAINT advisory CHECK (height < 9) NOT ENFORCED);"""
     source = create(mysql8.with_name(new_name()), script)
@@ -148,6 +148,6 @@ def test_stored_programs_are_compared_by_meaning(definition, old, new, is_same):
     assert (not list(found)) == is_same
 
 
-def test_triggers_must_fire_in_the_same_order():
+def test_schema_comparison_reports_a_different_trigger_firing_order():
     triggers = [stored(TRIGGER), stored(TRIGGER.replace(" g ", " h "))]
     assert "trigger g has a different firing order" in object_differences(triggers, triggers[::-1], {}, False)

@@ -124,7 +124,7 @@ class Os:
 
 @pytest.mark.parametrize("act", [replace, restore, finalize])
 @pytest.mark.parametrize("former", ["former", None])
-def test_swap_operation_interrupted_at_any_point_succeeds_on_retry(
+def test_sqlite_file_swap_interrupted_at_any_point_succeeds_on_retry(
     tmp_path: Path, former: str | None, act: Callable[[Address, str], None]
 ) -> None:
     source, path = make(tmp_path / "s.db", "new"), tmp_path / "t.db"

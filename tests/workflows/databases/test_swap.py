@@ -87,7 +87,9 @@ def test_a_copy_replaces_its_target_and_is_finalized(source: Address, target: Ad
     assert not left_beside(target)
 
 
-def test_restore_undoes_replace_and_is_idempotent(source: Address, target: Address, former: str | None) -> None:
+def test_rolling_back_a_database_replacement_restores_the_target_and_is_idempotent(
+    source: Address, target: Address, former: str | None
+) -> None:
     restore(target, TOKEN)
     copy(source, target, TOKEN)
     replace(target, TOKEN)
@@ -98,7 +100,9 @@ def test_restore_undoes_replace_and_is_idempotent(source: Address, target: Addre
     assert not left_beside(target)
 
 
-def test_restore_before_replace_discards_the_copy(source: Address, target: Address, former: str | None) -> None:
+def test_rollback_before_the_target_is_replaced_discards_the_database_copy(
+    source: Address, target: Address, former: str | None
+) -> None:
     copy(source, target, TOKEN)
     restore(target, TOKEN)
     assert version(target) == former
@@ -107,7 +111,9 @@ def test_restore_before_replace_discards_the_copy(source: Address, target: Addre
         replace(target, TOKEN)
 
 
-def test_a_new_copy_undoes_an_unfinished_swap(source: Address, target: Address, former: str | None) -> None:
+def test_new_database_copy_rolls_back_an_unfinalized_replacement_of_its_target(
+    source: Address, target: Address, former: str | None
+) -> None:
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     copy(source, target, OTHER)
@@ -120,7 +126,7 @@ def test_a_new_copy_undoes_an_unfinished_swap(source: Address, target: Address, 
     assert not left_beside(target)
 
 
-def test_failed_check_stops_replace_restore_and_finalize_before_any_change(
+def test_database_replace_restore_and_finalize_change_nothing_if_the_check_callback_raises(
     source: Address, target: Address, former: str | None
 ) -> None:
     def refuse() -> None:
@@ -139,7 +145,7 @@ def test_failed_check_stops_replace_restore_and_finalize_before_any_change(
     assert version(target) == former
 
 
-def test_another_program_may_fill_the_scratch_database(source: Address, target: Address) -> None:
+def test_scratch_database_filled_by_another_program_can_replace_the_target(source: Address, target: Address) -> None:
     make(scratch(target, TOKEN), "by another service")
     replace(target, TOKEN)
     assert version(target) == "by another service"
@@ -158,7 +164,7 @@ def test_copy_refuses_an_invalid_source_or_target(source: Address, target: Addre
         copy(source, target, TOKEN)
 
 
-def test_progress_and_check_are_called_during_a_copy(source: Address, target: Address) -> None:
+def test_database_copy_reports_monotonic_progress_up_to_completion(source: Address, target: Address) -> None:
     shares: list[float] = []
     checks: list[None] = []
     with connected(source, write=True) as connection:

@@ -23,7 +23,7 @@ def collide(hive: Hive, emitter: int, existing: int, input: str = "") -> None:
     log(hive, emitter, f"JobAdaptor failed to store the local {job}, possibly due to a collision")
 
 
-def test_a_job_that_reuses_a_funnel_is_complete_when_that_funnel_is(either_hive):
+def test_ehive_job_that_reuses_a_fan_in_job_completes_after_that_job_and_its_descendants(either_hive):
     hive = either_hive
     first = hive.job("dump_dna", "DONE")
     funnel, (part,) = hive.fan_out(first, ["FAILED"])
@@ -41,7 +41,7 @@ def test_a_job_that_reuses_a_funnel_is_complete_when_that_funnel_is(either_hive)
     assert ehive.read_state(hive.address, second).status is Status.COMPLETE
 
 
-def test_a_job_fails_when_another_job_has_added_a_failing_job_to_its_fan(hive):
+def test_ehive_job_fails_when_another_job_adds_a_failed_job_to_its_fan_out(hive):
     first = hive.job("dump_dna", "DONE")
     hive.fan_out(first, ["RUN"])
     hive.job("part", "FAILED", led_by=hive.job("dump_dna", "DONE"), controls=1)
@@ -49,7 +49,7 @@ def test_a_job_fails_when_another_job_has_added_a_failing_job_to_its_fan(hive):
 
 
 @pytest.mark.parametrize("is_long", [False, True])
-def test_a_job_that_reuses_a_plain_job_shares_its_outcome(either_hive, is_long):
+def test_ehive_job_that_reuses_an_existing_job_shares_its_outcome(either_hive, is_long):
     hive = either_hive
     part = hive.job("part", "READY", led_by=hive.job("dump_dna", "DONE"))
     input = f'{{"files" => "{"x" * 300}"}}' if is_long else ""
@@ -65,7 +65,7 @@ def test_a_job_that_reuses_a_plain_job_shares_its_outcome(either_hive, is_long):
         assert (seen.status, seen.reused) == (expected, 1)
 
 
-def test_a_job_that_collides_with_its_own_child_reuses_nothing(hive):
+def test_ehive_job_that_duplicates_its_own_child_does_not_depend_on_unrelated_jobs(hive):
     unrelated = hive.job("part", "FAILED")
     root = hive.job("dump_dna", "DONE")
     child = hive.job("part", "DONE", led_by=root)
@@ -76,7 +76,7 @@ def test_a_job_that_collides_with_its_own_child_reuses_nothing(hive):
     assert (seen.status, seen.reused) == (Status.COMPLETE, 0)
 
 
-def test_only_the_failed_dependencies_are_reset(either_hive):
+def test_resetting_an_ehive_job_resets_only_its_failed_dependencies(either_hive):
     hive = either_hive
     unrelated, root = hive.job("part", "FAILED"), hive.job("dump_dna", "DONE")
     funnel, (done, failed) = hive.fan_out(root, ["DONE", "FAILED"])
@@ -89,7 +89,7 @@ def test_only_the_failed_dependencies_are_reset(either_hive):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shape", ["wide", "chain", "tree"])
-def test_the_work_of_the_database_is_linear_in_the_number_of_jobs(hive, shape):
+def test_ehive_query_cost_is_linear_in_the_number_of_jobs(hive, shape):
     hive.execute(
         "CREATE INDEX log_message_job_idx ON log_message (job_id)"
     )  # eHive has this one, but none on prev_job_id

@@ -14,7 +14,7 @@ from tests.workflows.event.hives import NO_REAL, REAL
 EVENT = {"event": {"type": "new_assembly", "genome": "homo_sapiens"}, "timestamp": 1}
 
 
-def test_no_worker_takes_a_job_before_it_is_started(either_hive):
+def test_added_ehive_job_stays_blocked_until_lockd_starts_it(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_peptide", EVENT)])
     assert either_hive.jobs() == {first: "SEMAPHORED", second: "SEMAPHORED"}
     assert ehive.read_state(either_hive.address, first).status is Status.SUBMITTED
@@ -43,20 +43,20 @@ def test_job_counts_are_not_updated_if_the_hive_uses_triggers(hive):
     assert hive.execute("SELECT total_job_count FROM analysis_stats WHERE analysis_id = 1")[0].total_job_count == 0
 
 
-def test_long_input_is_stored_as_extended_data(either_hive):
+def test_long_ehive_job_input_is_stored_as_extended_data(either_hive):
     event = EVENT | {"comment": "ü$@" * 400}
     (id,) = ehive.add(either_hive.address, [("dump_dna", event)])
     assert either_hive.execute("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
     assert ehive.read_state(either_hive.address, id).input == event
 
 
-def test_add_creates_no_jobs_if_one_analysis_is_unknown(either_hive):
+def test_adding_ehive_jobs_creates_none_if_one_analysis_is_unknown(either_hive):
     with pytest.raises(Failed, match="has no analysis 'dump_all'"):
         ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_all", EVENT)])
     assert either_hive.jobs() == {}
 
 
-def test_withdraw_keeps_running_and_finished_jobs(either_hive):
+def test_withdrawing_ehive_jobs_keeps_the_running_and_finished_ones(either_hive):
     ids = ehive.add(either_hive.address, [("dump_dna", EVENT | {"timestamp": n}) for n in range(4)])
     for id, status in zip(ids, ("SEMAPHORED", "READY", "RUN", "DONE"), strict=True):
         either_hive.set(id, status)
@@ -64,7 +64,7 @@ def test_withdraw_keeps_running_and_finished_jobs(either_hive):
     assert either_hive.jobs() == {ids[2]: "RUN", ids[3]: "DONE"}
 
 
-def test_job_is_complete_once_all_its_descendants_are_done(either_hive):
+def test_ehive_job_is_complete_once_all_its_descendants_are_done(either_hive):
     address, id = either_hive.address, either_hive.job("dump_dna", "RUN")
 
     def seen():
@@ -101,14 +101,14 @@ def test_failure_in_a_nested_fan_out_fails_its_ancestors_and_funnels(either_hive
         assert (seen.status, seen.message) == (Status.FAILED, f"job {lost} of part failed: disk full"), id
 
 
-def test_a_job_that_waits_for_others_has_not_begun(hive):
+def test_ehive_job_that_waits_for_other_jobs_has_status_submitted(hive):
     root = hive.job("dump_dna", "DONE")
     funnel, _ = hive.fan_out(root, ["RUN", "READY"])
     assert ehive.read_state(hive.address, funnel).status is Status.SUBMITTED
 
 
 @pytest.mark.parametrize("controls_itself", [False, True])
-def test_funnel_without_a_semaphore_link_waits_for_its_siblings(hive, controls_itself):
+def test_ehive_fan_in_job_without_a_semaphore_link_depends_on_its_sibling_jobs(hive, controls_itself):
     """A funnel without that link waits for its siblings."""
     root = hive.job("dump_dna", "DONE")
     funnel, (part, _) = hive.fan_out(root, ["DONE", "READY"])
@@ -120,7 +120,7 @@ def test_funnel_without_a_semaphore_link_waits_for_its_siblings(hive, controls_i
     assert ehive.read_state(hive.address, funnel).message == f"job {lost} of part failed"
 
 
-def test_many_failures_are_summarized(hive):
+def test_ehive_job_message_lists_three_failed_jobs_and_counts_the_rest(hive):
     root = hive.job("dump_dna", "DONE")
     hive.fan_out(root, ["FAILED"] * 5)
     assert ehive.read_state(hive.address, root).message == (
@@ -135,14 +135,14 @@ def test_job_state_has_the_latest_progress_message(hive):
     assert ehive.read_state(hive.address, root).message == "chromosome 2"
 
 
-def test_a_password_at_the_length_limit_of_a_message_stays_hidden(hive):
+def test_truncating_an_ehive_progress_message_does_not_expose_a_password(hive):
     root = hive.job("dump_dna", "RUN")
     message = f"{'x' * 980} mysql://ada:S3cret-pa55@db/x"
     hive.execute("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
     assert "S3cret" not in ehive.read_state(hive.address, root).message
 
 
-def test_remove_deletes_only_the_given_job_and_its_result(either_hive):
+def test_removing_an_ehive_job_deletes_only_that_job_and_its_result(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     factory = either_hive.job("dump_dna", "DONE", led_by=root)
     funnel, parts = either_hive.fan_out(factory, ["DONE", "DONE"])
@@ -158,7 +158,7 @@ def test_remove_deletes_only_the_given_job_and_its_result(either_hive):
 
 
 @pytest.mark.parametrize("status", ["RUN", "CLAIMED", "DONE"])
-def test_a_job_that_runs_is_not_deleted(hive, status):
+def test_running_ehive_job_cannot_be_deleted(hive, status):
     root = hive.job("dump_dna", status)
     hive.fan_out(root, ["READY"])
     with pytest.raises(

@@ -24,7 +24,7 @@ def load(tmp_path):
 
 
 @pytest.mark.skipif(not REAL.is_dir(), reason=NO_REAL)
-def test_the_files_of_the_older_service_are_read_unchanged():
+def test_lookup_files_of_the_legacy_event_service_load_without_changes():
     found = lookups.load(REAL / "event_lookup.json", REAL / "process_lookup.json")
     assert found.types == {"new_assembly": ("dump_dna", "dump_peptide"), "new_genebuild": ("dump_peptide",)}
     dna, peptide = found.of("new_assembly")
@@ -37,7 +37,7 @@ def test_the_files_of_the_older_service_are_read_unchanged():
     assert (peptide.hive.password, found.warnings) == ("pass", ())
 
 
-def test_a_process_may_be_a_command(load):
+def test_process_lookup_file_accepts_a_command_as_a_string_or_a_list(load):
     processes = {
         "a": {"command": "/opt/dump --to 'my files'"},
         "b": {"command": ["/opt/dump", "a b"], "events": ["next"]},
@@ -89,7 +89,7 @@ def test_lookup_files_are_read_in_common_editor_formats(load, saved_as):
         ({}, {"a": {"command": []}}, "process_lookup.json: a.command: must be a command line"),
     ],
 )
-def test_invalid_lookup_is_explained_without_its_password(load, types, processes, message):
+def test_invalid_event_lookup_files_are_refused_without_showing_a_password(load, types, processes, message):
     with pytest.raises(ConfigError) as refusal:
         load(types, processes)
     assert message in str(refusal.value)
@@ -109,7 +109,7 @@ def test_a_cycle_of_follow_up_events_is_refused(load):
         load({"zero": ["a"], "one": ["a"], "two": ["b"]}, processes)
 
 
-def test_an_inconsistency_between_the_files_is_a_warning(load):
+def test_mismatch_between_event_and_process_lookup_files_causes_a_warning(load):
     found = load({"one": ["a", "b"]}, {"a": {"command": "a", "events": ["two"]}})
     assert found.warnings == (
         "event_lookup.json: one: process_lookup.json has no process 'b', so such events are refused",
@@ -135,7 +135,7 @@ def test_event_uri_must_be_http_or_https():
         Settings.of({"event_uri": "ftp://ada:S3cret@x/"})
 
 
-def test_misspelled_field_is_refused_and_any_other_causes_a_warning(load):
+def test_process_lookup_file_refuses_misspelled_fields_and_warns_of_other_unknown_fields(load):
     with pytest.raises(ConfigError, match="dump.event.* did you mean events"):
         load({"new": ["dump"]}, {"dump": {**HIVE, "event": ["dumped"]}})
     [warning] = load({"new": ["dump"]}, {"dump": {**HIVE, "comment": "Dumps DNA"}}).warnings

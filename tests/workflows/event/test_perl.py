@@ -18,7 +18,7 @@ DATA = st.recursive(
 )
 
 
-def test_write_matches_the_format_of_ehive():
+def test_perl_serializer_matches_the_format_of_ehive():
     event = {"type": "new_assembly", "genome": "homo_sapiens", "sizes": [1, -2.5], "comment": None, "draft": True}
     assert perl.write({"timestamp": "Mon Jul 17 13:51:49 2017", "event": event}) == (
         '{"event" => {"comment" => undef,"draft" => 1,"genome" => "homo_sapiens","sizes" => [1,-2.5],'
@@ -26,22 +26,22 @@ def test_write_matches_the_format_of_ehive():
     )
 
 
-def test_write_escapes_sigils_and_special_characters():
+def test_perl_serializer_escapes_sigils_and_special_characters():
     assert perl.write('ada@host $HOME "q" \\ é\n') == r'"ada\@host \$HOME \"q\" \\ \x{e9}\n"'
 
 
-def test_a_number_that_perl_would_round_goes_as_text():
+def test_perl_serializer_quotes_an_integer_that_perl_would_round():
     assert perl.write([2**62, 2**70, 5.0, 1e300]) == f'[{2**62},"{2**70}",5,1e+300]'
 
 
 @pytest.mark.slow
 @given(DATA)
-def test_values_round_trip_through_write_and_read(value):
+def test_values_round_trip_through_perl_serialization(value):
     assert perl.read(perl.write(value)) == value
 
 
 @given(st.text(st.sampled_from("{}[]=>,'\"\\$@#-+.0179exundfaZ \n"), max_size=30))
-def test_any_text_is_parsed_or_refused(text):
+def test_perl_data_parser_round_trips_or_rejects_arbitrary_text(text):
     try:
         written = perl.write(perl.read(text))
     except perl.NotData:
@@ -74,7 +74,7 @@ def test_perl_evaluates_written_strings_to_the_same_values(texts):
         ('"costs 5$, mail a@"', "costs 5$, mail a@"),
     ],
 )
-def test_read_accepts_alternative_perl_syntax(text, value):
+def test_perl_data_parser_accepts_alternative_syntax(text, value):
     assert perl.read(text) == value
 
 
@@ -100,6 +100,6 @@ def test_read_accepts_alternative_perl_syntax(text, value):
         ("[" * 1000, "nested"),
     ],
 )
-def test_read_refuses_text_that_is_not_plain_data(text, why):
+def test_perl_data_parser_refuses_text_that_is_not_plain_data(text, why):
     with pytest.raises(perl.NotData, match=re.escape(why)):
         perl.read(text)

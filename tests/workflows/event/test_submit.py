@@ -27,7 +27,7 @@ def test_an_event_starts_a_job_for_each_of_its_processes(events, hive):
     assert hive.jobs() == {1: "SEMAPHORED", 2: "SEMAPHORED"}  # blocked until a worker of the service holds their locks
 
 
-def test_a_command_has_the_id_of_its_event(events):
+def test_job_that_runs_a_command_gets_the_id_of_its_event_submission(events):
     listed, dna = events.submit(EVENT | {"type": "mixed"}, id="friday")
     assert (listed.id, listed.task, dna.id, dna.task) == ("friday", "friday:list", "1", "friday:dump_dna")
     assert events.get("list", "friday") == listed
@@ -63,7 +63,7 @@ def test_rejected_event_starts_no_jobs(events, jobs, hive, given, reason):
 
 
 @pytest.mark.parametrize("given", [{"id": "a/b"}, {"id": ""}, {"if_running": "no"}])
-def test_invalid_option_value_is_rejected(events, given):
+def test_event_submission_with_an_invalid_option_is_rejected(events, given):
     with pytest.raises(event.Rejected, match=f"^{next(iter(given))}: is '"):
         events.submit(EVENT, **given)
 
@@ -146,7 +146,7 @@ def test_if_running_refuse_rejects_an_event_for_a_busy_genome(events, hive, lock
     assert len(hive.jobs()) == 3
 
 
-def test_foreign_ehive_jobs_are_listed_newest_first(events, hive):
+def test_ehive_jobs_created_outside_lockd_are_listed_newest_first(events, hive):
     first, second = hive.job("dump_dna", "RUN"), hive.job("dump_dna", "FAILED")
     hive.job("part", "RUN")
     events.submit(EVENT)
@@ -161,7 +161,7 @@ def test_foreign_ehive_jobs_are_listed_newest_first(events, hive):
         events.foreign_jobs("no")
 
 
-def test_foreign_ehive_job_can_be_read_and_deleted(events, hive):
+def test_ehive_job_created_outside_lockd_can_be_read_and_deleted(events, hive):
     other, mine = hive.job("part", "RUN"), hive.job("dump_dna", "FAILED")
     seen = events.get("dump_dna", str(mine))
     assert (seen.state, seen.message, seen.task) == (State.FAILED, f"job {mine} of dump_dna failed", "")
@@ -182,7 +182,7 @@ def test_get_and_delete_raise_for_an_unknown_job(events, process, id):
             act(process, id)
 
 
-def test_one_job_of_an_event_is_deleted(events, hive, jobs):
+def test_deleting_one_job_of_an_event_keeps_its_other_jobs(events, hive, jobs):
     dna, peptide = events.submit(EVENT)
     hive.set(int(peptide.id), "RUN")
     events.delete("dump_dna", dna.id)
@@ -191,7 +191,7 @@ def test_one_job_of_an_event_is_deleted(events, hive, jobs):
     assert (hive.jobs(), [job.id for job in jobs.list().jobs]) == ({2: "RUN"}, [peptide.task])
 
 
-def test_passwords_are_not_shown(events):
+def test_uri_passwords_are_masked_in_the_job_returned_for_a_submitted_event(events):
     (job,) = events.submit(
         EVENT | {"type": "dumped", "database_uri": "mysql://ada:S3cret@db1:3306/x", "l": ["a://b:c@d"]}
     )

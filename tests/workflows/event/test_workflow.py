@@ -156,7 +156,7 @@ def test_repeated_event_waits_and_names_the_blocking_job(events, hive, serve, lo
         is_now(events, job, State.COMPLETE)
 
 
-def test_pipeline_outcomes_are_reported_on_either_database(either_hive, jobs, lockd_client, serve, tmp_path):
+def test_event_job_reports_the_output_or_error_of_its_ehive_pipeline(either_hive, jobs, lockd_client, serve, tmp_path):
     events = Events(write_lookups(tmp_path, either_hive), jobs, lockd_client)
     serve(events)
     with working(either_hive):
@@ -166,7 +166,7 @@ def test_pipeline_outcomes_are_reported_on_either_database(either_hive, jobs, lo
         assert "cannot open part 3: No space left on device" in is_now(events, bad, State.FAILED).message
 
 
-def test_two_runs_for_a_genome_never_overlap(events, hive, serve, done):
+def test_ehive_pipeline_runs_for_one_genome_never_overlap(events, hive, serve, done):
     for _ in "12":
         serve(events)
     roots = [events.submit(EVENT | {"parts": 2})[0] for _ in range(4)]
@@ -216,7 +216,7 @@ def test_job_completes_after_a_pipeline_outage(events, hive, serve, jobs, tmp_pa
     is_now(events, job, State.COMPLETE)
 
 
-def test_a_command_gets_the_event_and_its_output_is_the_result(events, serve):
+def test_event_job_passes_the_event_to_its_subprocess_and_stores_the_output(events, serve):
     serve(events)
     (job,) = events.submit(EVENT | {"type": "listed"})
     done = is_now(events, job, State.COMPLETE)
@@ -282,7 +282,7 @@ def test_follow_up_event_is_posted_to_event_uri(events, serve, jobs, status):
     assert messages(jobs, job)[-1] == ("Submitted the follow-up event listed" if status == 200 else refused)
 
 
-def test_a_job_that_is_deleted_is_not_followed_any_more(events, hive, serve, jobs, lockd_client):
+def test_deleting_an_event_job_removes_its_ehive_job_and_releases_its_lock(events, hive, serve, jobs, lockd_client):
     serve(events)
     events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
@@ -292,7 +292,7 @@ def test_a_job_that_is_deleted_is_not_followed_any_more(events, hive, serve, job
     eventually(lambda: not jobs.list().jobs)
 
 
-def test_a_command_whose_job_is_deleted_ends(events, serve, jobs, lockd_client, tmp_path):
+def test_deleting_an_event_job_ends_its_subprocess_and_releases_its_lock(events, serve, jobs, lockd_client, tmp_path):
     serve(events)
     (job,) = events.submit(EVENT | {"type": "endless", "file": str(tmp_path / "pid")})
     pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
@@ -301,7 +301,7 @@ def test_a_command_whose_job_is_deleted_ends(events, serve, jobs, lockd_client, 
     eventually(lambda: not list(lockd_client.list()))
 
 
-def test_a_cancelled_job_stops_and_keeps_its_record(events, hive, serve, lockd_client, tmp_path):
+def test_cancelled_event_job_stops_and_remains_visible_as_cancelled(events, hive, serve, lockd_client, tmp_path):
     serve(events)
     (command,) = events.submit(EVENT | {"type": "endless", "file": str(tmp_path / "pid")})
     (pipeline,) = events.submit(EVENT)
@@ -319,7 +319,7 @@ def test_a_cancelled_job_stops_and_keeps_its_record(events, hive, serve, lockd_c
     eventually(lambda: not list(lockd_client.list()))
 
 
-def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
+def test_job_output_over_the_size_limit_is_stored_only_in_ehive(events, hive, serve, jobs, monkeypatch):
     monkeypatch.setattr(workflow, "OUTPUT_MAX", 5)
     (job,) = events.submit(EVENT)
     hive.execute("INSERT INTO result VALUES (1, '[1, 2, 3]')")
@@ -370,7 +370,7 @@ def test_a_retry_runs_a_failed_command_again(events, serve, jobs):
     assert "Retry requested by ann" in messages(jobs, job)
 
 
-def test_an_output_that_json_cannot_hold_does_not_fail_the_job(events, hive, serve):
+def test_nan_in_ehive_job_output_is_returned_as_a_string(events, hive, serve):
     serve(events)
     (job,) = events.submit(EVENT)
     hive.execute("INSERT INTO result VALUES (1, :output)", output='{"mean": NaN}')

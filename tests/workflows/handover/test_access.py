@@ -30,7 +30,7 @@ def hand_over(site: Site, name: str, target: str = "", prefixes: tuple[str, ...]
     return run
 
 
-def test_nothing_outside_of_the_prefixes_is_opened_or_revealed(site, monkeypatch):
+def test_handover_refuses_a_database_outside_the_callers_prefixes_without_opening_it(site, monkeypatch):
     own = site.source(1)
     other = site.source(2)
     (site.folder / "from-1" / "link.db").symlink_to(other.path)
@@ -51,7 +51,7 @@ def test_nothing_outside_of_the_prefixes_is_opened_or_revealed(site, monkeypatch
             assert str(error.value) == f"{field}: is outside of your token's prefixes: {prefix}"
 
 
-def test_settings_restrict_sources_and_targets(site):
+def test_handover_outside_allowed_sources_or_allowed_targets_is_rejected(site):
     site.values |= {"allowed_sources": f"sqlite:///{site.folder}/from-1", "allowed_targets": "mysql://db1/"}
     source = site.source(1)
     assert check(site.settings, request(source.uri)).spec["tgt_uri"] == site.target().uri
@@ -63,7 +63,7 @@ def test_settings_restrict_sources_and_targets(site):
         Settings.of({"allowed_targets": []}, site.folder)
 
 
-def test_state_and_foreign_files_are_never_a_source_or_a_target(site):
+def test_handover_refuses_lockd_state_and_non_database_files_as_source_or_target(site):
     source = site.source(1)
     for folder in ("state", "web"):
         Database(f"sqlite:///{site.folder}/{folder}/jobs.db").close()
@@ -84,14 +84,14 @@ def test_state_and_foreign_files_are_never_a_source_or_a_target(site):
         check(site.settings, request(f"sqlite:///{site.folder}/{CORE}.db"))
 
 
-def test_own_state_on_a_server_is_recognised_under_another_host_name(mariadb, new_name, tmp_path):
+def test_handover_refuses_its_own_job_database_as_target_under_another_host_name(mariadb, new_name, tmp_path):
     source, state = make(mariadb.with_name(new_name()), genes=1), make_empty(mariadb.with_name(new_name()))
     settings = Settings.of({"jobs_uri": replace(state, host="127.1").uri}, tmp_path)
     with pytest.raises(Rejected, match="own state"):
         check(settings, request(source.uri, state.uri))
 
 
-def test_a_target_that_became_a_link_to_the_state_is_refused_before_the_copy(site):
+def test_handover_fails_if_its_target_becomes_a_symlink_to_the_metadata_database(site):
     hand_over(site, OLD)
     run = site.run(site.source(2))
     os.symlink(site.folder / "state/metadata.db", site.target().path)
@@ -123,7 +123,7 @@ def test_a_database_of_another_species_is_not_superseded(site):
     assert len(site.left()) == 2
 
 
-def test_a_database_that_was_replaced_since_its_handover_is_kept(site):
+def test_superseded_database_is_not_dropped_if_it_was_replaced_since_its_handover(site):
     hand_over(site, OLD, assembly__default="GRCm38")
     samples.sqlite(site.folder / "staging" / f"{OLD}.db", assembly__default="private")
     run = hand_over(site, NEW)
@@ -134,7 +134,7 @@ def test_a_database_that_was_replaced_since_its_handover_is_kept(site):
     assert len(site.left()) == 2
 
 
-def test_a_superseded_database_is_dropped_only_within_the_prefixes(site):
+def test_superseded_database_is_dropped_only_within_the_callers_prefixes(site):
     hand_over(site, OLD)
     run = hand_over(site, NEW, prefixes=(f"sqlite:///{site.folder}/from-1/", site.target(NEW).resource))
     assert databases.exists(site.target(OLD))

@@ -84,7 +84,9 @@ def test_cancel_ends_a_copy_that_waits_for_the_source(mysql57, new_name, cancel_
         ("LOCK TABLES", "CREATE TRIGGER g BEFORE INSERT ON gene FOR EACH ROW SET NEW.stable_id = '';"),
     ],
 )
-def test_cancel_ends_a_swap_that_waits_for_a_reader(mariadb, new_name, cancel_during, monkeypatch, statement, objects):
+def test_cancel_interrupts_a_table_swap_that_waits_for_a_reader(
+    mariadb, new_name, cancel_during, monkeypatch, statement, objects
+):
     monkeypatch.setattr(databases.mysql.swap, "IN_USE_S", 3000)
     source, target = (
         create(mariadb.with_name(new_name()), GENES),
@@ -98,7 +100,7 @@ def test_cancel_ends_a_swap_that_waits_for_a_reader(mariadb, new_name, cancel_du
     assert described(target) == before
 
 
-def test_drop_that_waits_for_a_reader_is_interrupted(mariadb, new_name):
+def test_database_drop_that_waits_for_a_reader_can_be_interrupted(mariadb, new_name):
     superseded = create(mariadb.with_name(new_name()), GENES)
     with open_session(superseded) as reader:
         reader("LOCK TABLES gene READ")

@@ -68,7 +68,7 @@ def test_a_staging_server_of_another_engine_is_refused(tmp_path, staging):
     )
 
 
-def test_a_target_may_have_another_name(tmp_path, staging):
+def test_handover_target_name_may_differ_from_the_source_name(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     assert ask(staging, source, tgt_uri=f"sqlite:///{staging}/try.db")["tgt_uri"] == f"sqlite:///{staging}/try.db"
 
@@ -92,7 +92,7 @@ def test_a_target_may_have_another_name(tmp_path, staging):
         ({"tgt_uri": "mysql://db1/"}, "tgt_uri: cannot copy to mysql://db1:3306/homo_sapiens_core_100_38 from sqlite:"),
     ],
 )
-def test_invalid_fields_are_rejected_with_the_reason(tmp_path, staging, given, reason):
+def test_invalid_handover_request_fields_are_rejected_with_the_reason(tmp_path, staging, given, reason):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     assert refusal(staging, source, **given).startswith(reason)
 
@@ -125,7 +125,7 @@ def test_database_without_a_required_meta_key_is_rejected(tmp_path, staging):
     )
 
 
-def test_the_first_failed_check_is_reported(tmp_path, staging):
+def test_handover_validation_reports_the_first_failed_check(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="99", species__division="EnsemblPlants")
     wrong = {"allowed_database_types": "variation", "ens_release": "100", "allowed_divisions": "vertebrates"}
     nowhere = "sqlite:////nowhere/a.db"
@@ -185,7 +185,7 @@ def test_sqlite_source_is_rejected_if_ensembl_services_are_configured(tmp_path, 
         assert said.startswith("src_uri: is a SQLite file; the configured Ensembl services accept only MySQL")
 
 
-def test_a_submission_is_found_by_contact_release_and_name(tmp_path, staging):
+def test_handover_job_is_labelled_with_contact_ensembl_release_and_database_name(tmp_path, staging):
     source = samples.sqlite(tmp_path / "homo_sapiens_core_100_37.db")
     settings = settings_of(staging, dispatch_targets=f"core=sqlite:///{tmp_path}/web/")
     submission = check(settings, {"src_uri": source.uri, **CONTACT, "token": "a-1"})
@@ -196,7 +196,7 @@ def test_a_submission_is_found_by_contact_release_and_name(tmp_path, staging):
     assert submission.progress_total == 2
 
 
-def test_dispatch_adds_one_stage_and_one_lock(tmp_path, staging):
+def test_second_copy_destination_adds_one_progress_stage_and_one_lock_to_a_handover(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     given = {"src_uri": source.uri, **CONTACT}
     settings = settings_of(staging)

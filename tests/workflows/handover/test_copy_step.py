@@ -76,14 +76,14 @@ def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site)
     assert genes(site.target()) == 4
 
 
-def test_source_state_contains_the_fingerprint_and_differs_from_the_legacy_format(site):
+def test_recorded_source_database_state_contains_its_fingerprint_and_differs_from_the_legacy_format(site):
     source = site.source(3)
     samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
     assert fingerprint_in(state_of(source)) == databases.fingerprint_of(source)
     assert state_of(source) != ["12 8192 1700000000", None]
 
 
-def test_progress_has_bytes_and_an_estimate_and_is_reported_ever_less_often(lockd_client):
+def test_copy_progress_shows_bytes_and_time_left_and_is_reported_at_growing_intervals(lockd_client):
     run, now = SmallRun(lockd_client, {}), [0]
     progress = CopyProgress(run, Address.of("mysql://db/x"), 2 * 2**30, lambda: now[0])
     for now[0] in range(3, 301, 3):

@@ -55,7 +55,7 @@ def test_service_calls_use_the_configured_ca_and_token(tmp_path: Path, token_fil
     asyncio.run(go())
 
 
-def test_the_token_goes_only_to_lockd_and_never_in_clear_text(token_file: str) -> None:
+def test_access_token_is_sent_only_to_lockd_services_and_not_over_remote_plain_http(token_file: str) -> None:
     credentials = ServiceCredentials(lockd=LockdSettings(token_file=token_file))
     assert credentials.authorization("https://events.example/", CHALLENGE) == f"Bearer {secret('service')}"
     assert credentials.authorization("https://events.example/", 'Basic realm="other"') is None

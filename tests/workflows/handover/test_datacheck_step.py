@@ -38,7 +38,7 @@ def test_a_datacheck_runs_however_its_group_is_written(site, groups):
 
 
 @pytest.mark.parametrize(("groups", "reason"), [(["cor"], "cor is not a group"), (" ", "groups is empty")])
-def test_an_unknown_group_is_refused(site, groups, reason):
+def test_unknown_datacheck_group_is_refused(site, groups, reason):
     require_positive_ids(site, groups=groups)
     with pytest.raises(BadSetting, match=reason):
         _ = site.settings
@@ -52,7 +52,7 @@ def test_no_pass_is_reported_if_no_datacheck_applies(site):
     assert run.messages[0] == "No datacheck applies to databases of type core, starting copy"
 
 
-def test_an_interrupted_recheck_is_repeated(site, monkeypatch):
+def test_resumed_handover_repeats_interrupted_datachecks_of_a_changed_source(site, monkeypatch):
     require_positive_ids(site)
     source = site.source(1)
     run = site.run(source)
@@ -114,7 +114,7 @@ META_KEYS = (
 )
 
 
-def test_the_starter_file_passes_a_consistent_database_and_finds_each_broken_reference(tmp_path):
+def test_starter_datachecks_pass_a_consistent_database_and_find_each_broken_reference(tmp_path):
     (tmp_path / "checks.yml").write_text(CliRunner().invoke(main, ["handover", "datachecks"]).stdout)
     checks = datachecks.read(tmp_path / "checks.yml")
     with closing(sqlite3.connect(tmp_path / "core.db")) as database:

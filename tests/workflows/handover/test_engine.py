@@ -116,7 +116,7 @@ ONE_COPY_AT_A_TIME = pytest.mark.parametrize("service", [{"copies_per_server": "
 
 
 @ONE_COPY_AT_A_TIME
-def test_copies_to_one_server_wait_for_a_slot_and_others_do_not(service, monkeypatch):
+def test_limit_on_concurrent_database_copies_applies_to_each_server_separately(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     (service.folder / "elsewhere").mkdir()
     beside, elsewhere = service.target.with_name("beside"), Address.of(f"sqlite:///{service.folder}/elsewhere/a.db")
@@ -138,7 +138,7 @@ def test_copies_to_one_server_wait_for_a_slot_and_others_do_not(service, monkeyp
 
 
 @ONE_COPY_AT_A_TIME
-def test_a_handover_that_waits_for_its_target_holds_no_slot(service):
+def test_handover_waiting_for_its_target_lock_does_not_count_against_the_concurrent_copy_limit(service):
     with service.client.lock(service.target.resource, owner="someone"):
         service.submit(service.source(3), "blocked")
         eventually(lambda: service.job("blocked").state is State.WAITING)
@@ -149,7 +149,7 @@ def test_a_handover_that_waits_for_its_target_holds_no_slot(service):
 
 @pytest.mark.slow
 @ONE_COPY_AT_A_TIME
-def test_a_handover_can_be_deleted_while_it_waits_for_a_slot(service):
+def test_handover_can_be_deleted_while_it_waits_at_the_concurrent_copy_limit(service):
     with service.client.semaphore(f"sqlite:///{service.folder}/staging/.copies", slots=1):
         service.submit(service.source(3), "a")
         eventually(lambda: service.job("a").state is State.WAITING)
@@ -159,7 +159,7 @@ def test_a_handover_can_be_deleted_while_it_waits_for_a_slot(service):
 
 
 @ONE_COPY_AT_A_TIME
-def test_a_failed_copy_releases_its_slots_before_the_rollback(service, monkeypatch):
+def test_failed_database_copy_releases_its_semaphore_slots_before_the_rollback(service, monkeypatch):
     def fail(*_: object, **__: object) -> None:
         raise Failed("the disk is full")
 
@@ -172,7 +172,7 @@ def test_a_failed_copy_releases_its_slots_before_the_rollback(service, monkeypat
     assert service.ended("a").message == "Handover failed: the disk is full"
 
 
-def test_a_failure_is_reported_last_and_leaves_the_target(service, monkeypatch):
+def test_failed_handover_reports_its_error_and_leaves_the_target_unchanged(service, monkeypatch):
     samples.sqlite(Path(service.target.path), genes=1)
 
     def load(*_: object, **__: object) -> None:
@@ -197,7 +197,7 @@ def test_deleting_a_running_handover_leaves_the_target_unchanged(service, monkey
     assert [path.name for path in (service.folder / "staging").iterdir()] == [f"{CORE}.db"]
 
 
-def test_only_the_last_message_contains_outcome_keywords(service):
+def test_only_the_last_handover_message_contains_success_or_failure_keywords(service):
     """Ensembl's clients look for these words in the newest message."""
     service.submit(service.source(3), "a")
     service.ended("a")

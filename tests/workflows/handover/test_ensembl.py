@@ -98,7 +98,7 @@ def of_metadata(*events: Job) -> list[Job]:
     return [{"status": "incomplete"}, {"status": "complete", "output": {"events": list(events)}}]
 
 
-def test_requests_to_each_service_match_those_of_its_own_client(services):
+def test_handover_calls_each_ensembl_service_in_the_format_of_that_services_own_client(services):
     former = make(services.server.with_name(FORMER), genes=1)
     details = json.dumps({"current_database_list": [FORMER, "mysql", "mus_musculus_core_100_38"]})
     services.metadata.states = of_metadata(
@@ -198,7 +198,7 @@ def test_failed_metadata_load_leaves_the_target_unchanged(services):
     assert genes(services.target) == 1
 
 
-def test_missing_copy_is_requested_again(services):
+def test_handover_asks_the_remote_copy_service_again_if_tables_are_missing(services):
     services.metadata.states = of_metadata()
     run = services.run()
     services.copies.on_post = lambda body: None
@@ -210,13 +210,13 @@ def test_missing_copy_is_requested_again(services):
     assert genes(services.target) == 3
 
 
-def test_a_copy_of_the_copy_service_is_verified(services):
+def test_handover_fails_if_the_remote_copy_service_omits_table_rows(services):
     services.copies.on_post = lambda body: make(services.server.with_name(body["tgt_db_name"]), genes=2)
     assert services.fails(services.run()).endswith("differs from it: table gene has 2 rows instead of 3")
     assert genes(services.target) == 1
 
 
-def test_a_copy_that_is_always_incomplete_fails(services):
+def test_handover_fails_after_three_incomplete_copies_by_the_remote_copy_service(services):
     run = services.run()
     services.copies.on_post = lambda body: None
     for _ in range(2):
@@ -260,7 +260,7 @@ def test_refused_event_does_not_roll_back_the_target(services):
     assert genes(services.target) == 3
 
 
-def test_the_metadata_service_can_drop_what_this_service_has_handed_over(services):
+def test_handover_drops_an_earlier_handovers_database_that_the_metadata_service_superseded(services):
     former, new = "danio_rerio_core_100_10", "danio_rerio_core_100_11"
     store = services.settings.metadata_store
     metadata.load(store, make(services.server.with_name(former), genes=1), token="earlier", release=100)

@@ -71,7 +71,7 @@ def test_a_resumed_step_does_not_submit_its_job_again(run, ensembl):
     assert len(ensembl.posted) == 1
 
 
-def test_a_job_whose_id_was_lost_on_the_way_is_found_in_the_list(run, ensembl):
+def test_remote_job_is_found_instead_of_resubmitted_after_a_lost_response(run, ensembl):
     ensembl.post({"database": "b", "tag": "job-0"})
     ensembl.errors = [(0, "")]
     with pytest.raises(TryAgain, match="the datacheck service at http://127.0.0.1:.*/jobs does not answer"):
@@ -133,7 +133,7 @@ def test_a_long_error_message_is_truncated():
     assert clean_message("at mysql://ada:p@ss/w0rd@db1:3306/x") == "at mysql://ada:***@db1:3306/x"
 
 
-def test_an_outdated_job_is_not_mistaken_for_one_whose_answer_was_lost(run, ensembl):
+def test_retried_remote_job_submission_does_not_adopt_an_outdated_job(run, ensembl):
     assert ask(run, ensembl)["id"] == 1
     run.remember(**reset_jobs("key"))
 
@@ -147,7 +147,7 @@ def test_an_outdated_job_is_not_mistaken_for_one_whose_answer_was_lost(run, ense
     assert ask(run, ensembl)["id"] == 2
 
 
-def test_a_submission_that_always_gets_status_500_is_refused(run, ensembl):
+def test_remote_job_submission_fails_after_four_responses_with_status_500(run, ensembl):
     ensembl.errors = [(500, "KeyError"), (200, "[]")] * 4
     for _ in range(3):
         with pytest.raises(TryAgain):
@@ -156,7 +156,7 @@ def test_a_submission_that_always_gets_status_500_is_refused(run, ensembl):
         ask(run, ensembl)
 
 
-def test_a_job_counts_as_gone_only_after_several_polls(run, ensembl):
+def test_polling_a_remote_job_fails_only_after_five_not_found_responses(run, ensembl):
     run.remember(key={"id": ensembl.post(REQUEST)["job_id"], "since": 2**40})
     ensembl.errors = [(404, '{"error": "DB error for job: 1"}')]
     with pytest.raises(TryAgain, match="DB error"):
@@ -168,7 +168,7 @@ def test_a_job_counts_as_gone_only_after_several_polls(run, ensembl):
         ask(run, ensembl)
 
 
-def test_another_service_never_gets_a_password():
+def test_database_uri_sent_to_a_remote_service_has_no_password():
     address = Address.of("mysql://ensrw:Secret@db1/genes")
     assert shared_uri(address) == "mysql://ensrw@db1:3306/genes"
     assert shared_uri(address.location, "ensro") == "mysql://ensro@db1:3306/"

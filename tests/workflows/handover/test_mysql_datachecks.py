@@ -29,7 +29,7 @@ def test_datacheck_times_out_on_a_server_without_max_execution_time(mysql57, new
     assert problem.endswith("the query did not finish within 0.1 s")
 
 
-def test_dry_run_says_that_it_rehearsed_and_leaves_no_database(mariadb, new_name, tmp_path):
+def test_handover_dry_run_reports_a_trial_schema_copy_and_leaves_no_database_behind(mariadb, new_name, tmp_path):
     source, settings = create(mariadb.with_name(new_name())), Settings.of({}, tmp_path)
     given = {"src_uri": source.uri, "tgt_uri": source.with_name(new_name()).uri, "contact": "a@b", "comment": "new"}
     before = rows(mariadb, "SHOW DATABASES")

@@ -43,7 +43,7 @@ def test_host_aliases_are_replaced_by_the_configured_server_name(source, mariadb
     assert (spec["src_uri"], spec["tgt_uri"]) == (source.uri, target.uri)
 
 
-def test_unavailable_databases_are_refused(source, mariadb, tmp_path):
+def test_handover_of_a_missing_or_inaccessible_source_database_is_rejected(source, mariadb, tmp_path):
     missing = mariadb.with_name("mus_musculus_core_100_40")
     with pytest.raises(Rejected, match=f"^src_uri: {missing} does not exist$"):
         ask(missing.uri, tmp_path, mariadb)
@@ -57,7 +57,7 @@ def test_unavailable_databases_are_refused(source, mariadb, tmp_path):
     assert "gu3ss" not in str(rejected.value)
 
 
-def test_source_state_changes_after_an_update_or_a_dropped_table(source):
+def test_source_database_change_is_detected_after_an_update_or_a_dropped_table(source):
     before = state_of(source)
     assert before == state_of(source)
 

@@ -19,7 +19,7 @@ def of(**values: object) -> Settings:
     return Settings.of(values, FOLDER)
 
 
-def test_all_settings_have_defaults():
+def test_all_handover_settings_have_defaults():
     settings = of()
     assert settings == Settings(metadata_store=STORE, job_store=STORE.with_name("jobs"))
     assert (settings.release, settings.staging, settings.types, settings.divisions) == (None, None, TYPES, ())
@@ -83,7 +83,7 @@ def test_invalid_setting_is_reported_without_its_password(name, value, reason):
     assert "s3cret" not in str(error.value)
 
 
-def test_workers_on_several_machines_share_their_metadata():
+def test_handover_metadata_store_defaults_to_the_job_database_only_on_mysql():
     assert of(jobs_uri="sqlite:////srv/jobs.db").metadata_store == STORE
     assert of(jobs_uri="mysql://a:b@db1/jobs").metadata_store == Address.of("mysql://a:b@db1/jobs")
     assert of(jobs_uri="mysql://a:b@db1/jobs", meta_uri="mysql://db1/m").metadata_store == Address.of("mysql://db1/m")
@@ -114,7 +114,7 @@ def test_all_spellings_of_a_server_share_one_semaphore():
         ("allowed_sources", "sqlite:////data/*/"),
     ],
 )
-def test_list_that_can_never_match_is_refused(name, value):
+def test_handover_list_setting_that_can_never_match_is_refused(name, value):
     with pytest.raises(BadSetting, match=name):
         of(**{name: value})
 
@@ -129,7 +129,7 @@ def test_list_that_can_never_match_is_refused(name, value):
         ("read_only_user", "ensro"),
     ],
 )
-def test_value_that_is_unlikely_to_apply_causes_a_warning(name, value):
+def test_handover_setting_that_is_unlikely_to_apply_causes_a_warning(name, value):
     [warning] = of(allowed_database_types="core", **{name: value}).warnings
     assert warning.startswith(name)
 

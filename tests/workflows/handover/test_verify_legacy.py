@@ -42,7 +42,7 @@ def test_legacy_handover_with_an_intact_copy_completes(site, step):
     assert run.messages[-1].startswith("Handover successful")
 
 
-def test_a_wrong_copy_is_made_again_if_its_metadata_are_not_loaded(site):
+def test_handover_begun_by_an_older_lockd_redoes_a_damaged_copy_if_metadata_is_not_yet_loaded(site):
     run = interrupted(site, site.source(3), "metadata")
     damage(site.target())
     site.work(run)
@@ -51,7 +51,7 @@ def test_a_wrong_copy_is_made_again_if_its_metadata_are_not_loaded(site):
 
 
 @pytest.mark.parametrize(("step", "place"), [("dispatch", "staging"), ("superseded", "web"), ("events", "staging")])
-def test_a_wrong_copy_whose_metadata_are_loaded_fails_until_it_is_submitted_again(site, step, place):
+def test_handover_begun_by_an_older_lockd_fails_on_a_damaged_copy_if_metadata_is_already_loaded(site, step, place):
     source = site.source(3)
     run = interrupted(site, source, step)
     damage(site.target(place=place))

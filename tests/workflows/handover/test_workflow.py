@@ -29,7 +29,7 @@ def test_sqlite_handover_copies_the_database_and_reports_each_step(site):
     ]
 
 
-def test_steps_hold_the_source_shared_and_their_target_exclusively(site):
+def test_handover_steps_hold_a_shared_lock_on_the_source_and_an_exclusive_lock_on_the_target(site):
     source, target, web = site.source(3), site.target(), site.target(place="web")
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
     run = site.run(source)

@@ -34,7 +34,7 @@ def taken(jobs: Jobs, ref: JobRef, token: int) -> Claim:
     return claim
 
 
-def test_newer_claim_fences_off_the_previous_worker(jobs: Jobs, ref: JobRef) -> None:
+def test_worker_cannot_update_a_job_after_another_worker_claims_it(jobs: Jobs, ref: JobRef) -> None:
     late = taken(jobs, ref, 5)
     late.write({"state": State.RUNNING, "done": ["first"]}, [NewReport(Level.INFO, "one")])
     assert jobs_to_stop(jobs.database, {ref.number: 5}) == {}
@@ -74,7 +74,7 @@ def test_a_job_that_has_ended_cannot_be_claimed(jobs: Jobs, ref: JobRef) -> None
         taken(jobs, ref, 2)
 
 
-def test_a_job_that_was_begun_is_cancelled_and_then_removed(jobs: Jobs, ref: JobRef) -> None:
+def test_deleting_a_running_job_marks_it_cancelled_until_its_worker_removes_it(jobs: Jobs, ref: JobRef) -> None:
     claim = taken(jobs, ref, 1)
     claim.write({"state": State.RUNNING})
     jobs.delete("handover", "a")
@@ -110,7 +110,7 @@ def test_deleting_a_job_deletes_its_unsent_mail(jobs: Jobs, ref: JobRef) -> None
     assert sorted(map(tuple, left), key=str) == [("amqp", {"n": 1}), ("amqp", {"n": 1}), ("mail", mail)]
 
 
-def test_a_write_with_an_unknown_outcome_is_applied_once(
+def test_job_update_retried_after_a_lost_database_connection_is_applied_once(
     jobs: Jobs, ref: JobRef, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The connection breaks after the commit, so the writer cannot know that its change was made."""
@@ -135,7 +135,7 @@ def test_a_write_with_an_unknown_outcome_is_applied_once(
     assert jobs.get("handover", "a").done == ("first", "second")
 
 
-def test_queued_and_started_jobs_are_found(jobs: Jobs, ref: JobRef) -> None:
+def test_job_database_lists_queued_and_started_jobs_separately(jobs: Jobs, ref: JobRef) -> None:
     second = jobs.submit("handover", Submission({}, id="b"))
     jobs.submit("event", Submission({}, id="c"))
     database = jobs.database

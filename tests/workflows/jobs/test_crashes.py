@@ -65,7 +65,9 @@ def test_job_fails_with_an_incomplete_rollback_if_its_rollback_crashes(work: Wor
 
 
 @pytest.mark.parametrize("progress", ["remembers", "polls"])
-def test_crashes_after_progress_do_not_add_up(work: Work, monkeypatch: pytest.MonkeyPatch, progress: str) -> None:
+def test_job_that_progresses_between_crashes_does_not_reach_the_crash_limit(
+    work: Work, monkeypatch: pytest.MonkeyPatch, progress: str
+) -> None:
     monkeypatch.setattr(job_run, "STABLE_S", 0.0)
     remaining = list(range(3 * LIMIT))
 

@@ -87,7 +87,7 @@ def test_paused_worker_cannot_change_a_job_that_another_took_over(
 
 
 @pytest.mark.slow
-def test_a_worker_beside_the_service_needs_no_broker(
+def test_worker_on_a_local_job_database_runs_jobs_without_a_message_broker(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path
 ) -> None:
     with Program(tmp_path, "worker", settings) as worker:
@@ -138,7 +138,7 @@ def test_worker_finds_a_job_without_a_broker_message(
 
 
 @pytest.mark.external
-def test_a_message_wakes_a_worker(
+def test_broker_message_makes_a_worker_start_a_job_before_its_next_poll(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ, cluster: Cluster
 ) -> None:
     """The worker polls only once an hour, so nothing else can start the jobs."""

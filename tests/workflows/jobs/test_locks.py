@@ -77,13 +77,13 @@ def test_job_lock_upgrade_is_blocked_by_another_shared_holder(job_locks: JobLock
     assert take(job_locks, a=False)
 
 
-def test_a_lock_in_a_group_is_not_released_for_an_upgrade(job_locks: JobLocks) -> None:
+def test_upgrading_a_job_lock_acquired_together_with_others_raises_deadlock(job_locks: JobLocks) -> None:
     assert take(job_locks, a=True, b=False)
     with pytest.raises(Deadlock, match="handover:a waits for a"):
         take(job_locks, a=False)
 
 
-def test_lock_with_a_deferred_release_can_be_kept(job_locks: JobLocks, client: LockdClient) -> None:
+def test_keeping_a_job_lock_cancels_its_deferred_release(job_locks: JobLocks, client: LockdClient) -> None:
     assert take(job_locks, a=True, b=False)
     job_locks.release(["b"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]
@@ -121,7 +121,9 @@ def test_acquire_after_an_error_first_detects_a_broken_job_lock(
         take(job_locks, a=False)
 
 
-def test_a_late_grant_causes_a_retry(job_locks: JobLocks, deaf: Deaf, client: LockdClient) -> None:
+def test_job_lock_acquire_raises_try_again_if_an_earlier_request_is_granted_late(
+    job_locks: JobLocks, deaf: Deaf, client: LockdClient
+) -> None:
     """lockd grants the lock only after the job has asked which locks it holds."""
     late = deaf.lock_all([("a", False)], session=job_locks._session, owner="handover:a")
     assert late.acquire(False)

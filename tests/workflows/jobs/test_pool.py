@@ -59,7 +59,9 @@ def test_workers_of_several_services_run_each_job_once(local_jobs: Jobs, serve: 
     assert sorted(did, key=int) == [f"{number}" for number in range(30)]
 
 
-def test_a_waiting_job_names_the_holder(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_waiting_job_names_the_holder_of_the_lock_that_it_needs(
+    local_jobs: Jobs, serve: Serve, client: LockdClient
+) -> None:
     goes_on = threading.Event()
 
     def copy(run: Run) -> None:
@@ -180,7 +182,9 @@ def test_a_job_that_is_deleted_while_it_waits_is_gone(local_jobs: Jobs, serve: S
         assert not list(client.waiters())
 
 
-def test_a_lost_lock_stops_the_next_action(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_job_step_is_stopped_and_run_again_after_losing_its_lock(
+    local_jobs: Jobs, serve: Serve, client: LockdClient
+) -> None:
     stopped: list[str] = []
 
     def act(run: Run) -> None:

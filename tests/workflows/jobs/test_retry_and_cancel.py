@@ -149,7 +149,9 @@ def test_job_fails_if_its_progress_cannot_be_recorded(local_jobs: Jobs, serve: S
     assert "its progress could not be recorded: IntegrityError" in job.message
 
 
-def test_a_job_that_backs_off_frees_its_slot_and_waits_to_get_it_back(local_jobs: Jobs, serve: Serve) -> None:
+def test_job_in_retry_backoff_lets_another_job_run_without_exceeding_the_concurrency_limit(
+    local_jobs: Jobs, serve: Serve
+) -> None:
     other_started, release = threading.Event(), threading.Event()
     order: list[str] = []
 

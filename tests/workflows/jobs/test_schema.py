@@ -23,7 +23,7 @@ def declared() -> str:
     return "\n".join(line.rstrip() for line in lines if line.strip()) + "\n"
 
 
-def test_tables_match_the_saved_schema_of_their_version() -> None:
+def test_job_database_tables_match_the_saved_definition_of_their_schema_version() -> None:
     assert declared() == SAVED.read_text(), (
         f"databases of version {tables.VERSION} have the tables of {SAVED.name}. Once that version is released, a "
         "change needs a higher VERSION, a migration in database.py, and a file of its own"

@@ -80,12 +80,12 @@ def test_submit_all_is_atomic(jobs: Jobs) -> None:
 
 
 @pytest.mark.parametrize("id", ["a b", "a/b", "ä", "x" * 129])
-def test_an_invalid_id_is_refused(local_jobs: Jobs, id: str) -> None:
+def test_invalid_job_id_is_refused(local_jobs: Jobs, id: str) -> None:
     with pytest.raises(ValueError, match="letters, digits"):
         local_jobs.submit("handover", Submission(SPEC, id=id))
 
 
-def test_lists_have_the_newest_first_and_come_in_pages(jobs: Jobs) -> None:
+def test_job_list_is_paginated_newest_first(jobs: Jobs) -> None:
     for number in range(7):
         jobs.submit("handover", Submission({"n": number}, {"release": f"{number % 2}", "who": "ada"}, id=f"{number}"))
     jobs.submit("event", Submission({}, id="other"))
@@ -105,7 +105,7 @@ def test_lists_have_the_newest_first_and_come_in_pages(jobs: Jobs) -> None:
     assert jobs.list(labels={"release": "2"}).jobs == ()
 
 
-def test_list_filters_by_several_states(jobs: Jobs) -> None:
+def test_job_list_filters_by_several_states(jobs: Jobs) -> None:
     states = [State.QUEUED, State.FAILED, State.SUCCEEDED, State.FAILED, State.QUEUED]
     for number, state in enumerate(states):
         jobs.submit("handover", Submission({}, id=f"{number}"))
@@ -127,7 +127,7 @@ def test_deleted_job_is_unknown_and_its_id_can_be_reused(jobs: Jobs) -> None:
     assert jobs.submit("handover", Submission({}, id="a")).spec == {}
 
 
-def test_a_watch_ends_when_its_job_is_deleted(local_jobs: Jobs) -> None:
+def test_job_update_stream_ends_when_the_job_is_deleted(local_jobs: Jobs) -> None:
     jobs, caller = local_jobs, Caller("", None, "", "")
     jobs.submit("handover", Submission(SPEC, id="a"))
 
@@ -158,13 +158,13 @@ def test_sqlite_job_database_is_created_with_mode_0600(tmp_path: Path) -> None:
         ("sqlite:////proc/none/jobs.db", "/proc/none/jobs.db: "),
     ],
 )
-def test_an_invalid_address_is_explained(address: str, message: str) -> None:
+def test_invalid_job_database_uri_is_refused_without_showing_its_password(address: str, message: str) -> None:
     with pytest.raises(WrongDatabase, match=message) as caught:
         Database(address)
     assert "s3cret" not in str(caught.value)
 
 
-def test_a_database_of_a_later_lockd_is_refused(address: str) -> None:
+def test_job_database_with_a_newer_schema_version_is_refused(address: str) -> None:
     database = Database(address)
     with database.writing() as connection:
         connection.execute(update(tables.schema).values(version=99))

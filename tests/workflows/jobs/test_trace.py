@@ -12,7 +12,9 @@ from tests.workflows.jobs.progress import Serve, ended, is_at
 STEPS = ("first", "second", "third")
 
 
-def test_a_job_names_its_lock_and_times_its_steps(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_job_reports_the_lock_it_waits_for_and_the_timestamps_of_its_steps(
+    local_jobs: Jobs, serve: Serve, client: LockdClient
+) -> None:
     def first(run: Run) -> None:
         run.lock(exclusive=["db/a"])
         run.remember(kept=True)
@@ -35,5 +37,5 @@ def test_a_job_names_its_lock_and_times_its_steps(local_jobs: Jobs, serve: Serve
 
 
 @pytest.mark.parametrize("stored", [None, [], {"steps": {"copy": ["soon"]}}, {"locks": 1}])
-def test_an_unreadable_trace_is_empty(stored: Any) -> None:
+def test_malformed_stored_job_step_timings_are_read_as_empty(stored: Any) -> None:
     assert trace.split({"kept": 1, trace.KEY: stored}) == ({"kept": 1}, trace.Trace())

@@ -73,7 +73,7 @@ def test_a_temporary_refusal_is_retried_and_does_not_delay_other_mail(database, 
 
 
 @pytest.mark.parametrize("stage", ["RCPT", "DATA", "content"])
-def test_a_permanent_refusal_sets_the_mail_aside_with_the_reason(database, mailbox, stage):
+def test_permanent_smtp_error_marks_the_mail_as_failed_with_the_reason(database, mailbox, stage):
     mailbox.refusals[stage, ADA] = "554 never"
     id = fail(database, ADA)
     fail(database, BOB)
@@ -88,7 +88,7 @@ def test_a_permanent_refusal_sets_the_mail_aside_with_the_reason(database, mailb
 
 
 @pytest.mark.parametrize(("days", "kept"), [(8, 1), (31, 0)])
-def test_old_mail_is_set_aside_and_later_deleted(database, mailbox, days, kept):
+def test_mail_unsent_for_a_week_is_marked_as_failed_and_later_deleted(database, mailbox, days, kept):
     fail(database, ADA)
     with database.writing() as connection:
         connection.execute(
@@ -114,14 +114,14 @@ def test_only_a_non_ascii_local_part_requires_smtputf8(database, mailbox, extens
 @pytest.mark.parametrize(
     "contact", ["=?utf-8?q?eve=40example.org=2C?=@example.org", "team:eve@example.org", "a(b)@example.org", "a@b..c"]
 )
-def test_a_contact_that_could_be_read_as_another_address_is_set_aside(database, mailbox, contact):
+def test_mail_to_an_ambiguous_address_is_marked_as_failed_and_not_sent(database, mailbox, contact):
     fail(database, contact)
     drain(database, mailbox)
     assert (mailbox.mails, len(set_aside(database, "mail"))) == ([], 1)
 
 
 @pytest.mark.parametrize("text", ["=?utf-8?q?x=0D=0ABcc:_eve@example.org?=", "größer " * 15 + "als", "x" * 120])
-def test_the_subject_arrives_as_it_was_written(database, mailbox, text):
+def test_mail_subject_arrives_unchanged(database, mailbox, text):
     fail(database, ADA, text)
     drain(database, mailbox)
     (received,) = mailbox.mails
@@ -150,7 +150,7 @@ def test_starttls_is_used_when_it_is_offered(database, mailbox, tmp_path, securi
 
 
 @pytest.mark.parametrize("fault", ["no STARTTLS", "unknown CA", "wrong host"])
-def test_the_password_is_only_sent_to_a_verified_server(mailbox, tmp_path, fault):
+def test_smtp_password_is_not_sent_without_verified_tls(mailbox, tmp_path, fault):
     cacert = offer_tls(mailbox, tmp_path, "other.example" if fault == "wrong host" else "127.0.0.1")
     if fault == "no STARTTLS":
         mailbox.tls = None
@@ -161,7 +161,7 @@ def test_the_password_is_only_sent_to_a_verified_server(mailbox, tmp_path, fault
     assert "AUTH" not in mailbox.commands
 
 
-def test_mail_waits_until_the_login_is_right(database, mailbox, tmp_path):
+def test_mail_is_retried_until_the_smtp_credentials_are_correct(database, mailbox, tmp_path):
     cacert = offer_tls(mailbox, tmp_path)
     mailbox.login = ("lockd", "new")
     fail(database, ADA)

@@ -9,7 +9,7 @@ from lockd.workflows.jobs import Database, tables
 from lockd.workflows.reports.outbox import Outbox
 
 
-def test_unreadable_items_are_set_aside(tmp_path: Path) -> None:
+def test_malformed_mail_outbox_items_are_marked_failed_and_skipped(tmp_path: Path) -> None:
     insert = text("INSERT INTO lockd_deliveries (way, content, created_ms, taken_ms) VALUES ('mail', :content, 1, 0)")
     with closing(Database(f"sqlite:///{tmp_path}/jobs.db")) as database:
         with database.writing() as connection:

@@ -117,7 +117,9 @@ def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Datab
 
 
 @pytest.mark.external
-def test_a_report_that_is_too_large_for_the_broker_is_set_aside(database: Database, broker: RabbitMQ) -> None:
+def test_job_report_too_large_for_rabbitmq_is_marked_as_failed_and_skipped(
+    database: Database, broker: RabbitMQ
+) -> None:
     with listening(broker.url) as get, sending(database, report_server=broker.url) as reports:
         add_reports(database, reports, "x" * MESSAGE_MAX, "small")
         assert get()[1]["message"] == "small"
@@ -126,7 +128,9 @@ def test_a_report_that_is_too_large_for_the_broker_is_set_aside(database: Databa
 
 
 @pytest.mark.external
-def test_an_existing_exchange_with_other_properties_is_used(database: Database, broker: RabbitMQ) -> None:
+def test_job_reports_are_published_to_an_existing_rabbitmq_exchange_of_another_type(
+    database: Database, broker: RabbitMQ
+) -> None:
     with (
         Connection(broker.url) as connection,
         connection.SimpleQueue(Queue("everything", Exchange("broadcast", type="fanout"))) as queue,

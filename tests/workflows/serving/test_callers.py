@@ -59,7 +59,7 @@ def test_lockd_roles_decide_who_can_read_submit_and_delete(tmp_path: Path) -> No
     run(go())
 
 
-def test_diagnosis_is_fetched_with_the_callers_token(tmp_path: Path) -> None:
+def test_workflow_service_queries_cluster_health_with_the_callers_access_token(tmp_path: Path) -> None:
     async def go() -> None:
         async with with_tokens(tmp_path, token("ann", "read"), token("eve", "read", "db/")) as service:
             assert (await call(service, "GET", "/v1/diagnosis")).status_code == 401
@@ -71,7 +71,7 @@ def test_diagnosis_is_fetched_with_the_callers_token(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("api", [rest_events.API, rest_handovers.API], ids=["events", "handovers"])
-def test_the_openapi_document_describes_the_diagnosis(api: Api) -> None:
+def test_openapi_document_describes_the_cluster_diagnosis_endpoint(api: Api) -> None:
     whole = document(api)
     schemas = whole["components"]["schemas"]
     response = whole["paths"]["/v1/diagnosis"]["get"]["responses"]["200"]["content"]["application/json"]
@@ -81,7 +81,7 @@ def test_the_openapi_document_describes_the_diagnosis(api: Api) -> None:
     assert "jobs" in schemas["StatusResponse"]["properties"]  # The service has its own message of that name.
 
 
-def test_a_service_without_tokens_gets_the_diagnosis_with_its_own_token_and_follows_its_changes(tmp_path: Path) -> None:
+def test_workflow_service_without_auth_rereads_its_access_token_file_to_query_cluster_health(tmp_path: Path) -> None:
     async def go() -> None:
         own = tmp_path / "token"
         own.write_text(secret("revoked"))
@@ -97,7 +97,7 @@ def test_a_service_without_tokens_gets_the_diagnosis_with_its_own_token_and_foll
     run(go())
 
 
-def test_the_diagnosis_of_a_node_without_a_leader_is_only_a_fallback(tmp_path: Path) -> None:
+def test_cluster_diagnosis_endpoint_prefers_a_node_that_has_a_leader(tmp_path: Path) -> None:
     async def leader_seen(*ports: int) -> int:
         lockd = LockdSettings(endpoints=tuple(f"127.0.0.1:{port}" for port in ports))
         async with serving(tmp_path, lockd=lockd) as service:
@@ -111,7 +111,7 @@ def test_the_diagnosis_of_a_node_without_a_leader_is_only_a_fallback(tmp_path: P
     run(go())
 
 
-def test_the_diagnosis_is_empty_for_an_older_lockd_and_without_credentials(tmp_path: Path) -> None:
+def test_cluster_diagnosis_endpoint_lists_no_nodes_for_an_older_lockd_or_missing_credentials(tmp_path: Path) -> None:
     async def go() -> None:
         older = grpc.aio.server()
         endpoints = (f"127.0.0.1:{older.add_insecure_port('127.0.0.1:0')}",)
@@ -128,7 +128,7 @@ def test_the_diagnosis_is_empty_for_an_older_lockd_and_without_credentials(tmp_p
     run(go())
 
 
-def test_tokens_are_verified_with_the_current_ca_certificate(tmp_path: Path) -> None:
+def test_workflow_service_rereads_its_ca_file_to_verify_access_tokens_with_lockd(tmp_path: Path) -> None:
     async def go(cluster: Cluster) -> None:
         cacert = CertificateAuthority(tmp_path / "outdated").ca
         lockd = LockdSettings(endpoints=tuple(cluster.endpoints()), cacert=str(cacert))
@@ -181,7 +181,7 @@ def test_a_call_after_a_certificate_change_does_not_wait_for_earlier_calls(tmp_p
     run(go())
 
 
-def test_prefixes_limit_what_is_submitted_and_seen(tmp_path: Path) -> None:
+def test_access_token_prefixes_limit_which_handovers_a_caller_can_submit_and_see(tmp_path: Path) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     samples.sqlite(ours / f"{samples.CORE}.db")
     samples.sqlite(theirs / f"{samples.CORE}.db")
@@ -230,7 +230,9 @@ def test_all_callers_are_refused_if_lockd_has_no_authentication(tmp_path: Path) 
     run(go())
 
 
-def test_only_cached_tokens_are_accepted_while_lockd_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_workflow_service_accepts_only_cached_access_tokens_while_lockd_is_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("lockd.workflows.serving.callers.CACHE_S", 0.0)
 
     async def go() -> None:
@@ -248,7 +250,9 @@ def test_only_cached_tokens_are_accepted_while_lockd_is_down(tmp_path: Path, mon
     run(go())
 
 
-def test_an_authenticated_watch_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_authenticated_handover_watch_stream_asks_for_a_reconnect_at_its_time_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Otherwise a caller could keep watching forever with a revoked token."""
     monkeypatch.setattr("lockd.workflows.serving.job_api.WATCH_S", 0.0)
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri

@@ -66,7 +66,7 @@ def pages(stub: Any, **request: Any) -> list[pb.ListResponse]:
     return found
 
 
-def test_a_bad_event_is_refused_by_field_and_reported(service, http):
+def test_invalid_event_field_gets_status_400_with_the_reason_and_is_reported(service, http):
     cases = {
         '"share": NaN': "event.share: is not a valid JSON number (NaN)",
         '"share": [1e999]': "event.share[0]: is not a valid JSON number",
@@ -102,7 +102,7 @@ def test_a_json_syntax_error_is_explained(http):
             assert (response.status_code, cause in response.text) == (400, True), response.text
 
 
-def test_a_struct_with_nan_or_a_rounded_id_is_refused(service, stub):
+def test_grpc_event_with_nan_or_an_id_too_large_for_a_double_is_refused(service, stub):
     for name, value in (("share", float("nan")), ("event_id", 2**53 + 1)):
         request = pb.SubmitRequest()
         request.event.update(EVENT | {name: value})
@@ -112,7 +112,7 @@ def test_a_struct_with_nan_or_a_rounded_id_is_refused(service, stub):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_with_a_byte_order_mark_is_accepted(http, encoding):
+def test_json_event_with_a_byte_order_mark_is_accepted(http, encoding):
     event = EVENT | {"by": "José", "avogadro": 6.02e23}
     for path, body in (("/jobs", event), ("/v1/jobs", {"event": event})):
         content = json.dumps(body, ensure_ascii=False, indent=1).replace("\n", "\r\n").encode(encoding)
@@ -131,7 +131,7 @@ def test_value_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, 
     assert deep.HasField("output")
 
 
-def test_foreign_ehive_jobs_with_unusual_data_are_listed(http, stub, hive: Hive):  # noqa: F811
+def test_ehive_jobs_created_outside_lockd_are_listed_despite_unusual_data(http, stub, hive: Hive):  # noqa: F811
     outputs = ['{"p": NaN}', f'{{"p": {10**400}}}', '{"p": "\\ud800"}', nested(100_000, "[%s]"), nested(200)]
     for output in outputs:
         hive.execute("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=output)
@@ -153,7 +153,7 @@ def test_a_damaged_job_is_listed_and_can_be_deleted(service, stub):
 
 
 @pytest.mark.slow
-def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: Hive, monkeypatch):  # noqa: F811
+def test_event_job_list_pages_stay_within_the_size_limit(service, http, stub, hive: Hive, monkeypatch):  # noqa: F811
     monkeypatch.setattr(paging, "BATCH", 7)
     event = {"type": "assembled", "genome": "g", "genes": "x" * 99_000}
     for _ in range(12):
@@ -175,7 +175,7 @@ def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: 
 
 
 @pytest.mark.slow
-def test_an_output_that_no_response_can_hold_is_omitted(service, http, stub):
+def test_job_output_over_the_response_size_limit_is_omitted(service, http, stub):
     store(service, "small", output={"n": 1})
     store(service, "large", output={"text": "x" * 5_000_000})
     large, small = (job for page in pages(stub) for job in page.jobs)
@@ -184,7 +184,7 @@ def test_an_output_that_no_response_can_hold_is_omitted(service, http, stub):
     assert http.get("/jobs/list/large").json()["omitted"] == ["output"]
 
 
-def test_the_response_to_a_submission_repeats_the_event_only_while_it_fits(http, monkeypatch):
+def test_event_submission_response_omits_copies_of_the_event_beyond_its_size_limit(http, monkeypatch):
     monkeypatch.setattr(event_messages, "RESPONSE_BYTES", 1500)
     event = {"type": "new_assembly", "genome": "g", "genes": "x" * 1000}
     found = http.post("/v1/jobs", json={"event": event}).json()["jobs"]

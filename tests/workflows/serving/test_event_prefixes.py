@@ -24,7 +24,11 @@ TOKENS = (
 
 
 @pytest.mark.slow
-def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Events, hive: Hive) -> None:  # noqa: F811
+def test_no_event_api_route_shows_a_job_outside_the_callers_prefixes(
+    tmp_path: Path,
+    events: Events,  # noqa: F811
+    hive: Hive,  # noqa: F811
+) -> None:
     dna, peptide = (job.id for job in events.submit({"type": "new_assembly", "genome": "secret_fish"}))
     part = hive.job("part", "FAILED", led_by=int(peptide))
     hive.execute("""UPDATE job SET input_id = '{"genome" => "secret_fish"}' WHERE job_id = :id""", id=part)

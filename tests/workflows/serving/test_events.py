@@ -33,7 +33,7 @@ def run(tmp_path: Path, events: Events) -> Callable[[Callable[[Service], Awaitab
     return go
 
 
-def test_an_event_starts_its_processes(run: Callable[..., None]) -> None:
+def test_posting_an_event_creates_a_job_for_each_configured_process(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         answer = await service.http.post("/jobs", json=EVENT)
         assert answer.status_code == 200, answer.text
@@ -118,7 +118,10 @@ def test_job_is_addressed_by_process_and_id(run: Callable[..., None]) -> None:
 
 
 @pytest.mark.slow
-def test_jobs_that_others_made_in_ehive_are_listed_after_those_of_events(run: Callable[..., None], hive: Hive) -> None:  # noqa: F811
+def test_ehive_jobs_created_outside_lockd_are_listed_after_lockds_own_jobs(
+    run: Callable[..., None],
+    hive: Hive,  # noqa: F811
+) -> None:
     async def test(service: Service) -> None:
         others = [hive.job("dump_dna", status) for status in ("FAILED", "DONE", "RUN")][::-1]
         event = {"type": "assembled", "genome": "homo_sapiens"}
@@ -158,7 +161,7 @@ def test_list_succeeds_while_ehive_is_unreachable(run: Callable[..., None]) -> N
     run(test)
 
 
-def test_jobs_are_counted_by_the_states_of_events() -> None:
+def test_job_counts_use_the_state_names_of_the_event_api() -> None:
     found = counts(dict.fromkeys(State, 1))
     assert found.keys() <= set(pb.State.keys())
     assert (found["RUNNING"], sum(found.values())) == (2, len(State))

@@ -95,7 +95,9 @@ def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None
     assert [path.stem for path in (site.folder / "staging").iterdir()] == [NEW]
 
 
-def test_a_copy_that_cannot_be_made_is_found_before_the_datachecks(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handover_without_enough_disk_space_fails_before_the_datachecks(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _folder: SimpleNamespace(free=1))
     (problem,) = site.client.dry_run_handover(site.spec())["problems"]
     assert "has only 1 bytes free" in problem
@@ -168,7 +170,7 @@ def test_a_cancelled_handover_is_kept_and_can_be_restarted(site: Site, lockd_cli
     assert site.messages(token).count("Datachecks passed") == 2
 
 
-def test_a_token_can_be_reused_only_for_the_same_handover(site: Site) -> None:
+def test_handover_id_can_be_reused_only_for_the_same_handover(site: Site) -> None:
     spec = {**site.spec(), "token": "friday"}
     for target in ("", f"sqlite:///{site.folder}/staging/", site.target().uri):
         assert site.client.submit_handover({**spec, "tgt_uri": target}) == "friday"
@@ -177,7 +179,7 @@ def test_a_token_can_be_reused_only_for_the_same_handover(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_a_field_of_the_wrong_type_is_refused_and_reported(site: Site) -> None:
+def test_handover_request_field_of_the_wrong_type_is_refused_and_reported(site: Site) -> None:
     values: list[object] = [0, False, [], {}, 7]
     for value in values:
         answer = site.request("POST", "/handovers", json={**site.spec(), "tgt_uri": value})

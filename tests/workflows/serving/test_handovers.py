@@ -35,7 +35,7 @@ def stub(service: Service) -> Any:
     return HandoverServiceStub(grpc.aio.insecure_channel(f"127.0.0.1:{service.server.grpc_port}"))
 
 
-def test_a_page_ends_before_it_exceeds_the_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handover_list_pages_stay_within_the_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paging, "PAGE_BYTES", 5900)
 
     async def go() -> None:
@@ -52,7 +52,7 @@ def test_a_page_ends_before_it_exceeds_the_size_limit(tmp_path: Path, monkeypatc
     run(go())
 
 
-def test_submit_is_idempotent_for_the_same_token_and_content(tmp_path: Path) -> None:
+def test_handover_submit_is_idempotent_for_the_same_id_and_content(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             calls, message = stub(service), request(tmp_path, token="friday-1")
@@ -68,7 +68,7 @@ def test_submit_is_idempotent_for_the_same_token_and_content(tmp_path: Path) -> 
     run(go())
 
 
-def test_watch_sends_each_report_once_and_ends_with_the_handover(tmp_path: Path) -> None:
+def test_handover_update_stream_sends_each_report_once_and_ends_when_the_handover_is_deleted(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             calls = stub(service)
@@ -87,7 +87,9 @@ def test_watch_sends_each_report_once_and_ends_with_the_handover(tmp_path: Path)
     run(go())
 
 
-def test_reports_are_limited_in_a_get_and_split_in_a_watch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_handover_report_list_is_truncated_by_get_and_split_by_the_watch_rpc(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(paging, "RESPONSE_BYTES", 2500)
 
     async def go() -> None:
@@ -106,7 +108,7 @@ def test_reports_are_limited_in_a_get_and_split_in_a_watch(tmp_path: Path, monke
     run(go())
 
 
-def test_a_watch_over_http_uses_server_sent_events(tmp_path: Path) -> None:
+def test_handover_updates_are_streamed_over_http_as_server_sent_events(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             token = (await stub(service).Submit(request(tmp_path))).handover.token
@@ -124,7 +126,7 @@ def _deletes_it(service: Service, token: str, line: str) -> bool:
     return True
 
 
-def test_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> None:
+def test_handover_list_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             message = request(tmp_path)

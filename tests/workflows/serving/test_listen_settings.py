@@ -17,13 +17,13 @@ from tests.support.eventually import async_eventually
 from tests.workflows.serving.service import serving
 
 
-def test_the_default_is_loopback_without_tokens() -> None:
+def test_workflow_service_listens_on_loopback_without_authentication_by_default() -> None:
     place = ListenSettings.of({}, 2180)
     assert (place.grpc, place.http) == (("127.0.0.1", 2180), ("127.0.0.1", 2181))
     assert (place.tls, place.requires_tokens, place.warnings) == (None, False, ())
 
 
-def test_other_addresses_require_tls_and_tokens(tmp_path: Path) -> None:
+def test_non_loopback_listen_address_requires_tls_and_access_tokens(tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path).node(1)
     files = {"tls_cert": str(cert), "tls_key": str(key)}
     with pytest.raises(BadSetting, match="set tls_cert and tls_key"):

@@ -42,7 +42,9 @@ def hand_over(page: Page, database: str) -> None:
     page.get_by_role("button", name="Submit", exact=True).click()
 
 
-def test_a_database_is_handed_over_followed_and_deleted(chromium: Browser, service: Service, tmp_path: Path) -> None:
+def test_web_ui_can_submit_show_cancel_retry_and_delete_a_handover(
+    chromium: Browser, service: Service, tmp_path: Path
+) -> None:
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     with looking(chromium, url(service), viewport={"width": 390, "height": 844}) as page:
         page.goto("/")
@@ -79,7 +81,7 @@ def test_a_database_is_handed_over_followed_and_deleted(chromium: Browser, servi
         expect(page.get_by_text("was deleted.")).to_be_visible()
 
 
-def test_the_health_bar_follows_the_lockd_cluster(chromium: Browser, tmp_path: Path) -> None:
+def test_workflow_web_ui_updates_the_cluster_health_when_a_node_goes_down(chromium: Browser, tmp_path: Path) -> None:
     with (
         nodes(tmp_path / "lockd", 1) as cluster,
         started(tmp_path, lockd=LockdSettings(endpoints=tuple(cluster.endpoints()))) as service,

@@ -87,7 +87,7 @@ def test_handover_message_is_the_latest_error_or_else_the_latest_info(tmp_path: 
     run(go())
 
 
-def test_list_filters_by_release_and_has_the_newest_first(tmp_path: Path) -> None:
+def test_handover_list_filters_by_ensembl_release_and_is_sorted_newest_first(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             first = await submitted(service, tmp_path)
@@ -114,7 +114,7 @@ def test_list_filters_by_release_and_has_the_newest_first(tmp_path: Path) -> Non
         ({"src_uri": "sqlite:////nowhere/x_core_100_1.db"}, "does not exist"),
     ],
 )
-def test_a_rejected_request_gets_the_reason_and_is_reported(
+def test_rejected_handover_request_gets_status_400_with_the_reason_and_is_reported(
     tmp_path: Path, change: dict[str, str | None], said: str
 ) -> None:
     async def go() -> None:
@@ -129,7 +129,7 @@ def test_a_rejected_request_gets_the_reason_and_is_reported(
     run(go())
 
 
-def test_a_body_that_is_not_json_is_refused(tmp_path: Path) -> None:
+def test_handover_request_body_that_is_not_json_is_refused(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             assert (await service.http.post("/handovers", content=b"src_uri=x")).status_code == 415
