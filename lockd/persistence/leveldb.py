@@ -103,6 +103,7 @@ class _Batch(Protocol):
 class Source(Protocol):
     """Describes the methods that plyvel's database and its snapshots have in common."""
 
+    def get(self, key: bytes, *, verify_checksums: bool = False) -> bytes | None: ...
     def raw_iterator(self, *, verify_checksums: bool = False, fill_cache: bool = True) -> _Cursor: ...
     def close(self) -> None: ...
 
@@ -181,6 +182,9 @@ class LevelStore(Store):
         records = {IDENTITY: identity, **before}
         self._commit(records, self._build_batch(records))
 
+    def get(self, key: bytes) -> bytes | None:
+        return self._reader.get(lambda: self._db, key)
+
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._reader.scan(lambda: self._db, prefix, start)
 
@@ -250,6 +254,9 @@ class _LevelView(View):
         self._reader = reader
         self._snapshot: Source | None = snapshot
 
+    def get(self, key: bytes) -> bytes | None:
+        return self._reader.get(lambda: self._snapshot, key)
+
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._reader.scan(lambda: self._snapshot, prefix, start)
 
@@ -271,20 +278,26 @@ class _Reader:
         self.closed = False
         self._path = path
 
+    def get(self, source: Callable[[], Source | None], key: bytes) -> bytes | None:
+        check_prefix(key)
+        with self.lock, translate_errors(self._path):
+            stored = self._opened(source).get(key, verify_checksums=True)
+        return None if stored is None else verify_checksum(self._path, key, stored)
+
     def scan(self, source: Callable[[], Source | None], prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterates over the records with a prefix. `source` returns the database or snapshot, or None once it is
-        closed.
-        """
         check_prefix(prefix)
-        with self.lock:
-            self.refuse_if_closed()
-            opened = source()
-            if opened is None:
-                raise StoreClosed
-            with translate_errors(self._path):
-                cursor = opened.raw_iterator(verify_checksums=True)
-                cursor.seek(max(prefix, start) or FIRST_KEY)
+        with self.lock, translate_errors(self._path):
+            cursor = self._opened(source).raw_iterator(verify_checksums=True)
+            cursor.seek(max(prefix, start) or FIRST_KEY)
         return chain.from_iterable(self._batches(cursor, prefix))
+
+    def _opened(self, source: Callable[[], Source | None]) -> Source:
+        """Returns the database or snapshot to read from. `source` returns None once it is closed."""
+        self.refuse_if_closed()
+        opened = source()
+        if opened is None:
+            raise StoreClosed
+        return opened
 
     def _batches(self, cursor: _Cursor, prefix: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yields the records in growing batches, because many callers want only the first record."""

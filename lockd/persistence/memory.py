@@ -17,6 +17,12 @@ class MemoryView(View):
         self._keys: list[bytes] = []
         """The sorted keys, once the view has been scanned."""
 
+    def get(self, key: bytes) -> bytes | None:
+        check_prefix(key)
+        if self._records is None:
+            raise StoreClosed
+        return self._records.get(key)
+
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         check_prefix(prefix)
         if self._records is None:
@@ -36,6 +42,11 @@ class MemoryStore(Store):
     def __init__(self, records: Mapping[bytes, bytes] | None = None) -> None:
         self._records = dict(records or {})
         self._closed = False
+
+    def get(self, key: bytes) -> bytes | None:
+        check_prefix(key)
+        self._refuse_if_closed()
+        return self._records.get(key)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         check_prefix(prefix)

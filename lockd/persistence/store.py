@@ -17,6 +17,14 @@ class View(ABC):
     """A read-only snapshot of a store, which later writes do not affect."""
 
     @abstractmethod
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the value of a key, or None. It is thread-safe, and raises the same errors as scan().
+
+        Do not use scan() to look up one key. To find the next record, a scan steps over all those that were deleted, or
+        written after the view was made, and there may be millions.
+        """
+
+    @abstractmethod
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the records whose keys start with `prefix`, in key order, and skips those before the key `start`.
 
@@ -32,6 +40,10 @@ class View(ABC):
 
 class Store(ABC):
     """An ordered key-value store. Keys must not be empty or begin with a zero byte."""
+
+    @abstractmethod
+    def get(self, key: bytes) -> bytes | None:
+        """Works like View.get(), on the store as it is at this call."""
 
     @abstractmethod
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:

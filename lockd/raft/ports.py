@@ -7,6 +7,9 @@ from typing import Any, Protocol
 class View(Protocol):
     """A read-only view of a store at one moment."""
 
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the value of a key, or None. Any thread may call this."""
+
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the records whose keys have this prefix, in key order from `start`. Any thread may call this."""
 
@@ -15,6 +18,9 @@ class View(Protocol):
 
 class Store(Protocol):
     """An ordered key-value store. Keys must not begin with a zero byte."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the value of a key, or None."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the records whose keys have this prefix, in key order from `start`."""

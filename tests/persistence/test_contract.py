@@ -107,6 +107,21 @@ def test_store_read_view_does_not_see_later_writes(store: Store):
     assert everything(store) == {b"b": b"3", b"c": b"4"}
 
 
+def test_store_and_its_read_view_look_up_exactly_one_key(store: Store):
+    write(store, {b"ab": b"1", b"empty": b""})
+    view = store.view()
+    write(store, {b"ab": None, b"c": b"2"})
+    keys = b"a", b"ab", b"c", b"empty"
+    assert [view.get(key) for key in keys] == [None, b"1", None, b""]
+    assert [store.get(key) for key in keys] == [None, None, b"2", b""]
+    for reader in view, store:
+        with pytest.raises(ValueError, match="zero byte"):
+            reader.get(b"\x00i")
+        reader.close()
+        with pytest.raises(StoreClosed):
+            reader.get(b"ab")
+
+
 def test_store_read_view_in_another_thread_is_unaffected_by_concurrent_writes(store: Store):
     before = {b"%04d" % number: b"x" for number in range(2000)}
     write(store, before)

@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -431,3 +432,10 @@ def test_a_killed_process_has_lost_nothing_that_it_acknowledged(tmp_path: Path):
         acknowledged = int(lines[-1]) + 1
         begun = held(tmp_path)
         assert begun in (acknowledged, acknowledged + 1)
+
+
+def test_looking_up_a_record_with_a_wrong_checksum_raises_store_corrupt(tmp_path: Path):
+    with closing(opening.open_store(tmp_path, node_id=1)) as store:
+        store._db.put(b"a", b"a value without its checksum")
+        with pytest.raises(StoreCorrupt, match="does not match its checksum"):
+            store.get(b"a")

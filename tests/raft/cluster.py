@@ -39,6 +39,9 @@ class Disk:
         self.held = False
         self.write_s = WRITE_S
 
+    def get(self, key: bytes) -> bytes | None:
+        return self.records.get(key)
+
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return MemoryView(self.records).scan(prefix, start)
 

@@ -215,7 +215,7 @@ class History:
     def _count_refusals(self, token: int, attempts: int) -> None:
         key = number_key(REFUSED, token)
         if token not in self._refused and token <= self.last_unseen_token:
-            stored = self.filing.records.get(key) or self._writing.get(key) or _get(self.store, key)
+            stored = self.filing.records.get(key) or self._writing.get(key) or self.store.get(key)
             attempts += decode_number(stored) if stored else 0
         total = self._refused[token] = self._refused.get(token, 0) + attempts
         self.filing.records[key] = encode_number(total)
@@ -256,12 +256,8 @@ class History:
         )
 
 
-def _get(store: Store, key: bytes) -> bytes | None:
-    return next(store.scan(key), (key, None))[1]
-
-
 def _load(store: Store) -> tuple[Head, Summary]:
-    stored_head, stored_summary = _get(store, HEAD), _get(store, SUMMARY)
+    stored_head, stored_summary = store.get(HEAD), store.get(SUMMARY)
     head = Head.decoded(stored_head) if stored_head else Head(0, 1, 0)
     summary = decode_summary(stored_summary) if stored_summary else Summary()
     if (summary.revision, summary.clock_ms) != (head.revision, head.clock_ms):

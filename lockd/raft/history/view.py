@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import Self
 
 from lockd.raft.history.recorder import History
-from lockd.raft.history.records import FOREVER, decode_number, number_key, number_of
+from lockd.raft.history.records import decode_number, number_key
 
 
 class HistoryView:
@@ -18,8 +18,6 @@ class HistoryView:
         self.head = history.head
         self._view = history.store.view()
         self._unwritten = history.unwritten
-        self._absent: dict[bytes, range] = {}
-        """For each table, some fencing tokens that the store has no number for. Most tokens have none."""
         self.summary = history.summary.copy()
         self.last_unseen_token, self.waited_since = history.last_unseen_token, dict(history.waited_since)
 
@@ -38,22 +36,11 @@ class HistoryView:
         return _overlay(changed, stored) if changed else stored
 
     def get(self, key: bytes) -> bytes | None:
-        if key in self._unwritten:
-            return self._unwritten[key]
-        found, data = next(self._view.scan(key), (b"", b""))
-        return data if found == key else None
+        return self._unwritten[key] if key in self._unwritten else self._view.get(key)
 
     def number(self, table: bytes, token: int, default: int = 0) -> int:
         """Returns the number that WAITS or REFUSED has for a fencing token."""
-        key = number_key(table, token)
-        if key in self._unwritten:
-            data = self._unwritten[key]
-        elif token in self._absent.get(table, ()):
-            data = None
-        else:
-            found, data = next(self._view.scan(table, key), (number_key(table, FOREVER), None))
-            if found != key:
-                self._absent[table], data = range(token, number_of(found)), None
+        data = self.get(number_key(table, token))
         return decode_number(data) if data else default
 
     def __enter__(self) -> Self:

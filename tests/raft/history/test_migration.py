@@ -1,7 +1,10 @@
 """Tests that rows from an older release or from a peer end up as if this node had recorded them."""
 
+from unittest.mock import patch
+
 import pytest
 
+from lockd.persistence.memory import MemoryView
 from lockd.raft.history import export, jobs, sorting
 from lockd.raft.history.backfill import PeerBehind
 from lockd.raft.history.records import DAY_MS, HEAD, HISTORY, MINUTE_MS, Head
@@ -126,3 +129,16 @@ def test_history_backfill_from_a_lagging_peer_raises_peer_behind():
     traffic(machine)
     with pytest.raises(PeerBehind):
         Node(machine.state).fill_from(behind)
+
+
+def test_number_of_store_scans_in_a_history_backfill_does_not_grow_with_the_rows():
+    """Each scan would step over all the rows that were copied before it, which takes quadratic time in LevelDB."""
+
+    def scans(rows: int) -> int:
+        machine = Recording()
+        machine.churn("shop/{}", rows)
+        with patch.object(MemoryView, "scan", autospec=True, side_effect=MemoryView.scan) as scan:
+            Node(machine.state).fill_from(machine.node)
+        return scan.call_count
+
+    assert scans(100) == scans(10)

@@ -172,6 +172,7 @@ def test_database_copy_reports_monotonic_progress_up_to_completion(source: Addre
         rows = [{"id": n, "what": "x" * 1000} for n in range(10_000)]
         connection.execute(text("INSERT INTO rows_ VALUES (:id, :what)"), rows)
     copy(source, target, TOKEN, check=lambda: checks.append(None), progress=shares.append, every=0)
+    assert checks
     assert shares == sorted(shares)
     assert shares[-1] == 1.0
     assert all(0 <= share <= 1 for share in shares)
