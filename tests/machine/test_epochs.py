@@ -121,9 +121,10 @@ def test_lease_keeps_its_deadline_across_leader_changes(machine):
     assert ended(machine.entry(at=1_001)) == [token]
 
 
-def test_wait_lock_delay_and_session_keep_their_deadlines_across_a_leader_change(machine):
+@pytest.mark.parametrize(("wait_ms", "session_ms"), [(1_500, 9_000), (9_000, 1_500)])
+def test_wait_lock_delay_and_session_keep_their_deadlines_across_a_leader_change(machine, wait_ms, session_ms):
     machine.hold("jobs", ttl_ms=500, lock_delay_ms=1_000)
-    waiting = machine.wait("jobs", wait_ms=1_500, session=machine.session(1_500))
+    waiting = machine.wait("jobs", wait_ms=wait_ms, session=machine.session(session_ms))
     machine.entry(at=501)
     machine.begin(2)
     machine.entry(at=1_500)

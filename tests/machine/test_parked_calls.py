@@ -134,6 +134,7 @@ def test_a_grant_that_was_not_delivered_is_freed_without_lock_delay(machine):
 def test_withdrawal_releases_a_lock_that_was_granted_immediately(machine):
     ask = lock("jobs")
     machine.run(ask)
+    assert list(machine.names()) == ["jobs"]
     machine.run(withdraw(ask))
     assert list(machine.names()) == []
 

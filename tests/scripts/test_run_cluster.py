@@ -122,7 +122,8 @@ def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
     with socket.create_server(("127.0.0.1", script.ports[place])):
         script.start()
         assert script.code() == 1
-    assert f"port {script.ports[place]} of node {node} is taken by process {os.getpid()}" in script.output()
+    assert f"port {script.ports[place]} of node {node} is taken by process {os.getpid()} (" in script.output()
+    assert list(script.state.iterdir()) == []
 
 
 def test_failed_node_stops_the_cluster_and_its_log_is_shown(script):
@@ -142,14 +143,6 @@ def test_cluster_script_kills_a_node_that_does_not_stop(script):
     assert script.code() == 0
     assert "node 3 did not stop within" in script.output()
     assert all(has_ended(node) for node in nodes)
-
-
-def test_port_in_use_is_reported_before_any_node_starts(script):
-    with socket.create_server(("127.0.0.1", script.ports[4])):
-        script.start()
-        assert script.code() == 1
-    assert f"port {script.ports[4]} of node 2 is taken by process {os.getpid()} (" in script.output()
-    assert list(script.state.iterdir()) == []
 
 
 def test_cluster_script_keeps_the_node_log_of_its_previous_run(script):
