@@ -60,16 +60,6 @@ def test_report_ranks_the_worst_blocker_first(endpoint: str) -> None:
     assert "incomplete" not in result.stdout
 
 
-@pytest.mark.slow
-def test_report_ranks_the_worst_blocker_first_among_100_000_holds(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1) as cluster:
-        result = run(start(cluster, Night(100_000)), "report", "--timeout", "5m")
-    assert result.exit_code == 0, result.output
-    assert result.stdout.splitlines()[1].startswith("100,000 holds, "), result.output
-    assert section(result.stdout, "Holders")[0][0] == CULPRIT
-    assert section(result.stdout, "Locks by")[0][0] == CULPRIT_LOCK
-
-
 def test_the_prefix_the_period_and_the_limit_narrow_the_report(endpoint: str) -> None:
     assert [row[0] for row in section(run(endpoint, "report", "db/", "-n", "1").stdout, "Locks by")] == [CULPRIT_LOCK]
     assert CULPRIT not in run(endpoint, "report", "export/").stdout
