@@ -106,7 +106,7 @@ def test_cancelled_requests_count_towards_the_limit_on_stored_request_ids():
     assert isinstance(asker.ask(c.Cancel(call=CALL, key=request(b"first").key)), o.Cancelled)
 
 
-def test_acknowledged_sequence_ranges_count_towards_the_limit_on_stored_request_ids():
+def test_client_acknowledgements_stored_by_the_server_count_towards_the_per_caller_record_limit():
     asker = Asker(records_per_caller_max=3)
     key = c.Key(request(b"").key.caller, c.CLIENT_ID + bytes(16) + (1).to_bytes(8, "big"))
     marked = c.Request(key, b"asked", 240_000, c.Answered(2, ((4, 5), (7, 8))))
@@ -267,7 +267,7 @@ def test_timeout_gives_outcome_unknown_for_writes_but_not_reads(command, reason)
     assert refused.reason is reason
 
 
-def test_request_succeeds_when_its_id_was_generated_from_a_stale_clock():
+def test_request_succeeds_even_if_the_node_generated_an_already_expired_request_id_for_it():
     """A node that has just restarted generates request IDs from its stale clock."""
     asker = Asker()
     asker.cluster.run(400.0)
@@ -290,7 +290,9 @@ def test_request_succeeds_when_its_id_was_generated_from_a_stale_clock():
     assert not admission.caller_limits.in_flight
 
 
-def test_expired_server_generated_request_id_raises_outcome_unknown(monkeypatch: pytest.MonkeyPatch):
+def test_request_outcome_is_unknown_if_its_node_generated_id_expires_while_it_is_pending(
+    monkeypatch: pytest.MonkeyPatch,
+):
     """TOO_OLD then proves nothing: the command may have taken effect, and its record may have expired since."""
     monkeypatch.setattr("lockd.access.admission.GENERATED_ID_RECENT_S", -1.0)
     asker = Asker()

@@ -223,7 +223,7 @@ def test_restricted_admin_cannot_break_a_hold_that_spans_other_prefixes():
     assert denied(authority_of(declared(), machine=machine), ask) is None
 
 
-def test_restricted_admin_cannot_break_a_future_fencing_token():
+def test_prefix_restricted_admin_cannot_force_release_with_a_fencing_token_not_yet_issued():
     """Fencing tokens are sequential, so the next one may belong to any lock by the time the command is applied."""
     machine = Machine()
     ended = machine.hold("db/a")
@@ -254,7 +254,7 @@ def unregister(id, kind=c.RegistryKind.RESOURCE):
     return c.Unregister(call=call(), kind=kind, id=id)
 
 
-def test_unregistering_a_resource_outside_the_prefixes_is_denied():
+def test_caller_cannot_unregister_a_resource_name_outside_its_allowed_prefixes():
     machine = Machine()
     inside, outside = registered(machine, "ci/a", "db/a")
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
@@ -266,7 +266,7 @@ def test_unregistering_a_resource_outside_the_prefixes_is_denied():
         authority.check(authority.of_secret(SECRET).credential, unregister(outside))
 
 
-def test_restricted_caller_cannot_unregister_a_future_resource_id():
+def test_prefix_restricted_caller_cannot_unregister_a_resource_id_not_yet_assigned():
     """As with fencing tokens, the next ID may belong to any name by the time the command is applied."""
     machine = Machine()
     (last,) = registered(machine, "ann", kind=c.RegistryKind.CLIENT)
@@ -289,7 +289,7 @@ def test_lookup_by_fencing_token_shows_only_names_within_the_prefixes(prefixes, 
     assert ([holder.name for holder in page.holders], page.next) == (seen, "")
 
 
-def test_prefixes_filter_listed_resources_but_not_clients():
+def test_access_token_prefixes_filter_the_list_of_registered_resources_but_not_of_clients():
     machine = Machine()
     registered(machine, "db/a", "ci/a", "db/b")
     registered(machine, "db/ann", kind=c.RegistryKind.CLIENT)
@@ -415,7 +415,7 @@ def test_commands_need_no_credential_when_auth_is_disabled():
     assert authority.may_see("", "anything")
 
 
-def test_a_new_leader_accepts_a_forwarded_take_over_of_a_hold_that_it_has_not_applied_yet():
+def test_lagging_leader_authorizes_a_forwarded_takeover_of_a_lock_it_does_not_know_about_yet():
     authority = authority_of(declared("ci", "lock", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
     take_over = c.TakeOver(call=call(), request=request(free_key(caller="ci")), token=1, ttl_ms=5_000)

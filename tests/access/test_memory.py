@@ -56,7 +56,7 @@ def test_releases_and_cancels_are_admitted_above_the_memory_limit(machine: Machi
         assert not is_refused(memory, command, machine)
 
 
-def test_release_that_frees_nothing_is_refused_only_far_above_memory_limit(machine: Machine) -> None:
+def test_unlock_of_a_lock_the_caller_does_not_hold_is_refused_only_far_above_the_memory_limit(machine: Machine) -> None:
     """This node may lag, so the hold may exist. A caller that keeps sending such releases is eventually refused."""
     others = (unlock(99), unlock(1, caller="eve"), unlock_by_name("c"), cancel(free_key()))
     at_the_bound, far_beyond = MemoryLimit(machine.state.bytes), MemoryLimit(machine.state.bytes // 2)
@@ -77,7 +77,7 @@ def test_hand_over_and_downgrade_are_admitted_at_the_memory_limit(machine: Machi
     assert is_refused(at_the_bound, convert("a", "more"), machine)
 
 
-def test_semaphore_size_can_be_removed_but_not_added_above_the_memory_limit(machine: Machine) -> None:
+def test_node_over_its_memory_limit_allows_removing_a_semaphore_size_but_not_adding_one(machine: Machine) -> None:
     machine.state.put_size(Size("gpu", 4))
     memory = MemoryLimit(1)
     assert not is_refused(memory, c.SetSize(call=call(), request=request(free_key()), name="gpu", size=0), machine)

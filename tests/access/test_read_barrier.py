@@ -22,7 +22,7 @@ async def some_turns() -> None:
         await asyncio.sleep(0)
 
 
-async def test_reads_that_arrive_during_a_barrier_share_the_next_one():
+async def test_reads_that_arrive_while_a_node_catches_up_with_the_log_share_one_further_catch_up():
     log = Log()
     freshness = ReadBarrier(log.pass_barrier)
     first = asyncio.ensure_future(freshness.catch_up())

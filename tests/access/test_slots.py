@@ -55,7 +55,7 @@ def test_anonymous_connection_quota_counts_only_its_own_open_client_sessions():
     assert len(counts._sessions) <= per_caller.CONNECTIONS_MIN + 1
 
 
-def test_anonymous_connection_quota_stops_counting_expired_request_ids(monkeypatch: pytest.MonkeyPatch):
+def test_old_requests_stop_counting_towards_an_unauthenticated_connections_quota(monkeypatch: pytest.MonkeyPatch):
     now = 1000.0
     monkeypatch.setattr(per_caller, "monotonic", lambda: now)
     counts = AnonymousUsage()

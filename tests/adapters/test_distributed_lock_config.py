@@ -101,7 +101,7 @@ def test_get_locking_client_returns_a_client_of_the_configured_backend(tmp_path:
         CHOICE.forget()
 
 
-def test_default_config_lists_lockd_then_redis_then_file() -> None:
+def test_default_distributed_lock_backend_order_is_lockd_then_redis_then_file() -> None:
     order = [
         ("lockd", {"host": "localhost", "port": 2080}),
         ("redis", {"host": "localhost", "port": 6379}),
@@ -172,7 +172,7 @@ def test_documented_configs_are_valid() -> None:
 # ---- none
 
 
-def test_no_locking_server_error_lists_each_entry_and_its_failure(tmp_path: Path) -> None:
+def test_error_lists_why_each_configured_lock_backend_failed_when_none_is_reachable(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(3)]
     update_config(
         [

@@ -304,7 +304,7 @@ def test_unreferenced_lock_stays_held_until_its_process_exits(backend: Backend, 
     assert first.acquire(name, timeout=TIMEOUT_S) is True
 
 
-def test_only_lockd_detects_self_deadlock_through_a_second_object(backend: Backend) -> None:
+def test_only_the_lockd_backend_detects_a_thread_waiting_for_a_lock_that_it_already_holds(backend: Backend) -> None:
     """Only lockd detects this deadlock, because the other backends do not know about threads."""
     name = backend.name("itself")
     with get_lock(name):

@@ -64,7 +64,7 @@ def nothing(path: Path) -> None:
 
 
 @pytest.mark.parametrize(("make", "beside"), [(a_file, ["data"]), (Path.mkdir, ["data"]), (nothing, [])])
-def test_lock_file_is_created_beside_the_path(
+def test_file_lock_creates_a_hidden_lock_file_next_to_the_locked_file_or_directory(
     folder: Path, other: User, make: Callable[[Path], object], beside: list[str]
 ) -> None:
     path = folder / "data"
@@ -142,7 +142,7 @@ def test_file_lock_on_a_read_only_path_is_a_no_op(folder: Path, make: Callable[[
     assert files_in(folder) == ["read-only"]
 
 
-def test_writable_path_is_locked_regardless_of_its_owner(folder: Path) -> None:
+def test_unprivileged_user_can_lock_a_world_writable_file(folder: Path) -> None:
     folder.chmod(0o777)
     path = folder / "data"
     a_file(path)
@@ -151,7 +151,7 @@ def test_writable_path_is_locked_regardless_of_its_owner(folder: Path) -> None:
         assert InterProcessLockNoWritePermission(path).acquire(timeout=0) is False
 
 
-def test_missing_path_in_a_read_only_directory_raises_permission_error(folder: Path) -> None:
+def test_file_lock_on_a_missing_path_in_a_read_only_directory_raises_permission_error(folder: Path) -> None:
     folder.chmod(0o555)
     lock = InterProcessLockNoWritePermission(folder / "new")
     with without_privileges(), pytest.raises(PermissionError, match=r"\.new\.lock"):

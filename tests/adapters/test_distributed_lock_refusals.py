@@ -33,7 +33,7 @@ def refused(kind: str, **config: Any) -> str:
     return text
 
 
-def test_rejection_by_lockd_raises_without_fallback(tmp_path: Path) -> None:
+def test_distributed_lock_does_not_try_the_next_backend_after_a_lockd_auth_or_tls_error(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         cacert, endpoints = str(cluster.secured.authority.ca), cluster.endpoints()
         assert "unknown access token" in refused("lockd", endpoints=endpoints, cacert=cacert, token="t" * 40)
@@ -51,7 +51,7 @@ def test_one_reachable_lockd_endpoint_is_enough(tmp_path: Path) -> None:
 
 
 @pytest.mark.external
-def test_rejection_by_redis_raises_without_fallback() -> None:
+def test_wrong_redis_password_raises_instead_of_falling_back_to_another_backend() -> None:
     with redis_server() as peer:
         assert "password" in refused("redis", host=HOST, port=peer.port, username="u", password="wrong")
 

@@ -224,7 +224,7 @@ def test_ensembl_locker_respects_and_lists_locks_taken_with_the_native_client(
 
 
 @pytest.mark.parametrize("created", ["yesterday", "2026-11-26T12:00:00+00:00", ""])
-def test_invalid_creation_time_in_metadata_is_ignored(
+def test_ensembl_locker_ignores_an_invalid_creation_time_in_lock_metadata(
     locker: ResourceLocker, client: LockdClient, created: str
 ) -> None:
     token = client.try_lock(DB, ttl=60, metadata={ensembl.CREATED: created}).token
@@ -233,7 +233,7 @@ def test_invalid_creation_time_in_metadata_is_ignored(
     assert abs(lock.created - datetime.now(UTC).replace(tzinfo=None)) < timedelta(seconds=60)
 
 
-def test_lock_set_is_listed_under_each_name_and_get_lock_returns_the_first(
+def test_ensembl_locker_lists_a_multi_name_lock_as_one_lock_per_name_with_the_same_id(
     locker: ResourceLocker, client: LockdClient
 ) -> None:
     resource = locker.get_resource("b")
@@ -337,7 +337,7 @@ def test_client_id_of_a_held_lock_stays_valid_during_concurrent_deletes(locker: 
         thread.join(TIMEOUT_S)
 
 
-def test_invalid_names_create_no_client_or_resource(locker: ResourceLocker) -> None:
+def test_ensembl_locker_rejects_invalid_client_and_resource_names_without_storing_them(locker: ResourceLocker) -> None:
     odd: Any
     for odd, said in (
         ("", "0 characters"),

@@ -119,7 +119,7 @@ def test_all_racing_processes_get_a_read_lock(endpoint: str) -> None:
 
 
 @pytest.mark.slow
-def test_locker_works_through_any_node_and_locks_survive_failover(tmp_path: Path) -> None:
+def test_ensembl_resource_lock_taken_through_a_follower_survives_leader_failover(tmp_path: Path) -> None:
     with running(tmp_path) as cluster:
         leader = cluster.wait_until_healthy()
         follower, other = cluster.others(leader)
@@ -152,7 +152,7 @@ def as_caller(cluster: Cluster, token: str) -> ResourceLocker:
 
 
 @pytest.mark.slow
-def test_locker_respects_identities_roles_and_prefixes(tmp_path: Path) -> None:
+def test_ensembl_resource_locker_enforces_lock_ownership_roles_and_allowed_prefixes(tmp_path: Path) -> None:
     """A lock belongs to its identity, a reader can only inspect, and a caller with prefixes sees only those names."""
     with (
         running(tmp_path, 1, tls="none") as cluster,

@@ -54,7 +54,7 @@ def test_redis_adapter_raises_lock_error_on_release_from_a_thread_that_did_not_a
         in_another_thread(lock.release)
 
 
-def test_waiter_ignores_the_sleep_interval(ours: OverLockd) -> None:
+def test_redis_adapter_acquires_a_released_lock_without_waiting_for_the_polling_interval(ours: OverLockd) -> None:
     held = ours.lock(timeout=30)
     assert held.acquire()
     with ThreadPoolExecutor(1) as pool:
@@ -78,7 +78,7 @@ def test_waiters_are_served_in_arrival_order(ours: OverLockd) -> None:
     assert order == [0, 1, 2, 3]
 
 
-def test_fencing_token_increases_and_is_the_default_lock_token(ours: OverLockd) -> None:
+def test_redis_lock_uses_its_fencing_token_as_the_owner_token_unless_one_is_given(ours: OverLockd) -> None:
     lock = ours.lock(timeout=30)
     with lock:
         first = lock.fencing_token
@@ -125,7 +125,7 @@ def test_lock_without_a_timeout_is_renewed_until_its_client_closes(
 
 
 @pytest.mark.slow
-def test_lock_without_a_timeout_detects_its_loss_while_the_node_is_down(
+def test_redis_lock_without_a_timeout_detects_that_it_was_lost_while_lockd_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Lock, "renewed_ttl", SHORT_TTL_S)
@@ -177,7 +177,7 @@ def _until_it_answers(call: Callable[[], Any]) -> None:
     eventually(answers)
 
 
-def test_client_tracks_no_lease_for_a_lock_with_a_timeout(ours: OverLockd) -> None:
+def test_redis_lock_is_tracked_for_automatic_renewal_only_if_it_has_no_timeout(ours: OverLockd) -> None:
     with ours.lock(timeout=3600), ours.client._transport.locked_engine() as engine:
         assert len(engine.leases) == 0
     with ours.lock(), ours.client._transport.locked_engine() as engine:

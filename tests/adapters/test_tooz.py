@@ -250,7 +250,7 @@ def test_heartbeat_reports_a_lost_lock_once(coordinator: LockdDriver, client: Lo
 
 
 @pytest.mark.slow
-def test_locks_live_longer_than_their_timeout_without_a_heartbeat(url: str, client: LockdClient) -> None:
+def test_tooz_lock_is_renewed_automatically_without_heartbeat_calls(url: str, client: LockdClient) -> None:
     with started(url, lock_timeout=2) as coordinator, coordinator.get_lock(b"quiet") as lock:
         assert eventually(lambda: client.holders("tooz/locks/quiet")[0].age > 3)
         assert lock.is_still_owner()
@@ -308,7 +308,7 @@ def test_lost_leadership_is_reported_and_regained(coordinator: LockdDriver, clie
     assert not coordinator.stand_down_group_leader(b"g")
 
 
-def test_group_without_election_watchers_has_no_leader(coordinator: LockdDriver) -> None:
+def test_tooz_group_has_no_leader_if_nobody_stands_for_election(coordinator: LockdDriver) -> None:
     with pytest.raises(coordination.WatchCallbackNotFound):
         coordinator.unwatch_elected_as_leader(b"g", lambda event: None)
     coordinator.run_elect_coordinator()
@@ -321,7 +321,7 @@ def test_group_leadership_does_not_block_a_lock_of_the_same_name(coordinator: Lo
     assert coordinator.get_lock(b"g").acquire(blocking=False)
 
 
-def test_member_id_may_be_any_bytes(url: str) -> None:
+def test_tooz_member_id_may_contain_arbitrary_bytes(url: str) -> None:
     member_id = b"\xff\x00%41" + "日本語".encode() * 100
     with started(url, member_id) as coordinator:
         coordinator.watch_elected_as_leader(b"g", lambda event: None)

@@ -85,20 +85,20 @@ def test_transfer_names_the_old_and_the_new_leader(node):
     assert json.loads(run(node, "transfer", "--to", "3", "-o", "json").stdout) == {"before": 1, "leader": 3}
 
 
-def test_transfer_fails_if_another_node_than_the_requested_one_wins(node):
+def test_leadership_transfer_fails_if_a_node_other_than_the_target_is_elected(node):
     result = run(node, "transfer", "--to", "2")
     assert (result.exit_code, result.stderr) == (1, "lockd: node 2 did not take over; node 3 is now the leader\n")
 
 
 @pytest.mark.parametrize("to", [(), ("--to", "2")])
-def test_transfer_waits_for_the_result_of_an_election(node, election, to):
+def test_leadership_transfer_command_waits_until_the_new_leader_is_elected(node, election, to):
     election += [lambda _: None, lambda _: None, lambda _: setattr(node, "leader_id", 2)]
     result = run(node, "transfer", *to)
     assert (result.exit_code, result.stdout) == (0, "node 2 is now the leader (was node 1)\n")
 
 
 @pytest.mark.usefixtures("election")
-def test_transfer_fails_if_no_new_leader_is_elected(node, monkeypatch):
+def test_leadership_transfer_fails_if_no_new_leader_is_elected(node, monkeypatch):
     monkeypatch.setattr(transfer, "PAUSE_S", 5)
     result = run(node, "transfer")
     assert (result.exit_code, result.stdout) == (exits.UNAVAILABLE, "")
@@ -119,7 +119,7 @@ def test_member_add_fails_while_the_new_nodes_are_catching_up(node):
     assert "still catching up" in result.stderr
 
 
-def test_member_replace_fails_until_the_node_votes_again(node):
+def test_member_replace_command_reports_a_temporary_failure_while_the_node_is_catching_up(node):
     node.changes.append((CHANGED, TWO | {3: pb.LEARNS}))
     result = run(node, "member", "replace", "3", "--wait", "0")
     assert (result.exit_code, result.stderr) == (exits.TEMPFAIL, "lockd: node 3 is still catching up\n")
@@ -153,7 +153,7 @@ def test_member_list_fails_if_no_node_knows_the_members(node):
     assert "no responding node knows the members" in result.stderr
 
 
-def test_member_add_asks_to_upgrade_a_node_that_lacks_the_call(node):
+def test_member_add_reports_that_a_node_is_too_old_for_the_command(node):
     node.before.append(Fail(StatusCode.UNIMPLEMENTED))
     result = run(node, "member", "add", "4")
     assert result.exit_code == 1

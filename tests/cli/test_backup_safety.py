@@ -189,7 +189,7 @@ def test_backup_to_an_open_file_descriptor_writes_at_its_current_offset(node: No
     assert file.read_bytes() == b"yesterday" + node.backup
 
 
-def test_a_link_to_stdout_gets_the_backup_and_no_summary(node: Node, file: Path):
+def test_backup_to_a_symlink_to_stdout_writes_the_backup_without_a_summary_message(node: Node, file: Path):
     link = file.with_name("stdout")
     link.symlink_to("/dev/stdout")
     with file.open("wb") as redirected, Process(node, "backup", str(link), stdout=redirected) as process:

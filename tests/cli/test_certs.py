@@ -287,7 +287,7 @@ def test_renew_replaces_only_the_nodes_certificate_and_key(folder: Path) -> None
     assert init() == dict.fromkeys(MADE, "left alone")
 
 
-def test_renew_creates_a_missing_certificate(folder: Path) -> None:
+def test_certs_renew_option_creates_the_certificate_if_none_exists(folder: Path) -> None:
     ok("init", "pki")
     assert ok("client", "ci", "--ca", "pki", "--renew") == {"pki/client-ci.crt": "made", "pki/client-ci.key": "made"}
     assert ok("client", "ci", "--ca", "pki", "--renew") == {

@@ -91,7 +91,7 @@ def test_status_wait_fails_if_a_node_has_diverged_or_belongs_to_another_cluster(
     assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 1
 
 
-def test_convergence_waits_for_a_pending_cluster_id():
+def test_cluster_is_not_reported_ready_while_a_node_is_waiting_for_its_cluster_id():
     alone = replace(WELL[0], peers=(), machine_version=IDENTITY)
     assert Convergence().missing((StatusResult("", alone),)) == ["node 1 does not have the cluster ID yet"]
     assert Convergence().missing((StatusResult("", replace(alone, cluster_id=A)),)) == []

@@ -69,7 +69,7 @@ def test_completion_without_a_node_offers_commands_but_no_lock_names() -> None:
         ("lockd run plain -- ec", ["lockd", "run", "plain", "--", "ec"], [""]),
     ],
 )
-def test_bash_script_returns_the_completions(
+def test_bash_completion_script_completes_lock_names_and_fencing_tokens(
     held: FakeNode, tmp_path: Path, line: str, words: list[str], replies: list[str]
 ) -> None:
     lockd = tmp_path / "lockd"

@@ -12,7 +12,7 @@ def lacks(*statuses: object) -> list[str]:
     return Convergence().missing(tuple(StatusResult("", status) for status in statuses))  # type: ignore[arg-type]  # each a Status
 
 
-def test_node_waiting_to_be_added_is_distinguished_from_a_joining_node():
+def test_status_wait_suggests_member_add_only_for_a_node_that_has_not_been_added():
     joining = replace(WELL[1], role="joining", leader_id=0)
     assert lacks(*WELL) == []
     assert lacks(WELL[0], joining) == ["node 2 is still joining the cluster, and does not vote yet"]
@@ -23,7 +23,7 @@ def test_node_waiting_to_be_added_is_distinguished_from_a_joining_node():
     assert lacks(leader, joining) == ["node 2 is waiting to be added: lockd member add 2"]
 
 
-def test_convergence_waits_until_followers_are_connected_to_each_other():
+def test_status_wait_option_keeps_waiting_while_two_followers_are_not_connected_to_each_other():
     """The next step of a rolling restart may stop the leader."""
     leader, follower, *rest = WELL
     peers = tuple(replace(peer, connected=peer.node_id != 3) for peer in follower.peers)

@@ -33,7 +33,7 @@ def names(kind: type) -> set[str]:
     return {each.name for each in fields(kind)}
 
 
-def test_every_option_is_described_by_its_command_or_once_by_lockd_help() -> None:
+def test_every_cli_option_appears_in_its_commands_help_or_in_the_top_level_help() -> None:
     texts = dict(help_texts())
     row = re.compile(r"^  (?:-\w, )?(--[\w-]+)", re.MULTILINE)
     for title, text in texts.items():

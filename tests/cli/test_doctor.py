@@ -69,7 +69,7 @@ def test_doctor_reports_each_kind_of_node_problem(changes: dict[str, object], sa
     assert first.startswith(said)
 
 
-def test_standby_node_causes_no_membership_finding():
+def test_doctor_reports_no_problem_for_a_healthy_cluster_with_a_learner():
     parts = {1: "votes", 2: "votes", 3: "votes", 4: "learns", 5: "waits"}
     members = tuple(Member(node_id=id, part=part, address=f"db{id}:2080", connected=True) for id, part in parts.items())
     voters = [replace(each, members=members) for each in WELL]

@@ -72,7 +72,7 @@ def test_a_duration_out_of_range_is_quoted_as_it_was_typed(node: FakeNode, optio
     assert (result.exit_code, option in result.stderr, f" {value}" in result.stderr) == (code, True, True)
 
 
-def test_duration_error_ignores_the_options_of_the_child_command() -> None:
+def test_lockd_run_reports_an_invalid_wait_duration_even_if_its_command_uses_the_same_flag() -> None:
     result = run(None, "run", "-w", "abc", "job", "--", "wc", "-w")
     assert result.exit_code == 64
     assert result.stderr.startswith("lockd: --wait: 'abc' is not a duration")

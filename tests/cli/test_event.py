@@ -37,7 +37,7 @@ def run(service: Service, *arguments: str) -> Result:
     return result
 
 
-def test_an_event_is_submitted_and_its_jobs_shown_and_deleted(service: Service) -> None:
+def test_event_cli_can_show_and_delete_the_jobs_of_a_submitted_event(service: Service) -> None:
     submitted = run(service, "submit", "new_assembly", "homo_sapiens", "--field", "event_id=17", "--field", "by=ann")
     first, second = (line.split() for line in submitted.stdout.splitlines())
     assert (first[0], second[0]) == ("dump_dna", "dump_peptide")
@@ -102,7 +102,7 @@ def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
     assert (code, "2 of 2 jobs did not succeed" in error) == (exits.ANSWER_IS_NO, True)
 
 
-def test_event_list_shows_externally_created_ehive_jobs_only_if_their_process_is_named(
+def test_event_list_shows_ehive_jobs_created_outside_lockd_only_if_given_a_process_name(
     service: Service,
     hive: Hive,  # noqa: F811
 ) -> None:

@@ -12,7 +12,7 @@ from tests.client.fake_node import Fail, FakeNode
 
 
 @pytest.mark.parametrize("code", [grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN])
-def test_follow_reconnects_after_a_stream_reset(code: grpc.StatusCode) -> None:
+def test_following_a_workflow_job_reconnects_after_the_grpc_stream_is_reset(code: grpc.StatusCode) -> None:
     """Any server-streaming call will do, so a fake node stands in for the service."""
     access: Any = SimpleNamespace(timeout=60.0, service=SimpleNamespace(protocol="lockd.v1.LockService"))
     with FakeNode() as node, grpc.insecure_channel(node.endpoint, [("grpc.enable_http_proxy", 0)]) as channel:

@@ -33,7 +33,7 @@ def submit(service: Service, folder: Path, name: str = samples.CORE) -> str:
     return result.stdout.strip()
 
 
-def test_a_handover_is_submitted_shown_and_deleted(service: Service, tmp_path: Path) -> None:
+def test_cli_shows_a_submitted_database_handover_until_it_is_deleted(service: Service, tmp_path: Path) -> None:
     token = submit(service, tmp_path)
     for what in (token, samples.CORE):
         shown = run(service, "get", what).stdout

@@ -34,7 +34,7 @@ def test_wildcard_in_a_name_gets_a_hint_about_prefixes(node: FakeNode, command: 
     assert note in run(node, command, "ci/*").stderr
 
 
-def test_asterisk_in_an_existing_lock_name_gets_no_hint(node: FakeNode) -> None:
+def test_list_command_prints_no_wildcard_hint_if_a_lock_name_really_contains_the_asterisk(node: FakeNode) -> None:
     run(node, "lock", "ci/*")
     assert run(node, "list", "ci/*").stderr == ""
 

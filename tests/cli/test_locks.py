@@ -108,7 +108,7 @@ def test_ctrl_c_removes_a_waiting_lock_command_from_the_queue(node: FakeNode) ->
     assert node.calls(lockd_pb2.CancelRequest)
 
 
-def test_refused_lock_suggests_a_retry_if_the_holder_has_left(node: FakeNode) -> None:
+def test_lock_command_says_to_try_again_if_the_lock_became_free_just_after_it_was_refused(node: FakeNode) -> None:
     run(node, "lock", "a")
 
     def gone(_context: object) -> None:

@@ -17,7 +17,7 @@ def _long_search(monkeypatch):
     monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", TIMEOUT_S)
 
 
-def test_each_hold_of_a_lock_gets_the_reason_for_its_own_end(lockd_server, lockd_client):
+def test_lost_lock_message_says_whether_the_lock_was_released_broken_taken_over_or_expired(lockd_server, lockd_client):
     client = lockd_client
     released = client.try_lock("a", ttl=600).token
     client.unlock(released)
@@ -43,18 +43,18 @@ def client_whose_watch_raises(error):
     return Mock(status=Mock(return_value=Mock(revision=50_000)), watch=Mock(side_effect=error))
 
 
-def test_search_moves_to_newer_events_while_older_ones_are_compacted():
+def test_lookup_of_why_a_lock_was_lost_retries_from_later_revisions_after_a_compaction_error():
     client = client_whose_watch_raises(Compacted("gone"))
     assert describe_loss(client, ["a", "b"], 1) == "the locks a, b were lost"
     assert [call.args[1] for call in client.watch.call_args_list] == [1, 40_000, 49_000, 49_900]
 
 
-def test_failed_search_reports_the_loss_without_waiting_for_its_timeout(monkeypatch):
+def test_run_reports_a_lost_lock_immediately_if_looking_up_the_cause_fails(monkeypatch):
     monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", None)
     assert describe_loss(client_whose_watch_raises(PermissionDenied("no")), ["a"], 1) == "the lock a was lost"
 
 
-def test_loss_is_reported_although_the_cluster_does_not_respond(monkeypatch):
+def test_lockd_run_reports_a_lost_lock_without_a_reason_if_the_cluster_does_not_respond(monkeypatch):
     monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", 0)
     responds, client = threading.Event(), client_whose_watch_raises(Compacted("gone"))
     client.status = lambda: responds.wait(TIMEOUT_S) and Mock(revision=1)

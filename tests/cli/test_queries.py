@@ -86,7 +86,7 @@ def test_list_with_waiters_shows_the_queue(node: FakeNode) -> None:
     assert [each["owner"] for each in content["holders"] + content["waiters"]] == ["ann", "bob"]
 
 
-def test_lockapi_holds_are_listed_like_others(node: FakeNode) -> None:
+def test_list_command_shows_locks_acquired_through_the_go_lockd_api(node: FakeNode) -> None:
     with lockd_client.LockdClient(port=node.port) as client:
         assert client.Lock("by-name")
     assert "by-name" in run(node, "list").stdout
@@ -193,7 +193,7 @@ def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
         assert process.end() == (0, "", "")
 
 
-def test_wait_ignores_unrelated_events(node: FakeNode) -> None:
+def test_wait_command_rechecks_the_lock_only_after_events_that_could_free_it(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
         eventually(lambda: node.calls(lockd_pb2.WatchRequest))
@@ -208,7 +208,7 @@ def test_wait_ignores_unrelated_events(node: FakeNode) -> None:
     assert len(node.calls(lockd_pb2.GetRequest)) == asked + 1
 
 
-def test_wait_checks_the_lock_again_after_compaction(node: FakeNode) -> None:
+def test_wait_command_notices_a_free_lock_even_if_the_event_was_lost_to_compaction(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
         eventually(lambda: node.calls(lockd_pb2.WatchRequest))

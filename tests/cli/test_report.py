@@ -60,7 +60,7 @@ def test_report_ranks_the_worst_blocker_first(endpoint: str) -> None:
     assert "incomplete" not in result.stdout
 
 
-def test_the_prefix_the_period_and_the_limit_narrow_the_report(endpoint: str) -> None:
+def test_report_command_filters_by_prefix_time_range_and_row_limit(endpoint: str) -> None:
     assert [row[0] for row in section(run(endpoint, "report", "db/", "-n", "1").stdout, "Locks by")] == [CULPRIT_LOCK]
     assert CULPRIT not in run(endpoint, "report", "export/").stdout
     assert CULPRIT not in run(endpoint, "report", "--since", "1h").stdout
@@ -98,7 +98,7 @@ def test_contention_report_is_the_same_from_the_cli_and_the_sync_and_async_clien
     assert content["totals"]["waited"] == report.totals.waited
 
 
-def test_client_report_validation_errors_use_the_python_argument_names(endpoint: str) -> None:
+def test_invalid_argument_to_the_clients_report_method_is_named_in_the_error(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         with pytest.raises(InvalidArgument, match="limit is 101; it must be 1 to 100"):
             client.report(limit=101)
@@ -119,7 +119,7 @@ def test_contention_report_says_it_is_incomplete_if_lock_history_is_missing(endp
         assert list(summary(replace(report, gaps=gaps), ""))[1:] == [f"This report is incomplete: {text}."]
 
 
-def test_report_shows_skipped_jobs_and_an_outage(tmp_path: Path) -> None:
+def test_report_command_shows_refused_lock_attempts_and_periods_without_a_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         write_troubled_night(cluster.nodes[1].data)
         cluster.start()

@@ -42,7 +42,7 @@ def test_at_least_option_stops_a_host_with_a_late_clock_from_running_the_job_aga
     assert not hold(lockd_client)
 
 
-def test_at_least_keeps_the_lock_if_lockd_run_is_killed(
+def test_lock_is_kept_for_its_minimum_hold_time_even_if_lockd_run_is_killed(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     with runs(lockd_server, "--at-least", "50", "job", "--", "sh", "-c", f"echo; {ENDLESS}") as process:
@@ -55,7 +55,7 @@ def test_at_least_keeps_the_lock_if_lockd_run_is_killed(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_at_least_keeps_the_lock_if_the_job_is_interrupted(
+def test_run_with_a_minimum_hold_time_keeps_the_lock_if_the_job_is_interrupted(
     lockd_server: InProcessLockd, lockd_client: LockdClient, number: signal.Signals
 ) -> None:
     with runs(lockd_server, "--at-least", "50", "job", "--", "sh", "-c", f"echo; {ENDLESS}") as process:
@@ -89,7 +89,7 @@ def test_run_stays_alive_for_a_minimum_hold_time_that_is_shorter_than_the_ttl(
 
 
 @pytest.mark.slow
-def test_interrupt_during_the_at_least_wait_keeps_the_lock(
+def test_interrupting_lockd_run_after_its_job_ends_keeps_a_lock_within_its_minimum_hold_time(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     options = ("--at-least", "20", "--ttl", "30")
@@ -102,7 +102,7 @@ def test_interrupt_during_the_at_least_wait_keeps_the_lock(
     assert hold(lockd_client)
 
 
-def test_job_longer_than_at_least_releases_the_lock_on_exit(
+def test_lockd_run_releases_the_lock_on_exit_if_its_job_outlasted_the_minimum_hold_time(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     with runs(lockd_server, "--at-least", "1", "job", "--", "sleep", "1.2") as process:
@@ -110,7 +110,7 @@ def test_job_longer_than_at_least_releases_the_lock_on_exit(
     assert not hold(lockd_client)
 
 
-def test_at_least_with_an_explicit_wait_queues_for_the_lock(
+def test_lockd_run_with_a_minimum_hold_time_waits_for_a_held_lock_if_given_the_wait_option(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
     lock = lockd_client.lock("job", ttl=0)
@@ -135,7 +135,9 @@ def test_lock_broken_during_the_job_exits_75(lockd_server: InProcessLockd, lockd
     assert (code, "the lock job was broken by ann: for a test" in stderr) == (75, True)
 
 
-def test_at_least_above_the_cluster_limit_is_rejected(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+def test_lockd_run_rejects_a_minimum_hold_time_above_the_cluster_limit(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
     with runs(lockd_server, "--at-least", "90000", "job", "--", "echo", "ran") as process:
         code, stdout, stderr = process.end()
     assert (code, stdout) == (65, "")

@@ -113,7 +113,7 @@ def test_ctrl_z_on_lockd_run_stops_a_child_in_another_unix_session(node: FakeNod
         terminal.sees("done")
 
 
-def test_lock_is_renewed_while_only_the_command_is_stopped(node: FakeNode, end: Path) -> None:
+def test_lockd_run_keeps_renewing_the_lock_while_its_child_process_is_suspended(node: FakeNode, end: Path) -> None:
     """A debugger stops and continues only the command, without involving `lockd run`."""
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run(until(end) + '; echo "do"ne', "--ttl", "6")) + "\n")
@@ -205,7 +205,7 @@ def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Pa
 
 
 @pytest.mark.slow
-def test_orphaned_run_does_not_spin_while_its_command_is_stopped(node: FakeNode, end: Path) -> None:
+def test_orphaned_lockd_run_process_does_not_busy_wait_while_its_child_is_suspended(node: FakeNode, end: Path) -> None:
     """Job control never stops an orphaned process group, but it can stop the command, which has its own group."""
     run = lockd_run(f"echo $$ $PPID > {end}.new; mv {end}.new {end}.of; exec cat </dev/tty")
     with shell(node) as terminal:

@@ -61,7 +61,7 @@ def test_parallel_runs_nested_in_one_lockd_run_take_turns_on_the_same_lock(
 
 
 @pytest.mark.slow
-def test_a_parallel_run_is_still_refused_the_lock_of_an_enclosing_run(sh: Shell) -> None:
+def test_nested_lockd_run_on_its_parents_lock_reports_a_deadlock_even_while_a_sibling_runs(sh: Shell) -> None:
     jobs = 'lockd run x -- sh -c "touch held; await go" & await held; lockd run a -- echo ran; echo $?; touch go; wait'
     _, stdout, stderr = sh.run(f"lockd run a --owner ann -- sh -c '{jobs}'")
     assert stdout == "1\n"
@@ -69,7 +69,9 @@ def test_a_parallel_run_is_still_refused_the_lock_of_an_enclosing_run(sh: Shell)
 
 
 @pytest.mark.slow
-def test_the_hold_of_a_killed_run_is_not_mistaken_for_a_deadlock(sh: Shell, lockd_client: LockdClient) -> None:
+def test_waiting_for_a_lock_left_by_a_killed_nested_lockd_run_is_not_a_deadlock(
+    sh: Shell, lockd_client: LockdClient
+) -> None:
     (sh.folder / "killed").write_text("lockd run db -- sh -c 'touch held; await never' & await held; kill -9 $!")
     process = sh.start("lockd run a -- sh -c 'lockd run b -- sh killed; lockd run db -- echo again'")
     wait_for_waiter(lockd_client, "db")
@@ -88,7 +90,9 @@ def test_the_hold_of_a_killed_run_is_not_mistaken_for_a_deadlock(sh: Shell, lock
     ],
     ids=["close", "daemon", "independent"],
 )
-def test_detached_nested_run_may_queue_for_the_same_lock(sh: Shell, lockd_client: LockdClient, script: str) -> None:
+def test_nested_lockd_run_that_is_independent_of_its_parent_can_wait_for_the_parents_lock(
+    sh: Shell, lockd_client: LockdClient, script: str
+) -> None:
     process = sh.start(script)
     wait_for_waiter(lockd_client, "a")
     info = lockd_client.get("a")

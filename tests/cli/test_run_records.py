@@ -139,7 +139,7 @@ def test_run_once_records_a_terminated_command_as_a_failed_attempt(lockd_server,
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key", "code", "message"), [("v1", 0, "already done"), ("v2", 1, "would cause a deadlock")])
-def test_nested_run_once_on_the_outer_runs_lock_succeeds_only_if_the_job_is_already_done(
+def test_run_once_inside_a_run_on_the_same_lock_reports_a_deadlock_unless_the_job_is_already_done(
     lockd_server, lockd_client, key, code, message
 ):
     with lockd_client.run_lock("index", "v1"):

@@ -44,7 +44,7 @@ def test_suggested_command_is_shell_quoted() -> None:
     assert typed(run(None, "run", "a b", "sh", "-c", "echo $HOME")) == "lockd run 'a b' -- sh -c 'echo $HOME'"
 
 
-def test_double_dash_only_inside_the_command_gets_a_corrected_command() -> None:
+def test_run_suggests_a_corrected_command_line_if_the_double_dash_comes_after_the_program_name() -> None:
     result = run(None, "run", "x", "ls", "-n", "--", "no-such-file")
     assert result.exit_code == 127
     assert "no-such-file: not found" in result.stderr
@@ -65,7 +65,7 @@ def test_double_dash_only_inside_the_command_gets_a_corrected_command() -> None:
         ("--ttl 10 --grace 6", "--grace is 6s, but it must be at most half of the TTL of 10s", "--ttl 10 --grace 5"),
     ],
 )
-def test_duration_out_of_range_gets_a_corrected_command(
+def test_lockd_run_suggests_a_corrected_command_line_for_an_out_of_range_duration(
     lockd_server: InProcessLockd, given: str, text: str, meant: str
 ) -> None:
     # The command forks before it connects, which is only safe in a process without the node's threads.

@@ -62,7 +62,7 @@ def test_waiting_lock_shows_the_holder_and_queue_position(endpoint: str) -> None
         client.unlock(client.holders("crane")[0].token)
 
 
-def test_wait_shows_the_holder(endpoint: str) -> None:
+def test_wait_command_shows_who_holds_the_lock_on_a_terminal(endpoint: str) -> None:
     token = run(endpoint, "lock", "kiln", "--owner", "ann").stdout.strip()
     with typed(endpoint, "wait", "kiln") as terminal:
         terminal.sees("waiting for kiln, which is held by ann since ")

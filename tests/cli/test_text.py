@@ -49,7 +49,7 @@ def test_escaped_text_is_printable(text: str, shown: str) -> None:
     assert escaped(text).isprintable()
 
 
-def test_escaping_can_keep_newlines_and_tabs() -> None:
+def test_escaping_control_characters_for_cli_output_can_leave_newlines_and_tabs_unchanged() -> None:
     assert escaped("a\n\tb\x1b", keep="\n\t") == "a\n\tb\\x1b"
 
 
@@ -57,7 +57,7 @@ def test_escaping_can_keep_newlines_and_tabs() -> None:
     ("text", "word"),
     [("a", "a"), ("a b", "'a b'"), ("it's", "'it'\"'\"'s'"), ("", "''"), ("\u202e'\\", "$'\\u202e\\'\\\\'")],
 )
-def test_shell_words_are_quoted(text: str, word: str) -> None:
+def test_printed_shell_arguments_are_quoted_if_they_are_empty_or_have_special_characters(text: str, word: str) -> None:
     assert shell_word(text) == word
 
 
@@ -104,7 +104,7 @@ def test_table_that_is_too_wide_is_shortened_or_printed_one_field_per_line() -> 
     ]
 
 
-def test_a_last_resort_column_is_dropped_only_if_shortening_is_not_enough() -> None:
+def test_wide_table_drops_an_important_column_only_if_truncating_its_text_is_not_enough() -> None:
     headings, rows = ("ID", "MESSAGE"), [("a" * 30, "b" * 30)]
 
     def first_line(width: int) -> list[str]:
@@ -129,7 +129,7 @@ def test_formatted_time_includes_the_time_zone() -> None:
         assert re.fullmatch(r"\d+ \w+ \d\d:\d\d CES?T", since(86400))
 
 
-def test_a_time_has_a_date_only_if_it_is_not_today() -> None:
+def test_cli_timestamps_omit_the_date_if_it_is_today() -> None:
     hour, now = 3600, time.time()  # The tests of this folder run at about noon, local time.
     for hours in (-10, 0, 11):
         assert re.fullmatch(r"\d\d:\d\d UTC", since(hours * hour))

@@ -168,7 +168,7 @@ def test_lock_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
     run(body)
 
 
-def test_expired_session_loses_its_locks_and_reentrant_locks_share_a_session(
+def test_async_client_reports_a_lock_as_lost_when_its_session_expires(
     run: Callable[[Body], None], client_clock: ClientClock
 ) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:

@@ -74,7 +74,7 @@ def test_the_clients_of_one_loop_share_a_watchdog_thread(node: FakeNode) -> None
 
 
 @pytest.mark.slow
-def test_only_clients_with_due_renewals_move_from_a_blocked_loop_to_threads(
+def test_async_client_on_a_blocked_event_loop_falls_back_to_threads_only_when_a_renewal_is_due(
     node: FakeNode, client_clock: ClientClock
 ) -> None:
     """The first lease is not due, the second is due but has an hour left, and the third is about to expire."""
@@ -114,7 +114,7 @@ def test_async_client_stuck_on_its_internal_mutex_does_not_block_renewals_of_oth
 
 
 @pytest.mark.slow
-def test_a_loop_that_is_busy_with_other_clients_does_not_count_as_blocked(
+def test_async_client_does_not_fall_back_to_threads_while_its_event_loop_serves_other_clients(
     client: AsyncLockdClient, client_clock: ClientClock
 ) -> None:
     async def main() -> None:

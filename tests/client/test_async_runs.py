@@ -8,7 +8,7 @@ from lockd_client import AlreadyDone, HoldBusy
 from lockd_client._rpc import runs
 
 
-async def test_runs_are_listed_across_pages_and_can_be_forgotten_only_after_they_end(lockd_server, monkeypatch):
+async def test_asyncio_client_lists_all_run_once_records_and_can_delete_only_finished_ones(lockd_server, monkeypatch):
     monkeypatch.setattr(runs, "page", partial(runs.page, limit=2))
     async with lockd_server.async_client() as client:
         for key in "abc":
@@ -20,7 +20,7 @@ async def test_runs_are_listed_across_pages_and_can_be_forgotten_only_after_they
         assert await client.run_record("load", "b") is None
 
 
-async def test_forgotten_job_keeps_its_run_record(lockd_server):
+async def test_removing_a_periodic_job_keeps_the_record_of_its_last_successful_run(lockd_server):
     async with lockd_server.async_client() as client:
         async with client.run_lock("report", every=7 * 86_400, timezone="UTC"):
             pass
@@ -30,7 +30,7 @@ async def test_forgotten_job_keeps_its_run_record(lockd_server):
         assert (await client.run_record("report", job.last_success.key)).succeeded
 
 
-async def test_already_done_from_inside_the_coroutine_is_a_failure(lockd_server):
+async def test_async_run_once_job_fails_if_a_nested_job_raises_already_done(lockd_server):
     async with lockd_server.async_client() as client:
 
         @client.run_once("outer", key="k")

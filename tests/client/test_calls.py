@@ -88,7 +88,9 @@ def test_a_hold_without_a_ttl_has_no_deadline(client: LockdClient) -> None:
 
 
 @pytest.mark.parametrize(("ttl", "sent_ms"), [(2, 2000), (2.0005, 2001), (0.0001, 1), (30.1, 30100), (0, 0)])
-def test_a_ttl_is_rounded_up(node: FakeNode, client: LockdClient, ttl: float, sent_ms: int) -> None:
+def test_client_rounds_a_ttl_up_to_whole_milliseconds(
+    node: FakeNode, client: LockdClient, ttl: float, sent_ms: int
+) -> None:
     client.try_lock("a", ttl=ttl)
     (request,) = node.calls(lockd_pb2.LockRequest)
     assert isinstance(request, lockd_pb2.LockRequest)
@@ -138,7 +140,7 @@ def test_each_write_has_its_own_request_id_that_expires_by_the_cluster_clock(
     assert len(node.calls(lockd_pb2.StatusRequest)) == 1
 
 
-def test_stale_cluster_clock_is_read_again(
+def test_client_refreshes_its_outdated_cluster_time_before_setting_a_request_expiry(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.try_lock("a", ttl=0)

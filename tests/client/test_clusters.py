@@ -133,7 +133,7 @@ def connected(*nodes: pb.StatusResponse | str) -> World:
 
 
 @pytest.mark.parametrize("nodes", [[node(A)], [node(A, up="bc"), node(A), node(A)]])
-def test_identifying_a_healthy_cluster_needs_no_probe_or_delay(nodes: list[pb.StatusResponse]):
+def test_client_learns_the_id_of_a_healthy_cluster_without_extra_requests_or_delay(nodes: list[pb.StatusResponse]):
     world = connected(*nodes)
     assert (world.probed, world.warnings, world.time, world.engine.clusters.id) == ([], [], 100.0, A)
 
@@ -167,7 +167,7 @@ def test_client_warns_about_and_avoids_one_endpoint_of_three_that_is_in_another_
     assert warning.endswith(f"uses only cluster {A}")
 
 
-def test_node_that_reports_problems_cannot_vouch_for_its_peers_cluster_id():
+def test_client_checks_the_cluster_id_with_other_nodes_if_the_first_node_reports_problems():
     problem = pb.Problem(kind="foreign_node", node_id=2)
     world = connected(node(B, up="bc", problems=[problem]), node(A), node(A))
     assert (world.engine.clusters.id, world.served[0][0]) == (A, "b:1")
@@ -257,7 +257,7 @@ def test_client_does_not_send_old_fencing_tokens_or_session_ids_to_a_replacement
     assert f"instead of cluster {A}" in world.warnings[-1]
 
 
-def test_in_flight_lock_request_gets_an_id_from_the_new_clusters_clock():
+def test_pending_lock_request_is_resent_with_a_new_expiry_time_when_the_cluster_is_replaced():
     world = connected(node(A, clock_ms=10**9))
     operation = world.lock()
     world.out()
@@ -308,7 +308,7 @@ def test_client_does_not_fail_over_to_a_lone_restored_node_that_ran_beside_the_o
     assert world.engine.clusters.id == A
 
 
-def test_leases_of_a_restored_cluster_are_not_carried_back_to_the_original():
+def test_lease_from_a_restored_cluster_is_lost_when_the_client_switches_to_the_original_cluster():
     world = connected(restored(B, A))
     lease = world.hold(token=7)
     world.become(node(A))
@@ -379,7 +379,7 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-def test_sync_and_async_clients_log_another_clusters_node_and_reject_a_tie_between_clusters(
+def test_client_with_endpoints_of_two_clusters_uses_the_majority_cluster_and_raises_on_a_tie(
     stack: ExitStack, caplog: pytest.LogCaptureFixture
 ):
     stray, *ours = (stack.enter_context(FakeNode(cluster_id=each)) for each in (B, A, A))

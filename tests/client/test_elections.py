@@ -127,7 +127,7 @@ def test_synchronized_coroutines_run_one_at_a_time(node: FakeNode) -> None:
 # ---- elections
 
 
-def test_leader_returns_the_value_and_token_of_the_elected_client(node: FakeNode, client: LockdClient) -> None:
+def test_election_leader_query_returns_the_winners_value_and_fencing_token(node: FakeNode, client: LockdClient) -> None:
     assert client.leader("scheduler") is None
     with client.elect("scheduler", "host1:80", ttl=30) as leadership:
         leader = client.leader("scheduler")

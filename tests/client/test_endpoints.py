@@ -72,7 +72,9 @@ def test_endpoint_arguments_override_the_environment_and_the_default(
         ({"timeout": float("nan")}, "timeout must .* not nan"),
     ],
 )
-def test_conflicting_or_out_of_range_arguments_are_rejected(arguments: dict[str, object], text: str) -> None:
+def test_client_constructor_rejects_conflicting_or_invalid_endpoint_and_timeout_arguments(
+    arguments: dict[str, object], text: str
+) -> None:
     with pytest.raises(InvalidArgument, match=text):
         LockdClient(**arguments)  # type: ignore[arg-type]  # wrong on purpose
 

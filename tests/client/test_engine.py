@@ -50,7 +50,7 @@ def test_keep_alives_and_renewals_are_sent_before_other_queued_calls(bench: Benc
     assert sorted(fields(bench.out())[:2], key=str) == ["keep_alive", "renew"]
 
 
-def test_response_carries_the_send_time_of_its_own_attempt(bench: Bench) -> None:
+def test_client_records_the_send_time_of_the_answered_retry_rather_than_of_the_first_attempt(bench: Bench) -> None:
     operation = bench.lock()
     bench.open()
     bench.out()
@@ -222,7 +222,7 @@ def test_waiter_pings_a_silent_node_and_then_fails_over(bench: Bench) -> None:
     assert not bench.done
 
 
-def test_ping_does_not_time_out_before_it_can_be_sent(bench: Bench) -> None:
+def test_client_does_not_drop_its_connection_over_a_keepalive_ping_that_it_has_not_sent_yet(bench: Bench) -> None:
     """The transport may run the engine's timers before the stream's writer has run."""
     bench.lock(wait=math.inf)
     link = bench.open()
@@ -293,14 +293,14 @@ def test_cancel_of_an_abandoned_request_is_retried_until_a_node_responds(bench: 
     assert later.lock.request.answered_below == 2
 
 
-def test_a_lock_that_was_never_sent_needs_no_cancel(bench: Bench) -> None:
+def test_client_sends_no_cancellation_when_the_caller_gives_up_on_an_unsent_lock_request(bench: Bench) -> None:
     operation = bench.lock()
     bench.engine.abandon(operation, bench.time)
     assert isinstance(operation.result, Unavailable)
     assert not bench.engine.has_background
 
 
-def test_abandoned_grant_is_released(bench: Bench) -> None:
+def test_client_releases_a_granted_lock_if_the_caller_gives_up_before_receiving_it(bench: Bench) -> None:
     operation = bench.lock()
     bench.open()
     (sent,) = bench.out()
@@ -321,14 +321,14 @@ def test_interrupted_release_is_retried_in_the_background(bench: Bench) -> None:
     assert fields(bench.out()) == ["unlock"]
 
 
-def test_retry_with_a_given_request_id_uses_the_next_attempt_number(bench: Bench) -> None:
+def test_client_continues_counting_attempts_when_the_caller_retries_with_an_earlier_request_id(bench: Bench) -> None:
     bench.lock(request=RequestId(client=bytes(16), sequence=9, not_after_ms=5, attempts=3), on_abandon=OnAbandon.DROP)
     bench.open()
     (sent,) = bench.out()
     assert (sent.lock.request.sequence, sent.lock.request.not_after_ms, sent.lock.attempt) == (9, 5, 4)
 
 
-def test_request_that_the_caller_may_retry_is_not_acknowledged(bench: Bench) -> None:
+def test_client_does_not_let_the_server_forget_a_request_that_the_application_may_retry(bench: Bench) -> None:
     operation = bench.lock(on_abandon=OnAbandon.DROP)
     bench.open()
     bench.out()
@@ -385,7 +385,7 @@ def test_lease_is_suspended_and_then_lost_once_its_renewals_go_unanswered() -> N
     assert told == [(State.SUSPENDED, lease.deadline - 10), (State.LOST, lease.deadline)]
 
 
-def test_stalled_lease_is_not_renewed_until_progress_is_reported() -> None:
+def test_lease_renewal_pauses_after_a_missed_progress_deadline_until_the_holder_reports_progress() -> None:
     bench = Bench()
     lease = Lease(30, deadline=129.0, sent=100.0, token=7, progress_within=5)
     bench.engine.leases.keep(lease)
@@ -427,7 +427,7 @@ def test_a_session_that_is_lost_is_closed_and_not_revived() -> None:
     assert fields(bench.out()) == ["close_session"]
 
 
-def test_closed_engine_fails_pending_and_new_calls(bench: Bench) -> None:
+def test_closing_the_client_fails_its_pending_and_later_calls(bench: Bench) -> None:
     bench.lock()
     bench.engine.close(bench.time)
     operation = bench.lock()

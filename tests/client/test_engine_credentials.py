@@ -84,7 +84,7 @@ def test_old_connection_stays_in_use_if_the_new_access_token_is_rejected(bench: 
     assert bench.link is old
 
 
-def test_standby_connection_takes_over_when_the_old_connection_breaks(bench: Renewing) -> None:
+def test_call_is_resent_on_the_new_connection_if_the_old_one_breaks_during_credential_rotation(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
     old = bench.open()
     bench.turn("2")
@@ -116,7 +116,7 @@ def test_call_rejected_with_an_old_access_token_is_retried_with_the_new_one(benc
     assert isinstance(operation.result, Unauthenticated)
 
 
-def test_reconnect_request_reconnects_to_the_same_node(bench: Renewing) -> None:
+def test_client_returns_to_the_same_node_when_the_node_asks_it_to_reconnect(bench: Renewing) -> None:
     bench.submit(calls.is_locked("a"))
     link = bench.open()
     bench.out(link)

@@ -135,7 +135,9 @@ def test_call_fails_over_from_a_hung_node_after_one_attempt(
     assert_same_request(*lock_requests(*nodes))
 
 
-def test_too_old_request_is_retried_with_a_fresh_cluster_clock(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_client_retries_a_request_refused_as_too_old_with_a_new_id_and_expiry_time(
+    nodes: list[FakeNode], client: LockdClient
+) -> None:
     client.is_locked("a")
     nodes[0].before.append(Fail(grpc.StatusCode.FAILED_PRECONDITION, "TOO_OLD"))
     nodes[0].clock_ms = 9_000_000
@@ -145,7 +147,9 @@ def test_too_old_request_is_retried_with_a_fresh_cluster_clock(nodes: list[FakeN
     assert second.request.not_after_ms == 9_240_000
 
 
-def test_silent_host_is_skipped_without_an_unknown_outcome(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_client_treats_a_host_that_never_responds_as_unavailable_and_tries_the_next(
+    nodes: list[FakeNode], client: LockdClient
+) -> None:
     """The host accepts connections but never responds, like a stopped process."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}"]
@@ -158,7 +162,9 @@ def test_silent_host_is_skipped_without_an_unknown_outcome(nodes: list[FakeNode]
             assert client.Lock("a")
 
 
-def test_repeated_too_old_rejections_raise_request_too_old(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_client_raises_an_error_if_the_server_keeps_rejecting_its_request_as_too_old(
+    nodes: list[FakeNode], client: LockdClient
+) -> None:
     too_old = Fail(grpc.StatusCode.ABORTED, "TOO_OLD")
     nodes[0].before.extend([too_old] * 3)
     with pytest.raises(RequestTooOld):
@@ -219,7 +225,9 @@ def test_outcome_unknown_carries_the_request_id_for_a_safe_retry(
     assert nodes[0].state.last_token == 1
 
 
-def test_rejected_retry_still_raises_outcome_unknown(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_try_lock_raises_outcome_unknown_if_its_response_is_lost_and_its_retry_is_rejected(
+    nodes: list[FakeNode], client: LockdClient
+) -> None:
     client.is_locked("a")
     nodes[0].after.append(BROKE_OFF)
     nodes[1].before.append(Fail(grpc.StatusCode.RESOURCE_EXHAUSTED, "REQUEST_RECORDS"))
@@ -281,7 +289,7 @@ def test_failed_read_never_raises_outcome_unknown(nodes: list[FakeNode], client_
         (grpc.StatusCode.UNIMPLEMENTED, "", CallFailed),
     ],
 )
-def test_rejection_raises_the_matching_error_without_failover(
+def test_non_retryable_grpc_error_raises_the_matching_exception_without_trying_another_node(
     nodes: list[FakeNode], client: LockdClient, code: grpc.StatusCode, reason: str, kind: type[LockdError]
 ) -> None:
     client.is_locked("a")
@@ -293,7 +301,7 @@ def test_rejection_raises_the_matching_error_without_failover(
     assert not nodes[1].seen
 
 
-def test_status_of_one_node_asks_that_node_once(
+def test_status_request_for_a_specific_node_is_not_retried_or_sent_to_another_node(
     nodes: list[FakeNode], client: LockdClient, closed_port: int, client_clock: ClientClock
 ) -> None:
     assert client.status(nodes[1].endpoint).node_id == 2

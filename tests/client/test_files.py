@@ -37,7 +37,7 @@ def test_file_encodings_and_line_endings_are_normalized(content: bytes) -> None:
         (codecs.BOM_UTF16_LE + b"abc", "is not UTF-16: save it as UTF-8"),
     ],
 )
-def test_undecodable_file_is_rejected_with_the_cause(content: bytes, message: str) -> None:
+def test_error_for_a_file_with_an_invalid_text_encoding_says_to_save_it_as_utf8(content: bytes, message: str) -> None:
     with pytest.raises(BadFile) as refused:
         files.text(content)
     assert str(refused.value) == message
@@ -61,7 +61,7 @@ def test_secret_is_stripped_of_bom_quotes_and_whitespace(content: bytes) -> None
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\x00\xd8" * 8, b"\x00\x80" * 16, b"it's", b'"', b"'a\x80'"])
-def test_secret_of_arbitrary_bytes_is_unchanged(content: bytes) -> None:
+def test_binary_secret_file_is_read_unchanged(content: bytes) -> None:
     assert files.secret(content) == content
 
 

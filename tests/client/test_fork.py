@@ -350,7 +350,9 @@ def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owner
     assert len({part for call in calls for part in (call.request.client, call.agent, call.owner)}) == 6
 
 
-def test_child_forked_without_hooks_from_a_holder_holds_nothing_and_fails_at_once(node: FakeNode) -> None:
+def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_from_client_calls(
+    node: FakeNode,
+) -> None:
     script = """
     with LockdClient().lock("a") as lock:
         in_child(lambda: lock.owned)

@@ -27,7 +27,7 @@ def handled() -> Iterator[list[int]]:
         yield came
 
 
-def test_deferred_signal_is_handled_when_the_outermost_block_ends(handled: list[int]) -> None:
+def test_signal_in_nested_defer_signals_blocks_is_handled_when_the_outermost_one_exits(handled: list[int]) -> None:
     reached = []
     with pytest.raises(Interrupted), defer_signals:
         with defer_signals:
@@ -37,7 +37,7 @@ def test_deferred_signal_is_handled_when_the_outermost_block_ends(handled: list[
     assert (reached, handled) == ([0], [signal.SIGUSR1])
 
 
-def test_signals_are_not_deferred_during_a_wait(handled: list[int]) -> None:
+def test_signal_handlers_run_immediately_while_the_client_is_blocked_waiting(handled: list[int]) -> None:
     with defer_signals:
         interrupt()
         with pytest.raises(Interrupted):
@@ -52,7 +52,7 @@ def test_signals_are_not_deferred_during_a_wait(handled: list[int]) -> None:
     assert defer_signals.wait(lambda: "what it answers") == "what it answers"
 
 
-def test_signal_handlers_are_restored_after_deferral(handled: list[int]) -> None:
+def test_client_restores_the_original_signal_handlers_after_deferring_signals(handled: list[int]) -> None:
     before = [signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT, signal.SIGTERM, signal.SIGHUP)]
     with defer_signals:
         defer_signals.wait(int)
@@ -132,7 +132,7 @@ def test_child_forked_by_another_thread_does_not_inherit_the_main_threads_signal
     assert codes == [7]
 
 
-def test_other_threads_do_not_defer_the_main_threads_signals(handled: list[int]) -> None:
+def test_client_code_in_another_thread_does_not_delay_signal_handlers_in_the_main_thread(handled: list[int]) -> None:
     inside, over = threading.Event(), threading.Event()
 
     def work() -> None:

@@ -53,7 +53,9 @@ def test_late_responses_extend_the_blocking_clients_lease(nodes: list[FakeNode])
 
 
 @pytest.mark.usefixtures("frequent_renewals")
-def test_late_responses_extend_the_asyncio_clients_lease(nodes: list[FakeNode]) -> None:
+def test_async_client_extends_its_lease_when_a_renewal_response_arrives_after_the_timeout(
+    nodes: list[FakeNode],
+) -> None:
     async def main() -> None:
         client = AsyncLockdClient(endpoints=[node.endpoint for node in nodes])
         async with client, client.lock("a", ttl=LONG_TTL_S) as lock:

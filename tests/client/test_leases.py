@@ -78,7 +78,7 @@ def test_lost_lease_stays_lost_and_notifies_listeners_once() -> None:
     assert not held.renewed(renewal(39.0), 1.0)
 
 
-def test_lease_is_suspended_in_its_last_third_until_it_is_renewed() -> None:
+def test_client_reports_a_lease_as_suspended_while_less_than_a_third_of_its_ttl_remains() -> None:
     held = lease()
     told: list[State] = []
     held.listen(told.append)
@@ -93,7 +93,7 @@ def test_lease_is_suspended_in_its_last_third_until_it_is_renewed() -> None:
     assert held.state(48.0) is State.LOST
 
 
-def test_lease_without_renewals_is_never_suspended() -> None:
+def test_lease_without_auto_renewal_is_reported_as_connected_until_it_expires() -> None:
     assert [lease(renews=False).state(time) for time in (28.9, 29.0)] == [State.CONNECTED, State.LOST]
     assert lease(math.inf, ttl=0).state(1e9) is State.CONNECTED
 
@@ -114,7 +114,7 @@ def test_lease_is_expiring_with_less_than_a_third_of_its_ttl_left(time: float, s
     assert lease().is_expiring(time) is short
 
 
-def test_schedule_returns_due_leases_in_order() -> None:
+def test_lease_renewal_schedule_returns_a_lease_only_once_it_is_due() -> None:
     upkeep, first, second = LeaseSchedule(), lease(), lease(renews=False)
     upkeep.keep(second)
     upkeep.keep(first)
@@ -131,7 +131,9 @@ def test_schedule_returns_due_leases_in_order() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.floats(0, 100)), max_size=200))
-def test_schedule_always_reports_the_earliest_deadline(changes: list[tuple[int, float]]) -> None:
+def test_lease_renewal_schedule_reports_the_earliest_deadline_after_any_sequence_of_changes(
+    changes: list[tuple[int, float]],
+) -> None:
     upkeep, leases = LeaseSchedule(), [lease(renews=False) for _ in range(4)]
     kept: dict[int, float] = {}
     for which, deadline in changes:

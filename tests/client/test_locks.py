@@ -240,21 +240,27 @@ def test_grant_that_expired_in_transit_is_requested_again(node: FakeNode, client
         assert lock.token == 2
 
 
-def test_withdrawn_wait_is_retried_with_a_new_request_id(node: FakeNode, client: LockdClient) -> None:
+def test_client_sends_a_new_lock_request_if_the_server_drops_its_request_from_the_queue(
+    node: FakeNode, client: LockdClient
+) -> None:
     node.before.append(Fail(grpc.StatusCode.ABORTED, "WITHDRAWN"))
     with client.lock("a"):
         first, second = node.calls(lockd_pb2.LockRequest)
         assert (first.request.sequence, second.request.sequence) == (1, 2)
 
 
-def test_withdrawn_try_lock_is_retried_with_a_new_request_id(node: FakeNode, client: LockdClient) -> None:
+def test_client_retries_try_lock_with_a_new_request_id_if_the_server_withdraws_the_request(
+    node: FakeNode, client: LockdClient
+) -> None:
     node.before.append(Fail(grpc.StatusCode.ABORTED, "WITHDRAWN"))
     assert client.try_lock("a", ttl=30).acquired
     first, second = node.calls(lockd_pb2.LockRequest)
     assert (first.request.sequence, second.request.sequence) == (1, 2)
 
 
-def test_withdrawn_request_with_an_explicit_id_fails_without_a_retry(node: FakeNode, client: LockdClient) -> None:
+def test_client_does_not_retry_an_aborted_lock_request_whose_id_the_application_chose(
+    node: FakeNode, client: LockdClient
+) -> None:
     node.before.append(Fail(grpc.StatusCode.ABORTED, "WITHDRAWN"))
     with pytest.raises(CallFailed):
         client.try_lock("a", ttl=30, request=RequestId(id=b"an id"))

@@ -212,7 +212,7 @@ def test_idle_clients_leave_a_node_with_a_slow_disk_and_stay_away() -> None:
         assert "b:1" not in [endpoint for _, endpoint in client.opened]
 
 
-def test_an_idle_client_moves_at_most_once_and_keeps_one_connection() -> None:
+def test_idle_client_switches_nodes_at_most_once_and_keeps_one_connection() -> None:
     for client in idle_clients(6):
         client.run(3 * REVIEW_S)
         assert len(client.opened) <= 2
@@ -248,7 +248,7 @@ def test_client_with_one_endpoint_never_switches_nodes(seed: int) -> None:
     assert (len(client.opened), client.pings) == (1, 1)
 
 
-def test_only_a_busy_client_moves_to_the_leader_and_it_leaves_again_when_it_is_idle() -> None:
+def test_client_prefers_the_leader_only_while_it_makes_frequent_calls() -> None:
     client = next(client for client in idle_clients(12) if client.node == "c:1")
     for _ in range(2 * BUSY_CALLS):
         client.call()
@@ -314,7 +314,7 @@ def test_retries_are_spread_over_the_time_that_the_lease_has_left() -> None:
 
 
 @pytest.mark.parametrize("left_s", [15, 8, 4, 1])
-def test_a_lease_survives_an_outage_that_ends_before_it_does(left_s: float) -> None:
+def test_lease_survives_an_outage_if_a_node_returns_before_the_lease_expires(left_s: float) -> None:
     for seed in range(10):
         client, lease = in_an_outage(seed)
         client.run(lease.deadline - left_s - client.time)
@@ -331,7 +331,7 @@ def test_call_is_not_delayed_by_the_backoff_of_a_renewal(seed: int) -> None:
     assert client.call() < 0.1
 
 
-def test_a_caller_does_not_wait_longer_for_a_connection_that_a_renewal_started() -> None:
+def test_call_fails_over_within_the_connect_timeout_while_a_renewal_is_connecting_to_a_hung_node() -> None:
     client, _ = in_an_outage(0)
     client.run(0.05)
     client.response_s = dict.fromkeys(NODES, 0.001) | {"b:1": SILENT}
@@ -394,7 +394,7 @@ def test_a_response_after_the_deadline_does_not_revive_a_lease() -> None:
 
 
 @pytest.mark.parametrize("delay_s", [3.5, 5])
-def test_a_lease_survives_a_move_from_a_silent_node_to_slow_ones(delay_s: float) -> None:
+def test_lease_survives_failover_from_an_unresponsive_node_when_the_other_nodes_are_slow(delay_s: float) -> None:
     for seed in range(10):
         client = Client(seed)
         lease = client.hold()
@@ -446,7 +446,7 @@ def test_timed_out_calls_do_not_disrupt_renewals_on_their_connection() -> None:
 
 
 @pytest.mark.parametrize("ttl", [3, 10, 12, 15, 30, 600])
-def test_a_lease_is_renewed_elsewhere_if_its_node_falls_silent(ttl: float) -> None:
+def test_lease_is_renewed_through_another_node_if_the_connected_node_stops_responding(ttl: float) -> None:
     for seed in range(10):
         client = Client(seed)
         lease = client.hold(ttl)
@@ -472,7 +472,7 @@ def test_call_fails_over_from_an_unresponsive_leader_once_another_node_knows_the
     assert (set(client.probed), client.replaced) == ({"b:1"}, ["a:1"])
 
 
-def test_caller_that_connected_during_an_election_leaves_a_silent_leader() -> None:
+def test_client_that_connected_during_an_election_fails_over_quickly_if_the_leader_hangs() -> None:
     client = Client()
     client.leader, client.log_s = "", 0.2
     client.elect("a:1", after=0.1)
@@ -546,7 +546,7 @@ def waiting_client(seed: int) -> tuple[Client, Operation]:
     return client, waiter
 
 
-def test_waiting_clients_spread_over_the_nodes_with_their_request_ids() -> None:
+def test_clients_waiting_for_a_lock_spread_across_nodes_without_changing_their_request_ids() -> None:
     nodes = Counter[str]()
     for client, waiter in map(waiting_client, range(80)):
         assert waiter.request is not None
@@ -600,7 +600,7 @@ def run_lagging(client: Client, seconds: int) -> None:
         client.run(1)
 
 
-def test_lagging_client_does_not_reconnect_because_responses_are_late() -> None:
+def test_overloaded_client_keeps_its_connection_despite_slow_responses() -> None:
     (client,) = idle_clients(1)
     client.opened.clear()
     client.response_s = dict.fromkeys(NODES, 7.0)
@@ -609,7 +609,7 @@ def test_lagging_client_does_not_reconnect_because_responses_are_late() -> None:
 
 
 @pytest.mark.parametrize("ttl", [3, 6, 10, 30])
-def test_lagging_client_leaves_a_silent_node_before_its_lease_ends(ttl: int) -> None:
+def test_client_on_an_overloaded_event_loop_keeps_its_lock_when_its_node_stops_responding(ttl: int) -> None:
     client = Client()
     lease = client.hold(ttl)
     client.response_s[client.node] = SILENT

@@ -80,7 +80,7 @@ def test_election_is_not_reported_as_a_missing_quorum(node: FakeNode) -> None:
         client.is_locked("a")
 
 
-def test_error_omits_stale_member_counts_from_a_stopped_node(node: FakeNode) -> None:
+def test_unavailable_error_does_not_repeat_the_cluster_size_a_node_reported_before_it_stopped(node: FakeNode) -> None:
     with LockdClient(port=node.port, timeout=1) as client:
         with pytest.raises(Unavailable):
             client.is_locked("a")

@@ -94,7 +94,7 @@ def test_an_asyncio_timeout_raises_the_built_in_error():
 
 
 @pytest.mark.parametrize("name", ["Conflict", "NoAnswer", "NotFound", "NotTaken", "ServiceError"])
-def test_services_exports_the_exceptions_of_the_handover_client(name):
+def test_services_module_exports_the_same_exception_classes_as_the_handover_module(name):
     assert getattr(services, name) is getattr(handover, name)
 
 

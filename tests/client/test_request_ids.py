@@ -13,7 +13,7 @@ def covered(requests: RequestIds) -> set[int]:
 
 
 @given(st.lists(st.integers(1, 40)))
-def test_acknowledgements_cover_exactly_the_answered_requests(answered: list[int]) -> None:
+def test_client_acknowledges_exactly_the_requests_whose_responses_it_has_received(answered: list[int]) -> None:
     requests = RequestIds(bytes)
     said: set[int] = set()
     for sequence in answered:
@@ -29,7 +29,7 @@ def test_acknowledgements_cover_exactly_the_answered_requests(answered: list[int
 
 @pytest.mark.slow
 @given(st.sets(st.integers(1, 2_000), min_size=300))
-def test_acknowledgements_are_limited_and_cover_no_unanswered_request(answered: set[int]) -> None:
+def test_client_acknowledges_only_responses_it_received_in_a_limited_number_of_id_ranges(answered: set[int]) -> None:
     requests = RequestIds(bytes)
     for sequence in answered:
         requests.answered(sequence)
@@ -44,7 +44,7 @@ def test_request_ids_start_at_one_and_expire_after_a_fixed_period() -> None:
     assert (second.sequence, second.not_after_ms) == (2, 2000 + NOT_AFTER_MS)
 
 
-def test_request_with_an_unknown_outcome_is_acknowledged_after_a_timeout() -> None:
+def test_client_stops_tracking_a_request_with_an_unknown_outcome_after_a_timeout() -> None:
     requests = RequestIds(bytes)
     requests.keep_open(1, 100.0)
     requests.expire(100.0 + GIVE_UP_S - 1)

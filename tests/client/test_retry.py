@@ -28,7 +28,7 @@ def test_backoff_applies_only_after_every_endpoint_has_failed() -> None:
     assert set(pauses[0::3] + pauses[1::3]) == {0.0}
 
 
-def test_success_selects_the_endpoint_and_resets_the_backoff() -> None:
+def test_client_stays_on_the_endpoint_that_succeeded_and_resets_its_retry_backoff() -> None:
     campaign = route()
     for _ in range(5):
         campaign.failed(campaign.endpoint, 0.0)
@@ -90,14 +90,16 @@ def test_outcome_is_unknown_only_if_the_request_may_have_been_sent(sent: bool, k
         (["DEADLINE_EXCEEDED"], "a:1: DEADLINE_EXCEEDED"),
     ],
 )
-def test_a_final_timeout_is_reported_with_the_error_just_before_it(codes: list[str], expected: str) -> None:
+def test_error_message_includes_the_previous_attempts_error_when_the_last_retry_times_out(
+    codes: list[str], expected: str
+) -> None:
     attempt_log = AttemptLog(Repeat.READ)
     for code in codes:
         assert attempt_log.failed(failure(code)) is None
     assert attempt_log.exhausted().last_error == expected
 
 
-def test_rejected_retry_leaves_an_earlier_outcome_unknown() -> None:
+def test_rejected_retry_gives_outcome_unknown_if_an_earlier_attempt_may_have_succeeded() -> None:
     """A rejection of the retry says nothing about the earlier call, which may hold the lock."""
     asked_again = AttemptLog(Repeat.SAFE, in_doubt=True)
     assert isinstance(asked_again.failed(failure("RESOURCE_EXHAUSTED", "LIMIT_REACHED")), OutcomeUnknown)
@@ -113,7 +115,7 @@ def test_rejected_retry_leaves_an_earlier_outcome_unknown() -> None:
         ("ABORTED", "WITHDRAWN", CallFailed),
     ],
 )
-def test_definitive_rejection_overrides_an_earlier_unknown_outcome(
+def test_client_reports_the_rejection_of_a_retry_instead_of_the_first_attempts_unknown_outcome(
     code: str, reason: str, kind: type[LockdError]
 ) -> None:
     attempt_log = AttemptLog(Repeat.SAFE)
@@ -123,5 +125,5 @@ def test_definitive_rejection_overrides_an_earlier_unknown_outcome(
     assert error.reason == reason
 
 
-def test_request_aborted_as_superseded_is_retried() -> None:
+def test_client_retries_a_request_that_the_server_aborted_in_favour_of_a_newer_attempt() -> None:
     assert AttemptLog(Repeat.SAFE).failed(failure("ABORTED", "SUPERSEDED")) is None

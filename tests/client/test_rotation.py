@@ -185,7 +185,7 @@ def test_waiting_lock_request_is_not_resent_when_the_access_token_is_replaced(
 # ---- a node that wants another connection
 
 
-def test_reconnect_request_keeps_the_node_and_fails_no_calls(authority: CertificateAuthority) -> None:
+def test_no_calls_fail_when_a_node_asks_a_busy_client_to_reconnect(authority: CertificateAuthority) -> None:
     state, guard = State(), Guard(tls=authority.node(1))
     with (
         FakeNode(1, state=state, guard=guard) as node,

@@ -86,7 +86,7 @@ def test_invalid_minimum_hold_time_options_are_rejected(options: dict[str, Any],
         client.lock("a", **options)
 
 
-def test_one_host_runs_each_scheduled_call(lockd_server: InProcessLockd) -> None:
+def test_run_once_function_runs_on_only_one_client_within_its_minimum_hold_time(lockd_server: InProcessLockd) -> None:
     def report(team: str) -> str:
         return team
 

@@ -90,7 +90,7 @@ async def test_run_once_records_no_success_if_the_function_returns_an_unawaited_
 
 
 @pytest.mark.anyio
-async def test_run_lock_of_the_django_view_client_records_a_successful_run(lockd_server):
+async def test_job_run_under_a_lock_of_the_async_django_client_is_recorded_as_successful(lockd_server):
     from lockd_client.django.blocking_work import ViewClient
 
     async with ViewClient(lockd_server.endpoint) as client:
@@ -175,7 +175,7 @@ def test_recording_job_success_has_an_unknown_outcome_after_an_outage_longer_tha
     assert failure.value.is_unknown
 
 
-def test_new_owner_of_a_handed_over_run_lock_records_the_jobs_success(lockd_client):
+def test_run_once_success_is_recorded_under_the_owner_that_took_over_the_lock(lockd_client):
     with lockd_client.run_lock("index", "v1") as lock:
         with pytest.raises(InvalidArgument, match="cannot be converted"):
             lock.downgrade()
@@ -202,7 +202,7 @@ def test_periodic_job_waiting_for_its_lock_times_out_when_its_period_ends(lockd_
 
 
 @pytest.mark.usefixtures("monday")
-def test_weekly_job_adapts_its_wait_to_the_limit_of_the_node(lockd_client, monkeypatch):
+def test_weekly_job_gets_its_lock_even_if_its_default_wait_exceeds_the_servers_limit(lockd_client, monkeypatch):
     monkeypatch.setattr("lockd_client._core.periodic_hold.DAY_S", 5 * DAY_S)
     with lockd_client.run_lock("job", every=7 * DAY_S, timezone="UTC") as lock:
         assert lock.key == "2024-01-01/7d"

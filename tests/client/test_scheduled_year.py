@@ -88,7 +88,7 @@ class Hosts:
 
 
 @pytest.mark.slow
-def test_each_period_succeeds_once_despite_skew_failures_and_daylight_saving():
+def test_cron_job_succeeds_once_per_period_despite_clock_skew_failures_and_daylight_saving():
     zone = ZoneInfo("America/New_York")
     first = int(datetime(2026, 1, 1, tzinfo=zone).timestamp())
     hosts = Hosts(zone, first - HOUR_S)

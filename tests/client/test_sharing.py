@@ -295,7 +295,7 @@ def signal_once(condition: Callable[[], object]) -> threading.Thread:
     return thread
 
 
-def test_signal_handler_gets_the_mutex_before_the_wait_it_interrupted() -> None:
+def test_signal_handler_can_acquire_a_mutex_that_the_interrupted_thread_is_waiting_for() -> None:
     """Otherwise the handler would wait for a call that cannot continue until the handler returns."""
     mutex, came = FifoMutex(), list[bool]()
 
@@ -403,7 +403,9 @@ def renewals(node: FakeNode, lock: Lock) -> int:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_callback_that_exits_does_not_stop_renewals(node: FakeNode, client: LockdClient) -> None:
+def test_sys_exit_in_an_on_lost_callback_does_not_stop_the_renewal_of_other_locks(
+    node: FakeNode, client: LockdClient
+) -> None:
     lost, kept = client.lock("a", ttl=3), client.lock("b", ttl=3)
     lost.acquire()
     kept.acquire()
@@ -443,7 +445,7 @@ def test_calls_from_many_threads_are_batched(monkeypatch: pytest.MonkeyPatch) ->
     assert len(sizes) <= 40
 
 
-def test_single_thread_does_not_wait_for_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_used_by_one_thread_sends_requests_without_a_batching_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "BATCH_WAIT_S", 600.0)
     with FakeNode() as node, LockdClient(port=node.port) as client:
         assert not client.is_locked("a")

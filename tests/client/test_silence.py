@@ -132,7 +132,7 @@ def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy
         assert client.IsLocked("a")
 
 
-def test_status_of_one_node_recovers_from_a_silent_connection(proxy: Proxy) -> None:
+def test_status_requests_for_a_specific_node_succeed_again_after_its_connection_hangs(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:
         endpoint = f"127.0.0.1:{proxy.port}"
         assert client.status(endpoint).node_id == 1

@@ -13,7 +13,7 @@ def time_out(bench: Bench) -> list[UnaryCall]:
     return [action for action in bench.engine.take_actions() if isinstance(action, UnaryCall)]
 
 
-def test_timeout_looks_up_the_remaining_host_names_once_and_ignores_failures() -> None:
+def test_client_resolves_its_other_endpoints_in_advance_only_after_the_first_connect_timeout() -> None:
     bench = Bench("a:1", "b:1", "c:1", "127.0.0.1:1", "d:1")
     operation = bench.lock()
     asks = time_out(bench)

@@ -11,7 +11,7 @@ from lockd_client._rpc import calls
 
 
 @pytest.mark.parametrize(("endpoints", "seconds"), [(1, 30), (3, 15)])
-def test_report_rpc_attempt_gets_the_full_timeout_with_one_endpoint_and_half_with_several(
+def test_client_gives_a_node_longer_to_answer_a_report_request_than_an_ordinary_read(
     endpoints: int, seconds: float
 ) -> None:
     report = Operation(reports.report("", 0, math.inf, 10), lambda _: None, 0, 30)

@@ -89,7 +89,7 @@ def test_event_watch_raises_call_failed_on_an_internal_server_error(healthy: Fak
         first_event_blocking([healthy.endpoint])
 
 
-def test_watch_has_no_silence_limit_if_the_node_sends_no_progress_messages() -> None:
+def test_watch_has_no_idle_timeout_if_the_node_does_not_send_progress_notifications() -> None:
     watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
     assert watch.silence_limit() == watch_cursor.SILENCE_S
     watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")

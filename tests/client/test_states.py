@@ -99,7 +99,9 @@ def test_lock_follows_the_state_of_its_session(node: FakeNode, client: LockdClie
     assert (session.state, lock.state) == (State.LOST, State.LOST)
 
 
-def test_lock_is_lost_without_progress_reports(node: FakeNode, client: LockdClient, client_clock: ClientClock) -> None:
+def test_lock_that_requires_progress_reports_is_lost_if_its_holder_makes_none(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     lock = client.lock("a", ttl=2, progress_within=0.1)
     lock.acquire()
     client_clock.advance_until(lock.lost.is_set)
@@ -133,7 +135,7 @@ def test_late_progress_report_resumes_renewals_of_a_suspended_lock(
 
 
 @pytest.mark.parametrize("within", [0, -1, math.nan])
-def test_progress_within_must_be_positive(client: LockdClient, within: float) -> None:
+def test_lock_rejects_a_progress_report_timeout_that_is_not_positive(client: LockdClient, within: float) -> None:
     with pytest.raises(InvalidArgument, match="progress_within"):
         client.lock("a", progress_within=within)
 

@@ -29,12 +29,12 @@ from lockd_client._config.strict_yaml import as_bool, as_int, as_number, infer_t
         ("[1, {a: no}]", [1, {"a": False}]),
     ],
 )
-def test_scalar_types_are_inferred_only_when_unambiguous(written: str, value: object) -> None:
+def test_yaml_value_stays_a_string_unless_it_is_clearly_a_number_boolean_or_null(written: str, value: object) -> None:
     found = infer_types(load(f"a: {written}"))["a"]
     assert (found, type(found).__name__ == "Plain") == (value, False)
 
 
-def test_scalar_converters_return_none_for_values_of_another_type() -> None:
+def test_reading_a_yaml_value_as_a_number_or_boolean_returns_none_if_it_has_another_type() -> None:
     plain = load("[2080, '2080', 02080, 1.5, no, 'No']")
     assert [as_int(each) for each in plain] == [2080, 2080, None, None, None, None]
     assert [as_number(each) for each in plain] == [2080, 2080, None, 1.5, None, None]
@@ -42,7 +42,7 @@ def test_scalar_converters_return_none_for_values_of_another_type() -> None:
     assert (as_int(True), as_int(7), as_number(1.5), as_bool(True), as_bool(1)) == (None, 7, 1.5, True, None)
 
 
-def test_anchors_and_merge_keys_are_supported() -> None:
+def test_yaml_loader_supports_anchors_and_merge_keys() -> None:
     assert load("a: &a {x: 1, y: 2}\nb: {<<: *a, y: 3}")["b"] == {"x": "1", "y": "3"}
 
 

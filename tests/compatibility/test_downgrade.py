@@ -34,7 +34,7 @@ def why_not(client: LockdClient) -> str:
 
 
 @pytest.mark.slow
-def test_quotas_require_all_nodes_upgraded_and_then_downgrade_is_refused(
+def test_quotas_cannot_be_used_together_with_a_node_version_that_predates_them(
     tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:
     fleet = Fleet(tmp_path, code_of(BEFORE))

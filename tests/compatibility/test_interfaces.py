@@ -29,7 +29,9 @@ def test_released_interface_is_still_compatible(commit: str, interface: str):
 
 
 @pytest.mark.parametrize(("commit", "successor"), SUPERSEDED.items())
-def test_a_superseded_release_has_the_protocols_of_its_successor(commit: str, successor: str):
+def test_release_skipped_by_compatibility_tests_has_the_same_protobuf_schema_as_its_successor(
+    commit: str, successor: str
+):
     """These protocols include the log's and the peers', so the slow tests lose nothing by leaving the release out."""
     old, new = (gzip.decompress((RELEASES / each / "protocols.binpb.gz").read_bytes()) for each in (commit, successor))
     assert old == new
@@ -63,12 +65,12 @@ def test_breaking_python_api_change_is_detected(released: str, today: str, sente
     assert list(python_api.broken(old, "")) == ["m is gone: programs that import it fail"]
 
 
-def test_wider_item_type_of_a_parameter_is_compatible():
+def test_api_compatibility_check_allows_widening_the_item_type_of_an_iterable_parameter():
     old, new = (f"# module m\ndef f(a: Iterable[{items}]): ...\n" for items in ("str", "str | tuple[str, bool]"))
     assert list(python_api.broken(old, new)) == []
 
 
-def test_wider_parameters_and_narrower_return_types_are_compatible():
+def test_api_compatibility_check_accepts_wider_parameter_types_and_narrower_return_types():
     old = "# module m\ndef f(a: Sequence[str], b: int = 0) -> str | None: ...\n"
     new = "# module m\ndef f(a: Iterable[str] | str, b: float | None = 0, *, c: int = 1) -> str: ...\ndef g(): ...\n"
     assert list(python_api.broken(old, new)) == []
@@ -117,7 +119,7 @@ def test_breaking_command_line_change_is_detected(monkeypatch: pytest.MonkeyPatc
     ]
 
 
-def test_removed_option_value_or_exit_code_is_detected():
+def test_cli_compatibility_check_detects_a_removed_option_value_or_exit_code():
     today = command_line.described()
     released: Any = copy.deepcopy(today)
     released["exit_codes"].append(99)
@@ -128,7 +130,7 @@ def test_removed_option_value_or_exit_code_is_detected():
     ]
 
 
-def test_changed_or_removed_setting_is_detected():
+def test_compatibility_check_detects_a_setting_changed_or_removed_since_a_release():
     released = {"least.yml": {"timing.heartbeat_ms": "100", "limits.gone": "1"}}
     today = {"least.yml": {"timing.heartbeat_ms": "200", "limits.new": "1"}}
     assert [each.split(":")[1] for each in settings.broken(released, today)] == [

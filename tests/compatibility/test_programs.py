@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("commit", distinct_releases())
-def test_programs_of_a_release_run_with_todays_lockd(commit: str, tmp_path: Path):
+def test_programs_written_for_an_earlier_release_run_with_the_current_client_and_server(commit: str, tmp_path: Path):
     with node(tmp_path, []) as cluster:
         for kind in KINDS:
             run(commit, kind, cluster, [])

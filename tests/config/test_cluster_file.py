@@ -189,7 +189,7 @@ def test_go_lockd_cluster_file_is_parsed(text: str, ports: list[tuple[int, int, 
         ),
     ],
 )
-def test_errors_name_the_file_the_field_and_the_limit(text: str, message: str) -> None:
+def test_invalid_cluster_file_gives_a_one_line_error_naming_the_file_and_the_problem(text: str, message: str) -> None:
     said = refusal(text)
     assert said.startswith("cluster.yml: ")
     assert message in said

@@ -86,7 +86,9 @@ def test_listen_flag_changes_the_bind_address_but_not_the_advertised_one() -> No
         (Flags(), {}, ("10.0.0.2",), 2),
     ],
 )
-def test_own_node_id_is_resolved(flags: Flags, environ: dict[str, str], here: tuple[str, ...], id: int) -> None:
+def test_node_id_comes_from_the_flag_then_the_environment_then_the_local_ip_address(
+    flags: Flags, environ: dict[str, str], here: tuple[str, ...], id: int
+) -> None:
     assert resolved(OPEN, flags, environ, here).me.id == id
 
 
@@ -123,7 +125,9 @@ def test_id_flag_requires_cluster_flag() -> None:
         ("", Flags(id=2), {"XDG_DATA_HOME": "relative"}, "/home/me/.local/share/lockd/cluster/2"),
     ],
 )
-def test_data_directory_is_resolved(text: str, flags: Flags, environ: dict[str, str], folder: str) -> None:
+def test_data_directory_comes_from_the_flag_then_the_cluster_file_then_the_xdg_default(
+    text: str, flags: Flags, environ: dict[str, str], folder: str
+) -> None:
     assert resolved(OPEN + text, flags, environ).data_dir == Path(folder)
 
 
@@ -204,7 +208,7 @@ def test_an_insecure_cluster_warns_of_a_secret_file_that_all_users_can_read(tmp_
     ],
     ids=["writable", "auth", "tls"],
 )
-def test_insecure_mode_refuses_a_world_readable_peer_secret_if_world_writable_or_with_tls_or_auth(
+def test_insecure_mode_still_checks_peer_secret_permissions_with_tls_auth_or_a_world_writable_file(
     tmp_path: Path, mode: int, settings: str
 ) -> None:
     with pytest.raises(ConfigError, match="peer_secret_file: .* is accessible to all users"):

@@ -165,7 +165,7 @@ def test_invalid_token_hash_is_not_echoed_in_the_error() -> None:
     assert SECRET not in said
 
 
-def test_too_many_declared_tokens_are_refused() -> None:
+def test_config_with_too_many_access_tokens_is_refused() -> None:
     entries = [{"name": f"n{number}", "role": "read", "file": "f"} for number in range(DECLARED_MAX + 1)]
     assert f"has {DECLARED_MAX + 1} entries; the limit is {DECLARED_MAX}" in refusal(
         f"{NODE}auth: {{tokens: {entries}}}"
@@ -282,7 +282,7 @@ def write(path: Path, content: str | bytes, mode: int = 0o600) -> Path:
     return path
 
 
-def test_load_reports_a_missing_expiring_or_mismatched_certificate(tmp_path: Path) -> None:
+def test_loading_the_cluster_file_reports_a_missing_expiring_or_wrong_host_certificate(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     text = "tls: {ca: ca.crt, cert: 'node-{id}.crt', key: 'node-{id}.key'}\n"
     with pytest.raises(ConfigError, match=r"cluster.yml: tls.cert: .*node-1.crt: No such file or directory") as raised:

@@ -30,7 +30,7 @@ def test_each_page_has_one_place_in_the_navigation(conf: ModuleType) -> None:
     assert len(found) == len(set(found))
 
 
-def test_contents_sections_with_links_become_navigation_sections(conf: ModuleType) -> None:
+def test_docs_site_navigation_is_built_from_the_links_in_the_table_of_contents(conf: ModuleType) -> None:
     text = "# All\n\n## First\n\n| [a](a.md) | x |\n| [b](../b.md) | [c](c.md) |\n\n## Second\n\nNothing.\n"
     assert re.findall(r":caption: (.*)\n\n(.*?)\n```", conf.navigation("docs/README", text), re.DOTALL) == [
         ("First", "/docs/a\n/b")

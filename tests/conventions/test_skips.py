@@ -65,14 +65,14 @@ def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, cod
     assert (refused in done.stdout) == (code == 1)
 
 
-def test_only_an_external_test_may_start_another_program(tmp_path):
+def test_a_test_that_starts_another_program_fails_unless_it_is_marked_external(tmp_path):
     output = run(tmp_path, "", "", TIERS).stdout
     assert "1 failed, 2 passed" in output, output
     assert "FAILED test_disk.py::test_with_a_parameter[sqlite]" in output
     assert "this test starts true, so mark it with @pytest.mark.external" in output
 
 
-def test_allowed_skips_refer_to_existing_paths():
+def test_allowlist_of_skipped_tests_names_only_existing_paths():
     lines = (ROOT / "tests" / "allowed_skips.txt").read_text().splitlines()
     rows = [line.split("|") for line in lines if line.strip() and not line.startswith("#")]
     assert all(len(row) == 3 and (ROOT / row[0].split("::")[0].strip()).exists() for row in rows)

@@ -41,13 +41,15 @@ def test_http_gets_the_descriptors_left_over_by_grpc(limits):
     assert connection_limits(10_000, serves_http=True, reserve=500) == (10_000, 9_500)
 
 
-def test_unlimited_descriptors_allow_the_configured_connections(limits):
+def test_connection_limit_is_not_lowered_if_file_descriptors_are_unlimited(limits):
     limits.update(soft=resource.RLIM_INFINITY, hard=resource.RLIM_INFINITY)
     assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
 
 
 @pytest.mark.parametrize("kernel_max", [256, 10_240])
-def test_connections_fit_the_kernels_maximum_when_the_hard_limit_is_infinite(limits, monkeypatch, kernel_max):
+def test_connection_limits_fit_the_kernels_open_file_maximum_if_the_hard_limit_is_unlimited(
+    limits, monkeypatch, kernel_max
+):
     def set_as_macos_does(_, both):
         if not 0 <= both[0] <= kernel_max:
             raise ValueError("current limit exceeds maximum limit")

@@ -81,7 +81,7 @@ def test_expiring_certificate_is_logged_once_a_day(config: Config, tmp_path: Pat
     assert said(renewal) == []
 
 
-def test_reloader_reports_no_expiry_without_tls(config: Config) -> None:
+def test_node_without_tls_reports_no_certificate_expiry(config: Config) -> None:
     now = datetime.now(UTC)
     renewal = Reloader(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
     now += timedelta(days=5)

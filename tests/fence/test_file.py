@@ -36,20 +36,20 @@ def test_file_write_with_a_stale_fencing_token_is_rejected_and_leaves_the_file_u
     assert path.read_text() == "by 7"
 
 
-def test_file_fence_accepts_an_equal_or_higher_fencing_token(path):
+def test_fencing_check_on_a_file_accepts_a_token_at_least_as_high_as_the_last_one(path):
     fence = FileFence(path)
     for token in (3, 3, 4, 2**53 - 1, 2**53 - 1):
         fence.check(token)
 
 
-def test_file_fence_records_the_fencing_token_even_if_the_with_block_raises(path):
+def test_failed_file_write_still_makes_older_fencing_tokens_stale(path):
     with pytest.raises(ZeroDivisionError), FileFence(path).write(7):
         raise ZeroDivisionError
     with pytest.raises(StaleToken):
         FileFence(path).check(5)
 
 
-def test_file_fence_checks_but_does_not_record_the_fencing_token_of_a_shared_lock(path, mark):
+def test_reading_a_protected_file_checks_the_fencing_token_but_does_not_record_it(path, mark):
     fence = FileFence(path)
     fence.check(8, shared=True)
     assert not mark.exists()
@@ -62,7 +62,7 @@ def test_file_fence_checks_but_does_not_record_the_fencing_token_of_a_shared_loc
 
 
 @pytest.mark.parametrize("token", [0, -1, 2**53, True, 1.0, "5", None])
-def test_file_fence_rejects_an_invalid_fencing_token(path, token):
+def test_fencing_token_check_for_a_file_rejects_a_non_integer_or_out_of_range_token(path, token):
     for is_shared in (False, True):
         with pytest.raises(InvalidArgument, match="a number from 1 to 9007199254740991"):
             FileFence(path).check(token, shared=is_shared)
@@ -71,7 +71,7 @@ def test_file_fence_rejects_an_invalid_fencing_token(path, token):
 # ---- the mark
 
 
-def test_fence_file_is_one_line_of_text(path, mark):
+def test_fencing_token_for_a_protected_file_is_stored_as_one_line_of_text(path, mark):
     FileFence(path).check(7)
     assert mark.read_bytes() == b"lockd-fence 1 7 6abf4a82\n"
 
@@ -98,7 +98,7 @@ def test_corrupt_fencing_token_file_fails_every_token_check(path, mark, content)
     assert mark.read_bytes() == content
 
 
-def test_any_corrupted_byte_or_truncation_of_the_fence_file_is_detected(path, mark):
+def test_any_corrupted_byte_or_truncation_of_the_fencing_token_file_is_detected(path, mark):
     FileFence(path).check(123456)
     whole = mark.read_bytes()
     for place in range(len(whole)):
@@ -143,7 +143,7 @@ def test_protected_file_is_not_written_if_the_fencing_token_cannot_be_saved(path
 
 
 @pytest.mark.linux
-def test_fence_file_is_synced_before_the_block_runs(path, mark, monkeypatch):
+def test_fencing_token_is_synced_to_disk_before_the_protected_file_is_written(path, mark, monkeypatch):
     done: list[str] = []
     synced = os.fsync
 
@@ -181,7 +181,7 @@ def test_symlinked_and_relative_directory_paths_share_one_fencing_token_file(tmp
         FileFence(tmp_path / "link" / "file").check(5)
 
 
-def test_file_fence_constructor_rejects_the_filesystem_root_as_its_path():
+def test_filesystem_root_is_rejected_as_a_path_to_protect_with_fencing_tokens():
     with pytest.raises(InvalidArgument, match="must have a parent directory"):
         FileFence("/")
 
@@ -207,7 +207,7 @@ def test_nonblocking_fencing_token_check_raises_busy_while_the_file_is_being_wri
     FileFence(path).check(9, wait=0)
 
 
-def test_file_fence_allows_concurrent_readers_and_blocks_writers_while_they_read(path):
+def test_readers_of_a_file_protected_by_fencing_tokens_block_writers_but_not_each_other(path):
     with FileFence(path).read(7), FileFence(path).read(8), pytest.raises(FenceBusy):
         FileFence(path).check(9, wait=0.05)
 

@@ -13,14 +13,14 @@ from lockd_client.fence.web import HEADER, header, parse
 from tests.fence.resources import put_to_asgi
 
 
-def test_file_fence_allows_concurrent_writers_in_different_semaphore_slots(tmp_path):
+def test_fencing_token_check_on_a_file_waits_only_for_a_writer_in_the_same_semaphore_slot(tmp_path):
     fence = FileFence(tmp_path / "data")
     with fence.write(7, slot=0), fence.write(5, slot=1, wait=0), pytest.raises(FenceBusy):
         fence.check(8, slot=0, wait=0)
     assert sorted(path.name for path in tmp_path.glob("*-0*")) == ["data.fence-slot-0", "data.fence-slot-0-lock"]
 
 
-def test_file_fence_makes_semaphore_slot_writers_and_whole_file_writers_exclude_each_other(tmp_path):
+def test_fenced_writes_to_one_file_exclude_each_other_if_only_one_uses_a_semaphore_slot(tmp_path):
     fence = FileFence(tmp_path / "data")
     for first, second in ((0, None), (None, 0)):
         with fence.write(5, slot=first), pytest.raises(FenceBusy):

@@ -83,7 +83,7 @@ def test_sql_fence_accepts_an_equal_or_higher_fencing_token(engine, name):
     assert highest(engine, name) == 2**53 - 1
 
 
-def test_similar_lock_names_are_fenced_separately(engine, name):
+def test_sql_fencing_token_check_distinguishes_nearly_identical_lock_names(engine, name):
     check(engine, name, 9)
     for other in (name.upper(), name + " ", "é" + name, "e\u0301" + name, name + "x" * (512 - len(name))):
         check(engine, other, 2)
@@ -225,7 +225,7 @@ def test_fencing_token_check_rejects_driver_level_autocommit_and_records_no_toke
     check(engine_of(database), name, 5)
 
 
-def test_explicit_transaction_is_accepted_despite_driver_level_autocommit(database, name):
+def test_sql_fencing_token_check_works_in_an_explicit_transaction_on_an_autocommit_connection(database, name):
     """SQLAlchemy's documentation recommends this setup for SQLite."""
     engine = engine_in_autocommit(database)
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
@@ -331,7 +331,7 @@ def test_transaction_with_an_old_snapshot_rejects_a_stale_fencing_token_at_any_i
 
 
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
-def test_waiting_stale_token_is_rejected_at_stricter_isolation_levels(server, name, level):
+def test_concurrent_transaction_with_a_stale_fencing_token_fails_at_repeatable_read_and_above(server, name, level):
     engine = engine_of(server, isolation_level=level)
     with engine.connect() as fresh:
         FENCE.check(fresh, name, 7)

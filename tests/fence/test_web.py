@@ -352,7 +352,7 @@ def test_asgi_reraises_stale_token_after_the_response_body_has_started():
         ask_asgi(asgi.FenceMiddleware(app), b"a 5")
 
 
-def test_asgi_replaces_a_started_response_with_409_before_its_body():
+def test_asgi_middleware_returns_409_if_the_app_raises_stale_token_between_headers_and_body():
     async def app(scope: asgi.Scope, receive: asgi.Receive, send: asgi.Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         raise StaleToken("a", 5, 7)

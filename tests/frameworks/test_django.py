@@ -382,7 +382,7 @@ def test_django_command_that_lost_its_lock_exits_with_75(server: InProcessLockd)
     assert raised.value.returncode == 75
 
 
-def test_django_command_waits_out_a_short_lock_at_least_and_releases_its_lock_before_returning(
+def test_django_command_with_a_short_minimum_hold_time_returns_only_after_releasing_its_lock(
     server: InProcessLockd,
 ) -> None:
     has_run = threading.Event()

@@ -92,7 +92,7 @@ async def test_metrics_include_a_call_as_soon_as_it_is_answered(monkeypatch: pyt
         assert found.value("lockd_store_write_duration_seconds_count") > writes
 
 
-async def test_calls_metric_labels_a_cancelled_call_with_the_outcome_left():
+async def test_metrics_count_calls_cancelled_by_the_client_under_a_separate_outcome_label():
     async with running_with_http() as (node, http), connected(node) as channel:
         locks = lockd_pb2_grpc.LockServiceStub(channel)
         await locks.Lock(pb.LockRequest(name="a"))

@@ -29,7 +29,7 @@ async def post(http: httpx.AsyncClient, path: str, **fields: Any) -> Any:
     return response.json()
 
 
-def test_lock_mode_calls_have_http_routes_and_metrics():
+def test_semaphore_tree_lock_and_lock_handover_calls_over_http_appear_in_the_metrics():
     async def scenario(http: httpx.AsyncClient) -> None:
         assert (await post(http, "sizes", name="gpu/1", size=4))["previousSize"] == 0
         held = await post(http, "lock", name="gpu/1", mode="SLOTS", take=2)

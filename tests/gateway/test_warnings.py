@@ -40,7 +40,7 @@ def test_low_disk_space_and_its_recovery_are_logged(monkeypatch: pytest.MonkeyPa
     assert [line["log_level"] for line in logs] == ["warning", "warning", "info"]
 
 
-def test_no_disk_space_is_reported_without_a_data_directory():
+def test_disk_usage_is_left_unreported_if_the_data_directory_is_unset_or_missing():
     assert Disk(None).space() == DiskSpace()
     assert Disk(Path("/no/such/folder")).space() == DiskSpace()
 

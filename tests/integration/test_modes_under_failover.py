@@ -125,7 +125,7 @@ class Relay:
         return lock.detach(TTL_S)
 
 
-def test_failover_grants_no_semaphore_slot_or_lock_handover_twice_and_starves_no_request(tmp_path: Path) -> None:
+def test_semaphores_tree_locks_and_handovers_stay_safe_and_make_progress_across_leader_failures(tmp_path: Path) -> None:
     work = Work()
     kinds = ("1 of 5 slots", "4 of 5 slots", "sets", "tree locks", "upgrades", "asks", "hand-overs")
     with running(tmp_path) as cluster, ThreadPoolExecutor(32) as pool, ExitStack() as clients:

@@ -53,7 +53,7 @@ def test_diverged_node_is_reported_by_all_nodes(cluster: Cluster):
 
 
 @pytest.mark.slow
-def test_rolled_back_node_moves_its_store_aside_and_rejoins(cluster: Cluster):
+def test_node_started_on_an_old_copy_of_its_data_sets_the_copy_aside_and_rejoins(cluster: Cluster):
     data, copy = cluster.nodes[2].data, cluster.folder / "snapshot"
     cluster.stop(2)
     shutil.copytree(data, copy)

@@ -43,7 +43,7 @@ def bad(folder: Path) -> str:
     raise AssertionError("a grant was lost")
 
 
-def test_runner_continues_after_a_failed_scenario_and_exits_with_1(program, monkeypatch, capsys):
+def test_integration_script_continues_after_a_failed_scenario_and_exits_with_1(program, monkeypatch, capsys):
     monkeypatch.setattr(program, "SCENARIOS", {"bad": bad, "good": good})
     monkeypatch.setattr(sys, "argv", ["integration"])
     assert program.main() == 1
@@ -55,7 +55,7 @@ def test_runner_continues_after_a_failed_scenario_and_exits_with_1(program, monk
     assert lines[-1].startswith("1 of 2 scenarios passed in 0 s")
 
 
-def test_runner_runs_only_the_named_scenarios(program, monkeypatch, capsys):
+def test_integration_script_runs_only_the_scenarios_named_on_the_command_line(program, monkeypatch, capsys):
     monkeypatch.setattr(program, "SCENARIOS", {"bad": bad, "good": good})
     monkeypatch.setattr(sys, "argv", ["integration", "good"])
     assert program.main() == 0
@@ -66,13 +66,13 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, str(PROGRAM), *arguments], capture_output=True, text=True)
 
 
-def test_list_option_describes_every_scenario():
+def test_integration_script_lists_every_scenario_with_a_description():
     listed = run("--list").stdout.splitlines()
     assert [line.partition(": ")[0] for line in listed] == list(SCENARIOS)
     assert all(line.endswith(".") for line in listed), "each has a docstring whose first line is a sentence"
 
 
-def test_unknown_scenario_is_a_usage_error():
+def test_integration_script_exits_with_a_usage_error_for_an_unknown_scenario():
     wrong = run("no-such-thing")
     assert (wrong.returncode, wrong.stdout) == (2, "")
     assert "no such scenario: no-such-thing" in wrong.stderr

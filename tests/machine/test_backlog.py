@@ -52,7 +52,7 @@ def test_releasing_a_tree_lock_grants_waiters_in_arrival_order_across_several_lo
     assert [farm.token_of(job) for job in jobs] == list(range(2, 602))
 
 
-def test_state_machine_version_6_grants_all_waiters_of_a_released_tree_lock_in_one_log_entry():
+def test_older_state_machine_version_serves_all_waiters_of_a_released_tree_lock_at_once():
     farm = Farm(version=versions.MODES)
     freeze, _ = frozen(farm, 300)
     assert len(grants(farm.entry(unlock(freeze)))) == 300
@@ -86,7 +86,7 @@ def test_waiter_does_not_time_out_while_its_grant_is_deferred_to_a_later_log_ent
     assert all(granted(farm.last_answer(job)) for job in jobs)
 
 
-def test_calls_of_a_restarted_node_are_granted_only_if_they_are_retried(small_limits):
+def test_lock_request_queued_through_a_node_that_restarts_is_granted_only_if_the_client_retries(small_limits):
     farm = Farm()
     farm.hold(shared("a"))
     farm.wait("a")
@@ -118,7 +118,7 @@ def test_deadlock_with_one_of_many_waiting_readers_is_found():
     assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
 
 
-def test_deadlock_is_found_when_sampling_both_ends_of_a_long_wait_queue_misses_it():
+def test_deadlock_with_a_waiter_in_the_middle_of_a_long_queue_is_detected():
     farm = Farm()
     farm.hold("a", agent="p")
     farm.hold("elsewhere")
@@ -200,7 +200,7 @@ def test_deadlock_is_found_behind_a_wait_queue_longer_than_the_search_limit(want
 
 
 @pytest.mark.slow
-def test_lock_holders_overtake_a_waiting_tree_lock_even_if_deadlock_detection_is_deferred():
+def test_tree_lock_is_eventually_granted_despite_a_backlog_of_deadlock_checks():
     farm, gpu = Farm(), slots("gpu", of=16)
     for number in range(60):
         farm.hold(f"db/held/{number}", agent=f"holder {number}")
@@ -304,7 +304,7 @@ def test_deadlock_search_on_a_subset_of_waiters_matches_a_full_search(seed, monk
         assert passes == expected
 
 
-def test_index_of_minimum_values_by_name_prefix_matches_a_linear_scan(monkeypatch):
+def test_prefix_index_finds_the_same_minimum_value_as_a_linear_scan(monkeypatch):
     monkeypatch.setattr("lockd.machine.index.minima.CHUNK_SIZE", 2)
     chance, minima, expected = Random(1), PrefixMinima(), {}
     for _ in range(2_000):

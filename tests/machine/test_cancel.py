@@ -29,14 +29,14 @@ def test_request_that_arrives_after_its_cancel_is_cancelled(machine):
     assert list(machine.names()) == []
 
 
-def test_cancelled_request_id_also_cancels_opening_a_session(machine):
+def test_open_session_request_that_arrives_after_its_cancellation_opens_no_session(machine):
     ask = open_session()
     machine.run(cancel(ask.request.key))
     assert machine.run(ask) == Cancelled()
     assert machine.state.leases == {}
 
 
-def test_cancel_of_an_unseen_request_is_kept_for_the_retention_period(machine):
+def test_cancellation_that_arrives_before_its_lock_request_is_remembered_for_a_limited_time(machine):
     ask = lock("jobs")
     machine.run(cancel(ask))
     machine.entry(at=RECORD_KEEP_MS)
@@ -62,7 +62,7 @@ def test_cancel_ends_a_wait_in_a_session(machine):
     assert machine.last_answer(ask) == Cancelled()
 
 
-def test_cancel_releases_a_hold_without_a_lock_delay(machine):
+def test_cancelling_a_granted_request_frees_the_lock_immediately_despite_its_lock_delay(machine):
     ask = lock("jobs", ttl_ms=5_000, lock_delay_ms=60_000)
     machine.run(ask)
     assert machine.run(cancel(ask)) == Cancelled()
@@ -70,7 +70,7 @@ def test_cancel_releases_a_hold_without_a_lock_delay(machine):
     assert machine.state.leases == {}
 
 
-def test_cancel_releases_a_grant_that_a_retry_delivered(machine):
+def test_cancelling_a_granted_lock_request_releases_the_lock_even_after_a_retry(machine):
     """Cancel refers to the request, not to one of its calls."""
     ask = lock("jobs")
     machine.run(ask)
@@ -107,7 +107,7 @@ def test_cancel_decrements_a_reentrant_hold_count(machine):
     assert list(machine.names()) == []
 
 
-def test_repeated_cancel_decrements_the_hold_count_once(machine):
+def test_cancelling_the_same_reentrant_acquire_twice_decrements_the_hold_count_once(machine):
     session = machine.session()
     asks = [lock("jobs", session=session, **WORKER) for _ in range(3)]
     machine.entry(*asks)
@@ -115,7 +115,7 @@ def test_repeated_cancel_decrements_the_hold_count_once(machine):
     assert [holder.count for holder in machine.holders("jobs")] == [2]
 
 
-def test_cancelling_a_released_hold_changes_nothing(machine):
+def test_cancelling_a_lock_request_after_its_lock_was_released_changes_nothing(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(unlock(1))
@@ -128,7 +128,7 @@ def test_cancelling_a_released_hold_changes_nothing(machine):
 
 
 @pytest.mark.parametrize("make", [lambda: unlock(1), lambda: open_session(), lambda: lock("jobs")])
-def test_cancel_does_not_undo_a_release_an_opened_session_or_a_refusal(machine, make):
+def test_cancelling_a_finished_request_that_acquired_no_lock_changes_nothing(machine, make):
     """A release stays in effect, a session stays open, and a refused request stays refused."""
     machine.hold("jobs")
     machine.hold("mail")
@@ -167,7 +167,7 @@ def test_cancel_does_not_overwrite_a_session_ended_outcome(machine):
     assert machine.run(again(ask)) == SessionEnded()
 
 
-def test_cancelled_hold_cannot_be_released(machine):
+def test_unlock_fails_after_the_request_that_acquired_the_lock_is_cancelled(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(cancel(ask))

@@ -186,7 +186,7 @@ def test_strings_round_trip_without_normalization():
         assert codec.decode_command(codec.encode_command(command)) == command
 
 
-def test_call_id_with_the_largest_incarnation_round_trips():
+def test_command_codec_round_trips_the_largest_64_bit_node_incarnation_number():
     call = CALL._replace(life=2**64 - 1)
     assert codec.decode_command(codec.encode_command(c.Barrier(call=call))).call == call
 

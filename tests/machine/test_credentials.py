@@ -91,7 +91,7 @@ def shown(id, name):
     return CredentialInfo(id=id, name=name, role=Role.LOCK, prefixes=("ci/",), created_ms=0, created_by="ops")
 
 
-def test_deny_command_returns_a_refusal_and_changes_nothing(machine):
+def test_state_machine_refuses_a_request_marked_as_unauthorized_without_changing_state(machine):
     before = whole(machine.state)
     assert machine.run(Deny(call=call(), is_known=True)) is Refusal.DENIED
     assert machine.run(Deny(call=call(), is_known=False)) is Refusal.UNKNOWN_CALLER

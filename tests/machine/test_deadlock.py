@@ -73,7 +73,7 @@ def test_deadlock_cycle_reports_each_session_and_owner(agents):
     assert (second.owner, second.session) == ("thread a", agents.one_session)
 
 
-def test_agent_waiting_for_its_own_lock_is_a_deadlock(agents):
+def test_caller_waiting_for_a_lock_that_it_holds_is_reported_as_a_deadlock(agents):
     agents.holds("a", "jobs")
     assert ring(agents.asks("a", "jobs")) == "a-jobs"
 
@@ -151,7 +151,7 @@ def test_reader_does_not_deadlock_with_an_earlier_queued_reader(agents):
     assert agents.asks("z", "jobs", mode=SHARED) == Queued(1)
 
 
-def test_deadlock_is_detected_past_a_queued_writer_without_an_agent(agents):
+def test_deadlock_is_detected_even_if_an_anonymous_writer_is_ahead_in_the_queue(agents):
     agents.holds("x", "jobs")
     agents.holds("z", "mail")
     agents.waits_for("r1", shared("jobs"), "mail")
@@ -171,7 +171,7 @@ def test_deadlock_with_one_of_several_shared_holders_is_detected(agents):
 
 
 @pytest.mark.parametrize("mode", [EXCLUSIVE, SHARED], ids=str)
-def test_agents_of_one_session_contending_for_one_lock_never_deadlock(agents, mode):
+def test_threads_of_one_session_contending_for_one_lock_never_deadlock(agents, mode):
     """The threads or tasks of one client take the same lock in turn, again and again."""
     threads = [f"thread {number}" for number in range(16)]
     for _ in range(3):
@@ -189,14 +189,14 @@ def test_agents_with_the_same_name_in_different_sessions_are_distinct(agents):
     assert agents.asks("a", "mail") == Queued(0)
 
 
-def test_request_without_an_agent_skips_deadlock_detection(agents):
+def test_lock_request_that_identifies_no_thread_or_task_skips_deadlock_detection(agents):
     agents.hold("jobs", session=agents.one_session)
     agents.wait("jobs", session=agents.one_session)
     agents.hold("mail")
     agents.wait("mail")
 
 
-def test_wait_that_closes_no_cycle_is_queued(agents):
+def test_lock_request_that_would_not_cause_a_deadlock_is_queued(agents):
     agents.holds("a", "jobs")
     agents.holds("b", "mail")
     agents.waits_for("a", "mail")
@@ -204,7 +204,7 @@ def test_wait_that_closes_no_cycle_is_queued(agents):
     assert agents.asks("d", "mail") == Queued(1)
 
 
-def test_agent_without_holds_causes_no_deadlock(agents):
+def test_caller_that_holds_no_locks_can_queue_behind_its_own_request_without_a_deadlock(agents):
     """The agent's previous wait is being cancelled, but the Cancel is still in flight."""
     agents.holds("x", "jobs")
     old = agents.waits_for("a", "jobs")
@@ -213,7 +213,7 @@ def test_agent_without_holds_causes_no_deadlock(agents):
     assert agents.lock_state("jobs").waiters_count == 1
 
 
-def test_second_wait_of_an_agent_for_the_same_lock_is_not_a_deadlock(agents):
+def test_queueing_twice_for_a_lock_that_someone_else_holds_is_not_a_deadlock(agents):
     """Only an agent's holds can close a cycle, and here it holds an unrelated lock."""
     agents.holds("x", "jobs")
     agents.holds("a", "mail")
@@ -242,7 +242,7 @@ def test_waiting_for_a_lock_delay_is_not_a_deadlock(agents):
 # -- the search limit
 
 
-def test_wait_is_queued_as_unchecked_when_the_deadlock_search_reaches_its_limit(agents, monkeypatch):
+def test_lock_request_is_queued_and_flagged_if_deadlock_detection_reaches_its_search_limit(agents, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 3)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     for agent, name in zip("abcde", "vwxyz", strict=True):

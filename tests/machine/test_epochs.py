@@ -44,7 +44,9 @@ def test_new_leader_epoch_changes_neither_the_cluster_clock_nor_any_held_lock(ma
         "far ahead",
     ],
 )
-def test_duplicate_outdated_or_wrong_term_command_to_begin_a_leader_epoch_is_ignored(epoch, append_term, version):
+def test_state_machine_ignores_a_new_leader_entry_that_is_repeated_stale_or_in_the_wrong_term(
+    epoch, append_term, version
+):
     machine = Machine(epoch=5)
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
@@ -54,7 +56,7 @@ def test_duplicate_outdated_or_wrong_term_command_to_begin_a_leader_epoch_is_ign
     assert machine.changed == []
 
 
-def test_beginning_the_current_leader_epoch_again_only_raises_the_state_machine_version(machine):
+def test_upgrading_the_state_machine_version_under_the_same_leader_changes_no_other_state(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=900)
     before = machine.state.scalars
@@ -122,7 +124,7 @@ def test_lease_keeps_its_deadline_across_leader_changes(machine):
 
 
 @pytest.mark.parametrize(("wait_ms", "session_ms"), [(1_500, 9_000), (9_000, 1_500)])
-def test_wait_lock_delay_and_session_keep_their_deadlines_across_a_leader_change(machine, wait_ms, session_ms):
+def test_leader_change_does_not_move_the_deadline_of_a_waiter_or_the_end_of_a_lock_delay(machine, wait_ms, session_ms):
     machine.hold("jobs", ttl_ms=500, lock_delay_ms=1_000)
     waiting = machine.wait("jobs", wait_ms=wait_ms, session=machine.session(session_ms))
     machine.entry(at=501)

@@ -59,7 +59,7 @@ def test_shared_holds_coexist_and_exclusive_holds_conflict(machine, held, asked,
     assert granted(machine.run(lock("jobs", mode=asked))) is is_granted
 
 
-def test_the_same_owner_conflicts_with_itself(machine):
+def test_held_lock_is_refused_to_a_second_request_with_the_same_owner(machine):
     machine.hold("jobs", owner="ann")
     assert isinstance(machine.run(lock("jobs", owner="ann")), HeldByOther)
 
@@ -184,7 +184,7 @@ def test_released_lock_goes_to_its_waiter_before_the_next_command_in_the_log_ent
     assert granted(machine.last_answer(waiting))
 
 
-def test_expired_locks_go_to_waiters_in_arrival_order_before_commands_run(machine):
+def test_expired_locks_go_to_waiters_in_arrival_order_ahead_of_new_requests(machine):
     """Two leases expire in one entry, and the later one holds the lock that the first waiter wants."""
     machine.hold("jobs", ttl_ms=2_000)
     machine.hold("mail", ttl_ms=1_000)
@@ -285,7 +285,7 @@ def test_overlapping_lock_sets_in_different_name_orders_are_all_granted_without_
     assert order == [1, 2, 3, 4]
 
 
-def test_position_of_a_lock_set_is_summed_over_its_queues(machine):
+def test_queue_position_of_a_request_for_several_locks_is_the_sum_of_its_position_for_each(machine):
     machine.hold("jobs", "mail")
     machine.wait("jobs")
     machine.wait("jobs", exclusive("mail"))

@@ -25,7 +25,7 @@ def ask(token, name=""):
     return c.Ask(call=call(), token=token, caller="bob", reason="deploy", name=name)
 
 
-def test_lock_flagged_in_use_still_refuses_takeover_after_a_wait_a_conversion_and_a_restart(machine):
+def test_lock_keeps_its_takeover_protection_through_queueing_conversion_and_restart(machine):
     first = machine.hold("a")
     machine.wait("a", in_use=True)
     machine.restart()
@@ -36,25 +36,27 @@ def test_lock_flagged_in_use_still_refuses_takeover_after_a_wait_a_conversion_an
     assert machine.tokens("b") == [token]
 
 
-def test_holder_can_hand_over_a_lock_flagged_in_use_to_only_one_receiver(machine):
+def test_lock_handed_over_by_its_holder_cannot_be_taken_from_the_receiver_that_is_using_it(machine):
     ticket = machine.run(take_over(machine.hold("a", in_use=True), by_holder=True)).token
     received = machine.run(take_over(ticket, in_use=True)).token
     assert machine.run(take_over(received)) == NotHeld()
 
 
-def test_designated_receiver_cannot_take_over_a_lock_in_use_by_claiming_to_be_its_holder(machine):
+def test_recipient_of_a_lock_handoff_cannot_take_a_lock_still_in_use_by_posing_as_its_holder(machine):
     token = machine.run(take_over(machine.hold("a"), in_use=True, heir="bob")).token
     assert machine.run(take_over(token, caller="bob", by_holder=True)) == NotHeld()
 
 
 @pytest.mark.parametrize(("is_global", "outcome"), [(True, Deadlock), (False, Queued)])
-def test_deadlock_detection_matches_agent_names_across_sessions_only_for_global_agents(machine, is_global, outcome):
+def test_self_deadlock_across_two_sessions_is_detected_only_if_the_caller_id_is_marked_global(
+    machine, is_global, outcome
+):
     machine.hold("a", session=machine.session(), agent="main", global_agent=is_global)
     again = lock("a", session=machine.session(), agent="main", global_agent=is_global, wait_ms=-1)
     assert isinstance(machine.run(again), outcome)
 
 
-def test_cross_session_agent_reenters_and_releases_a_lock_only_in_the_session_that_holds_it(machine):
+def test_thread_with_two_sessions_can_reenter_or_release_a_lock_only_in_the_session_holding_it(machine):
     own, other = machine.session(), machine.session()
     how: dict[str, Any] = {"agent": "main", "global_agent": True, "reentrant": True}
     token = machine.hold("a", session=own, **how)
@@ -66,7 +68,7 @@ def test_cross_session_agent_reenters_and_releases_a_lock_only_in_the_session_th
 
 
 @pytest.mark.parametrize("target", ["db/a", tree("db/")])
-def test_asking_for_release_by_old_fencing_token_and_name_reaches_a_twice_converted_lock(machine, target):
+def test_holder_can_be_asked_to_release_a_converted_lock_by_its_name_and_original_fencing_token(machine, target):
     old = machine.hold("db/a")
     new = machine.run(convert(machine.run(convert(old, shared("db/a"))).token, target)).token
     assert machine.run(ask(old)) == NotHeld()
@@ -81,7 +83,7 @@ def test_asking_a_former_holder_to_release_a_lock_does_not_reach_the_next_holder
     assert machine.run(ask(old, "a")) == NotHeld()
 
 
-def test_older_state_machine_version_ignores_the_in_use_and_global_agent_flags():
+def test_older_state_machine_version_ignores_newer_lock_options_such_as_takeover_protection():
     machine = machine_at(versions.MODES)
     old = machine.hold("a", in_use=True, global_agent=True)
     assert granted(machine.run(take_over(old, in_use=True, global_agent=True)))

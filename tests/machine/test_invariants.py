@@ -29,7 +29,7 @@ def restore(machine, **extra):
         (slots("a", of=2), exclusive("a"), "'a' is held exclusively and by another hold"),
     ],
 )
-def test_conflicting_holds_are_refused_in_either_order(first, second, message):
+def test_restoring_a_state_with_conflicting_lock_holders_fails_whichever_comes_first(first, second, message):
     for earlier, later in (first, second), (second, first):
         ours, theirs = Machine(), Machine()
         ours.hold(earlier)
@@ -53,7 +53,7 @@ CREDENTIAL = t.Credential(id=1, name="ci", role=c.Role.LOCK, prefixes=(), sha256
         ({"runs": [t.Run(name="a", key="k")]}, "a run record is reserved for a waiter that is gone"),
     ],
 )
-def test_row_that_contradicts_the_others_is_refused(extra, message):
+def test_restoring_lock_state_from_inconsistent_stored_records_fails(extra, message):
     m = Machine()
     m.hold("a", slots("gpu", of=2))
     with pytest.raises(ValueError, match=message):
@@ -61,7 +61,7 @@ def test_row_that_contradicts_the_others_is_refused(extra, message):
 
 
 @pytest.mark.parametrize(("key", "message"), [("held", "that are held differ"), ("awaited", "but no run record")])
-def test_missing_run_record_is_refused(key, message):
+def test_restoring_state_fails_if_a_running_or_waiting_run_once_job_has_no_record(key, message):
     m = Machine()
     m.hold("a", once=c.Once("held", 1_000))
     m.wait("a", once=c.Once("awaited", 1_000))
@@ -69,7 +69,7 @@ def test_missing_run_record_is_refused(key, message):
         State.restored(row for row in whole(m.state) if row.key != ("a", key))
 
 
-def test_index_that_keeps_a_deleted_hold_is_noticed():
+def test_invariant_check_reports_a_deleted_lock_holder_that_is_still_indexed():
     m = Machine()
     m.hold(slots("gpu", of=2))
     del m.state.holds[m.hold("a", slots("gpu", of=2))]
@@ -77,7 +77,7 @@ def test_index_that_keeps_a_deleted_hold_is_noticed():
     assert expected <= set(m.state.invariants())
 
 
-def test_queue_that_is_out_of_order_is_noticed():
+def test_invariant_check_detects_a_wait_queue_that_is_out_of_order():
     m = Machine()
     m.hold("a")
     first = m.wait("a").request.key
@@ -87,7 +87,7 @@ def test_queue_that_is_out_of_order_is_noticed():
     assert list(m.state.invariants()) == ["the queue of 'a' is out of order"]
 
 
-def test_hold_that_a_quota_counts_twice_is_noticed():
+def test_invariant_check_detects_a_lock_counted_twice_toward_a_quota():
     m = Machine()
     m.run(c.SetQuota(call=call(), request=request(), prefix="a", bounds=(c.QuotaLimit(c.QuotaResource.HOLDS, 5),)))
     m.state.quota_counters.add_hold(m.state.holds[m.hold("a")])

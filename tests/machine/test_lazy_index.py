@@ -53,7 +53,9 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
 @pytest.mark.slow
 @pytest.mark.parametrize("lone_max", [2, lazy_module.UNINDEXED_MAX])
 @pytest.mark.parametrize("seed", range(3))
-def test_lazy_and_eager_indexing_give_the_same_results(seed: int, lone_max: int, monkeypatch: pytest.MonkeyPatch):
+def test_state_machine_gives_the_same_results_whether_held_locks_are_indexed_lazily_or_eagerly(
+    seed: int, lone_max: int, monkeypatch: pytest.MonkeyPatch
+):
     chance, eager, lazy = random.Random(seed), State(), State()
     for state in (eager, lazy):
         apply(state, c.BeginEpoch(epoch=1, version=6), 1)

@@ -31,7 +31,7 @@ def test_overdue_lease_expires_before_the_commands_of_the_same_log_entry_run(mac
     assert ended(applied) == [old]
 
 
-def test_a_lease_is_counted_from_the_clock_at_its_grant(machine):
+def test_lease_ttl_starts_when_the_lock_is_granted(machine):
     machine.run(lock("jobs", ttl_ms=1_000), at=700)
     assert ended(machine.entry(at=1_700)) == []
     assert len(ended(machine.entry(at=1_701))) == 1
@@ -114,7 +114,7 @@ def test_a_lease_renewed_twice_in_one_entry_to_the_same_deadline_ends_once(machi
     assert ended(machine.entry(at=1_502)) == []
 
 
-def test_a_lease_renewed_in_the_entry_of_its_grant_ends_once(machine):
+def test_lease_granted_and_renewed_in_the_same_log_entry_expires_only_once(machine):
     machine.entry(lock("jobs", ttl_ms=1_000), renew(1, 1_000), renew(1, 1_000))
     assert ended(machine.entry(at=1_001)) == [1]
 
@@ -151,7 +151,7 @@ def test_next_deadline_is_that_of_the_earliest_live_lease(machine):
     assert machine.state.next_deadline_ms() == nothing
 
 
-def test_reading_the_next_deadline_changes_nothing(machine):
+def test_querying_the_next_lease_expiry_time_does_not_change_the_lock_state(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.run(renew(token, 2_000))
     assert [machine.state.next_deadline_ms() for _ in range(3)] == [2_000] * 3
@@ -161,7 +161,7 @@ def test_reading_the_next_deadline_changes_nothing(machine):
 # -- the per-entry limits
 
 
-def test_lease_expiry_is_limited_per_entry_and_continues_in_the_next(machine):
+def test_large_number_of_overdue_leases_expires_in_batches_of_1000_per_log_entry(machine):
     """The test uses 2,500 leases whose deadlines rise from 1,000."""
     machine.entry(*(lock(f"{index:04}", ttl_ms=1_000 + index) for index in range(2_500)))
     tokens = []
@@ -201,13 +201,13 @@ def test_expiry_of_lock_sets_respects_the_limit_of_names_per_entry(machine, monk
     assert ended(machine.entry()) == tokens[1:]
 
 
-def test_no_expiry_is_due_exactly_at_the_deadline(machine):
+def test_lease_is_not_yet_due_to_expire_exactly_at_its_deadline(machine):
     machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=1_000)
     assert not more_is_due(machine.state)
 
 
-def test_no_expiry_is_due_for_a_hold_without_a_lease(machine):
+def test_lock_without_a_ttl_never_becomes_due_for_expiry(machine):
     machine.hold("jobs")
     machine.entry(at=10**9)
     assert not more_is_due(machine.state)

@@ -31,7 +31,7 @@ def test_first_membership_change_creates_the_member_table(machine):
     assert roster == Configuration({1: 1, 2: 2, 3: 3}, {4: NEW}, is_replicated=True)
 
 
-def test_first_membership_change_without_the_initial_members_creates_no_member_table(machine):
+def test_first_membership_change_is_not_recorded_unless_it_lists_the_initial_members(machine):
     assert not changed(machine, LEARNER, 4, NEW, after=0).is_replicated
 
 

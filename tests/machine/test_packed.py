@@ -48,7 +48,7 @@ def test_an_unknown_command_is_a_codec_error():
 
 
 @pytest.mark.parametrize("kind", COMMANDS)
-def test_packed_format_is_backward_compatible(kind: type[c.Command]):
+def test_commands_in_older_raft_logs_still_decode_to_the_same_values(kind: type[c.Command]):
     """Moving a field or changing a tag would change the meaning of the commands in older logs."""
     saved = dict(line.split() for line in SAVED.read_text().splitlines())
     assert kind.__name__ in saved, f"add to {SAVED.name}: {kind.__name__} {codec.pack(filled(kind)).hex()}"

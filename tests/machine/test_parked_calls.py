@@ -31,7 +31,7 @@ def parked(machine):
 # -- attempts
 
 
-def test_acquire_retry_with_a_higher_attempt_number_supersedes_the_waiting_attempt(parked):
+def test_retry_of_a_waiting_lock_request_receives_the_grant_instead_of_the_original_call(parked):
     machine, first = parked
     second = again(first, attempt=2)
     applied = machine.entry(second)
@@ -53,7 +53,7 @@ def test_retry_keeps_its_queue_position(parked):
 
 
 @pytest.mark.parametrize("attempt", [1, 2])
-def test_late_acquire_with_a_lower_or_equal_attempt_number_is_superseded(parked, attempt):
+def test_delayed_or_duplicate_lock_request_does_not_displace_its_latest_retry_from_the_queue(parked, attempt):
     """A later attempt overtook it in flight, so nobody waits for its answer any more."""
     machine, first = parked
     second = again(first, attempt=2)
@@ -66,7 +66,7 @@ def test_late_acquire_with_a_lower_or_equal_attempt_number_is_superseded(parked,
     assert granted(machine.last_answer(second))
 
 
-def test_acquire_retry_without_an_attempt_number_supersedes_all_earlier_attempts(parked):
+def test_unnumbered_retry_of_a_waiting_lock_request_is_always_treated_as_the_newest_attempt(parked):
     machine, first = parked
     calls = [again(first, attempt=attempt) for attempt in (7, 0, 0)]
     for ask in calls:
@@ -75,14 +75,14 @@ def test_acquire_retry_without_an_attempt_number_supersedes_all_earlier_attempts
     assert machine.run(again(first, attempt=8)) == Superseded()
 
 
-def test_reproposed_waiting_call_returns_queued_and_changes_nothing(parked):
+def test_duplicate_of_a_waiting_lock_request_returns_queued_and_changes_no_state(parked):
     machine, first = parked
     before = whole(machine.state)
     assert machine.run(first) == Queued(0)
     assert whole(machine.state) == before
 
 
-def test_reported_lock_wait_time_counts_from_when_the_latest_retry_was_first_applied(parked):
+def test_reported_lock_wait_time_restarts_on_a_client_retry_but_not_on_a_duplicate_log_entry(parked):
     machine, first = parked
     second = again(first, attempt=2)
     machine.run(second, at=1_000)
@@ -101,7 +101,7 @@ def test_retry_keeps_the_wait_deadline_of_the_first_attempt(machine):
     assert machine.answers[first.call] == [Queued(0), Superseded()]
 
 
-def test_the_grant_is_delivered_to_the_last_attempt_alone(parked):
+def test_only_the_latest_retry_of_a_waiting_lock_request_receives_the_grant(parked):
     machine, first = parked
     attempts = [first, *(again(first, node=node, attempt=number) for number, node in ((2, 2), (3, 3), (4, 1)))]
     for ask in attempts[1:]:
@@ -131,7 +131,7 @@ def test_a_grant_that_was_not_delivered_is_freed_without_lock_delay(machine):
     assert machine.run(again(ask)) == Withdrawn()
 
 
-def test_withdrawal_releases_a_lock_that_was_granted_immediately(machine):
+def test_lock_granted_without_waiting_is_released_if_its_caller_disconnects_during_the_call(machine):
     ask = lock("jobs")
     machine.run(ask)
     assert list(machine.names()) == ["jobs"]
@@ -139,7 +139,7 @@ def test_withdrawal_releases_a_lock_that_was_granted_immediately(machine):
     assert list(machine.names()) == []
 
 
-def test_withdrawing_a_superseded_attempt_changes_nothing(parked):
+def test_abandoning_the_first_attempt_of_a_lock_request_does_not_affect_its_retry(parked):
     """The client has retried through another node, and that attempt has taken over."""
     machine, first = parked
     second = again(first, attempt=2)
@@ -153,7 +153,7 @@ def test_withdrawing_a_superseded_attempt_changes_nothing(parked):
     assert machine.tokens("jobs") == [2]
 
 
-def test_grant_returned_to_a_retry_cannot_be_withdrawn(parked):
+def test_disconnect_does_not_release_a_lock_whose_grant_was_sent_in_response_to_a_retry(parked):
     """The client may have received the lock through that answer, although the original call never did."""
     machine, first = parked
     machine.run(unlock(1))
@@ -164,7 +164,7 @@ def test_grant_returned_to_a_retry_cannot_be_withdrawn(parked):
     assert machine.tokens("jobs") == [2]
 
 
-def test_grant_returned_to_a_reproposed_call_can_still_be_withdrawn(parked):
+def test_withdrawing_a_granted_request_frees_the_lock_even_if_the_request_was_proposed_twice(parked):
     """It is still the same call, and only its node knows whether the client received the answer."""
     machine, ask = parked
     machine.run(unlock(1))
@@ -173,7 +173,7 @@ def test_grant_returned_to_a_reproposed_call_can_still_be_withdrawn(parked):
     assert list(machine.names()) == []
 
 
-def test_withdrawing_an_acquire_made_in_a_client_session_changes_nothing(machine):
+def test_disconnect_does_not_remove_locks_or_waiters_that_belong_to_a_session(machine):
     session = machine.session()
     holding = lock("jobs", session=session)
     machine.run(holding)
@@ -183,7 +183,7 @@ def test_withdrawing_an_acquire_made_in_a_client_session_changes_nothing(machine
     assert whole(machine.state) == before
 
 
-def test_withdrawal_that_arrives_before_its_acquire_does_not_stop_it_from_queueing(machine):
+def test_lock_request_is_still_queued_if_its_callers_disconnect_is_applied_first(machine):
     """The node later sees that the request is waiting, and withdraws it again."""
     machine.hold("jobs")
     ask = lock("jobs", wait_ms=-1)
@@ -192,7 +192,7 @@ def test_withdrawal_that_arrives_before_its_acquire_does_not_stop_it_from_queuei
     assert not machine.waits(ask)
 
 
-def test_a_withdrawal_after_the_hold_has_ended_changes_nothing(machine):
+def test_withdrawing_a_lock_request_after_its_lock_was_released_changes_nothing(machine):
     ask = lock("jobs")
     machine.run(ask)
     machine.run(unlock(1))
@@ -213,7 +213,7 @@ def test_acquire_through_a_node_without_a_node_lease_is_refused(machine):
     assert outcomes(machine.entry(open_node(4, 40), stranger)) == [Passed(), Granted(1, 0)]
 
 
-def test_attempt_from_a_node_without_a_lease_does_not_supersede_a_waiter(parked):
+def test_lock_request_stays_queued_when_its_retry_through_an_unregistered_node_is_refused(parked):
     machine, first = parked
     assert machine.run(again(first, node=4, attempt=2)) is Refusal.STALE_NODE
     assert machine.waits(first)
@@ -230,7 +230,7 @@ def node_4(machine):
     return machine, machine.wait("jobs", call=call(4, 40)), machine.wait("jobs", call=call(4, 40), session=session)
 
 
-def test_node_lease_expiry_withdraws_its_waiters_without_a_session(node_4):
+def test_lock_requests_waiting_through_a_dead_node_are_dropped_unless_they_belong_to_a_session(node_4):
     machine, ask, in_session = node_4
     machine.entry(at=NODE_LEASE_MS)
     assert machine.waits(ask)
@@ -240,14 +240,14 @@ def test_node_lease_expiry_withdraws_its_waiters_without_a_session(node_4):
     assert machine.run(lock("mail", call=call(4, 40))) is Refusal.STALE_NODE
 
 
-def test_renewing_a_node_lease_keeps_its_calls_waiting(node_4):
+def test_lock_request_stays_queued_while_the_node_that_received_it_keeps_reporting_it_is_alive(node_4):
     machine, ask, _ = node_4
     for turn in range(1, 10):
         assert machine.run(open_node(4, 40), at=turn * NODE_LEASE_MS) == Passed()
     assert machine.waits(ask)
 
 
-def test_node_restart_ends_the_lease_of_its_previous_incarnation(node_4):
+def test_node_restart_drops_the_lock_requests_waiting_on_that_node_unless_they_have_a_session(node_4):
     machine, ask, in_session = node_4
     machine.run(open_node(4, 41))
     assert machine.last_answer(ask) == Withdrawn()
@@ -265,14 +265,14 @@ def test_wait_retried_through_another_node_survives_a_restart_of_the_first(node_
     assert granted(machine.last_answer(moved))
 
 
-def test_a_hold_outlives_the_node_that_delivered_it(machine):
+def test_lock_stays_held_after_the_node_it_was_acquired_through_goes_down(machine):
     machine.run(open_node(4, 40))
     machine.run(lock("jobs", call=call(4, 40)))
     machine.entry(at=NODE_LEASE_MS + 1)
     assert machine.tokens("jobs") == [1]
 
 
-def test_a_grant_made_before_the_node_was_gone_can_be_found_by_its_request_id(node_4):
+def test_retried_lock_request_returns_the_fencing_token_granted_before_its_node_restarted(node_4):
     """The caller may have died with the node. Anyone who repeats the request learns the fencing token."""
     machine, ask, _ = node_4
     machine.run(unlock(1))
@@ -280,7 +280,7 @@ def test_a_grant_made_before_the_node_was_gone_can_be_found_by_its_request_id(no
     assert machine.run(again(ask, attempt=2)) == Granted(2, 0)
 
 
-def test_waiters_of_an_expired_node_are_removed_over_several_entries(machine, monkeypatch):
+def test_lock_requests_waiting_on_a_dead_node_are_removed_in_limited_batches(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 2)
     machine.run(open_node(4, 40))
     machine.hold("jobs")
@@ -293,7 +293,7 @@ def test_waiters_of_an_expired_node_are_removed_over_several_entries(machine, mo
     assert not more_is_due(machine.state)
 
 
-def test_node_lease_can_be_reopened_only_after_its_expiry_completes(machine, monkeypatch):
+def test_node_whose_lease_expired_gets_a_new_one_only_after_its_queued_lock_requests_are_removed(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     machine.run(open_node(4, 40))
     machine.hold("jobs")

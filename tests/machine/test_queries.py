@@ -65,7 +65,7 @@ def test_get_lists_holders_and_waiters_in_order(machine):
     assert (state.holders_count, state.waiters_count) == (2, 2)
 
 
-def test_get_limits_listed_holders_and_waiters_but_counts_all(machine):
+def test_lock_query_with_a_limit_still_reports_the_total_number_of_holders_and_waiters(machine):
     machine.entry(*(lock("jobs", mode=SHARED) for _ in range(5)))
     machine.entry(*(lock("jobs", wait_ms=-1) for _ in range(4)))
     state = machine.run(get("jobs", limit=2))
@@ -74,7 +74,7 @@ def test_get_limits_listed_holders_and_waiters_but_counts_all(machine):
     assert (state.holders_count, state.waiters_count) == (5, 4)
 
 
-def test_answers_to_conflicts_show_a_bounded_number_of_holders(machine, monkeypatch):
+def test_lock_conflict_response_lists_a_limited_number_of_holders(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.HOLDERS_REPORTED_MAX", 3)
     machine.entry(*(lock("jobs", mode=SHARED) for _ in range(5)))
     machine.hold("mail")
@@ -157,7 +157,7 @@ def test_listing_matches_the_prefix_literally(listed, prefix, found):
         ("", "b", ["é", "\uffff", "\U0001f512"]),
     ],
 )
-def test_page_cursor_need_not_be_a_held_name(listed, prefix, after, found):
+def test_lock_listing_resumes_after_any_given_name_even_if_that_lock_is_not_held(listed, prefix, after, found):
     assert listed(prefix=prefix, after=after) == (found, "")
 
 
@@ -195,7 +195,7 @@ def test_listing_filters_by_mode(full, listed):
     assert listed(mode=EXCLUSIVE, prefix="a/") == (["a/1", "a/2", "a/2/x"], "")
 
 
-def test_page_scans_a_limited_number_of_names_and_returns_a_cursor(listed, monkeypatch):
+def test_lock_listing_stops_at_the_scan_limit_and_returns_a_cursor_even_if_nothing_matched(listed, monkeypatch):
     """Otherwise a listing for an owner without holds would scan every lock in one entry, on every node."""
     monkeypatch.setattr("lockd.machine.queries.NAMES_PER_PAGE", 3)
     assert listed(owner="nobody") == ([], NAMES[2])
@@ -224,7 +224,7 @@ def test_waiters_are_listed_on_request_and_count_towards_the_page_limit(machine)
     assert [(row.owner, row.position) for row in page.waiters] == [("ann", 1)]
 
 
-def test_listing_limits_matching_holders_and_waiters_per_name(machine):
+def test_lock_listing_filters_by_owner_before_limiting_the_number_of_holders_and_waiters(machine):
     machine.entry(*(lock("jobs", mode=SHARED, owner=owner) for owner in ("ann", "bob", "bob", "bob")))
     machine.entry(*(lock("jobs", wait_ms=-1, owner=owner) for owner in ("ann", "bob", "bob", "bob")))
     page = machine.run(ListHolds(call=call(), with_waiters=True, owner="bob", limit=2))

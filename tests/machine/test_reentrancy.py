@@ -54,7 +54,7 @@ def test_last_release_frees_a_reentrant_hold(machine, worker):
     assert machine.last_answer(waiting) == Granted(2, 0)
 
 
-def test_release_by_session_agent_and_name_decrements_the_hold_count(machine, session, worker):
+def test_owner_releasing_a_reentrant_lock_by_name_decrements_the_hold_count(machine, session, worker):
     machine.entry(*(lock("jobs", **worker) for _ in range(2)))
     assert machine.run(unlock_in(session, "jobs", "worker")) == Released(1, count=1)
     assert machine.run(unlock_in(session, "jobs", "worker")) == Released(1, count=0)
@@ -97,7 +97,7 @@ def test_reentrant_acquire_bypasses_a_lock_delay(machine, worker):
     assert machine.run(read_lock("jobs", **worker)) == Granted(1, 9_899, count=2)
 
 
-def test_another_agent_or_session_cannot_reenter_a_hold(machine, session, worker):
+def test_reentrant_lock_cannot_be_reentered_by_another_caller_or_from_another_session(machine, session, worker):
     machine.run(lock("jobs", **worker))
     others = [{**worker, "agent": "another"}, {**worker, "session": machine.session()}, {"agent": "worker"}]
     for other in others:

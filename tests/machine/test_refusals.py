@@ -148,7 +148,7 @@ cases = pytest.mark.parametrize("case", CASES.values(), ids=list(CASES))
 
 
 @cases
-def test_refused_command_changes_only_its_own_request_record(busy, case):
+def test_refused_command_changes_no_state_except_to_record_the_refusal_for_retries(busy, case):
     before = whole(busy.state)
     applied = busy.entry(case.ask)
     (answer,) = applied.answers

@@ -21,7 +21,7 @@ def registered(kind, **ask):
     return ListRegistered(call=call(), kind=kind, **ask)
 
 
-def test_registering_a_name_is_idempotent(machine):
+def test_registering_a_resource_name_again_returns_its_existing_id(machine):
     assert machine.run(register(RESOURCE, "jobs")) == Registered(RESOURCE, ((1, "jobs"),))
     assert machine.run(register(RESOURCE, "mail")) == Registered(RESOURCE, ((2, "mail"),))
     before = whole(machine.state)
@@ -36,14 +36,14 @@ def test_a_client_and_a_resource_may_share_a_name(machine):
     ]
 
 
-def test_registry_id_is_never_reused(machine):
+def test_id_of_an_unregistered_client_is_not_reused_even_after_a_restart(machine):
     machine.run(register(CLIENT, "ann"))
     machine.run(unregister(CLIENT, 1))
     machine.restart()
     assert machine.run(register(CLIENT, "ann")) == Registered(CLIENT, ((2, "ann"),))
 
 
-def test_unregister_reports_whether_the_entry_existed(machine):
+def test_unregistering_a_client_or_resource_reports_whether_it_was_registered(machine):
     machine.run(register(CLIENT, "ann"))
     assert machine.run(unregister(RESOURCE, 1)) == Unregistered(found=False)
     assert machine.run(unregister(CLIENT, 1)) == Unregistered(found=True)
@@ -89,7 +89,7 @@ def test_resource_cannot_be_unregistered_while_held_awaited_or_delayed(machine, 
     assert machine.run(unregister(RESOURCE, 1)) == Unregistered(found=True)
 
 
-def test_unregistering_a_client_or_resource_ignores_a_busy_namesake_of_the_other_kind(machine):
+def test_idle_client_can_be_unregistered_while_a_resource_of_the_same_name_is_in_use_and_vice_versa(machine):
     machine.entry(register(RESOURCE, "ann"), register(CLIENT, "jobs"), lock("jobs", owner="ann"))
     assert outcomes(machine.entry(unregister(RESOURCE, 1), unregister(CLIENT, 2))) == [Unregistered(found=True)] * 2
 
@@ -108,7 +108,7 @@ def test_registry_entry_is_found_by_name(machine):
     assert machine.run(registered(RESOURCE, name="ann")) == Registered(RESOURCE, ())
 
 
-def test_registry_entry_is_found_by_id(machine):
+def test_registered_resource_name_is_found_by_its_id_as_a_resource_but_not_as_a_client(machine):
     machine.entry(register(CLIENT, "ann"), register(RESOURCE, "jobs"))
     assert machine.run(registered(RESOURCE, id=2)) == Registered(RESOURCE, ((2, "jobs"),))
     for ask in (registered(CLIENT, id=2), registered(CLIENT, id=3)):

@@ -37,7 +37,7 @@ def test_release_by_fencing_token_frees_the_lock(machine):
     assert machine.run(is_locked("jobs")) == LockState()
 
 
-def test_release_with_a_mismatched_name_fails_and_reports_that_names_holder(machine):
+def test_releasing_a_lock_with_another_locks_fencing_token_fails_and_reports_the_real_holder(machine):
     token = machine.hold("jobs")
     assert machine.run(unlock(token, name="mail")) == NotHeld()
     other = machine.hold("mail", owner="bob")
@@ -79,7 +79,7 @@ def worker(machine):
     return machine
 
 
-def test_release_by_session_agent_and_name_frees_only_that_agents_hold(worker):
+def test_thread_releasing_a_shared_lock_by_name_does_not_release_it_for_others_in_its_session(worker):
     assert worker.run(unlock_in(1, "jobs", "b")) == Released(2)
     assert worker.tokens("jobs") == [1]
 
@@ -100,7 +100,7 @@ def test_release_in_another_callers_session_is_refused(worker):
 # -- by name alone
 
 
-def test_release_by_name_frees_a_hold_acquired_by_name_without_a_lease(machine):
+def test_lock_that_allows_release_by_name_can_be_released_without_its_fencing_token(machine):
     token = machine.hold("jobs", by_name=True)
     assert machine.run(unlock_by_name("jobs")) == Released(token)
     assert list(machine.names()) == []
@@ -210,7 +210,9 @@ def test_session_expiry_starts_a_lock_delay_but_close_does_not(machine):
     assert list(machine.names()) == ["expired"]
 
 
-def test_closing_an_expiring_session_still_starts_its_lock_delays(machine, monkeypatch):
+def test_closing_an_expired_session_does_not_skip_the_delay_before_its_locks_can_be_acquired_again(
+    machine, monkeypatch
+):
     """Its holds still end as expired, because the client that closes it may not know that it lost them."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     session = machine.session(1_000)
@@ -240,7 +242,7 @@ def test_lock_delay_blocks_only_modes_that_conflict_with_the_lost_hold(machine, 
     assert granted(machine.run(lock("jobs", mode=asked))) is is_granted
 
 
-def test_lock_delay_of_a_lock_set_uses_the_mode_of_each_lock(machine):
+def test_lock_delay_after_a_lock_set_expires_blocks_readers_only_from_its_exclusive_locks(machine):
     machine.hold("jobs", shared("mail"), ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)
     assert not granted(machine.run(read_lock("jobs")))
@@ -265,7 +267,7 @@ def test_later_shorter_lock_delay_does_not_shorten_an_active_one(machine):
     assert [change for change in whole(machine.state) if change.table == "delays"] == before
 
 
-def test_lock_delay_expiry_is_limited_per_entry(machine, monkeypatch):
+def test_lock_delays_that_expire_together_are_cleared_in_limited_batches(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.expiry.WAITERS_PER_ENTRY", 2)
     machine.hold(*"abc", ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)

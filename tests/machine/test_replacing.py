@@ -72,7 +72,7 @@ def test_prefix_lock_converts_to_a_lock_on_one_name_without_waiting(machine):
     assert granted(machine.last_answer(other))
 
 
-def test_converting_a_semaphore_hold_keeps_its_slot_numbers_even_after_the_semaphore_shrinks(machine):
+def test_holder_that_changes_its_slot_count_keeps_its_slot_numbers_even_after_the_semaphore_shrinks(machine):
     first, old = machine.hold(slots("gpu", 2, of=4)), machine.hold(slots("gpu", 2, of=4))
     machine.run(unlock(first), set_size("gpu", 1))
     assert machine.run(convert(old, slots("gpu", 4))) == TooFewSlots("gpu", 4, 1)
@@ -156,7 +156,7 @@ def test_lock_conversion_or_takeover_counts_only_added_locks_toward_a_quota(mach
     assert machine.run(take_over(token, caller="worker")).usage.identity == "worker"
 
 
-def test_first_request_that_a_holder_release_its_lock_is_kept_across_a_restart(machine):
+def test_asking_a_holder_again_to_release_returns_the_original_request_even_after_a_restart(machine):
     token = machine.hold("a")
     first = HoldAsked(Asked("deploy", "ops", "bo", 5))
     assert machine.run(c.Ask(call=call(), token=token, caller="bo", reason="deploy", owner="ops"), at=5) == first
@@ -177,7 +177,7 @@ def test_held_lock_is_reported_as_wanted_only_while_it_blocks_a_waiter(machine):
     assert not check(machine, "db/1", token).wanted
 
 
-def test_semaphore_slot_that_no_waiter_could_use_is_not_reported_as_wanted(machine):
+def test_semaphore_holder_is_told_of_a_waiter_only_if_the_waiter_could_use_its_slot(machine):
     low, high = machine.hold(slots("gpu", of=2)), machine.hold(slots("gpu", of=2))
     machine.wait(slots("gpu", of=1))
     assert [check(machine, "gpu", token).wanted for token in (low, high)] == [True, False]

@@ -81,7 +81,7 @@ def test_retried_release_repeats_its_outcome_and_frees_no_later_hold(machine):
     assert machine.run(unlock(later)) == Released(later)
 
 
-def test_a_refused_lock_stays_refused_when_the_name_is_free_by_now(machine):
+def test_duplicate_of_a_refused_acquire_is_refused_even_if_the_lock_is_now_free(machine):
     """The repeated answer lists the current holders, and there may be none."""
     token, ask = machine.hold("jobs"), lock("jobs")
     assert isinstance(machine.run(ask), HeldByOther)
@@ -90,7 +90,7 @@ def test_a_refused_lock_stays_refused_when_the_name_is_free_by_now(machine):
     assert list(machine.names()) == []
 
 
-def test_a_refused_release_stays_refused_when_the_name_is_held_by_now(machine):
+def test_duplicate_of_a_refused_release_is_refused_even_if_the_lock_is_now_held(machine):
     ask = unlock_by_name("jobs")
     assert machine.run(ask) == NotHeld()
     machine.hold("jobs", by_name=True)
@@ -197,7 +197,7 @@ def test_request_ids_are_scoped_to_their_caller(machine):
     assert machine.run(lock("mail", req=request(free_key(b"1", caller="bob")))) == Granted(2, 0)
 
 
-def test_caller_and_id_pairs_with_the_same_concatenation_are_distinct(machine):
+def test_requests_are_not_duplicates_just_because_caller_name_plus_request_id_spell_the_same(machine):
     assert machine.run(lock("jobs", req=request(free_key(b"bc", caller="a")))) == Granted(1, 0)
     assert machine.run(lock("mail", req=request(free_key(b"c", caller="ab")))) == Granted(2, 0)
     assert len(machine.state.records) == 2
@@ -206,14 +206,14 @@ def test_caller_and_id_pairs_with_the_same_concatenation_are_distinct(machine):
 # -- how long records are kept
 
 
-def test_new_request_id_is_refused_only_after_its_expiry_time(machine):
+def test_lock_request_is_refused_as_too_old_only_after_its_request_id_expires(machine):
     assert machine.run(lock("jobs", req=request(not_after_ms=500)), at=500) == Granted(1, 0)
     machine.entry(at=501)
     assert machine.run(lock("mail", req=request(not_after_ms=500))) is Refusal.TOO_OLD
     assert machine.changed == []
 
 
-def test_recorded_request_can_be_retried_after_its_id_expires(machine):
+def test_retry_of_a_granted_lock_request_returns_the_same_grant_even_after_its_request_id_expires(machine):
     ask = lock("jobs", req=request(not_after_ms=NOT_AFTER_MS))
     machine.run(ask)
     assert machine.run(again(ask), at=100 * RECORD_KEEP_MS) == Granted(1, 0)
@@ -228,7 +228,7 @@ def test_request_id_of_a_waiter_is_remembered_for_as_long_as_it_waits(machine):
     assert granted(machine.run(again(ask)))
 
 
-def test_request_record_is_kept_as_long_as_its_hold(machine):
+def test_retried_lock_request_gets_its_original_grant_for_as_long_as_the_lock_is_held(machine):
     ask = lock("jobs", ttl_ms=1_000)
     machine.run(ask)
     for turn in range(1, 1_000):

@@ -64,7 +64,7 @@ def test_run_once_job_cannot_record_success_after_losing_its_lock(end):
     assert m.state.holds[m.hold("a", once=ONCE)].run_attempt == 2
 
 
-def test_all_waiters_for_a_successful_run_once_job_get_done_despite_restarts_and_timeouts():
+def test_all_waiters_learn_that_a_run_once_job_succeeded_despite_restarts_and_timeouts():
     m = Machine()
     token = m.hold("a", once=c.Once("k", 1))
     waiters = [m.wait("a", once=ONCE, wait_ms=-1 if number else 25) for number in reversed(range(30))]
@@ -97,7 +97,7 @@ def test_retention_of_a_run_once_result_counts_from_the_end_of_the_last_attempt(
     assert (m.state.runs, m.state.run_bytes) == ({}, 0)
 
 
-def test_expiry_of_run_once_results_needs_extra_log_entries_only_while_too_many_are_overdue():
+def test_idle_cluster_needs_a_log_entry_to_purge_run_once_results_only_if_there_is_a_backlog():
     m = Machine()
     keep_ms = 2 * RECORD_KEEP_MS
     for name in "abc":
@@ -112,7 +112,7 @@ def test_expiry_of_run_once_results_needs_extra_log_entries_only_while_too_many_
     assert needs_clock_entry(m.state, m.clock_ms, term_began_ms=0)
 
 
-def test_retried_run_once_commands_repeat_their_responses_after_the_run_result_is_deleted():
+def test_retried_requests_of_a_run_once_job_get_their_original_responses_after_it_has_run_again():
     m = Machine()
     first = lock("a", once=ONCE)
     assert m.run(first) == m.run(again(first))

@@ -37,7 +37,7 @@ def test_semaphore_slots_conflict_with_exclusive_shared_and_prefix_locks(machine
     assert machine.waits(later)
 
 
-def test_semaphore_caller_with_a_higher_slot_limit_is_granted_while_a_lower_one_waits(machine):
+def test_request_that_declares_a_larger_semaphore_size_gets_the_extra_slot_ahead_of_a_waiter(machine):
     machine.hold(slots("gpu", 2, of=2))
     batch = machine.wait(slots("gpu", of=2))
     assert machine.slots_of(machine.hold(slots("gpu", of=3))) == (2,)
@@ -69,7 +69,7 @@ def test_lock_set_waiting_for_another_lock_reserves_only_the_semaphore_slots_it_
     assert (state.slots_held, state.slots_reserved) == (2, 1)
 
 
-def test_later_waiter_gets_a_semaphore_slot_above_an_earlier_waiters_slot_limit(machine):
+def test_later_waiter_gets_a_semaphore_slot_that_an_earlier_waiter_cannot_use(machine):
     machine.hold(slots("gpu", 2, of=4))
     blocker = machine.hold("db")
     machine.wait(slots("gpu", of=4), "db")

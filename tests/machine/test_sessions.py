@@ -50,7 +50,7 @@ def test_sessions_and_leases_share_one_id_sequence(machine):
     assert machine.session() == 3
 
 
-def test_retried_open_returns_the_same_session(machine):
+def test_retried_request_to_open_a_session_returns_the_same_session(machine):
     ask = open_session(5_000)
     machine.run(ask)
     assert machine.run(again(ask), at=2_000) == Opened(1, 3_000, 5_000)
@@ -138,7 +138,7 @@ def test_closing_an_expired_or_unknown_session_succeeds_and_changes_nothing(mach
     assert whole(machine.state) == before
 
 
-def test_lease_id_of_a_hold_cannot_be_used_as_a_session(machine):
+def test_lease_id_of_a_single_lock_cannot_be_used_as_a_session_id(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     (lease,) = machine.state.leases
     assert machine.run(keep_alive(lease)) == SessionEnded()
@@ -193,7 +193,7 @@ def test_large_client_session_expires_over_several_log_entries_removing_waiters_
     assert large.state.leases == {}
 
 
-def test_ending_session_refuses_keep_alives_and_acquires(large):
+def test_expired_session_refuses_keep_alives_and_lock_requests_before_its_cleanup_finishes(large):
     first = lock("f", session=1, req=request(free_key(b"before")))
     large.run(first)
     large.entry(at=1_001)
@@ -206,7 +206,7 @@ def first_token(machine):
     return machine.state.records[free_key(b"before")].token
 
 
-def test_hold_of_an_ending_session_blocks_waiters_until_it_is_removed(large):
+def test_waiter_gets_a_lock_of_a_large_expired_session_only_when_the_cleanup_reaches_that_lock(large):
     waiting = large.wait("e")
     large.entry(at=1_001)
     large.entry()
@@ -216,7 +216,7 @@ def test_hold_of_an_ending_session_blocks_waiters_until_it_is_removed(large):
     assert granted(large.last_answer(waiting))
 
 
-def test_remaining_hold_of_an_ending_session_can_be_released(large):
+def test_lock_can_be_released_while_its_expired_session_is_still_being_cleaned_up(large):
     large.entry(at=1_001)
     token = large.tokens("e")[0]
     assert large.run(unlock(token)) == Released(token)
@@ -231,7 +231,7 @@ def test_session_close_is_answered_only_after_all_its_holds_are_released(large):
     assert names_left(large) == ""
 
 
-def test_second_session_close_supersedes_the_pending_one(large):
+def test_closing_a_session_that_is_still_closing_reports_completion_only_to_the_second_call(large):
     first, second = close(1), close(1)
     large.entry(first)
     assert given(large.entry(second).answers, first) == [Superseded()]
@@ -240,7 +240,7 @@ def test_second_session_close_supersedes_the_pending_one(large):
     assert large.answers == {**large.answers, first.call: [Superseded()], second.call: [Closed()]}
 
 
-def test_reproposed_session_close_is_answered_once(large):
+def test_request_to_close_a_session_is_answered_once_even_if_it_is_in_the_raft_log_twice(large):
     closing = close(1)
     large.entry(closing)
     large.entry(closing)
@@ -249,7 +249,7 @@ def test_reproposed_session_close_is_answered_once(large):
     assert large.answers[closing.call] == [Closed()]
 
 
-def test_sessions_closed_in_one_entry_share_its_work_limit(machine, small_bounds):
+def test_limit_on_locks_released_per_log_entry_is_shared_by_all_sessions_being_closed(machine, small_bounds):
     for session in (1, 2):
         machine.session()
         machine.hold(*(f"{session}a", f"{session}b"), session=session)
@@ -259,7 +259,7 @@ def test_sessions_closed_in_one_entry_share_its_work_limit(machine, small_bounds
     assert list(machine.names()) == []
 
 
-def test_session_expiry_never_splits_a_lock_set_across_entries(machine, small_bounds):
+def test_locks_acquired_together_are_released_together_when_their_session_expires(machine, small_bounds):
     session = machine.session(1_000)
     for names in ("a", "bc", "d"):
         machine.hold(*names, session=session)
@@ -270,7 +270,7 @@ def test_session_expiry_never_splits_a_lock_set_across_entries(machine, small_bo
     assert left == ["bcd", "d", ""]
 
 
-def test_overdue_client_session_whose_expiry_is_deferred_can_still_be_kept_alive(machine, small_bounds):
+def test_late_keep_alive_saves_a_session_that_the_cluster_has_not_yet_expired(machine, small_bounds):
     """The session is still fully valid, so even a late keep-alive saves it."""
     first, second = machine.session(1_000), machine.session(1_001)
     machine.hold("jobs")
@@ -283,7 +283,7 @@ def test_overdue_client_session_whose_expiry_is_deferred_can_still_be_kept_alive
     assert machine.tokens("mail") == [token]
 
 
-def test_retried_open_does_not_reopen_an_ending_session(machine, small_bounds):
+def test_retrying_an_open_session_request_does_not_revive_the_expired_session(machine, small_bounds):
     ask = open_session(1_000)
     machine.run(ask)
     for name in "abc":
@@ -305,7 +305,7 @@ def test_waiter_of_a_closing_session_is_not_granted_a_released_lock(machine, sma
     assert granted(machine.last_answer(other))
 
 
-def test_remaining_waiter_of_an_ending_session_can_be_cancelled(large):
+def test_queued_lock_request_can_be_cancelled_while_its_expired_session_is_still_being_cleaned_up(large):
     large.entry(at=1_001)
     (waiter,) = large.state.waiters.values()
     assert large.run(cancel(waiter.key)) == Cancelled()
@@ -319,6 +319,6 @@ def test_client_sessions_without_locks_all_expire_in_one_log_entry(machine, smal
     assert machine.run(is_locked("jobs")).holders == ()
 
 
-def test_conflict_reports_a_holder_whose_session_is_ending(large):
+def test_lock_conflict_reports_a_holder_whose_expired_session_is_still_being_cleaned_up(large):
     large.entry(at=1_001)
     assert large.run(lock("e")).conflict == Conflict(large.holders("e"))

@@ -144,7 +144,7 @@ def test_waiters_are_restored_in_the_order_of_their_arrival(replica):
     assert list(restored(replica.store).lock("jobs").queue) == [free_key("c"), free_key("a"), free_key("b")]
 
 
-def test_pending_state_changes_list_each_key_once_with_its_latest_value(busy):
+def test_state_machine_saves_only_the_latest_value_of_a_key_that_changed_twice(busy):
     state = busy.state
     state.set_scalars(clock_ms=301)
     state.set_scalars(clock_ms=302)
@@ -161,7 +161,7 @@ def test_hold_acquired_and_released_in_one_entry_is_not_stored(replica):
     assert {change.table for change in replica.changes} == {"scalars", "records"}
 
 
-def test_hold_acquired_and_released_between_writes_is_not_stored(replica):
+def test_lock_acquired_and_released_between_two_saves_of_the_state_is_never_written_to_the_store(replica):
     replica.run(acquire("held", "mail"))
     store = dict(replica.store)
 
@@ -201,7 +201,7 @@ def test_request_deduplication_records_expire_oldest_first(replica):
     assert set(replica.state.records) == {free_key("b")}
 
 
-def test_waiters_of_an_expired_node_leave_in_arrival_order(replica):
+def test_lock_requests_waiting_on_a_dead_node_are_removed_in_arrival_order(replica):
     """The first request is retried after the second one arrives, so it is the last that the node parked."""
     replica.run(acquire("held", "jobs"))
     replica.run(acquire("1", "jobs", wait_ms=-1), acquire("2", "jobs", wait_ms=-1))
@@ -210,7 +210,7 @@ def test_waiters_of_an_expired_node_leave_in_arrival_order(replica):
     assert [answer.key for answer in applied.answers] == [free_key("1"), free_key("2")]
 
 
-def test_ending_sessions_finish_in_the_same_order_after_a_restore(replica, monkeypatch):
+def test_closed_sessions_release_their_locks_in_the_same_order_after_state_is_restored(replica, monkeypatch):
     """The session with the higher ID began to end first."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     for session, names in ((1, "ab"), (2, "cde")):
@@ -223,7 +223,7 @@ def test_ending_sessions_finish_in_the_same_order_after_a_restore(replica, monke
     assert replica.state.holds == {}
 
 
-def test_ending_node_leases_finish_in_the_same_order_after_a_restore(replica, monkeypatch):
+def test_restored_replica_drops_the_waiters_of_dead_nodes_in_the_same_order_as_the_original(replica, monkeypatch):
     """The lease of the node with the higher ID ended first."""
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
@@ -239,7 +239,7 @@ def test_ending_node_leases_finish_in_the_same_order_after_a_restore(replica, mo
     assert replica.state.waiters == {}
 
 
-def test_ending_node_incarnations_finish_in_the_same_order_after_a_restore(replica, monkeypatch):
+def test_waiters_left_by_node_restarts_are_removed_in_the_same_order_after_the_state_is_restored(replica, monkeypatch):
     """The incarnation with the higher number ran first."""
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))

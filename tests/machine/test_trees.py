@@ -43,7 +43,7 @@ def test_tree_lock_conflicts_do_not_depend_on_acquisition_order(machine, one, ot
         machine.run(unlock(token), unlock(getattr(outcome, "token", 0)))
 
 
-def test_waiting_tree_lock_blocks_new_agents_but_lets_current_holders_finish(machine):
+def test_while_a_tree_lock_waits_only_existing_holders_can_acquire_more_locks_under_its_prefix(machine):
     first = machine.hold("db/1", agent="p")
     freeze, newcomer = machine.wait(tree("db/")), machine.wait("db/2", agent="q")
     second = machine.hold("db/2", agent="p")
@@ -53,7 +53,7 @@ def test_waiting_tree_lock_blocks_new_agents_but_lets_current_holders_finish(mac
     assert granted(machine.last_answer(newcomer))
 
 
-def test_holder_bypasses_a_waiting_tree_lock_without_a_deadlock_search(machine, monkeypatch):
+def test_waiting_tree_lock_does_not_block_a_caller_that_already_holds_a_lock_in_that_tree(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 0)
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MIN", 0)
     machine.hold("db/1", agent="p")
@@ -141,7 +141,7 @@ def test_lock_listing_begins_with_the_tree_locks_above_its_prefix(machine):
     assert found == [("db/", "db/"), ("db/a/1", ""), ("db/a/b/", "db/a/b/")]
 
 
-def test_agent_can_reenter_a_name_beneath_its_tree_lock(machine):
+def test_holder_of_a_tree_lock_can_reentrantly_acquire_a_lock_within_that_tree(machine):
     session = machine.session()
     token = machine.hold(tree("db/"), session=session, agent="p")
     assert machine.hold("db/1", session=session, agent="p", reentrant=True) == token

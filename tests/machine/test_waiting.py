@@ -82,7 +82,7 @@ def test_overdue_waiter_is_not_granted_a_lock_that_expires_in_the_same_entry(mac
     assert granted(machine.last_answer(asked))
 
 
-def test_one_entry_ends_a_bounded_number_of_waits(machine, monkeypatch):
+def test_one_log_entry_removes_a_limited_number_of_timed_out_waiters(machine, monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 2)
     machine.hold("jobs", ttl_ms=100)
     asked = [machine.wait("jobs", wait_ms=wait_ms) for wait_ms in (10, 20, 30, 40)]

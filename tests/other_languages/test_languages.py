@@ -241,7 +241,9 @@ def test_a_semaphore_grants_its_slots_and_no_more(program: Program, cluster: Clu
     assert program.ask(f"slots {name}") == "0 1 2"
 
 
-def test_a_semaphore_needs_a_size_that_is_large_enough(program: Program, cluster: Cluster, name: str) -> None:
+def test_semaphore_request_is_refused_if_the_semaphore_size_is_unset_or_too_small(
+    program: Program, cluster: Cluster, name: str
+) -> None:
     assert program.ask(f"lock {name} 30 for-ever 2 3") == "Refused TOO_FEW_SLOTS"
     assert program.ask(f"lock {name} 30 for-ever 0 1") == "Refused TOO_FEW_SLOTS"
     with cluster.client() as python:
@@ -259,7 +261,9 @@ def test_bad_arguments_are_rejected_before_anything_is_sent(program: Program, fa
 # ---- the stream
 
 
-def test_concurrent_calls_share_one_stream_in_messages_that_any_node_accepts(program: Program, fake: FakeNode) -> None:
+def test_concurrent_client_calls_share_one_grpc_stream_with_messages_of_at_most_16_kib(
+    program: Program, fake: FakeNode
+) -> None:
     assert program.ask(f"many {'x' * 500} 60") == "done"
     assert len(fake.calls(lockd_pb2.LockRequest)) == len(fake.calls(lockd_pb2.UnlockRequest)) == 60
     if not program.client.uses_http:
@@ -268,7 +272,7 @@ def test_concurrent_calls_share_one_stream_in_messages_that_any_node_accepts(pro
         assert max(message.ByteSize() for message in fake.messages) <= 16 * 1024
 
 
-def test_text_that_ends_in_half_a_character_does_not_break_the_stream(program: Program) -> None:
+def test_clients_reject_or_repair_text_that_ends_in_a_truncated_unicode_character(program: Program) -> None:
     """A node ends a stream on invalid UTF-8, so the client must reject such text or replace the broken character."""
     assert program.ask("truncated job") in ("done", "Refused INVALID_ARGUMENT")
 
@@ -365,7 +369,7 @@ def test_polling_a_lock_for_loss_does_not_shorten_its_lease(program: Program, fa
 # ---- fencing tokens that outlive their cluster
 
 
-def test_client_sets_the_in_use_flag_in_its_lock_request(program: Program, fake: FakeNode) -> None:
+def test_non_python_client_marks_its_lock_as_in_use_to_prevent_a_takeover(program: Program, fake: FakeNode) -> None:
     token_of(program.ask("lock job 30 0"))
     assert fake.calls(lockd_pb2.LockRequest)[0].in_use
 
@@ -429,7 +433,7 @@ def test_client_sends_no_lock_request_until_a_new_node_has_a_cluster_id(program:
 
 
 @pytest.mark.parametrize(("version", "clock_ms"), [(4, 0), (7, 3_600_000)], ids=["old", "partly-upgraded"])
-def test_only_the_grpc_clients_use_a_cluster_that_is_too_old_to_have_an_id(
+def test_old_cluster_without_a_cluster_id_is_usable_by_grpc_clients_but_not_http_clients(
     program: Program, fake: FakeNode, version: int, clock_ms: int
 ) -> None:
     fake.cluster_id, fake.machine_version, fake.clock_ms = "", version, clock_ms

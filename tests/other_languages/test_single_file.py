@@ -151,7 +151,9 @@ def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster,
     run(code, *cluster.endpoints(), python=python)
 
 
-def test_readme_lock_functions_for_isf_contend_with_locks_held_through_the_isf_adapter(cluster: Cluster) -> None:
+def test_readme_example_for_the_single_file_client_respects_a_read_lock_held_through_an_adapter(
+    cluster: Cluster,
+) -> None:
     code = """
         from pathlib import Path
         for name in ("/data/résultats 1", Path("/data/résultats 1")):
@@ -195,7 +197,7 @@ def test_single_file_client_error_names_the_invalid_setting(cluster: Cluster) ->
     run(code, *cluster.endpoints())
 
 
-def test_single_file_client_does_not_send_the_in_use_flag_to_older_nodes() -> None:
+def test_single_file_client_does_not_request_lock_takeover_protection_from_older_nodes() -> None:
     with FakeNode() as node:
         node.machine_version = 6
         run("client.acquire('job').release()", node.endpoint)

@@ -67,14 +67,14 @@ def test_empty_write_batch_leaves_the_store_unchanged(store: Store):
     assert everything(store) == {b"a": b"1"}
 
 
-def test_a_scan_is_in_key_order_and_ends_with_the_prefix(store: Store):
+def test_store_scan_returns_only_the_keys_with_the_given_prefix_in_sorted_order(store: Store):
     write(store, {b"b": b"", b"a\xff\xff": b"", b"a\x00": b"", b"a": b"", b"\xff": b""})
     assert [key for key, _ in store.scan(b"a")] == [b"a", b"a\x00", b"a\xff\xff"]
     assert [key for key, _ in store.scan(b"\xff")] == [b"\xff"]
     assert [key for key, _ in store.scan(b"c")] == []
 
 
-def test_a_scan_under_way_does_not_see_later_writes(store: Store):
+def test_store_scan_does_not_see_writes_made_after_it_started(store: Store):
     before = {b"%04d" % number: b"" for number in range(1000)}
     write(store, before)
     scan = store.scan(b"")
@@ -107,7 +107,7 @@ def test_store_read_view_does_not_see_later_writes(store: Store):
     assert everything(store) == {b"b": b"3", b"c": b"4"}
 
 
-def test_store_and_its_read_view_look_up_exactly_one_key(store: Store):
+def test_store_get_returns_the_current_value_while_an_earlier_read_view_returns_the_old_one(store: Store):
     write(store, {b"ab": b"1", b"empty": b""})
     view = store.view()
     write(store, {b"ab": None, b"c": b"2"})
@@ -246,7 +246,9 @@ def test_store_reopens_with_all_records_after_concurrent_writes(tmp_path: Path):
     again.close()
 
 
-def test_store_keeps_only_the_newest_write_batch_sequence_numbers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_leveldb_store_bookkeeping_does_not_grow_without_bound_across_writes_and_restarts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr("lockd.persistence.leveldb.WINDOW", 10)
     for rounds in range(1, 6):
         store = level(tmp_path)

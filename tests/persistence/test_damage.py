@@ -180,7 +180,7 @@ def test_damaged_log_is_read_whole_or_refused(data: Path, name: str):
 
 
 @pytest.mark.parametrize("name", ["flip a bit in the last batch", "cut the last byte", "garble the last 100 bytes"])
-def test_the_last_batch_damaged_after_a_power_failure_looks_like_a_torn_write(data: Path, name: str):
+def test_store_discards_a_damaged_last_write_after_a_power_failure_and_stays_usable(data: Path, name: str):
     how, _ = LOG_CHANGES[name]
     change(one(data, "*.log"), how)
     forget_mark(data)
@@ -262,7 +262,7 @@ def test_refusing_a_corrupt_store_deletes_no_files(data: Path):
     assert {file.name: file.stat().st_size for file in data.glob("0*")} == before
 
 
-def test_store_with_only_its_ack_file_left_is_refused(data: Path):
+def test_store_is_reported_corrupt_if_its_data_files_were_deleted_after_acknowledged_writes(data: Path):
     for file in data.iterdir():
         if file.name != ACK_FILE_NAME:
             file.unlink()
@@ -271,7 +271,9 @@ def test_store_with_only_its_ack_file_left_is_refused(data: Path):
 
 
 @pytest.mark.parametrize("marked", [True, False])
-def test_deleted_log_is_detected_only_with_the_ack_file(tables: Path, marked: bool):
+def test_store_detects_a_deleted_write_ahead_log_only_if_its_count_of_acknowledged_writes_survives(
+    tables: Path, marked: bool
+):
     one(tables, "*.log").unlink()
     if marked:
         with pytest.raises(StoreCorrupt, match="at the end, after they were acknowledged"):
@@ -322,7 +324,7 @@ def test_corruption_error_names_the_missing_batches(data: Path):
         held(data)
 
 
-def test_corruption_error_names_a_missing_first_batch(data: Path):
+def test_store_that_lost_its_first_write_batch_is_reported_as_corrupt(data: Path):
     db = plyvel.DB(str(data))
     db.delete(leveldb._number_key(1))
     db.close()
@@ -330,7 +332,7 @@ def test_corruption_error_names_a_missing_first_batch(data: Path):
         held(data)
 
 
-def test_store_corruption_error_names_a_batch_number_that_should_have_been_pruned(
+def test_store_is_reported_as_corrupt_if_it_holds_a_write_record_that_should_have_been_pruned(
     data: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(leveldb, "WINDOW", 100)
@@ -390,7 +392,7 @@ def test_format_1_store_is_migrated_to_format_2(data: Path):
         held(data)
 
 
-def test_store_keeps_enough_batch_numbers_to_cover_two_full_leveldb_logs(tmp_path: Path):
+def test_lost_write_detection_covers_at_least_two_full_leveldb_logs(tmp_path: Path):
     """Checks the calculation at WINDOW against LevelDB itself, with the smallest batches, unsynced to save time."""
     db = plyvel.DB(str(tmp_path), create_if_missing=True, write_buffer_size=leveldb.WRITE_BUFFER_BYTES)
     count = 0

@@ -99,7 +99,7 @@ def test_failure_to_create_the_directory_reports_the_os_error(tmp_path: Path):
             open_store(path, node_id=1)
 
 
-def test_refused_open_releases_the_directory_lock(tmp_path: Path):
+def test_store_that_fails_to_open_leaves_its_data_directory_unlocked(tmp_path: Path):
     make(tmp_path, node_id=3)
     with pytest.raises(StoreForeign):
         open_store(tmp_path, node_id=1)
@@ -166,7 +166,7 @@ def test_plain_leveldb_loses_acknowledged_writes_after_a_failed_write(tmp_path: 
     db.close()
 
 
-def test_corrupt_ack_file_reads_as_zero(tmp_path: Path):
+def test_last_acknowledged_write_number_reads_as_zero_if_its_file_is_corrupt(tmp_path: Path):
     mark = AckFile.acquire(tmp_path)
     assert mark.read() == 0
     mark.write(7)
@@ -179,7 +179,9 @@ def test_corrupt_ack_file_reads_as_zero(tmp_path: Path):
     again.release()
 
 
-def test_failed_ack_file_write_stops_further_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_store_refuses_further_writes_after_an_io_error_while_recording_a_write_as_acknowledged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
     def fail(*_: object) -> int:
         raise OSError(5, "Input/output error")
 

@@ -102,7 +102,9 @@ def test_queued_wait_continues_after_its_credential_is_revoked(cluster: Cluster,
     assert len(told) == 1
 
 
-def test_denied_resend_of_a_wait_in_a_session_gives_outcome_unknown(cluster: Cluster, court: FakeAuthorizer):
+def test_outcome_is_unknown_if_a_sessions_queued_lock_request_is_resent_after_access_is_revoked(
+    cluster: Cluster, court: FakeAuthorizer
+):
     """The first copy is still in the queue, because a request in a session is not withdrawn."""
     follower = cluster.followers[0]
     opened = ended(cluster, open_session(follower))

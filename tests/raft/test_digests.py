@@ -27,7 +27,7 @@ def change_a_hold(member: Member) -> None:
     state.put_hold(replace(state.holds[1], owner="somebody else"))
 
 
-def test_equal_states_have_equal_digests_however_much_of_them_is_stored(monkeypatch):
+def test_replicas_have_equal_state_digests_even_if_they_saved_state_at_different_log_indices(monkeypatch):
     monkeypatch.setattr(digests, "SLICE_RECORDS", 7)
     cluster = started(locks=30, compact_entries=8)
     attach(cluster.followers[0], {})  # it gets a snapshot

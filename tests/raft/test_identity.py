@@ -25,7 +25,7 @@ def older_cluster(size: int = 3, **options: int) -> Cluster:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_new_cluster_has_its_own_id_by_its_first_lock(size: int):
+def test_new_cluster_has_a_unique_id_by_the_time_it_grants_its_first_lock(size: int):
     (one,), (other,) = ids(started(size, locks=1)), ids(started(size, seed=2, locks=1))
     assert len(one) == len(other) == 16
     assert one != other
@@ -98,7 +98,7 @@ def test_node_with_another_clusters_data_is_not_elected_even_if_it_starts_first(
     assert len(cluster.alive) == 3
 
 
-def test_uncommitted_cluster_id_does_not_exclude_its_node_from_the_cluster():
+def test_node_partitioned_before_its_proposed_cluster_id_was_committed_can_rejoin_the_cluster():
     cluster, first = Cluster(), list[Member]()
 
     def cut_off_the_first_with_an_id(source: int, _target: int, envelope: Envelope) -> Content:
@@ -117,7 +117,7 @@ def test_uncommitted_cluster_id_does_not_exclude_its_node_from_the_cluster():
     cluster.do(range(3, 5), through=first[0])
 
 
-def test_upgraded_cluster_detects_another_clusters_short_log_that_predates_cluster_ids():
+def test_upgraded_cluster_detects_a_node_with_data_from_another_cluster_too_old_to_have_an_id():
     """The foreign log ends before the entry with the ID, and its terms match, so Raft would take it for a prefix."""
     old, cluster = started(seed=7, version=BEFORE, locks=2), started(version=BEFORE, locks=20)
     upgrade(cluster)
@@ -162,7 +162,7 @@ def test_member_started_with_a_standalone_nodes_data_grants_no_locks_on_its_own(
     assert problems(stranger) == [(ProblemKind.FOREIGN_NODE, 1)]
 
 
-def test_member_with_a_standalone_nodes_data_is_quarantined_even_if_its_cluster_id_is_uncommitted():
+def test_member_started_with_the_data_of_a_newly_created_standalone_node_is_quarantined():
     alone, cluster = started(1, seed=7, locks=0), started()
     alone.until(lambda: alone.leader.replica.cluster_id)
     stored = alone.leader.disk.journal

@@ -194,7 +194,7 @@ def test_node_does_not_need_to_rejoin_the_cluster_after_a_restart():
 # -- the engine
 
 
-def test_unjoined_raft_node_neither_votes_nor_campaigns(clock: ManualClock):
+def test_raft_node_neither_votes_nor_campaigns_before_it_has_joined_the_cluster(clock: ManualClock):
     ours = Ours(clock, joined=False)
     for term in range(1, 5):
         ours.receives(2, ask_vote(term))
@@ -204,7 +204,7 @@ def test_unjoined_raft_node_neither_votes_nor_campaigns(clock: ManualClock):
     assert ours.engine.role == "follower"
 
 
-def test_unjoined_raft_node_accepts_entries_once_it_knows_the_highest_term(clock: ManualClock):
+def test_joining_node_accepts_log_entries_once_it_knows_the_clusters_latest_raft_term(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(3)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
@@ -213,7 +213,7 @@ def test_unjoined_raft_node_accepts_entries_once_it_knows_the_highest_term(clock
     assert [index for index, _, _ in ours.applied] == [2, 3, 4]
 
 
-def test_unjoined_raft_node_ignores_leaders_until_it_knows_the_highest_term(clock: ManualClock):
+def test_raft_node_with_an_empty_store_ignores_leaders_until_it_learns_its_peers_highest_term(clock: ManualClock):
     """A deposed leader could make the node acknowledge entries that contradict those it has forgotten."""
     ours = Ours(clock, joined=False)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
@@ -222,7 +222,7 @@ def test_unjoined_raft_node_ignores_leaders_until_it_knows_the_highest_term(cloc
     assert ours.engine.journal.last == 1
 
 
-def test_newly_joined_raft_node_votes_only_in_terms_above_the_highest_reported_term(clock: ManualClock):
+def test_raft_node_that_lost_its_data_does_not_vote_in_terms_in_which_it_may_have_voted_before(clock: ManualClock):
     ours = Ours(clock, joined=False)
     ours.engine.abstain_through(5)
     ours.engine.join()
@@ -243,7 +243,7 @@ def test_joining_node_does_not_lower_its_raft_term_when_told_of_an_earlier_one(c
 # -- PeerReports
 
 
-def test_joining_node_tracks_the_highest_term_and_the_peers_that_have_not_replied():
+def test_joining_node_tracks_which_peers_have_yet_to_reply_and_the_highest_term_in_the_replies():
     joining = PeerReports(frozenset({2, 3}))
     assert (joining.missing, joining.may_bootstrap) == ([2, 3], False)
     joining.note(2, 4, LogReport(blank=True, last_index=1))
@@ -253,7 +253,7 @@ def test_joining_node_tracks_the_highest_term_and_the_peers_that_have_not_replie
     assert joining.highest_term == 7
 
 
-def test_joining_node_keeps_a_peers_first_reported_log_state_and_highest_term():
+def test_new_node_may_still_bootstrap_the_cluster_after_an_initially_empty_peer_gains_entries():
     joining = PeerReports(frozenset({2}))
     joining.note(2, 4, LogReport(blank=True, last_index=1))
     joining.note(2, 5, LogReport(blank=False, last_index=9))
@@ -276,14 +276,16 @@ def test_join_fails_if_new_members_outnumber_those_with_data():
 
 
 @pytest.mark.parametrize(("blank", "others"), [({3}, {1, 3, 4, 5}), (set(), {1, 3}), ({5}, {1, 2, 3, 5})])
-def test_join_keeps_waiting_if_members_with_data_form_a_quorum(blank: set[int], others: set[int]):
+def test_joining_node_that_finds_no_leader_keeps_trying_if_enough_members_have_data_to_elect_one(
+    blank: set[int], others: set[int]
+):
     reports = PeerReports(frozenset(others))
     for peer in others:
         reports.note(peer, 5, LogReport(blank=peer in blank, last_index=90))
     reports.end_search()
 
 
-def test_blank_nodes_fail_if_a_majority_of_stores_is_lost():
+def test_nodes_that_lost_their_disks_stop_with_a_fatal_error_if_they_are_the_majority():
     cluster = Cluster()
     cluster.do(range(5))
     first, *others = cluster.members.values()

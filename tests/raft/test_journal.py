@@ -76,7 +76,7 @@ def operations(draw: st.DrawFn) -> list[tuple[str, Any, Any]]:
 
 
 @given(operations())
-def test_journal_matches_the_library_journal_and_survives_a_reload(steps: list[tuple[str, Any, Any]]):
+def test_raft_log_behaves_like_the_pysyncobj_journal_and_is_unchanged_after_a_reload(steps: list[tuple[str, Any, Any]]):
     twins, term = Twins(), 0
     twins.do("add", b"\x01", 1, 0)
     for name, number, content in steps:
@@ -200,7 +200,9 @@ def test_compaction_keeps_entries_from_the_given_index():
 
 
 @pytest.mark.parametrize(("index", "term", "left"), [(2, 1, [2, 3]), (3, 2, [3]), (9, 1, [9])])
-def test_restart_at_a_snapshot_keeps_later_entries_only_if_the_log_matches(index: int, term: int, left: list[int]):
+def test_installing_a_snapshot_keeps_later_log_entries_only_if_its_index_and_term_match_the_log(
+    index: int, term: int, left: list[int]
+):
     kept = three()
     kept.journal.setCurrentTerm(2, None)
     kept.journal.restart_at(index, term)
@@ -218,7 +220,7 @@ def test_log_read_returns_one_entry_even_above_its_byte_limit():
     assert journal.entries_from(4, 1_000) == []
 
 
-def test_a_log_that_restarts_at_a_snapshot_in_its_middle_can_be_reloaded():
+def test_raft_log_reset_to_a_snapshot_reloads_with_the_snapshot_as_its_first_and_applied_index():
     """The commit index stays the same, but the applied index must advance, in the store too."""
     kept = three()
     kept.journal.setRaftCommitIndex(3)

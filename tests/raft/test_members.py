@@ -102,7 +102,7 @@ def test_learner_that_crashes_before_recording_its_join_catches_up():
     cluster.until(lambda: new.replica.journal.applied == cluster.leader.replica.journal.applied)
 
 
-def test_catch_up_of_an_already_added_node_leaves_membership_unchanged():
+def test_rejoin_attempt_by_a_node_that_is_already_a_member_leaves_membership_unchanged():
     cluster = grown()
     member = cluster.followers[0]
     cluster.settle()
@@ -311,7 +311,7 @@ def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Cal
 
 
 @pytest.mark.parametrize("is_itself", [True, False], ids=["its own", "another node's"])
-def test_a_candidate_that_hears_of_a_removal_does_not_win_by_the_removed_vote(is_itself: bool):
+def test_candidate_does_not_count_the_vote_of_a_member_removed_during_the_election(is_itself: bool):
     cluster = grown(5)
     leader, (candidate, first, second, _) = cluster.leader, cluster.followers
     engine, journal = candidate.replica.engine, candidate.replica.journal

@@ -66,7 +66,7 @@ def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
     assert task[0].cancelled()
 
 
-def test_queued_call_is_resent_until_its_outcome_is_known(cluster: Cluster):
+def test_follower_resends_a_waiting_lock_request_again_if_the_leader_does_not_answer(cluster: Cluster):
     """A snapshot may have skipped the call's answer, and the resent command may be lost too."""
     follower = cluster.followers[0]
     start(cluster.leader, 1)
@@ -100,7 +100,7 @@ def test_follower_resends_pending_calls_in_limited_batches_but_keep_alives_at_on
     assert sent(2, 1002.2) == commands[REDIRECTED_MAX:]
 
 
-def test_only_one_open_node_command_is_pending_at_a_time(cluster: Cluster):
+def test_partitioned_follower_keeps_only_one_pending_request_for_its_own_lease(cluster: Cluster):
     follower = cluster.followers[0]
     cluster.isolate(follower)
     for number in range(5):
@@ -110,7 +110,7 @@ def test_only_one_open_node_command_is_pending_at_a_time(cluster: Cluster):
     assert len([command for command in asked if isinstance(command, c.OpenNode)]) == 1
 
 
-def test_calls_submitted_together_are_answered_together(cluster: Cluster):
+def test_replica_returns_the_results_of_a_batch_of_requests_in_one_batch(cluster: Cluster):
     """This also holds through a follower, and calls that time out fail together."""
     for node in (cluster.leader, cluster.followers[0]):
         heard: list[Sequence[CallResult]] = []

@@ -65,7 +65,7 @@ def test_log_entries_are_pipelined_only_if_a_round_trip_is_much_longer_than_a_di
     assert pipeline_after(rounds_s, sync_s).opens_at() == gap_s
 
 
-def test_replication_pipeline_does_not_mistake_another_leaders_entry_for_its_own():
+def test_leader_discards_its_in_flight_log_entry_if_another_leader_overwrote_it():
     assert pipeline_after([], 0.0).finish(100, b"theirs", 1.0) is None
 
 

@@ -35,7 +35,7 @@ def test_21_a_node_with_a_broken_link_causes_no_election(size: int, fault: str):
     assert (cluster.leader, terms(cluster)) == (leader, before)
 
 
-def test_a_leader_that_hears_nobody_is_replaced_once():
+def test_leader_that_can_send_but_not_receive_is_replaced_in_a_single_election():
     cluster = started()
     deaf, (term,) = cluster.leader, terms(cluster)
     cluster.cut |= {(peer, deaf.id) for peer in cluster.members}

@@ -51,7 +51,7 @@ def test_pysyncobj_or_its_subclass_has_each_attribute_that_lockd_uses(name: str,
 
 
 @pytest.mark.parametrize("name", names(r"mailbox\.(_on\w+)"))
-def test_library_transport_has_the_required_method(name: str):
+def test_pysyncobj_transport_has_every_callback_method_that_lockd_uses(name: str):
     assert callable(getattr(Transport, name))
 
 
@@ -68,7 +68,7 @@ def test_only_four_pysyncobj_methods_are_overridden():
 
 
 @pytest.mark.parametrize("name", REPLACED)
-def test_overridden_method_has_the_same_parameters_as_the_library_method(name: str):
+def test_overrides_of_pysyncobj_methods_have_the_same_parameters_as_the_originals(name: str):
     ours, theirs = getattr(adapter._Raft, name), getattr(SyncObj, name)
     assert list(inspect.signature(ours).parameters) == list(inspect.signature(theirs).parameters)
 
@@ -80,7 +80,7 @@ def test_pysyncobj_uses_each_patched_module_global(name: str):
     assert re.search(rf"\b{name}[.(]", source)
 
 
-def test_library_is_unchanged_outside_an_engine_context(monkeypatch: pytest.MonkeyPatch):
+def test_patched_pysyncobj_behaves_as_usual_when_used_outside_lockd(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setitem(patches._originals, "monotonicTime", lambda: 7.0)
     assert library.monotonicTime() == 7.0
     random.seed(5)
@@ -96,7 +96,7 @@ def test_library_is_unchanged_outside_an_engine_context(monkeypatch: pytest.Monk
     assert patches._originals["pickle"] is pysyncobj.pickle
 
 
-def test_engines_and_unpatched_pysyncobj_nodes_share_no_clock_or_log(clock: ManualClock):
+def test_patched_and_unpatched_pysyncobj_nodes_in_one_process_share_no_clock_or_log(clock: ManualClock):
     plain, ours, other = Plain(), Ours(ManualClock()), Ours(ManualClock())
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 4, 1)))
@@ -110,7 +110,7 @@ def test_engines_and_unpatched_pysyncobj_nodes_share_no_clock_or_log(clock: Manu
     assert patches._active == []
 
 
-def test_engine_context_is_exited_after_an_exception(clock: ManualClock):
+def test_pysyncobj_patches_are_deactivated_after_a_raft_tick_raises_an_exception(clock: ManualClock):
     ours = Ours(clock, fails_at=2)
     ours.receives(2, append(1, 1, 0, entries(2, 2, 1), commit=2))
     with pytest.raises(ZeroDivisionError):

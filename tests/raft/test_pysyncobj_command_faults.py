@@ -151,7 +151,7 @@ def test_12_pysyncobj_leader_appends_a_queued_command_in_a_later_term(clock: Man
     ]
 
 
-def test_12_lockd_neither_sends_nor_accepts_apply_command_messages(clock: ManualClock):
+def test_12_lockd_neither_sends_nor_accepts_pysyncobjs_command_forwarding_messages(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.sends()

@@ -169,7 +169,7 @@ def test_01_lockd_never_uses_pickle(monkeypatch: pytest.MonkeyPatch):
     cluster.settle()
 
 
-def test_01_using_pickle_in_an_engine_context_is_fatal(clock: ManualClock):
+def test_01_lockd_raises_a_fatal_error_if_pysyncobj_tries_to_unpickle_data(clock: ManualClock):
     with Ours(clock).engine._context, pytest.raises(Fatal, match="tried to use pickle"):
         library.pickle.loads(b"")
 

@@ -70,14 +70,14 @@ def test_lease_renewals_through_all_nodes_are_batched_into_shared_log_entries():
 @pytest.mark.parametrize(
     ("ttl_ms", "timeout_s", "delay_s"), [(TTL_MS, 5, DELAY_S), (9000, 5, 0.09), (TTL_MS, 0.5, 0.1)]
 )
-def test_renewal_delay_is_a_small_fraction_of_the_ttl_and_timeout(ttl_ms, timeout_s, delay_s):
+def test_batching_delays_a_lease_renewal_by_only_a_fraction_of_its_ttl_and_request_timeout(ttl_ms, timeout_s, delay_s):
     cluster, token = due_for_renewal(ttl_ms)
     outcome, took_s = timed(cluster, cluster.followers[0], renew(token, ttl_ms), timeout_s)
     assert outcome == Renewed(ttl_ms)
     assert delay_s <= took_s <= delay_s + 0.02 + AT_ONCE_S
 
 
-def test_routine_session_keep_alive_is_delayed_like_a_renewal():
+def test_non_urgent_session_keep_alive_is_delayed_for_batching():
     cluster = Cluster()
     opened, _ = timed(
         cluster, cluster.leader, lambda call: c.OpenSession(call=call, request=acquire(call, 0).request, ttl_ms=TTL_MS)
@@ -113,7 +113,7 @@ def test_the_renewal_of_a_lock_that_is_not_held_is_answered_at_once():
 
 
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
-def test_next_call_flushes_a_delayed_renewal(is_leader):
+def test_lease_renewal_delayed_for_batching_is_committed_as_soon_as_another_request_arrives(is_leader):
     cluster, token = due_for_renewal()
     node = cluster.leader if is_leader else cluster.followers[0]
     renewal = node.propose(renew(token))
@@ -124,7 +124,7 @@ def test_next_call_flushes_a_delayed_renewal(is_leader):
     assert renewal.outcome == Renewed(TTL_MS)
 
 
-def test_a_full_batch_of_renewals_does_not_wait():
+def test_full_batch_of_lease_renewals_is_committed_without_the_batching_delay():
     cluster, token = due_for_renewal()
     renewals = [cluster.followers[0].propose(renew(token)) for _ in range(RenewalDelay().count_max)]
     cluster.run(AT_ONCE_S)
@@ -163,12 +163,12 @@ def test_lease_renewals_overtake_queued_commands_without_starving_them():
     assert [each.queue_key for each in taken[first:]] == [f"new {n}" for n in range(BATCH_WEIGHT - first)]
 
 
-def test_lease_renewals_do_not_reduce_a_single_busy_callers_share_of_a_log_entry():
+def test_one_busy_caller_can_fill_all_the_space_left_in_a_log_entry_after_a_lease_renewal():
     queue = queued([("busy", lambda call: acquire(call, call.number))] * 1000 + [("holder", renew(1))])
     taken = queue.take(BATCH_BYTES, BATCH_WEIGHT)
     assert [each.queue_key for each in taken] == [RENEWAL_QUEUE, *["busy"] * (BATCH_WEIGHT - 1)]
 
 
-def test_a_heavy_command_is_not_starved_by_renewals():
+def test_large_lock_listing_is_not_starved_by_a_backlog_of_lease_renewals():
     queue = queued([("reader", lambda call: c.ListHolds(call=call, limit=1000))] + [("holder", renew(1))] * 1000)
     assert queue.take(BATCH_BYTES, BATCH_WEIGHT)[-1].queue_key == "reader"

@@ -44,7 +44,7 @@ def test_leader_keeps_serving_during_a_transfer_until_a_follower_catches_up():
     cluster.until(lambda: not leader.replica.engine.is_leader)
 
 
-def test_request_records_expire_in_an_idle_cluster():
+def test_request_deduplication_records_expire_even_in_an_idle_cluster():
     """Otherwise a node at its limit of records would refuse calls forever, because no entry would advance the clock."""
     cluster = Cluster(1)
     cluster.do(range(1))
@@ -164,7 +164,7 @@ def test_commands_are_split_into_proposals_at_the_weight_or_size_limit():
     assert [len(each.commands) for each in split_into_proposals(long, "token:1", "ann")] == [2, 1]
 
 
-def test_commands_from_a_follower_are_grouped_by_caller():
+def test_commands_forwarded_by_a_follower_become_one_raft_proposal_per_caller():
     asked = [
         (c.IsLocked(call=c.CallId(2, 1, number), name="a"), who) for number, who in enumerate(["ann", "bob", "ann"])
     ]
@@ -175,7 +175,7 @@ def test_commands_from_a_follower_are_grouped_by_caller():
     ]
 
 
-def test_overlapping_proposals_queue_each_command_once():
+def test_raft_proposal_queue_ignores_commands_that_are_already_queued():
     commands = ProposalQueue()
     asked = [c.IsLocked(call=c.CallId(1, 1, number), name="a") for number in range(4)]
     for part in (asked[:2], asked[1:], asked):
@@ -184,7 +184,7 @@ def test_overlapping_proposals_queue_each_command_once():
     assert list(map(codec.unpack, encoded(commands.take(10**6, weight_max=1000)))) == asked
 
 
-def test_caller_can_fill_a_log_entry_only_without_competing_callers():
+def test_one_caller_may_use_a_whole_raft_batch_only_if_no_other_caller_was_recently_active():
     commands = ProposalQueue()
     waiting_for(commands, "greedy", 1200, first=0)
     assert len(commands.take(bytes_max=10**6, weight_max=160)) == 160
@@ -195,7 +195,7 @@ def test_caller_can_fill_a_log_entry_only_without_competing_callers():
 
 
 @pytest.mark.parametrize(("refusal", "is_known"), [(Refusal.DENIED, True), (Refusal.UNKNOWN_CALLER, False)])
-def test_unauthorized_command_is_replaced_by_a_denial(refusal, is_known):
+def test_proposal_queue_sends_raft_an_access_denied_marker_in_place_of_an_unauthorized_command(refusal, is_known):
     asked = c.IsLocked(call=c.CallId(1, 1, 1), name="jobs")
     commands = ProposalQueue(lambda credential, command: refusal if (credential, command) == ("eve", asked) else None)
     commands.put(of_eve(asked), is_authorized=False)
@@ -219,7 +219,7 @@ def test_queued_command_is_denied_if_its_credential_is_revoked():
     assert (len(commands), commands.size("")) == (0, 0)
 
 
-def test_proposal_batch_respects_its_weight_limit():
+def test_raft_proposals_are_batched_up_to_a_limit_on_their_estimated_cost():
     commands = ProposalQueue()
     for number, heavy in enumerate((100, 100, 100, 1, 500, 1)):
         commands.put(proposed(number, b"x", weight=heavy))
@@ -241,7 +241,7 @@ def test_proposal_batch_respects_its_weight_limit():
         (c.ListRegistered(call=c.CallId(1, 1, 1), kind=c.RegistryKind.CLIENT, limit=1000, id=1), 1),
     ],
 )
-def test_batching_cost_of_a_read_command_grows_with_how_much_it_may_scan(command, expected):
+def test_estimated_cost_of_a_read_grows_with_the_number_of_entries_it_may_scan(command, expected):
     assert weight(command) == expected
 
 
@@ -254,6 +254,6 @@ def test_batching_cost_of_a_read_command_grows_with_how_much_it_may_scan(command
         (c.IsLocked(call=c.CallId(1, 1, 1), name="a"), "token:1"),
     ],
 )
-def test_commands_are_assigned_to_the_priority_node_or_caller_queue(command, queue_key):
+def test_raft_proposal_is_assigned_to_the_queue_for_its_command_type(command, queue_key):
     (proposal,) = split_into_proposals([command], "token:1", "token:1")
     assert proposal.queue_key == queue_key

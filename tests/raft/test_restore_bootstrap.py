@@ -145,7 +145,7 @@ def test_separately_restored_nodes_refuse_each_other(backup: bytes):
     cluster.do(range(5, 6))
 
 
-def test_node_reset_to_its_restored_directory_rejoins_and_catches_up(backup: bytes):
+def test_node_rolled_back_to_the_backup_that_its_cluster_started_from_rejoins_and_catches_up(backup: bytes):
     """The restored directory is put back a second time, so the node has forgotten what it acknowledged since."""
     cluster = fresh()
     restore(cluster.members[1], backup)

@@ -35,7 +35,7 @@ def test_rolled_back_node_is_detected_and_rejoins_with_an_empty_store(make, lock
     assert problems(cluster.leader) == []
 
 
-def test_rolled_back_node_does_not_elect_a_lagging_node_if_a_peer_detects_it():
+def test_committed_lock_survives_when_a_peer_detects_that_a_nodes_disk_was_rolled_back():
     """The grant is on two disks, and one of them goes back. That node and the third would be a majority without it."""
     cluster = started()
     leader, (witness, lagging) = cluster.leader, cluster.followers
@@ -51,7 +51,7 @@ def test_rolled_back_node_does_not_elect_a_lagging_node_if_a_peer_detects_it():
     assert len(cluster.leader.replica.state.holds) == 5
 
 
-def test_old_disk_is_detected_as_a_rollback_after_its_replacement_has_joined():
+def test_node_restarted_on_its_old_disk_after_a_disk_replacement_is_told_that_its_data_is_stale():
     cluster = started()
     member = cluster.followers[0]
     member.kill()
@@ -88,7 +88,7 @@ def test_crashes_and_up_to_date_disk_copies_are_not_reported_as_rollbacks():
     assert len(cluster.alive) == 3
 
 
-def test_a_process_that_was_resumed_from_a_memory_snapshot_stays_rolled_back():
+def test_peer_whose_write_count_went_backwards_stays_marked_as_rolled_back_after_further_writes():
     detector = RollbackDetector()
     verdicts = []
     for writes in (10, 50, 20, 60):
@@ -106,7 +106,7 @@ def test_disk_snapshot_from_before_an_upgrade_is_detected_as_a_rollback():
     cluster.until(lambda: is_told(member))
 
 
-def test_message_from_a_clone_does_not_stop_the_original_node():
+def test_node_keeps_running_after_a_stale_clone_of_it_contacts_a_peer():
     cluster = started()
     original, peer = cluster.followers
     journal = original.replica.journal

@@ -98,7 +98,7 @@ def test_node_whose_disk_has_recovered_does_not_take_leadership_at_once():
     assert first_transfer(policy, [FAST, PREFERRED, FAST])[1] == RECOVERY_S
 
 
-def test_slow_disk_recovers_while_another_node_is_down():
+def test_recovered_disk_is_no_longer_marked_slow_even_while_another_node_is_down():
     disk = DiskHealth()
     for sync_s, quorum_s, is_slow in ((0.2, 0.008, True), (0.2, None, True), (0.008, None, False)):
         for now in range(20):

@@ -67,7 +67,7 @@ def entries(member: Member) -> list[c.Entry]:
     return [codec.decode_entry(data[1:]) for data, _, _ in journal if data[:1] == b"\0"]
 
 
-def test_on_demand_state_machine_version_is_enabled_only_when_requested():
+def test_optional_state_machine_upgrade_happens_only_when_a_node_requests_it():
     cluster = cluster_of(*[ON_DEMAND] * 3)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     cluster.run(2.0)
@@ -76,7 +76,7 @@ def test_on_demand_state_machine_version_is_enabled_only_when_requested():
         cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
 
 
-def test_abandoned_request_does_not_enable_a_state_machine_version_later():
+def test_cluster_does_not_upgrade_its_state_machine_for_a_request_whose_caller_has_given_up():
     """The upgrade would prevent downgrades although no caller needs it any more."""
     cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})

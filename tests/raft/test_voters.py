@@ -104,7 +104,7 @@ def test_stale_cluster_file_does_not_restore_a_replaced_voter():
 
 
 @pytest.mark.parametrize("wrong", [(1, 2, 4), (1, 2, 3, 4, 5)])
-def test_reverting_a_cluster_file_with_unstarted_nodes_restores_the_voters(wrong: tuple[int, ...]):
+def test_voters_are_restored_after_reverting_a_cluster_file_edit_whose_new_nodes_never_started(wrong: tuple[int, ...]):
     cluster = started()
     member = cluster.members[1]
     restart_with(member, *wrong)

@@ -102,7 +102,7 @@ def test_both_packages_install_in_any_order_and_uninstall_independently(environm
 
 
 @pytest.mark.external
-def test_lockd_runs_with_its_own_client_beside_one_of_another_version(environment):
+def test_lockd_uses_its_bundled_client_if_another_client_version_is_also_installed(environment):
     environment.install("older", "lockd")
     assert environment.client(THROUGH_LOCKD) == BUNDLED
     assert environment.client("import lockd_client, lockd; lockd.LockdClient()") == APART  # The client still works.

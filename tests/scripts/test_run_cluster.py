@@ -126,7 +126,7 @@ def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
     assert list(script.state.iterdir()) == []
 
 
-def test_failed_node_stops_the_cluster_and_its_log_is_shown(script):
+def test_cluster_script_fails_with_the_log_of_a_node_that_exits_unexpectedly(script):
     (script.state / "node2.fails").touch()
     script.start()
     assert script.code() == 1

@@ -98,7 +98,7 @@ def waits(node: Node, count: int) -> bool:
     return len(node.replica.state.waiters) == count
 
 
-async def test_list_awaited_cursor_does_not_reveal_hidden_locks():
+async def test_paging_through_contended_locks_does_not_reveal_locks_outside_the_callers_prefixes():
     async with running(auth=AUTH) as node:
         names = ("ci/a", "db/a", "db/b", "ci/b")
         session = (await ask(node, ADMIN, "OpenSession", ttl_ms=60_000)).session_id
@@ -340,7 +340,7 @@ async def at_once() -> None:
     pass
 
 
-async def test_reconnect_request_ends_streams_and_watches_but_keeps_waiters():
+async def test_node_that_asks_its_clients_to_reconnect_keeps_their_lock_requests_queued():
     async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="a")
         stream = StreamClient(node.locks.Stream(metadata=bearer(ADMIN)))

@@ -48,7 +48,7 @@ async def test_callers_role_is_checked_before_the_http_request_body_is_converted
     assert not converted.called
 
 
-async def test_long_json_lists_are_refused_before_they_are_converted(spy):
+async def test_http_api_rejects_oversized_json_lists_before_converting_them_to_protobuf(spy):
     converted = spy(messages, "from_json")
     async with running_with_http() as (_, http):
         for path, field, value in (
@@ -71,7 +71,7 @@ async def test_largest_valid_request_is_accepted_and_listed():
         assert (await http.get("/v1/locks?limit=1")).json()["holders"][0]["metadata"] == metadata
 
 
-async def test_long_grpc_lists_are_refused_before_they_are_converted(spy):
+async def test_grpc_request_with_too_many_items_in_a_field_is_refused_before_it_is_processed(spy):
     digested = spy(translate, "digest")
     async with running() as node:
         with pytest.raises(Refusal, match="wants has 5000 names; it must have 1 to 64"):
@@ -83,7 +83,7 @@ async def test_long_grpc_lists_are_refused_before_they_are_converted(spy):
     assert not digested.called
 
 
-async def test_reads_describe_only_the_waiters_that_they_return(spy):
+async def test_listing_or_searching_locks_does_not_build_details_for_every_waiter_in_a_long_queue(spy):
     async with running() as node:
         await node.lock("a")
         async with node.stream(*waits("a", 200)):

@@ -29,7 +29,7 @@ async def refusal(call: Awaitable[Any]) -> Refusal:
 # -- locks
 
 
-async def test_a_lock_is_taken_shown_renewed_and_released():
+async def test_grpc_responses_reflect_the_state_of_a_lock_from_acquisition_to_release():
     async with running() as node:
         lock = await node.lock("a", ttl_ms=60_000, owner="me", reason="why", metadata={"job": "1"})
         assert (lock.outcome, lock.acquired, lock.token, lock.count) == (pb.GRANTED, True, 1, 1)
@@ -173,7 +173,7 @@ async def test_retry_of_a_waiting_lock_request_supersedes_the_earlier_attempt():
         assert (await attempts[1]).acquired
 
 
-async def test_cancel_applies_to_waiting_requests_and_those_yet_to_arrive():
+async def test_cancel_rpc_cancels_a_request_whether_it_is_already_waiting_or_arrives_later():
     async with running() as node:
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", wait_ms=-1, request=request(1)))
@@ -288,7 +288,7 @@ async def test_status_reports_counts_leader_and_versions():
         ("Get", {"name": "", "consistency": pb.STALE}, "name is empty"),
     ],
 )
-async def test_requests_out_of_bounds_are_refused(method, fields, message):
+async def test_grpc_request_with_invalid_or_conflicting_fields_fails_with_invalid_argument(method, fields, message):
     async with running() as node:
         refused = await refusal(node.call(method, **fields))
         assert (refused.code, refused.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_ARGUMENT")

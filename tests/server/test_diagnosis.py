@@ -82,7 +82,7 @@ def test_cluster_diagnosis_reports_a_peers_low_disk_space_expiring_certificate_a
 
 
 @pytest.mark.usefixtures("connected")
-def test_a_delayed_message_is_not_taken_for_a_wrong_clock() -> None:
+def test_delayed_peer_message_is_not_reported_as_clock_skew() -> None:
     async def scenario(node: Node) -> None:
         hear(node)
         hear(node, unix_ms=int(time.time() * 1000) - 60_000)

@@ -16,7 +16,7 @@ def make_slow(replica):
     disk.is_slow = True
 
 
-async def test_slow_disk_appears_in_the_diagnosis_and_in_stream_responses():
+async def test_node_reports_its_slow_disk_through_the_diagnose_rpc_and_to_streaming_clients():
     async with running() as node:
         make_slow(node.replica)
         diagnosis = await node.cluster.Diagnose(pb.DiagnoseRequest())

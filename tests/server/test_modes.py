@@ -109,7 +109,7 @@ async def test_watcher_sees_an_enclosing_tree_lock_under_the_watched_prefix():
 # -- replacing a hold, and asking for one
 
 
-async def test_lock_events_and_history_link_fencing_tokens_across_convert_and_take_over():
+async def test_events_and_history_show_the_old_and_new_fencing_token_of_a_converted_or_taken_over_lock():
     async with running() as node:
         gpu, tree = pb.Want(name="gpu", mode=pb.SLOTS, take=2, slots=4), pb.Want(name="db/", mode=pb.SHARED_TREE)
         first = (await node.lock(wants=[gpu])).token
@@ -207,7 +207,7 @@ async def test_stream_supports_lock_conversion_release_requests_takeover_and_can
         assert cancelled.outcome == late.outcome == pb.CANCELLED
 
 
-async def test_convert_and_take_over_of_a_reentered_hold_return_hold_busy():
+async def test_reentrant_lock_acquired_twice_cannot_be_converted_or_taken_over():
     async with running() as node:
         session = await node.open_session(TTL_MS)
         for _ in range(2):
@@ -252,7 +252,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
-async def test_invalid_lock_mode_request_is_refused_without_raising_the_state_machine_version():
+async def test_invalid_semaphore_or_tree_lock_request_is_refused_and_enables_no_new_cluster_feature():
     async with running(machine_version=MODES) as node:
         for method, fields, expected in BAD_INPUT:
             refusal = await refused(node, method, **fields)

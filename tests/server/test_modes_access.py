@@ -62,7 +62,7 @@ async def test_lock_takeover_requires_the_named_successor_with_access_to_all_loc
         assert (await ask(node, "Get", TEAM, name="db/team/a")).holders[0].identity == "team"
 
 
-async def test_node_catches_up_before_authorizing_a_takeover_with_an_unknown_fencing_token():
+async def test_lock_takeover_is_authorized_even_if_the_node_has_not_yet_applied_the_handover():
     """The heir's call arrives before this node has applied the entry that made the ticket, as on a follower."""
 
     async with running(auth=AUTH) as node:
@@ -79,7 +79,7 @@ async def test_node_catches_up_before_authorizing_a_takeover_with_an_unknown_fen
         assert (await refused(node, "Ask", TEAM, token=token + 99)).reason == "PERMISSION_DENIED"
 
 
-async def test_a_granted_conversion_or_take_over_is_not_withdrawn_when_its_caller_leaves():
+async def test_completed_lock_conversion_or_takeover_is_not_undone_if_the_client_abandons_the_call():
     async with running(auth=AUTH) as node:
         token, caller = await token_of(node, "Lock", OPS, name="a", mode=pb.SHARED_TREE), caller_of(node, OPS)
         changes: list[tuple[type[c.Convert | c.TakeOver], dict[str, Any]]] = [
@@ -112,7 +112,7 @@ async def test_caller_may_request_release_of_any_lock_that_covers_a_name_in_its_
             await ask(node, "Unlock", OPS, token=token)
 
 
-async def test_enclosing_tree_lock_reveals_nothing_outside_the_callers_prefixes():
+async def test_lock_on_a_parent_prefix_does_not_leak_names_outside_the_callers_allowed_prefixes():
     async with running(auth=AUTH) as node:
         blocker = await token_of(node, "Lock", OPS, name="db/secret", owner="secret owner")
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="db/team/"), metadata=bearer(TEAM)))

@@ -32,7 +32,7 @@ async def listed(node: Node, kind: Any, secret: str = "", **fields: Any) -> list
     return [(entry.id, entry.name) for entry in answer.entries]
 
 
-async def test_registered_name_keeps_its_id_until_unregistered():
+async def test_registry_returns_the_same_id_for_a_client_name_until_the_name_is_unregistered():
     async with running() as node:
         id = await register(node, pb.CLIENT, "ann")
         assert await register(node, pb.RESOURCE, "ann") != id
@@ -58,7 +58,7 @@ async def test_client_or_resource_in_use_cannot_be_unregistered():
             assert (await ask(node, "Unregister", kind=kind, id=id)).removed
 
 
-async def test_registered_resources_are_listed_in_pages():
+async def test_listing_of_the_resource_name_registry_is_paginated_in_registration_order():
     async with running() as node:
         ids = [await register(node, pb.RESOURCE, name) for name in "cab"]
         first = await ask(node, "ListRegistered", kind=pb.RESOURCE, limit=2)
@@ -86,7 +86,7 @@ async def test_registry_error_names_the_invalid_field(method, fields, said):
             await ask(node, method, **fields)
 
 
-async def test_registry_limit_refuses_only_new_entries():
+async def test_full_client_and_resource_registry_refuses_new_names_but_accepts_existing_ones():
     async with running(registered_max=1) as node:
         id = await register(node, pb.CLIENT, "ann")
         with pytest.raises(Refusal, match="LIMIT_REACHED: registered_max: 1 of 1"):
@@ -96,7 +96,7 @@ async def test_registry_limit_refuses_only_new_entries():
         assert await register(node, pb.RESOURCE, "jobs") > id
 
 
-async def test_registry_enforces_roles_and_prefixes():
+async def test_client_and_resource_registry_enforces_the_callers_role_and_allowed_name_prefixes():
     async def denied(node: Node, method: str, secret: str, **fields: Any) -> bool:
         with pytest.raises(Refusal) as refusal:
             await ask(node, method, secret, **fields)

@@ -107,7 +107,7 @@ async def test_run_once_key_is_refused_until_all_nodes_support_it():
         assert not node.replica.state.holds
 
 
-async def test_runs_max_limit_refuses_only_new_run_once_keys():
+async def test_reaching_the_run_once_record_limit_refuses_new_keys_but_not_existing_ones():
     async with running(runs_max=1) as node:
         grant = await node.call("Lock", **ONCE, ttl_ms=TTL_MS)
         refusal = await refused(node, "Lock", **ONCE | {"key": "new"}, wait_ms=-1)
@@ -118,7 +118,7 @@ async def test_runs_max_limit_refuses_only_new_run_once_keys():
         assert (await succeed(node, key="new")).succeeded
 
 
-async def test_short_lived_run_once_records_leave_a_tenth_of_runs_max_to_periodic_jobs():
+async def test_short_lived_run_once_records_cannot_use_the_capacity_reserved_for_periodic_jobs():
     async with running(runs_max=10) as node:
         for number in range(9):
             await succeed(node, key=str(number), keep_ms=TTL_MS)
@@ -141,7 +141,7 @@ async def test_quota_limits_the_run_once_records_of_a_prefix():
         assert (await refused(node, "Lock", **ONCE | {"key": "new"})).reason == "QUOTA_REACHED"
 
 
-async def test_forget_run_requires_the_same_identity_or_an_admin_within_its_prefixes():
+async def test_run_once_record_can_be_deleted_only_by_its_creator_or_an_admin_of_its_prefix():
     async with running(auth=AUTH) as node:
         await succeed(node, OPS, name="db/secret")
         await succeed(node, OPS, name="db/team/ops")

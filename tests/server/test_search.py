@@ -93,7 +93,7 @@ def test_lock_search_result_shows_the_holder_that_matches_the_filter() -> None:
     with_locks(scenario)
 
 
-def test_search_groups_names_by_their_next_path_segment() -> None:
+def test_lock_search_groups_names_by_the_first_path_segment_after_the_prefix() -> None:
     async def scenario(node: Node) -> None:
         found = await node.call("Search", group=True)
         assert [(row.name, row.locks, row.holders_count, row.waiters_count) for row in found.rows] == [
@@ -122,7 +122,9 @@ def test_invalid_lock_search_request_is_refused_with_the_field_name() -> None:
     with_locks(scenario)
 
 
-def test_searches_run_one_at_a_time_and_only_a_few_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_searches_run_one_at_a_time_and_are_refused_when_their_queue_is_full(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(search, "SEARCHES_MAX", 3)
     started: list[object] = []
     resume = asyncio.Event()
@@ -174,7 +176,7 @@ def test_lock_search_reports_semaphore_sizes_and_blocking_tree_locks() -> None:
     with_locks(scenario)
 
 
-async def test_restricted_search_shows_an_enclosing_tree_lock_but_no_plain_lock_of_that_name() -> None:
+async def test_lock_search_shows_a_lock_outside_the_callers_prefix_only_if_it_covers_that_prefix() -> None:
     async with running(auth=AUTH) as node:
         for name, mode, owner in (
             ("c", pb.SHARED, "secret"),

@@ -79,13 +79,15 @@ async def test_every_stream_operation_gets_a_result_with_its_operation_id():
         }
 
 
-async def test_stream_batches_simultaneous_results_in_one_message():
+async def test_grpc_stream_returns_the_results_of_simultaneous_lock_requests_in_one_message():
     async with running() as node, node.stream(*(lock(number, f"name{number}") for number in range(50))) as talk:
         first = await talk.read()
         assert len(first.results) == 50
 
 
-async def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest.MonkeyPatch):
+async def test_lock_operations_sent_in_one_grpc_message_are_committed_in_one_raft_log_entry(
+    monkeypatch: pytest.MonkeyPatch,
+):
     """Each operation has its own outcome, and a refused one does not affect the others."""
     batches: list[int] = []
 
@@ -111,7 +113,7 @@ async def test_operations_in_one_message_share_one_log_entry(monkeypatch: pytest
         assert batches == [1, 54]
 
 
-async def test_waiting_lock_reports_queued_and_does_not_block_the_stream():
+async def test_queued_lock_request_does_not_block_other_requests_on_the_same_grpc_stream():
     async with running() as node:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "a", wait_ms=-1)) as talk:
@@ -125,7 +127,7 @@ async def test_waiting_lock_reports_queued_and_does_not_block_the_stream():
             assert results[1].lock.acquired
 
 
-async def test_invalid_operation_fails_without_affecting_the_others():
+async def test_invalid_operation_on_a_grpc_stream_fails_without_affecting_the_other_operations():
     async with running() as node:
         await node.lock("held")
         wrong = [lock(1, ""), pb.Operation(id=2), lock(3, "held", wait_ms=-1), is_locked(4, "a", consistency=7)]
@@ -147,7 +149,7 @@ async def test_invalid_operation_fails_without_affecting_the_others():
             assert results[5].WhichOneof("what") == "is_locked", "an id whose operation has ended may be used again"
 
 
-async def test_stream_result_that_cannot_be_encoded_does_not_fail_other_operations(monkeypatch):
+async def test_failure_to_encode_one_result_does_not_fail_other_operations_on_the_grpc_stream(monkeypatch):
     """After such a bug in lockd, the other operations of the message are answered, and the node keeps running."""
     broken = replace(BY_FIELD["is_locked"], encode=lambda _outcome, _clock_ms: {"is_locked": "no truth value"})
     monkeypatch.setitem(BY_FIELD, "is_locked", broken)
@@ -220,7 +222,7 @@ async def test_lost_stream_withdraws_only_waiters_without_a_session():
         assert not node.admission.caller_limits.in_flight
 
 
-async def test_unsent_grant_without_a_session_is_released_on_disconnect():
+async def test_lock_without_a_session_is_released_if_the_client_disconnects_before_the_response_is_sent():
     """The client disconnected while the answer was still waiting to be sent."""
 
     class Connection:
@@ -252,7 +254,7 @@ async def test_unsent_grant_without_a_session_is_released_on_disconnect():
         await async_eventually(held)
 
 
-async def test_malformed_request_ends_the_stream():
+async def test_malformed_request_ends_the_grpc_stream_with_invalid_argument():
     async with running() as node:
         call: Any = node.channel.stream_stream("/lockd.v1.LockService/Stream")()
         talk = StreamClient(call)
@@ -283,7 +285,7 @@ async def test_stopping_node_answers_pending_operations_and_ends_its_streams():
 # -- limits
 
 
-async def test_stream_runs_each_stale_read_listing_in_its_own_event_loop_iteration():
+async def test_node_yields_to_the_event_loop_between_batched_list_requests_that_allow_stale_reads():
     """A stale List scans thousands of names at once, and 300 of them in one message once stalled a node for seconds."""
 
     async with running() as node:
@@ -379,7 +381,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
     assert len(seen) >= 4
 
 
-async def test_stream_is_throttled_after_repeated_limit_refusals(monkeypatch):
+async def test_server_pauses_a_client_stream_that_keeps_exceeding_its_concurrent_operation_limit(monkeypatch):
     monkeypatch.setattr(module, "REFUSED_PAUSE_S", TIMEOUT_S)
 
     async with running(stream_operations_max=1) as node:
@@ -396,7 +398,7 @@ async def test_stream_is_throttled_after_repeated_limit_refusals(monkeypatch):
             answer.cancel()
 
 
-async def test_stream_operation_limit_refuses_locks_but_allows_unlocks():
+async def test_grpc_stream_at_its_pending_request_limit_refuses_locks_but_allows_unlocks():
     async with running(stream_operations_max=1) as node:
         held = await node.lock("a")
         async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "b"), unlock(3, held.token)) as talk:

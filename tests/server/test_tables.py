@@ -36,7 +36,7 @@ def brings_an_id(method: Method) -> bool:
     return "request" in method.command_type.__annotations__
 
 
-def test_method_table_matches_the_lock_service():
+def test_server_dispatch_table_matches_the_grpc_definition_of_the_lock_service():
     assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG - OF_SIZES - OF_RUNS
     for name, method in METHODS.items():
         assert SERVICE.methods_by_name[name].output_type is method.response.DESCRIPTOR
@@ -45,7 +45,7 @@ def test_method_table_matches_the_lock_service():
 @pytest.mark.parametrize(
     ("service_name", "methods"), [("AccessService", ACCESS_METHODS), ("RegistryService", REGISTRY_METHODS)]
 )
-def test_method_tables_of_other_services_match_the_proto(service_name, methods):
+def test_access_and_registry_service_methods_match_their_protobuf_definitions(service_name, methods):
     service = pb.DESCRIPTOR.services_by_name[service_name]
     assert set(methods) == {method.name for method in service.methods}
     for name, method in methods.items():
@@ -64,7 +64,7 @@ def test_stream_operations_match_the_unary_methods():
 
 
 @pytest.mark.parametrize("name", METHODS)
-def test_method_table_agrees_with_the_request_fields(name):
+def test_servers_definition_of_each_rpc_matches_the_fields_of_its_protobuf_request(name):
     fields = set(SERVICE.methods_by_name[name].input_type.fields_by_name)
     method = METHODS[name]
     assert ("wait_ms" in method.command_type.__annotations__) == ("wait_ms" in fields)
@@ -119,7 +119,7 @@ OF_QUOTAS = (o.QuotaSet, o.Quotas)
 """These outcomes are translated in server/services/quotas.py."""
 
 
-def test_every_outcome_maps_to_a_response_or_an_error():
+def test_every_state_machine_result_type_maps_to_a_response_or_an_error_or_is_internal():
     answered = {type(answer) for answer in ANSWERS}
     elsewhere = {*ERROR_OUTCOMES, *NEVER_TO_CALLERS, *OF_MEMBERS, *OF_QUOTAS}
     assert answered | elsewhere == set(get_args(o.Outcome))

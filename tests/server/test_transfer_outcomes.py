@@ -39,7 +39,7 @@ async def request(leader, to):
     return await transfer.TransferService(leader, Mock()).Transfer(pb.TransferRequest(to_node=to), Caller("ann"))
 
 
-async def test_transfer_to_any_voter_needs_only_one_that_is_ready():
+async def test_leadership_transfer_without_a_target_succeeds_if_one_voter_is_caught_up():
     leader = Leader({2: transfer.LAG_MAX, 3: transfer.LAG_MAX - 1}, successor=3)
     with capture_logs() as log:
         assert (await request(leader, 0)).leader_id == 3
@@ -47,7 +47,7 @@ async def test_transfer_to_any_voter_needs_only_one_that_is_ready():
 
 
 @pytest.mark.parametrize("lags", [{3: 0}, {2: transfer.LAG_MAX, 3: 0}], ids=["down", "lagging"])
-async def test_transfer_to_a_node_that_is_not_ready_never_starts(lags):
+async def test_leadership_transfer_to_a_node_that_is_down_or_lagging_is_refused(lags):
     leader = Leader(lags)
     with pytest.raises(Refused, match="node 2 is down or lags behind; node 1 remains the leader") as refusal:
         await request(leader, 2)
@@ -55,7 +55,7 @@ async def test_transfer_to_a_node_that_is_not_ready_never_starts(lags):
 
 
 @pytest.mark.parametrize("successor", [1, None], ids=["no election", "no winner"])
-async def test_transfer_that_times_out_is_withdrawn_and_audited_as_not_done(successor):
+async def test_leadership_transfer_that_times_out_is_cancelled_and_logged_as_not_done(successor):
     leader = Leader({2: 0}, successor)
     with capture_logs() as log, pytest.raises(Refused, match="node 2 did not take over in time"):
         await request(leader, 2)
@@ -63,7 +63,7 @@ async def test_transfer_that_times_out_is_withdrawn_and_audited_as_not_done(succ
     assert [line["outcome"] for line in log if line["event"] == "leadership transferred"] == ["not done"]
 
 
-async def test_transfer_is_withdrawn_when_its_call_is_cancelled(monkeypatch):
+async def test_leadership_transfer_is_aborted_when_its_rpc_is_cancelled(monkeypatch):
     """Otherwise the leader would append no more entries."""
     monkeypatch.setattr(transfer, "TAKE_OVER_S", TIMEOUT_S)
     leader = Leader({2: 0})

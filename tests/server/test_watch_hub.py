@@ -82,7 +82,7 @@ def test_watcher_that_falls_behind_ends_with_compacted():
 
 
 @pytest.mark.parametrize("events", [(), (event(9, "a"),)])
-def test_a_gap_in_revisions_ends_every_watcher(events):
+def test_watch_fails_if_its_node_has_skipped_events(events):
     """A gap means that a snapshot was installed, so this node never saw the events in between."""
     feed = fed("a", "b")
     watcher = feed.watch("", 0)
@@ -93,7 +93,7 @@ def test_a_gap_in_revisions_ends_every_watcher(events):
     assert revisions(feed.watch("", feed.first)) == [event.revision for event in events]
 
 
-async def test_idle_watcher_gets_a_new_revision_before_compaction():
+async def test_idle_watcher_gets_a_progress_notification_before_its_revision_is_compacted():
     feed = fed(kept_max=100)
     quiet = feed.watch("quiet", 0)
     waiting = asyncio.ensure_future(quiet.next())

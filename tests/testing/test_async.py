@@ -9,7 +9,9 @@ from lockd_client import AsyncLockdClient, ClientClosed
 from lockd_client.errors import LockLost
 
 
-def test_advance_async_renews_expires_and_grants_locks(lockd_server, lockd_async_client):
+def test_advancing_the_fake_clock_from_asyncio_triggers_lock_renewals_expiries_and_grants(
+    lockd_server, lockd_async_client
+):
     async def main() -> None:
         lock = lockd_async_client.lock("a", ttl=30)
         await lock.acquire()
@@ -52,7 +54,9 @@ def test_a_task_that_is_cancelled_leaves_no_waiter_behind(lockd_server, lockd_as
     asyncio.run(main())
 
 
-def test_all_queued_tasks_get_the_lock_in_order_within_one_advance(lockd_server, lockd_async_client):
+def test_advancing_the_test_clock_once_lets_all_waiting_asyncio_tasks_get_the_lock_in_order(
+    lockd_server, lockd_async_client
+):
     turns: list[int] = []
 
     async def take_turn(number: int) -> None:
@@ -96,7 +100,9 @@ def test_in_process_server_simulates_lock_loss_and_expiry_inside_an_event_loop(l
     asyncio.run(main())
 
 
-def test_advance_async_renews_locks_of_blocking_and_asyncio_clients(lockd_server, lockd_client, lockd_async_client):
+def test_blocking_and_asyncio_clients_keep_their_locks_when_a_coroutine_advances_the_fake_clock(
+    lockd_server, lockd_client, lockd_async_client
+):
     async def main() -> None:
         blocking, lock = lockd_client.lock("a"), lockd_async_client.lock("b")
         blocking.acquire()

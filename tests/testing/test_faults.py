@@ -77,7 +77,7 @@ def test_client_recovers_after_a_long_partition(lockd_server, lockd_client):
     assert not lockd_client.is_locked("a")
 
 
-def test_call_immediately_after_heal_succeeds(lockd_server, lockd_client):
+def test_client_call_succeeds_immediately_after_a_simulated_partition_heals(lockd_server, lockd_client):
     """Lock() has no request ID, so its outcome would sometimes be unknown if heal() did not check the connection."""
     for seconds in (1, *[20] * 10):
         lockd_client.is_locked("a")
@@ -130,7 +130,7 @@ def test_waiter_keeps_its_place_through_a_short_partition(lockd_server, lockd_cl
     assert waits.result(TIMEOUT_S)
 
 
-def test_clients_with_the_same_endpoint_are_cut_off_together(lockd_server, in_thread):
+def test_simulated_partition_of_one_client_also_blocks_other_clients_with_the_same_endpoint(lockd_server, in_thread):
     with LockdClient() as one, LockdClient(timeout=2) as other:
         lockd_server.partition(one)
         asks = in_thread(other.is_locked, "a")
@@ -140,7 +140,7 @@ def test_clients_with_the_same_endpoint_are_cut_off_together(lockd_server, in_th
         assert asks.result(TIMEOUT_S) is False
 
 
-def test_a_client_of_another_cluster_cannot_be_cut_off(lockd_server):
+def test_in_process_server_refuses_to_simulate_a_partition_for_another_servers_client(lockd_server):
     with (
         LockdClient(endpoints=["127.0.0.1:1"]) as stranger,
         pytest.raises(ValueError, match=r"connects to 127\.0\.0\.1:1, not to this lockd"),

@@ -59,7 +59,7 @@ def test_clock_resumes_without_going_backwards_after_the_in_process_server_close
     eventually(lambda: now() > last + 0.1)
 
 
-def test_server_overrides_and_restores_client_environment_variables(monkeypatch):
+def test_in_process_server_overrides_client_environment_variables_only_while_it_runs(monkeypatch):
     monkeypatch.setenv("LOCKD_ENDPOINTS", "elsewhere:2080")
     monkeypatch.setenv("LOCKD_CACERT", "/of/another/cluster.crt")
     with InProcessLockd(), LockdClient() as client:
@@ -123,7 +123,7 @@ def test_closed_server_refuses_to_create_a_client():
         lockd.client()
 
 
-def test_advance_raises_if_the_node_has_stopped():
+def test_advancing_the_fake_clock_raises_if_the_in_process_server_has_stopped():
     with InProcessLockd() as lockd:
         lockd._node._loop.call_soon_threadsafe(lockd._node._node.stop)
         eventually(lambda: not lockd._node.is_running)
@@ -132,12 +132,12 @@ def test_advance_raises_if_the_node_has_stopped():
 
 
 @pytest.mark.parametrize("patience", [0, -1, float("nan")])
-def test_in_process_server_rejects_a_non_positive_patience_timeout(patience):
+def test_in_process_server_rejects_a_non_positive_timeout(patience):
     with pytest.raises(ValueError, match="must be a positive number of seconds"):
         InProcessLockd(patience=patience)
 
 
-def test_in_process_server_accepts_an_infinite_patience_timeout():
+def test_in_process_server_accepts_an_infinite_timeout_for_its_blocking_methods():
     with InProcessLockd(patience=float("inf")) as lockd:
         lockd.advance(1)
 

@@ -38,7 +38,7 @@ def shared(real: Cluster) -> Iterator[LockdClient]:
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_existing_client_is_redirected_to_each_in_process_server_and_then_restored(shared, reentrant):
+def test_existing_client_uses_an_in_process_server_only_while_that_server_runs(shared, reentrant):
     lock, endpoints = shared.lock("stock", 50, reentrant=reentrant), shared.endpoints
     look = shared.synchronized("report")(lambda server: server.holders("report"))
     with lock:
@@ -55,7 +55,7 @@ def test_existing_client_is_redirected_to_each_in_process_server_and_then_restor
         assert lock.token == token + 1
 
 
-def test_simulated_partition_of_a_shared_client_ends_with_the_in_process_server(shared):
+def test_client_partitioned_from_one_test_server_can_reach_the_next_test_server(shared):
     for _ in range(2):
         with InProcessLockd() as server:
             lock = shared.lock("stock", ttl=30)
@@ -88,7 +88,7 @@ def test_call_left_waiting_by_a_test_does_not_reach_the_real_cluster(shared):
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_lock_held_on_the_real_cluster_survives_a_test(shared, reentrant, caplog):
+def test_lock_on_a_real_cluster_stays_held_while_its_client_is_redirected_to_a_test_server(shared, reentrant, caplog):
     with shared.lock("staging", TTL_S, reentrant=reentrant) as held:
         with InProcessLockd() as server, shared.lock("staging", wait=0, reentrant=reentrant):
             assert server.holders("staging")
@@ -97,7 +97,7 @@ def test_lock_held_on_the_real_cluster_survives_a_test(shared, reentrant, caplog
     assert "Its existing lock objects stay there" in caplog.text
 
 
-def test_real_cluster_lock_can_be_released_by_fencing_token_after_the_in_process_server_closes(shared):
+def test_client_can_release_its_lock_on_a_real_cluster_after_temporarily_using_a_test_server(shared):
     token = shared.try_lock("by token", ttl=TTL_S).token
     with InProcessLockd():
         assert not shared.is_locked("by token")

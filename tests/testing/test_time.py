@@ -30,7 +30,7 @@ def test_lock_with_the_shortest_ttl_survives_a_long_advance_of_the_manual_clock(
 
 
 @pytest.mark.slow
-def test_a_lock_with_a_ttl_of_thirty_seconds_is_held_for_hours(lockd_server, lockd_client):
+def test_lock_with_a_short_ttl_keeps_being_renewed_while_the_fake_clock_advances_by_hours(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=30)
     lock.acquire()
     lockd_server.advance(6 * 3600)
@@ -99,7 +99,7 @@ def test_wait_for_a_shared_lock_object_times_out_on_the_manual_clock(lockd_serve
     assert lock.owned
 
 
-def test_callbacks_run_before_advance_returns(lockd_server, lockd_client):
+def test_advancing_the_test_clock_runs_lock_lost_callbacks_before_returning(lockd_server, lockd_client):
     said = []
     lock = lockd_client.lock("a", ttl=30, auto_renew=False)
     lock.on_lost(lambda: said.append("lost"))
@@ -127,7 +127,9 @@ def test_advancing_the_clock_ends_a_lock_delay(lockd_server, lockd_client):
     assert lockd_client.try_lock("a", ttl=30)
 
 
-def test_real_time_expires_no_lease_or_wait(lockd_server, lockd_client, in_thread):
+def test_leases_and_waits_on_the_in_process_server_do_not_expire_as_real_time_passes(
+    lockd_server, lockd_client, in_thread
+):
     lock = lockd_client.lock("a", ttl=2, auto_renew=False)
     lock.acquire()
     waits = in_thread(lockd_server.client(timeout=1).lock("a").acquire, timeout=1)
@@ -147,7 +149,7 @@ def test_advance_moves_the_clock_by_the_given_duration(lockd_server):
 
 
 @pytest.mark.parametrize("seconds", [-1, math.inf, math.nan])
-def test_advance_rejects_negative_and_non_finite_durations(lockd_server, seconds):
+def test_advancing_the_fake_clock_by_a_negative_or_non_finite_duration_is_rejected(lockd_server, seconds):
     with pytest.raises(ValueError, match="must be finite and at least 0"):
         lockd_server.advance(seconds)
 
@@ -197,7 +199,7 @@ def test_busy_threads_do_not_block_advancing_the_manual_clock(lockd_server, lock
     assert lock.owned
 
 
-def test_advance_times_out_and_reports_a_blocked_callback(lockd_server, lockd_client):
+def test_advancing_the_test_clock_times_out_if_a_lock_lost_callback_blocks(lockd_server, lockd_client):
     lockd_server._all_clients._timeout_s = 0.2
     may_return = threading.Event()
     lock = lockd_client.lock("a", ttl=30, auto_renew=False)

@@ -45,7 +45,7 @@ def test_killed_command_has_the_negative_signal_number_as_status():
     assert run("kill -9 $$").status == -9
 
 
-def test_missing_command_fails_with_the_reason():
+def test_job_subprocess_with_a_missing_executable_fails_with_the_os_error():
     with pytest.raises(Failed, match="/no/such cannot be started: No such file or directory"):
         subprocesses.run(["/no/such"], "", {}, wait)
 
@@ -67,7 +67,7 @@ def test_stopping_a_job_terminates_its_subprocess(tmp_path):
 
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
-def test_a_command_ends_with_its_service(tmp_path, end):
+def test_subprocess_of_a_job_is_terminated_if_the_workflow_service_is_killed_or_paused(tmp_path, end):
     """A paused service loses its locks, so another one may have started the same job."""
     program = f"""
 import time

@@ -54,7 +54,7 @@ def test_thread_can_wait_for_a_lock_that_it_acquired_with_the_independent_option
         assert second.owned
 
 
-def test_independent_lock_cannot_be_reentrant(client):
+def test_lock_rejects_the_independent_and_reentrant_options_together(client):
     with pytest.raises(InvalidArgument, match="independent and reentrant"):
         client.lock("a", independent=True, reentrant=True)
 
@@ -73,7 +73,7 @@ async def test_pool_thread_can_wait_for_a_lock_that_its_previous_job_took(lockd_
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
-async def test_deadlock_within_one_job_of_a_pool_is_found(client, run):
+async def test_thread_pool_job_that_waits_for_a_lock_it_already_holds_raises_deadlock_error(client, run):
     def job():
         with client.lock("a"):
             client.lock("a").acquire()
@@ -89,7 +89,7 @@ def test_pool_thread_reenters_a_lock_that_its_previous_job_took(client):
 
 
 @pytest.mark.anyio
-async def test_cancelled_take_over_causes_no_deadlock(lockd_server):
+async def test_task_cancelled_while_taking_over_a_lock_can_then_acquire_it_without_a_deadlock_error(lockd_server):
     async with lockd_server.async_client() as client:
         async with client.lock("a") as lock:
             ticket = await lock.detach(600)
@@ -126,7 +126,7 @@ async def test_abandoned_async_generator_causes_no_deadlock(lockd_server, same_o
             assert again.owned
 
 
-def test_unreachable_generator_causes_no_deadlock(client, request):
+def test_lock_held_by_an_abandoned_generator_can_be_acquired_again_without_a_deadlock(client, request):
     def rows(_cycle):
         with client.lock("a"):
             yield 1

@@ -12,14 +12,14 @@ from tests.support.eventually import TIMEOUT_S, eventually
 @pytest.mark.parametrize(
     "options", [{}, {"ttl": 0}, {"reentrant": True}, {"at_least": 5}, {"independent": True}, {"auto_renew": False}]
 )
-def test_fencing_token_of_a_lock_in_use_is_refused_as_a_handover_ticket(client, other, options):
+def test_another_client_cannot_use_the_fencing_token_to_take_over_a_lock_that_is_in_use(client, other, options):
     with client.lock("billing", **options) as lock:
         with pytest.raises(LockLost, match="in use"):
             other.take_over(lock.token).acquire()
         assert client.check_token("billing", lock.token)
 
 
-def test_fencing_token_of_a_prefix_freeze_or_a_taken_over_lock_is_refused_as_a_handover_ticket(client, other):
+def test_take_over_fails_for_a_frozen_prefix_or_a_lock_that_was_already_taken_over(client, other):
     with client.take_over(client.try_lock("a", ttl=60).token) as received:
         for token in received.token, client.freeze("db/", reason="disk swap"):
             with pytest.raises(LockLost):
@@ -44,7 +44,7 @@ def test_token_from_try_lock_is_invalid_after_the_cluster_is_replaced(lockd_serv
     assert client.check_token("a", token)
 
 
-def test_lock_conversion_retries_a_lease_renewal_that_raced_with_the_previous_conversion(client, in_thread):
+def test_lease_renewal_refused_during_a_lock_conversion_is_retried_by_the_next_conversion(client, in_thread):
     faults = Faults(client)
     with client.lock("part/0") as lock:
         faults.withholding.add("convert")
@@ -59,7 +59,7 @@ def test_lock_conversion_retries_a_lease_renewal_that_raced_with_the_previous_co
         assert [response.outcome for response in faults.responses("renew")] == [NOT_HELD, RENEWED]
 
 
-def test_release_request_reaches_a_holder_that_keeps_converting_its_lock(client, other, monkeypatch):
+def test_request_to_release_a_lock_reaches_a_holder_that_keeps_upgrading_and_downgrading_it(client, other, monkeypatch):
     def convert_and_ask(*arguments):
         assert lock.convert([("index", not lock.names[0][1])])
         return ask_hold(*arguments)

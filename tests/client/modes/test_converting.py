@@ -19,7 +19,7 @@ from tests.client.modes.faults import held
 
 
 @pytest.mark.parametrize("lease", ["own", "none", "session", "reentrant"])
-def test_a_lock_is_upgraded_renewed_downgraded_and_released(lockd_server, client, lease):
+def test_lock_stays_held_with_a_higher_fencing_token_after_each_upgrade_or_downgrade(lockd_server, client, lease):
     options = {"none": {"ttl": 0}, "session": {"session": client.open_session()}, "reentrant": {"reentrant": True}}
     with client.lock("a", shared=True, **options.get(lease, {})) as lock:
         first = lock.token
@@ -58,7 +58,7 @@ def test_lock_downgrade_does_not_change_the_lease_deadline(lockd_server, client)
     assert (lock.owned, len(lockd_server.holders("a"))) == (False, 1)
 
 
-def test_convert_changes_names_and_slots_only_until_the_lock_is_released(client, other):
+def test_converted_lock_object_reverts_to_its_original_locks_when_acquired_again(client, other):
     blocker = other.semaphore("gpu", slots=4)
     blocker.acquire()
     with client.lock_all(["a", Slots("gpu", slots=4)]) as lock:
@@ -126,5 +126,5 @@ def test_client_converts_a_held_lock_given_its_fencing_token(client):
         ([Slots("a", 4)], [("a", True)], []),
     ],
 )
-def test_common_items_returns_the_locks_held_both_before_and_after_a_conversion(before, after, common):
+def test_client_computes_which_locks_stay_held_throughout_a_lock_conversion(before, after, common):
     assert list(common_items(tuple(before), tuple(after))) == common

@@ -39,7 +39,7 @@ def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
     assert ([token > ticket for token in written], list(client.list())) == ([True], [])
 
 
-def test_tree_lock_examples_hold_the_names_beneath_the_tree(client):
+def test_documented_tree_lock_examples_lock_the_names_under_their_prefix(client):
     seen: list[Mode] = []
 
     def work():
@@ -68,7 +68,7 @@ def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_s
     assert (len(asks), output.count("needs the lock: deploy at 14:00")) == (2, 1)
 
 
-def test_conversion_examples_hold_the_expected_locks_at_each_step(client):
+def test_lock_upgrade_and_conversion_examples_in_the_docs_hold_the_right_locks_at_each_step(client):
     upgrade, convert = examples("converting.md")
     seen = []
 

@@ -48,7 +48,7 @@ def test_unused_lock_handover_ticket_expires_and_frees_the_lock(lockd_server, cl
         client.take_over(ticket).acquire()
 
 
-def test_taken_over_lock_expires_by_its_own_ttl_and_not_the_tickets(lockd_server, client, other):
+def test_taken_over_lock_expires_after_the_ttl_set_by_its_new_holder(lockd_server, client, other):
     lock = other.take_over(ticket_of(client), ttl=10)
     lock.acquire()
     assert 9 < lock.remaining() < 10
@@ -94,7 +94,7 @@ def test_a_rejected_detach_keeps_the_lock(lockd_server, client):
     assert not client.is_locked("a")
 
 
-def test_lease_renewal_during_a_lock_detach_does_not_report_the_lock_as_lost(client, in_thread):
+def test_lock_is_not_reported_lost_if_it_is_renewed_while_being_handed_over(client, in_thread):
     faults = Faults(client)
     with client.lock("a") as lock:
         faults.withholding.add("take_over")
@@ -108,7 +108,9 @@ def test_lease_renewal_during_a_lock_detach_does_not_report_the_lock_as_lost(cli
 
 
 @pytest.mark.parametrize("fault", ["failing", "dropping"])
-def test_a_detach_with_an_unknown_outcome_loses_and_releases_the_lock(lockd_server, client, fault):
+def test_lock_is_reported_lost_and_released_if_the_client_cannot_tell_whether_detach_succeeded(
+    lockd_server, client, fault
+):
     faults = Faults(client)
     with client.lock("a", ttl=0) as lock:
         getattr(faults, fault).add("take_over")

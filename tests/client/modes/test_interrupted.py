@@ -56,7 +56,7 @@ def test_interrupted_lock_detach_leaves_no_orphaned_lock_on_the_server(lockd_ser
     interrupt_line_by_line(attempt)
 
 
-def test_an_interrupted_take_over_leaves_the_ticket_or_releases_the_lock(lockd_server, client):
+def test_interrupted_lock_takeover_leaves_the_lock_either_with_its_previous_holder_or_free(lockd_server, client):
     def attempt(tracing: Tracing) -> None:
         ticket = client.try_lock("a", ttl=600).token
         lock: Lock = client.take_over(ticket)

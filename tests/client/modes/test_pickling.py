@@ -56,7 +56,7 @@ def test_shallow_copy_of_a_client_uses_the_same_connection(client):
 
 
 @pytest.mark.parametrize("names", [["a"], [Slots("a", 2)]])
-def test_pickling_a_held_lock_points_to_detach(client, names):
+def test_pickling_a_held_lock_raises_an_error_that_suggests_calling_detach(client, names):
     lock = client.lock_all(names)
     with lock, pytest.raises(TypeError, match=r"'a' while it is held.*detach\(\)"):
         pickle.dumps(lock)

@@ -56,7 +56,7 @@ def test_only_an_admin_can_thaw_the_freeze_of_another_identity(cluster):
         assert admin.thaw("app/export/frozen/", force=True).identity == "web"
 
 
-def test_explain_is_marked_incomplete_if_the_caller_cannot_see_the_locks_blocking_a_freeze(cluster):
+def test_explanation_of_a_blocked_lock_is_marked_incomplete_if_the_caller_may_not_see_the_blockers(cluster):
     with cluster.client(token="worker") as worker, cluster.client() as admin:
         with admin.lock("app/other"):
             freezer = threading.Thread(target=admin.freeze, args=("app/",), kwargs={"reason": "test"})

@@ -40,9 +40,7 @@ def test_lock_all_acquires_slots_of_several_semaphores(client):
     assert lock.held_slots == {}
 
 
-def test_waiting_semaphore_request_reserves_the_free_slots_and_explain_counts_them(
-    lockd_server, client, other, in_thread
-):
+def test_free_semaphore_slots_are_reserved_for_a_waiter_that_needs_more_of_them(lockd_server, client, other, in_thread):
     small = client.semaphore("gpu", slots=5, take=2)
     assert small.acquire()
     large = other.semaphore("gpu", slots=5, take=4)

@@ -110,7 +110,7 @@ def test_semaphore_with_block_that_exits_in_another_thread_releases_its_own_slot
         assert held(client) == left
 
 
-def test_numbered_semaphore_slots_released_by_other_threads_stay_held_until_the_last_release(client, in_thread):
+def test_semaphore_keeps_all_its_slots_while_it_cannot_tell_which_one_another_thread_released(client, in_thread):
     gpus = client.semaphore("gpu", slots=2)
     assert [gpus.acquire() and gpus.slots for _ in range(2)] == [(0,), (1,)]
     for call in lambda: gpus.slots, lambda: gpus.token:

@@ -60,7 +60,7 @@ def test_late_rejection_of_a_renewal_with_the_old_fencing_token_does_not_lose_an
         assert lock.owned
 
 
-def test_lock_broken_during_its_upgrade_is_reported_lost_once_the_outcome_is_known(lockd_server, client):
+def test_shared_lock_is_reported_lost_if_it_is_force_released_while_its_upgrade_is_unanswered(lockd_server, client):
     faults = Faults(client)
     lock = client.lock("a", shared=True)
     lock.acquire()
@@ -141,7 +141,9 @@ def test_lock_set_reports_only_what_it_certainly_holds_after_a_conversion_with_a
 
 @pytest.mark.parametrize("fault", ["failing", "dropping"])
 @pytest.mark.parametrize("then", ["release", "upgrade", "detach"])
-def test_next_call_on_a_lock_first_resolves_its_upgrade_with_an_unknown_outcome(lockd_server, client, fault, then):
+def test_lock_can_be_released_upgraded_or_detached_after_an_upgrade_raises_outcome_unknown(
+    lockd_server, client, fault, then
+):
     faults = Faults(client)
     with client.lock("a", shared=True, ttl=0) as lock:
         getattr(faults, fault).add("convert")

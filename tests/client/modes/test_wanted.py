@@ -20,7 +20,7 @@ def no_watch_from_an_earlier_test():
     eventually(lambda: not watch_threads())
 
 
-def test_lock_holder_does_not_monitor_waiters_unless_its_wanted_event_is_used(lockd_server, client, other):
+def test_lock_holder_does_not_poll_or_watch_for_waiters_by_default(lockd_server, client, other):
     faults = Faults(client)
     with client.lock("a") as lock:
         other.ask("a")
@@ -125,7 +125,7 @@ def test_holder_watching_for_waiters_detects_a_broken_lock_before_its_next_renew
     assert lock.lost.wait(TIMEOUT_S)
 
 
-def test_a_watched_lock_can_be_garbage_collected(client, other):
+def test_client_stops_watching_for_waiters_after_the_lock_object_is_garbage_collected(client, other):
     lock = client.lock("a", ttl=0)
     lock.acquire()
     event = lock.wanted

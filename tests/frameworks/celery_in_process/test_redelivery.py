@@ -75,7 +75,7 @@ def test_task_fails_after_three_interrupted_runs_and_postponements_do_not_count(
 
 
 @pytest.mark.parametrize("error", [Reject(requeue=True), KeyError()])
-def test_message_that_the_task_returns_to_the_broker_runs_again(broker, error):
+def test_celery_task_that_requeues_its_message_runs_again_on_redelivery(broker, error):
     errors = [error, error]
 
     @broker.task(LockedTask, run_attempts=1, acks_on_failure_or_timeout=False, acks_on_failure=False)
@@ -112,7 +112,7 @@ def test_celery_chord_counts_a_redelivered_message_once(broker):
 
 
 @pytest.mark.parametrize("sender", ["apply_async", "send_task on Redis", "send_task on RabbitMQ"])
-def test_new_message_with_a_used_task_id_runs(broker, sender):
+def test_unique_celery_task_runs_again_when_submitted_with_the_id_of_a_finished_task(broker, sender):
     runs = []
     job = broker.task(UniqueTask)(lambda self: runs.append(1))
     for _ in range(3):

@@ -183,7 +183,7 @@ def test_the_last_task_of_a_chain_is_sent_even_if_it_is_a_duplicate(broker: Brok
 
 @pytest.mark.parametrize("state", [LockState, TicketState])
 @pytest.mark.parametrize("error", [Unavailable, SoftTimeLimitExceeded])
-def test_a_failure_before_the_task_has_started_postpones_it(
+def test_celery_task_is_retried_if_acquiring_its_lock_fails_with_an_outage_or_a_time_limit(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, state: type, error: type
 ) -> None:
     broker.task(UniqueTask)(lambda self: None).delay()

@@ -155,7 +155,7 @@ def test_history_pages_show_unusual_names_as_plain_text(page: Page, node: Nodes)
         expect(page.locator("main img")).to_have_count(0)
 
 
-def test_console_timeline_links_select_an_off_page_tree_lock_and_filter_by_exact_owner(page: Page, node: Nodes) -> None:
+def test_console_timeline_links_show_exactly_the_linked_lock_or_owner_among_many_rows(page: Page, node: Nodes) -> None:
     with httpx.Client(base_url=f"{node.url()}/v1", timeout=60, trust_env=False, verify=False) as http:
         freeze = http.post("lock", json={"name": "frozen/", "mode": "EXCLUSIVE_TREE", "owner": "ops"}).json()
         for number, owner in enumerate(["", *(f"job@host:{pid}" for pid in range(1, 50))]):

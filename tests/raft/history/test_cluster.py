@@ -243,7 +243,7 @@ def test_a_node_that_got_a_snapshot_gets_the_history_from_a_peer():
     assert page(behind, "a").complete_since_ms == 0
 
 
-def test_snapshot_installed_during_backfill_resets_the_start_of_history():
+def test_lock_history_restarts_at_a_snapshot_installed_while_fetching_older_history_from_a_peer():
     """This also holds if the snapshot is installed during a backfill."""
 
     async def offload(work: Callable[[], object]) -> object:

@@ -61,7 +61,7 @@ def waits_and_blame(node: Node, prefix: str = ""):
 
 @few_examples
 @given(stories, st.sampled_from(["", "db/", "ex/gpu"]))
-def test_pruning_uncontended_holds_from_history_preserves_waits_and_their_attribution_to_holders(story, prefix):
+def test_pruning_uncontended_locks_from_history_does_not_change_who_waited_for_whom(story, prefix):
     machine = play(story, routine_bytes=0)
     migrated = Node(machine.state, machine.node.old_records())
     waits, blame = waits_and_blame(migrated, prefix)  # No row is sorted yet, so this reads them all.
@@ -77,7 +77,7 @@ def test_pruning_uncontended_holds_from_history_preserves_waits_and_their_attrib
 
 @few_examples
 @given(stories)
-def test_history_pruning_keeps_a_contention_incident_whole_or_marks_its_period_unknown(story):
+def test_history_pruning_marks_a_period_as_unknown_if_it_drops_lock_waits_from_that_period(story):
     machine = play([*story, *[(20, "drain")] * 3] * 3)
     machine.node.sort()
     limit = machine.node.history.summary.notable_bytes * 2 // 3

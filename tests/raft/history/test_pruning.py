@@ -90,7 +90,7 @@ def test_history_background_job_logs_a_damaged_record_and_retries_later(damage):
     retry.close()
 
 
-def test_history_pruning_drops_the_mildest_contention_incidents_and_marks_their_periods_unknown():
+def test_history_over_its_size_limit_drops_the_shortest_lock_waits_and_reports_the_gaps():
     machine, incidents, starts = Recording(notable_bytes=1_200), {}, {}
     for wait_ms in 9_000, 100, 5_000, 300, 200:
         starts[wait_ms] = machine.clock_ms
@@ -102,7 +102,7 @@ def test_history_pruning_drops_the_mildest_contention_incidents_and_marks_their_
     assert machine.node.unknown("shop/") == []
 
 
-def test_contention_incident_includes_the_holds_beneath_a_tree_lock():
+def test_history_pruning_keeps_the_locks_that_caused_a_long_wait_for_a_tree_lock():
     machine = Recording(notable_bytes=2_000)
     first, second = machine.hold("db/a"), machine.hold("db/b")
     machine.wait(tree("db/"))
@@ -137,7 +137,7 @@ def test_history_pruning_keeps_an_ongoing_contention_incident_despite_worse_fini
 
 
 @pytest.mark.parametrize("other_wait_ms", [1, MINUTE_MS])
-def test_history_pruning_trims_an_endless_contention_incident_to_its_newest_rows(other_wait_ms):
+def test_history_pruning_drops_the_oldest_rows_of_a_continuously_contended_lock(other_wait_ms):
     machine = Recording(notable_bytes=4_000)
     other = machine.incident("queue", other_wait_ms)
     first = machine.hold("queue")
@@ -160,7 +160,7 @@ def test_history_pruning_keeps_a_severe_contention_incident_over_many_small_ones
     assert machine.node.unknown("web/")
 
 
-def test_pruning_history_of_ungrouped_lock_names_leaves_unrelated_prefixes_marked_complete():
+def test_pruning_lock_history_does_not_mark_the_history_of_an_unrelated_prefix_as_incomplete():
     machine = Recording(routine_bytes=0)
     machine.release(machine.hold("accounts/1", "orders/1"))
     machine.churn("c{}f3", 2)

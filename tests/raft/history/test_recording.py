@@ -75,7 +75,7 @@ def test_history_of_a_request_refused_behind_a_waiter_names_the_hold_blocking_th
     assert machine.node.refusals() == [(1, (culprit,))]
 
 
-def test_history_of_a_request_refused_during_a_lock_delay_names_no_blocking_hold(machine):
+def test_history_blames_no_holder_for_a_request_refused_during_a_lock_delay(machine):
     machine.run(break_lock(machine.hold("a", lock_delay_ms=1_000)))
     machine.attempt("a")
     assert machine.node.refusals() == [(1, ())]
@@ -132,7 +132,7 @@ def test_history_groups_a_lock_name_by_its_first_segment(name, part):
 # -- outages
 
 
-def test_outage_counts_towards_the_waits_and_holds_that_span_it(machine):
+def test_history_includes_a_cluster_outage_in_lock_wait_and_hold_times(machine):
     first, bystander = machine.hold("a"), machine.hold("b")
     machine.wait("a")
     machine.sleep(999)
@@ -158,7 +158,7 @@ def test_leader_wall_clock_jump_is_recorded_as_an_unconfirmed_outage(machine):
 
 
 @pytest.mark.parametrize("error_ms", [DAY_MS, -DAY_MS])
-def test_leader_with_a_wrong_clock_records_no_outage_and_hides_no_history(machine, error_ms):
+def test_leader_with_a_wrong_clock_causes_no_false_outage_or_shifted_times_in_the_lock_history(machine, error_ms):
     machine.sleep(10 * MINUTE_MS)
     machine.fail_over(error_ms)
     machine.sleep(MINUTE_MS)
@@ -176,7 +176,7 @@ def test_outage_in_history_written_by_an_older_lockd_is_reported_as_unconfirmed(
     assert [(each.duration_ms, each.is_certain) for each in outages(upgraded.view)] == [(20_000, False)]
 
 
-def test_idle_time_before_an_outage_does_not_count_as_part_of_it():
+def test_recorded_outage_duration_excludes_the_idle_time_before_the_node_crashed():
     cluster = Cluster(1)
     member = cluster.leader
     cluster.run(32.0)
@@ -191,7 +191,7 @@ def test_idle_time_before_an_outage_does_not_count_as_part_of_it():
 
 
 @pytest.mark.parametrize(("names", "is_notable"), [(EXAMINED_MAX, False), (EXAMINED_MAX + 1, True)])
-def test_history_assumes_a_tree_lock_was_contended_if_it_covers_too_many_requested_names_to_check(names, is_notable):
+def test_lock_history_treats_a_tree_lock_as_contended_if_there_are_too_many_names_to_check(names, is_notable):
     machine = Recording()
     earlier = machine.hold(tree("db/"))
     for number in range(names):

@@ -30,7 +30,7 @@ async def test_node_reports_a_duplicate_when_a_peer_connects_with_the_same_node_
         await async_eventually(lambda: ("duplicate", 1) in events.told)
 
 
-async def test_process_without_the_peer_secret_is_not_reported_as_a_duplicate():
+async def test_peer_with_the_same_node_id_but_a_wrong_secret_is_not_reported_as_a_duplicate_node():
     addresses, events, told_stranger = addresses_of(1, 2), Events(), Events()
     stranger = TcpLink(1, addresses, b"another secret")
     async with (

@@ -152,7 +152,7 @@ def test_certificate_renewals_lose_no_frames(loop, authority):
 
 @pytest.mark.slow
 @on_each_loop
-def test_renewal_on_one_node_reconnects_both_directions_without_loss(loop, authority):
+def test_renewing_one_nodes_certificate_replaces_its_peer_connections_without_losing_messages(loop, authority):
     """The other nodes reconnect although they reloaded nothing, so the grace period closes no connection."""
 
     async def scenario():
@@ -285,7 +285,7 @@ def test_frames_queued_during_certificate_renewal_are_delivered(loop, authority)
 
 
 @on_each_loop
-def test_peer_that_does_not_redial_is_disconnected_after_the_grace_period(loop, authority):
+def test_peer_that_does_not_reconnect_in_time_after_a_certificate_reload_is_disconnected(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
         async with links(1, members=3, security=security.get, renewal_grace_s=0.3) as nodes:
@@ -324,7 +324,7 @@ def test_outgoing_handshake_during_certificate_renewal_is_redialled(loop, author
 
 
 @on_each_loop
-def test_replacement_connection_is_read_only_after_the_old_one_ends(loop):
+def test_messages_from_a_peer_stay_in_order_when_it_replaces_its_connection(loop):
     async def scenario():
         async with links(1, members=2) as nodes:
             link, events = nodes[1]
@@ -347,7 +347,7 @@ def test_replacement_connection_is_read_only_after_the_old_one_ends(loop):
 
 
 @on_each_loop
-def test_replaced_connection_is_closed_after_the_handshake_timeout(loop):
+def test_old_peer_connection_is_eventually_closed_after_the_peer_opens_a_replacement(loop):
     async def scenario():
         async with links(1, members=2, handshake_s=0.3) as nodes:
             link, events = nodes[1]
@@ -366,7 +366,7 @@ def test_replaced_connection_is_closed_after_the_handshake_timeout(loop):
 
 
 @on_each_loop
-def test_superseding_connection_closes_all_earlier_ones(loop):
+def test_new_connection_from_a_restarted_peer_closes_all_its_earlier_connections(loop):
     async def scenario():
         async with links(1, members=2, handshake_s=60.0) as nodes:
             link, events = nodes[1]
@@ -425,7 +425,7 @@ def test_certificate_renewal_is_rejected_on_a_peer_link_without_tls(authority):
 
 
 @on_each_loop
-def test_stopping_a_link_during_certificate_renewal_leaks_no_tasks(loop, authority):
+def test_stopping_the_raft_transport_during_certificate_renewal_leaks_no_asyncio_tasks(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
         async with links(3, security=security.get, body=body_of(bytes(64 * CHUNK))) as nodes:

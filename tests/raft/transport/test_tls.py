@@ -198,7 +198,7 @@ async def dialled_by_node_1(security, listens):
 
 
 @on_each_loop
-def test_dialler_sends_no_hello_to_a_peer_with_another_nodes_certificate(loop, security):
+def test_connecting_node_sends_no_credentials_to_a_peer_with_another_nodes_certificate(loop, security):
     """Node 3 listens at node 2's address. It gets no Hello, so it does not learn the proof."""
 
     async def scenario():
@@ -215,7 +215,7 @@ def test_dialler_sends_no_hello_to_a_peer_with_another_nodes_certificate(loop, s
 
 @on_each_loop
 @pytest.mark.parametrize("purpose", [RAFT, SNAPSHOT])
-def test_hello_must_match_the_certificate_on_raft_and_snapshot_connections(loop, security, purpose):
+def test_peer_is_refused_if_its_claimed_node_id_does_not_match_its_certificate(loop, security, purpose):
     async def scenario():
         async with links(1, members=3, security=security, body=body_of(b"data")) as nodes:
             with pytest.raises(LinkError, match="peer refuses: the certificate does not name node 2"):

@@ -43,7 +43,7 @@ def test_tcp_link_implements_the_link_protocol():
     assert link
 
 
-async def test_three_links_exchange_frames_in_order():
+async def test_peer_transport_delivers_messages_between_three_nodes_in_order():
     async with links(3) as nodes:
         await joined(nodes)
         for number in range(300):
@@ -166,7 +166,7 @@ async def test_a_peer_that_does_not_read_loses_its_connection():
         await link.stop()
 
 
-async def test_a_frame_no_peer_would_accept_is_not_sent():
+async def test_sending_an_oversized_frame_to_a_peer_raises_value_error():
     async with pair(frame_bytes_max=100) as ((one, _), (_, seen)):
         with pytest.raises(ValueError, match="101 bytes, at most 100"):
             one.send(2, bytes(101))
@@ -253,7 +253,7 @@ asyncio.run(main())
 """
 
 
-async def test_killed_peer_is_reported_as_down_and_then_refused(pytestconfig):
+async def test_raft_transport_reports_a_disconnect_and_then_connection_refused_when_a_peer_is_killed(pytestconfig):
     addresses = addresses_of(1, 2)
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", PEER_PROCESS, repr(addresses), cwd=pytestconfig.rootpath
@@ -341,12 +341,12 @@ async def test_error_for_a_port_in_use_includes_the_address():
         (1, {1: ("h", 1)}, b"", "secret; it is empty"),
     ],
 )
-def test_link_rejects_invalid_arguments(me, addresses, secret, complaint):
+def test_peer_transport_rejects_an_invalid_node_id_or_an_empty_secret(me, addresses, secret, complaint):
     with pytest.raises(ValueError, match=complaint):
         TcpLink(me, addresses, secret)
 
 
-def test_stopping_a_link_ends_its_connections_and_tasks():
+def test_stopping_the_peer_transport_ends_its_connections_and_tasks():
     async def scenario():
         async with links(3, body=body_of(bytes(64 * CHUNK))) as nodes:
             await joined(nodes)
@@ -369,7 +369,7 @@ def test_stopping_a_link_ends_its_connections_and_tasks():
 
 
 @pytest.mark.slow
-async def test_a_connection_that_arrives_as_the_link_stops_is_closed():
+async def test_peer_transport_closes_connections_accepted_during_its_shutdown():
     for _ in range(5):
         link = TcpLink(1, addresses_of(1), SECRET)
         await link.start(Events())

@@ -100,7 +100,7 @@ def test_slow_snapshot_fetch_applies_backpressure_to_the_sender():
     asyncio.run(scenario())
 
 
-async def test_second_request_closes_a_snapshot_connection():
+async def test_node_disconnects_a_peer_that_sends_two_snapshot_requests_on_one_connection():
     async with links(1, members=2, body=body_of(bytes(200 * CHUNK))) as nodes:
         raw = await Raw.authenticated(nodes[1][0], 2, SNAPSHOT)
         request = framed(peers_pb2.FetchSnapshot(sha256=b"sha").SerializeToString())

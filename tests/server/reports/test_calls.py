@@ -125,7 +125,7 @@ async def test_lock_timeline_stays_within_its_size_limit_and_keeps_the_longest_i
         assert CULPRIT in [span.owner for span in rows[0].spans]
 
 
-async def test_report_times_are_correct_after_cluster_downtime() -> None:
+async def test_lock_usage_report_excludes_cluster_downtime_from_hold_durations() -> None:
     made_up, records = night(), night().records()
     # The cluster was down for an hour in the middle of the culprit's hold.
     down_ms = made_up.culprit_began_ms + 10 * MINUTE_MS
@@ -225,7 +225,7 @@ async def test_reports_accept_extreme_but_valid_time_ranges() -> None:
 @pytest.mark.parametrize(
     ("limit", "message"), [("source.MEMORY_MAX_BYTES", "MiB of memory"), ("steps.CPU_MAX_S", "s of CPU time")]
 )
-async def test_a_report_that_exceeds_a_limit_is_refused(
+async def test_contention_report_that_exceeds_its_memory_or_cpu_limit_is_refused(
     monkeypatch: pytest.MonkeyPatch, limit: str, message: str
 ) -> None:
     async with running(records=night().records()) as node:
@@ -236,7 +236,7 @@ async def test_a_report_that_exceeds_a_limit_is_refused(
         assert (await node.call("Report")).totals.holds == 2_000
 
 
-async def test_full_report_queue_does_not_block_locking_and_is_freed_by_cancellation(
+async def test_too_many_concurrent_usage_reports_are_refused_without_blocking_lock_requests(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     started: list[Any] = []

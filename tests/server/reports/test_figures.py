@@ -79,7 +79,7 @@ def expected_of(seed: int, view: tuple[str, int, int]) -> Expected:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_report_matches_the_reference_model(seed: int) -> None:
+def test_contention_report_matches_independently_computed_figures(seed: int) -> None:
     for view in views_of(seed):
         expected, found = expected_of(seed, view), report_of(story_of(seed), *view)
         by_hold: Counter[Any] = sum(expected.caused.values(), Counter())
@@ -120,7 +120,7 @@ def test_report_matches_the_reference_model(seed: int) -> None:
             )
 
 
-def test_generated_histories_exercise_every_total_of_holds_and_waits() -> None:
+def test_random_test_data_for_reports_gives_each_hold_and_wait_statistic_a_nonzero_value() -> None:
     totals = [report_of(story_of(seed)).totals for seed in SEEDS]
     fields = {field.name for field in pb.ReportTotals.DESCRIPTOR.fields} - {
         "refused",
@@ -246,7 +246,7 @@ def test_a_tree_lock_waits_for_the_holders_beneath_it_and_then_blocks_the_names_
     assert (row.worst.name, row.worst.tree, row.caused_wait_ms) == ("db/", True, 7)
 
 
-def test_wait_is_attributed_to_semaphore_holders_only_while_no_other_requested_lock_is_held() -> None:
+def test_report_blames_a_wait_for_a_lock_and_a_semaphore_on_slot_holders_only_once_the_lock_is_free() -> None:
     story, slot = Story(), Want("gpu", Mode.SLOTS)
     ann, _, eve = story.ask(1, "ann", slot), story.ask(2, "bob", slot), story.ask(3, "eve", "data")
     story.ask(10, "both", slot, "data")
@@ -265,7 +265,7 @@ def test_report_attributes_waiting_during_a_lock_delay_to_no_holder() -> None:
     assert (blame_of(story), report_of(story).totals.unattributed_ms) == ({"ann": 10}, 40)
 
 
-def test_wait_attribution_cost_is_not_quadratic_in_a_queue_of_different_lock_sets() -> None:
+def test_contention_report_cost_grows_linearly_with_waiters_that_request_different_lock_sets() -> None:
     def pauses(size: int) -> int:
         story = Story()
         readers = [story.ask(1, "reader", shared("a")) for _ in range(size)]

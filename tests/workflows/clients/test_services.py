@@ -138,7 +138,7 @@ def test_transient_errors_are_retried_until_the_timeout(server: Server, answer: 
     assert len(server.asked) > 1
 
 
-def test_no_answer_error_explains_how_to_find_or_retry_the_submission() -> None:
+def test_error_for_an_unreachable_workflow_service_explains_how_to_find_or_retry_the_submission() -> None:
     uri = f"http://127.0.0.1:{free_port()}"
     with pytest.raises(NoAnswer, match=r"`lockd handover serve`.*see retrieve_handover\('mine'\)"):
         HandoverClient(uri, timeout=0.3).submit_handover({**SPEC, "token": "mine"})
@@ -167,7 +167,9 @@ def test_access_token_is_not_sent_to_proxies_redirects_or_remote_http(
     assert len(server.asked) == 3
 
 
-def test_a_service_with_tls_is_checked_by_its_certificate(server: Server, tmp_path: Path) -> None:
+def test_event_client_accepts_an_https_service_only_if_its_certificate_is_trusted(
+    server: Server, tmp_path: Path
+) -> None:
     authority = CertificateAuthority(tmp_path)
     cert, key = authority.node(1)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -197,7 +199,9 @@ def test_non_json_response_raises_service_error(server: Server) -> None:
         lambda: EventClient(timeout=0),
     ],
 )
-def test_a_uri_that_names_no_service_is_refused(make: Callable[[], object]) -> None:
+def test_workflow_clients_reject_an_invalid_uri_or_timeout_without_revealing_passwords(
+    make: Callable[[], object],
+) -> None:
     with pytest.raises(ValueError, match=r"uri|timeout") as refused:
         make()
     assert "S3cret" not in str(refused.value)

@@ -25,7 +25,7 @@ def test_all_spellings_of_one_database_have_one_lock(uri: str) -> None:
     assert address.name == "homo_sapiens_core_100_38"
 
 
-def test_loopback_host_names_share_one_lock() -> None:
+def test_database_urls_with_different_spellings_of_localhost_map_to_the_same_lock_name() -> None:
     names = ("localhost", "127.0.0.1", "[::1]", "LOCALHOST")
     assert {Address.of(f"mysql://{name}/x").resource for name in names} == {"mysql://localhost:3306/x"}
 
@@ -99,7 +99,7 @@ def test_a_bad_uri_is_refused_by_field_and_reason_without_its_password(uri: str,
     assert refused.value.__cause__ is None
 
 
-def test_with_name_builds_an_address_from_a_location_and_a_valid_name(tmp_path: Path) -> None:
+def test_database_address_is_built_from_a_server_or_directory_and_a_valid_database_name(tmp_path: Path) -> None:
     staging = Address.of_location(f"mysql://ada:{SECRET}@staging:3307/")
     assert staging.with_name("x_core_1").uri == f"mysql://ada:{SECRET}@staging:3307/x_core_1"
     folder = Address.of_location(f"sqlite:///{tmp_path}")

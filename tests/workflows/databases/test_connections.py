@@ -64,7 +64,7 @@ def test_error_names_the_missing_database_or_table(database: Address) -> None:
         meta(database, "schema_version")
 
 
-def test_reading_a_non_database_file_fails(tmp_path: Path) -> None:
+def test_querying_a_file_that_is_not_a_sqlite_database_fails_with_a_clear_error(tmp_path: Path) -> None:
     (tmp_path / "x.db").write_text("not a database, but long enough to be taken for one" * 100)
     with pytest.raises(Failed, match="not a database"):
         meta(Address.of(f"sqlite:///{tmp_path}/x.db"), "schema_version")

@@ -141,9 +141,7 @@ def test_emoji_enum_and_set_labels_are_copied_from_mariadb_and_refused_from_mysq
         copy(source, target, TOKEN)
 
 
-def test_check_copy_accepts_a_question_mark_in_a_mysql_enum_unless_it_may_hide_another_character(
-    mysql8, new_name
-) -> None:
+def test_question_mark_in_a_mysql_enum_blocks_a_copy_only_if_it_may_be_a_garbled_character(mysql8, new_name) -> None:
     script = """CREATE TABLE t (used ENUM('a', '?'), bits SET('a', 'b', '?'), unused ENUM('a', '?'),
         emoji ENUM('a', '😀')); INSERT INTO t VALUES (2, 5, 1, 1);"""
     source, target = create(mysql8.with_name(new_name()), script, PORTABLE), mysql8.with_name(new_name())

@@ -66,7 +66,9 @@ def test_failed_datachecks_are_described(database: Address, tmp_path: Path) -> N
     ]
 
 
-def test_group_runs_its_own_datachecks_and_the_common_ones(database: Address, tmp_path: Path) -> None:
+def test_only_datachecks_in_the_requested_group_or_in_no_group_are_run_on_a_database(
+    database: Address, tmp_path: Path
+) -> None:
     asked: list[None] = []
     found = checks(tmp_path, CHECKS)
     assert len(problems(database, found, ["corelike"], lambda: asked.append(None))) == 1
@@ -99,7 +101,9 @@ def test_datacheck_reports_a_query_that_fails_or_times_out(database: Address, tm
         assert connection.scalar(text("SELECT COUNT(*) FROM gene")) == 4
 
 
-def test_command_datacheck_gets_the_database_and_reports_problems(database: Address, tmp_path: Path) -> None:
+def test_datacheck_that_runs_an_external_program_fails_if_the_program_fails_or_times_out(
+    database: Address, tmp_path: Path
+) -> None:
     program = tmp_path / "check"
     program.write_text(
         f"#!{sys.executable}\n"

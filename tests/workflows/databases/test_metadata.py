@@ -82,7 +82,7 @@ def test_metadata_load_of_a_multi_species_database_emits_events_for_each_species
     ("name", "genome"),
     [("zea_mays_variation_100_7", "zea_mays"), ("ensembl_compara_plants_47_100", "ensembl_compara_plants")],
 )
-def test_non_core_database_emits_an_event_of_type_other(
+def test_loading_metadata_of_an_ensembl_variation_or_compara_database_emits_event_type_other(
     store: Address, handed_over: Callable[..., Address], name: str, genome: str
 ) -> None:
     assert kinds(metadata.load(store, handed_over(name), token="a", release=100)) == [("other", genome)]

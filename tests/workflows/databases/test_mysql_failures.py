@@ -25,7 +25,7 @@ WIDE = "utf8mb4_bin"
     ],
     ids=["plugin", "option", "disconnected", "statement", "killed"],
 )
-def test_client_failure_is_retried_only_if_temporary_and_shows_no_secret(status, stderr, error, message):
+def test_mysql_command_failure_is_retryable_only_if_its_cause_is_temporary(status, stderr, error, message):
     with pytest.raises(error, match=message) as raised:
         tools.Client(ADDRESS, Mock(returncode=status), io.BytesIO(stderr)).finish()
     assert "hunter2" not in str(raised.value)
@@ -37,7 +37,7 @@ def test_missing_client_is_reported_with_the_package_to_install(monkeypatch, tmp
         tools.run(ADDRESS, b"SELECT 1")
 
 
-def test_only_inexact_defaults_and_labels_are_rewritten():
+def test_database_copy_restores_column_defaults_and_enum_values_that_mariadb_prints_inexactly():
     table = "CREATE TABLE `t` (`a` float DEFAULT {}, `b` float DEFAULT 0.5, `c` enum('why?',{}) DEFAULT {})"
     execute = Mock(side_effect=[[(value,)] for value in (-1234567.0, 0.5, "it's 🧬", "why?", "it's 🧬")])
     printed = table.format("-1234570", "'it''s ?'", "'it''s ?'")
@@ -46,14 +46,14 @@ def test_only_inexact_defaults_and_labels_are_rewritten():
 
 
 @pytest.mark.parametrize("is_mariadb", [False, True])
-def test_default_that_the_server_hides_fails_the_copy(is_mariadb):
+def test_mysql_copy_fails_if_the_server_does_not_reveal_a_columns_exact_default_value(is_mariadb):
     execute = Mock(side_effect=[[], [(None,)], [(None,)]])
     with pytest.raises(Failed, match="does not reveal the exact default of column `a` in table `t`"):
         literals.exact_statement(execute, "t", "CREATE TABLE `t` (`a` float DEFAULT 1.5)", [""], is_mariadb)
 
 
 @pytest.mark.parametrize(("rows", "is_exact"), [([("?",)], True), ([("🧬",)], False), ([], None)])
-def test_label_is_looked_up_in_the_table_if_temporary_tables_are_denied(rows, is_exact):
+def test_mysql_set_column_value_is_verified_from_existing_rows_if_temporary_tables_are_denied(rows, is_exact):
     (label,) = literals.doubtful_labels("CREATE TABLE `t` (`a` set('x','y','?'))", [WIDE])
     execute = Mock(side_effect=[pymysql.err.OperationalError(1044, "Access denied"), rows])
     assert literals.is_printed_exactly(execute, "t", label) is is_exact

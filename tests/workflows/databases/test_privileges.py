@@ -52,7 +52,9 @@ def payroll(mariadb: Address, new_name: Callable[[], str]) -> str:
     return create(mariadb.with_name(new_name()), "CREATE TABLE pay (amount INT); INSERT INTO pay VALUES (9);").name
 
 
-def test_select_on_the_source_is_enough_to_hand_over_tables(source: Address, target: Address) -> None:
+def test_database_handover_needs_only_the_select_privilege_on_the_source_to_copy_tables(
+    source: Address, target: Address
+) -> None:
     create(source, TABLES)
     hand_over(
         user(source, "reader", f"SELECT ON {source.name}.*"), user(target, "writer", f"ALL ON `{target.name}%`.*")
@@ -146,7 +148,9 @@ def test_views_and_routines_from_another_server_run_as_their_invoker(source, tar
     assert rows(target, "SELECT total(NULL)") == [(9,)]
 
 
-def test_triggers_and_events_must_stay_in_their_database_or_have_a_definer(source, target, payroll) -> None:
+def test_copying_mysql_triggers_or_events_that_use_another_database_needs_a_configured_definer(
+    source, target, payroll
+) -> None:
     script = f"""
         CREATE PROCEDURE wipe() DELETE FROM {payroll}.pay;
         CREATE PROCEDURE tidy() CALL wipe();
@@ -207,7 +211,9 @@ def test_a_trigger_that_would_write_into_the_source_is_refused(source: Address, 
         assert "trigger reader" in found.warnings[0]
 
 
-def test_select_is_enough_to_copy_a_foreign_key_and_an_srid(source: Address, target: Address) -> None:
+def test_select_privilege_is_enough_to_copy_a_table_with_a_foreign_key_and_a_spatial_column(
+    source: Address, target: Address
+) -> None:
     script = """CREATE TABLE exon (gene INT, place POINT REF_SYSTEM_ID=4326,
         FOREIGN KEY (gene) REFERENCES gene (gene_id) ON DELETE CASCADE);"""
     create(source, TABLES + script)

@@ -60,7 +60,7 @@ def test_check_copy_names_the_ddl_clauses_that_the_target_server_would_ignore(my
 
 
 @pytest.mark.parametrize("key", ["(b) REFERENCES t (a)", "(c) REFERENCES t (a) ON DELETE CASCADE"])
-def test_changed_foreign_key_is_caught_across_servers(mariadb, mysql8, new_name, key):
+def test_verification_of_a_mariadb_to_mysql_copy_detects_a_changed_foreign_key(mariadb, mysql8, new_name, key):
     script = """CREATE TABLE t (a INT PRIMARY KEY, b INT, KEY (b), c INT, KEY (c),
         CONSTRAINT parent FOREIGN KEY (b) REFERENCES t (a) ON DELETE CASCADE ON UPDATE NO ACTION);"""
     job = filled(create(mariadb.with_name(new_name()), script), mysql8.with_name(new_name()))
@@ -96,7 +96,7 @@ def test_json_numbers_are_compared_by_value(mysql8, new_name, damage):
         job.verify()
 
 
-def test_json_integer_that_became_a_double_is_caught(mysql8, new_name):
+def test_copy_verification_detects_a_json_integer_that_changed_to_a_double(mysql8, new_name):
     job = filled(create(mysql8.with_name(new_name()), PRICES), mysql8.with_name(new_name()))
     # MySQL would skip a direct update from 1 to 1.0.
     change(job.scratch, *(f"UPDATE t SET j = JSON_SET(j, '$.count', {value})" for value in ("2", "1e0")))
@@ -143,7 +143,9 @@ TRIGGER = "TRIGGER g BEFORE INSERT ON t FOR EACH ROW SET NEW.a = 1"
         (TRIGGER, "= 1", "= 2", False),
     ],
 )
-def test_stored_programs_are_compared_by_meaning(definition, old, new, is_same):
+def test_copy_verification_ignores_only_cosmetic_differences_in_stored_functions_and_triggers(
+    definition, old, new, is_same
+):
     found = object_differences([stored(definition)], [stored(definition.replace(old, new))], {}, same_version=False)
     assert (not list(found)) == is_same
 

@@ -60,7 +60,7 @@ def test_write_ahead_log_content_is_copied_and_restored(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} <= {"s.db", "s.db-wal", "s.db-shm", "t.db"}
 
 
-def test_replace_raises_try_again_while_the_target_is_open_in_wal_mode(tmp_path: Path) -> None:
+def test_replacing_a_sqlite_database_open_elsewhere_in_wal_mode_fails_with_a_retryable_error(tmp_path: Path) -> None:
     source, target = make(tmp_path / "s.db", "new"), make(tmp_path / "t.db", "former", "WAL")
     copy(source, target, TOKEN)
     with closing(sqlite3.connect(tmp_path / "t.db")) as other:
@@ -72,7 +72,7 @@ def test_replace_raises_try_again_while_the_target_is_open_in_wal_mode(tmp_path:
     assert content(tmp_path / "t.db") == "new"
 
 
-def test_symlinked_target_keeps_its_link_and_permissions(tmp_path: Path) -> None:
+def test_replacing_a_symlinked_sqlite_database_keeps_the_symlink_and_the_file_permissions(tmp_path: Path) -> None:
     source, _ = make(tmp_path / "s.db", "new"), make(tmp_path / "real.db", "former")
     (tmp_path / "real.db").chmod(0o640)
     (tmp_path / "t.db").symlink_to("real.db")
@@ -85,7 +85,7 @@ def test_symlinked_target_keeps_its_link_and_permissions(tmp_path: Path) -> None
     assert stat.S_IMODE((tmp_path / "real.db").stat().st_mode) == 0o640
 
 
-def test_non_database_target_file_is_not_replaced(tmp_path: Path) -> None:
+def test_sqlite_copy_refuses_to_replace_a_target_file_that_is_not_a_database(tmp_path: Path) -> None:
     source, text = make(tmp_path / "s.db", "new"), tmp_path / "thesis.txt"
     text.write_text("years of work " * 1000)
     target = Address.of(f"sqlite:///{text}")

@@ -72,7 +72,9 @@ def left_beside(target: Address) -> list[str]:
         return [name for name in names if name.startswith(target.name + "_")]
 
 
-def test_a_copy_replaces_its_target_and_is_finalized(source: Address, target: Address, former: str | None) -> None:
+def test_swapping_in_a_database_copy_replaces_the_target_and_leaves_no_temporary_data(
+    source: Address, target: Address, former: str | None
+) -> None:
     copy(source, target, TOKEN)
     assert version(target) == former, "it is as before"
     assert not is_swapped_in(target, TOKEN)

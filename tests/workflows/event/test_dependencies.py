@@ -23,7 +23,7 @@ def collide(hive: Hive, emitter: int, existing: int, input: str = "") -> None:
     log(hive, emitter, f"JobAdaptor failed to store the local {job}, possibly due to a collision")
 
 
-def test_ehive_job_that_reuses_a_fan_in_job_completes_after_that_job_and_its_descendants(either_hive):
+def test_ehive_job_is_not_complete_until_the_downstream_jobs_it_shares_with_another_job_are_done(either_hive):
     hive = either_hive
     first = hive.job("dump_dna", "DONE")
     funnel, (part,) = hive.fan_out(first, ["FAILED"])
@@ -41,7 +41,7 @@ def test_ehive_job_that_reuses_a_fan_in_job_completes_after_that_job_and_its_des
     assert ehive.read_state(hive.address, second).status is Status.COMPLETE
 
 
-def test_ehive_job_fails_when_another_job_adds_a_failed_job_to_its_fan_out(hive):
+def test_ehive_job_is_reported_as_failed_if_a_dependency_added_by_another_job_failed(hive):
     first = hive.job("dump_dna", "DONE")
     hive.fan_out(first, ["RUN"])
     hive.job("part", "FAILED", led_by=hive.job("dump_dna", "DONE"), controls=1)
@@ -65,7 +65,7 @@ def test_ehive_job_that_reuses_an_existing_job_shares_its_outcome(either_hive, i
         assert (seen.status, seen.reused) == (expected, 1)
 
 
-def test_ehive_job_that_duplicates_its_own_child_does_not_depend_on_unrelated_jobs(hive):
+def test_ehive_job_that_creates_the_same_child_twice_is_not_failed_by_an_unrelated_job(hive):
     unrelated = hive.job("part", "FAILED")
     root = hive.job("dump_dna", "DONE")
     child = hive.job("part", "DONE", led_by=root)

@@ -24,7 +24,7 @@ def test_added_ehive_job_stays_blocked_until_lockd_starts_it(either_hive):
     assert ehive.read_state(either_hive.address, first).input == EVENT
 
 
-def test_analysis_stats_are_correct_after_add_start_and_withdraw(either_hive):
+def test_ehive_job_counts_are_correct_after_jobs_are_added_started_and_withdrawn(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_dna", EVENT | {"timestamp": 2})])
     ehive.start(either_hive.address, first)
     ehive.withdraw(either_hive.address, [second])
@@ -88,7 +88,7 @@ def test_ehive_job_is_complete_once_all_its_descendants_are_done(either_hive):
     assert len(done.completed or "") == len("2017-07-17 12:51:49")
 
 
-def test_failure_in_a_nested_fan_out_fails_its_ancestors_and_funnels(either_hive):
+def test_failed_nested_ehive_job_makes_its_ancestors_and_dependent_jobs_show_as_failed(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     outer, (part, _) = either_hive.fan_out(root, ["DONE", "READY"])
     inner, (lost, *_) = either_hive.fan_out(part, ["FAILED", "READY", "DONE"])

@@ -37,7 +37,7 @@ def test_lookup_files_of_the_legacy_event_service_load_without_changes():
     assert (peptide.hive.password, found.warnings) == ("pass", ())
 
 
-def test_process_lookup_file_accepts_a_command_as_a_string_or_a_list(load):
+def test_event_service_config_accepts_a_process_command_as_a_string_or_a_list(load):
     processes = {
         "a": {"command": "/opt/dump --to 'my files'"},
         "b": {"command": ["/opt/dump", "a b"], "events": ["next"]},
@@ -59,7 +59,7 @@ def test_process_lookup_file_accepts_a_command_as_a_string_or_a_list(load):
     ],
     ids=["byte-order mark", "UTF-16", "Windows"],
 )
-def test_lookup_files_are_read_in_common_editor_formats(load, saved_as):
+def test_event_config_file_may_use_utf_16_a_byte_order_mark_or_windows_line_endings(load, saved_as):
     found = load(saved_as('{\n\t"größer": ["a"]\n}\n'), {"a": HIVE})
     assert found.types == {"größer": ("a",)}
 
@@ -109,7 +109,7 @@ def test_a_cycle_of_follow_up_events_is_refused(load):
         load({"zero": ["a"], "one": ["a"], "two": ["b"]}, processes)
 
 
-def test_mismatch_between_event_and_process_lookup_files_causes_a_warning(load):
+def test_event_service_config_warns_about_references_to_undefined_processes_and_event_types(load):
     found = load({"one": ["a", "b"]}, {"a": {"command": "a", "events": ["two"]}})
     assert found.warnings == (
         "event_lookup.json: one: process_lookup.json has no process 'b', so such events are refused",
@@ -135,7 +135,7 @@ def test_event_uri_must_be_http_or_https():
         Settings.of({"event_uri": "ftp://ada:S3cret@x/"})
 
 
-def test_process_lookup_file_refuses_misspelled_fields_and_warns_of_other_unknown_fields(load):
+def test_event_service_config_rejects_misspelled_fields_and_warns_of_other_unknown_fields(load):
     with pytest.raises(ConfigError, match="dump.event.* did you mean events"):
         load({"new": ["dump"]}, {"dump": {**HIVE, "event": ["dumped"]}})
     [warning] = load({"new": ["dump"]}, {"dump": {**HIVE, "comment": "Dumps DNA"}}).warnings

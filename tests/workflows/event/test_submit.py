@@ -16,7 +16,7 @@ from lockd.workflows.steps import TryAgain
 EVENT = {"type": "new_assembly", "genome": "homo_sapiens", "size": 3.0}
 
 
-def test_an_event_starts_a_job_for_each_of_its_processes(events, hive):
+def test_event_service_creates_a_job_for_each_process_configured_for_the_event_type(events, hive):
     dna, peptide = events.submit(EVENT)
     assert [(job.process, job.id, job.state) for job in (dna, peptide)] == [
         ("dump_dna", "1", State.SUBMITTED),
@@ -68,7 +68,7 @@ def test_event_submission_with_an_invalid_option_is_rejected(events, given):
         events.submit(EVENT, **given)
 
 
-def test_event_starts_no_jobs_if_one_pipeline_is_unreachable(events, jobs, hive):
+def test_event_service_starts_no_jobs_for_an_event_if_one_of_its_pipelines_is_unreachable(events, jobs, hive):
     with pytest.raises(TryAgain) as refusal:
         events.submit(EVENT | {"type": "half_away"})
     assert "S3cret" not in str(refusal.value)
@@ -86,7 +86,9 @@ def test_ehive_jobs_are_removed_if_the_event_cannot_be_stored(events, jobs, hive
     assert hive.jobs() == {}
 
 
-def test_submit_succeeds_if_the_database_reply_is_lost(events, jobs, hive, monkeypatch):
+def test_event_submission_succeeds_if_the_database_connection_drops_after_its_jobs_are_saved(
+    events, jobs, hive, monkeypatch
+):
     record = jobs.submit_all
 
     def lost(*arguments):
@@ -98,7 +100,7 @@ def test_submit_succeeds_if_the_database_reply_is_lost(events, jobs, hive, monke
     assert len(hive.jobs()) == 2
 
 
-def test_resubmitting_an_id_creates_no_new_jobs(events, hive):
+def test_resubmitting_an_event_with_the_same_id_creates_no_new_jobs(events, hive):
     first = events.submit(EVENT, id="friday")
     assert events.submit(EVENT | {"size": 3}, id="friday") == first
     with pytest.raises(IdConflict, match="a different event already has the id friday"):
@@ -131,7 +133,7 @@ def test_event_id_deduplicates_submissions_until_a_job_is_deleted(events, hive):
     assert events.submit(EVENT) != events.submit(EVENT)
 
 
-def test_if_running_refuse_rejects_an_event_for_a_busy_genome(events, hive, lockd_server):
+def test_event_submission_can_opt_to_fail_if_a_job_is_already_running_for_its_genome(events, hive, lockd_server):
     events.submit(EVENT | {"type": "mixed"})
     with pytest.raises(event.AlreadyRunning, match="dump_dna is already running for homo_sapiens: job 1"):
         events.submit(EVENT, if_running="refuse")
@@ -212,7 +214,7 @@ def test_uri_passwords_are_masked_in_the_job_returned_for_a_submitted_event(even
         ({"genome": "#genome#"}, "event.genome"),
     ],
 )
-def test_text_that_ehive_would_evaluate_is_refused_unless_only_commands_get_it(events, hive, fields, field):
+def test_event_containing_an_ehive_expression_is_refused_only_if_it_would_be_sent_to_ehive(events, hive, fields, field):
     with pytest.raises(event.Rejected, match="eHive would evaluate") as refusal:
         events.submit(EVENT | fields)
     assert (refusal.value.field, hive.jobs()) == (field, {})

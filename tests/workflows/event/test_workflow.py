@@ -119,7 +119,7 @@ def test_ehive_job_is_tracked_until_it_completes(events, hive, serve, jobs, lock
     eventually(lambda: not list(lockd_client.list()))
 
 
-def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_client):
+def test_event_job_fails_with_the_error_of_a_nested_ehive_child_job(events, hive, serve, lockd_client):
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
@@ -140,7 +140,9 @@ def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_clie
     eventually(lambda: events.get("dump_dna", "1").message == said)
 
 
-def test_repeated_event_waits_and_names_the_blocking_job(events, hive, serve, lockd_client):
+def test_job_of_a_duplicate_event_is_shown_as_waiting_for_the_earlier_job_until_that_one_ends(
+    events, hive, serve, lockd_client
+):
     serve(events)
     (first,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
@@ -334,7 +336,9 @@ def has_ended(jobs: Jobs, job: EventJob) -> None:
     eventually(lambda: jobs.get("event", job.task).state.is_final)
 
 
-def test_a_retry_resets_what_failed_in_ehive_once_it_has_the_lock(events, hive, serve, jobs, lockd_client):
+def test_retried_event_job_resets_its_failed_ehive_jobs_only_after_acquiring_its_lock(
+    events, hive, serve, jobs, lockd_client
+):
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
@@ -359,7 +363,7 @@ def test_a_retry_resets_what_failed_in_ehive_once_it_has_the_lock(events, hive, 
     is_now(events, job, State.COMPLETE)
 
 
-def test_a_retry_runs_a_failed_command_again(events, serve, jobs):
+def test_retrying_a_failed_event_job_runs_its_command_again(events, serve, jobs):
     serve(events)
     (job,) = events.submit(EVENT | {"type": "broken"})
     has_ended(jobs, job)
@@ -378,7 +382,9 @@ def test_nan_in_ehive_job_output_is_returned_as_a_string(events, hive, serve):
     assert is_now(events, job, State.COMPLETE).output == {"mean": "NaN"}
 
 
-def test_a_stored_event_that_ehive_would_evaluate_is_not_started(events, hive, serve, jobs):
+def test_stored_event_containing_an_executable_expression_fails_without_starting_an_ehive_job(
+    events, hive, serve, jobs
+):
     (stored,) = submit.create_jobs(jobs, "old", EVENT | {"a": "#expr(1)expr#"}, events.settings.lookups.of("assembled"))
     serve(events)
     assert "eHive would evaluate" in is_now(events, events.view(stored), State.FAILED).message

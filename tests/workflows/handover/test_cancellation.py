@@ -109,7 +109,7 @@ def test_database_drop_that_waits_for_a_reader_can_be_interrupted(mariadb, new_n
     assert databases.tables(superseded) == ["gene", "meta"]
 
 
-def test_sqlite_datacheck_is_interrupted(tmp_path):
+def test_cancelling_a_handover_interrupts_a_running_sqlite_datacheck_query(tmp_path):
     query = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n WHERE i < 0"
     asked = threading.Event()
 

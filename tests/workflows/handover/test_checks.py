@@ -39,7 +39,7 @@ def refusal(staging: Path, source: Address, settings: dict[str, str] | None = No
     return str(rejected.value)
 
 
-def test_sqlite_target_defaults_to_the_same_name_in_the_staging_folder(tmp_path, staging):
+def test_sqlite_handover_target_defaults_to_the_source_file_name_in_the_staging_folder(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.sqlite3")
     assert ask(staging, source) == {
         "src_uri": source.uri,
@@ -97,7 +97,7 @@ def test_invalid_handover_request_fields_are_rejected_with_the_reason(tmp_path, 
     assert refusal(staging, source, **given).startswith(reason)
 
 
-def test_wrong_name_type_release_or_division_is_rejected(tmp_path, staging):
+def test_handover_rejects_a_database_with_the_wrong_name_type_ensembl_release_or_division(tmp_path, staging):
     orders = samples.sqlite(tmp_path / "orders.db")
     assert refusal(staging, orders).startswith("src_uri: orders is not the name of an Ensembl database: SPECIES_")
     core = samples.sqlite(tmp_path / f"{CORE}.db")
@@ -112,7 +112,7 @@ def test_wrong_name_type_release_or_division_is_rejected(tmp_path, staging):
     )
 
 
-def test_release_defaults_to_the_one_in_the_database_name(tmp_path, staging):
+def test_handover_takes_the_ensembl_release_number_from_the_database_name_by_default(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="99")
     assert "has schema_version 99 in its table meta; the release being handed over is 100" in refusal(staging, source)
 
@@ -137,7 +137,7 @@ def test_handover_validation_reports_the_first_failed_check(tmp_path, staging):
     assert "belongs to the division plants" in refusal(staging, source, wrong)
 
 
-def test_source_is_rejected_as_target_under_any_path(tmp_path, staging):
+def test_handover_rejects_a_target_that_is_the_source_database_under_any_path(tmp_path, staging):
     source = samples.sqlite(staging / f"{CORE}.db")
     os.symlink(staging, tmp_path / "link")
     os.link(source.path, tmp_path / "hard.db")

@@ -76,7 +76,7 @@ def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site)
     assert genes(site.target()) == 4
 
 
-def test_recorded_source_database_state_contains_its_fingerprint_and_differs_from_the_legacy_format(site):
+def test_source_database_fingerprint_round_trips_through_the_format_that_a_handover_stores(site):
     source = site.source(3)
     samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
     assert fingerprint_in(state_of(source)) == databases.fingerprint_of(source)

@@ -29,7 +29,7 @@ def spoil(source: Address) -> Address:
 
 
 @pytest.mark.parametrize("groups", [["rnaseq"], ["corelike"], ["RNASeq"], "core corelike", ["core, rnaseq"]])
-def test_a_datacheck_runs_however_its_group_is_written(site, groups):
+def test_datacheck_runs_if_its_configured_groups_cover_the_database_type_in_any_spelling(site, groups):
     require_positive_ids(site, groups=groups)
     run = site.run(spoil(site.source(1, "homo_sapiens_rnaseq_100_38")))
     with pytest.raises(Failed, match="Ids expects"):

@@ -96,7 +96,7 @@ def test_two_handovers_to_one_target_never_overlap(service, monkeypatch):
     assert service.messages("second")[-1].startswith("Handover successful: ")
 
 
-def test_one_of_two_opposite_handovers_fails_with_a_deadlock(service, monkeypatch):
+def test_one_of_two_handovers_that_target_each_others_source_fails_with_a_deadlock_error(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     one, other = service.source(3), service.source(5)
     reaches = threading.Barrier(2)

@@ -225,7 +225,7 @@ def test_handover_fails_after_three_incomplete_copies_by_the_remote_copy_service
     assert services.fails(run).endswith("lacks 2 tables, such as gene")
 
 
-def test_a_rollback_waits_for_the_copy_service(services):
+def test_handover_rollback_waits_for_a_running_database_copy_to_finish(services):
     """A job in the copy service cannot be stopped, so the rollback has to wait for it."""
     services.copies.states = [{"overall_status": "Running"}]
     run = services.run()
@@ -248,7 +248,7 @@ def test_a_rollback_waits_for_the_copy_service(services):
     assert genes(services.target) == 1
 
 
-def test_refused_event_does_not_roll_back_the_target(services):
+def test_handover_keeps_the_copied_database_if_the_event_service_refuses_its_event(services):
     services.metadata.states = of_metadata({"type": "new_genebuild", "genome": "homo_sapiens"})
     run = services.run()
     services.events.errors = [(404, ""), (400, '{"error": "unknown genome"}')]
@@ -287,7 +287,7 @@ def test_a_datacheck_job_without_a_result_fails_the_handover(services, job, reas
     assert reason in services.fails(services.run())
 
 
-def test_a_cancelled_handover_keeps_a_target_whose_metadata_get_loaded(services):
+def test_handover_cancelled_during_a_successful_metadata_load_keeps_the_new_target_database(services):
     services.metadata.states = of_metadata()
     run = services.run()
 

@@ -56,7 +56,7 @@ def test_a_job_is_polled_at_growing_intervals(run, ensembl):
     assert run.messages == [f"Waiting for the datacheck service, job 1: {ensembl.url}/jobs/1"]
 
 
-def test_a_resumed_step_does_not_submit_its_job_again(run, ensembl):
+def test_resumed_handover_does_not_resubmit_its_job_to_the_ensembl_service(run, ensembl):
     ensembl.states = [{"status": "running"}, {"status": "complete"}]
 
     def stop():
@@ -103,7 +103,7 @@ def test_job_is_resubmitted_after_a_lost_reply_if_jobs_cannot_be_listed(run, ens
         ("", "nothing"),
     ],
 )
-def test_refused_submission_fails_with_the_message_of_the_service(run, ensembl, answer, reason):
+def test_job_rejected_by_a_remote_ensembl_service_fails_with_that_services_error_message(run, ensembl, answer, reason):
     ensembl.errors = [(400, answer)]
     with pytest.raises(Failed) as failure:
         ask(run, ensembl)
@@ -121,7 +121,7 @@ def test_remote_job_fails_after_the_time_limit(run, ensembl):
         ask(run, ensembl, replace(SETTINGS, service_max_s=0))
 
 
-def test_response_without_a_status_is_a_transient_error(run, ensembl):
+def test_datacheck_service_response_without_a_job_status_is_a_retryable_error(run, ensembl):
     ensembl.states = [{"status": "complete"}]
     ensembl.others["/jobs/1"] = [1]
     with pytest.raises(TryAgain, match="the datacheck service returned no status for its job 1"):
@@ -133,7 +133,7 @@ def test_a_long_error_message_is_truncated():
     assert clean_message("at mysql://ada:p@ss/w0rd@db1:3306/x") == "at mysql://ada:***@db1:3306/x"
 
 
-def test_retried_remote_job_submission_does_not_adopt_an_outdated_job(run, ensembl):
+def test_resubmitting_to_an_ensembl_service_creates_a_new_job_even_if_the_first_attempt_fails(run, ensembl):
     assert ask(run, ensembl)["id"] == 1
     run.remember(**reset_jobs("key"))
 

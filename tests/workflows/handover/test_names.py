@@ -89,5 +89,5 @@ def test_grch37_and_bacteria_are_recognised_by_name():
         ("homo_sapiens_core_100_38", "homo_sapiens_core_100_38"),
     ],
 )
-def test_core_database_name_is_derived_from_a_related_name(text, core):
+def test_ensembl_variation_or_funcgen_database_name_maps_to_its_core_database_name(text, core):
     assert DatabaseName.parse(text).core == core

@@ -31,7 +31,7 @@ def under_another_name(address: Address) -> str:
     return address.uri.replace("127.0.0.1", "127.1")
 
 
-def test_source_is_rejected_as_target_under_another_host_name(source, mariadb, tmp_path):
+def test_handover_rejects_a_target_that_is_the_source_database_under_another_host_name(source, mariadb, tmp_path):
     for uri in (source.uri, under_another_name(source), source.uri.replace("127.0.0.1", "localhost")):
         with pytest.raises(Rejected, match=r"^tgt_uri: mysql://ada@\S+ is the source itself$"):
             ask(uri, tmp_path, mariadb)

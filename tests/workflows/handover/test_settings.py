@@ -41,7 +41,7 @@ def test_settings_of_the_legacy_service_are_parsed():
     assert settings.events == "http://events:5004"
 
 
-def test_uri_settings_select_a_remote_service_or_the_built_in_step(tmp_path):
+def test_handover_step_uses_a_remote_service_only_if_it_is_configured_with_an_http_url(tmp_path):
     file = tmp_path / "datachecks.yml"
     file.write_text(DATACHECKS)
     settings = of(dc_uri="https://a/datacheck/", copy_uri="http://b/api/dbcopy/requestjob", meta_uri="http://c:5003/")
@@ -92,13 +92,13 @@ def test_handover_metadata_store_defaults_to_the_job_database_only_on_mysql():
     assert of(jobs_uri="postgresql://a:b@db1/jobs", meta_uri="http://c:5003/").warnings == ()
 
 
-def test_copies_per_server_is_off_by_default_and_has_a_range():
+def test_limit_on_database_copies_per_server_is_off_by_default_and_rejects_values_over_4096():
     assert (of().copies_per_server, of(copies_per_server="2").copies_per_server) == (0, 2)
     with pytest.raises(BadSetting, match="copies_per_server is '4097'; it must be an integer from 0 to 4096"):
         of(copies_per_server="4097")
 
 
-def test_all_spellings_of_a_server_share_one_semaphore():
+def test_different_uris_of_one_database_server_share_one_limit_on_concurrent_copies():
     uris = ("mysql://ro@127.0.0.1/one", "mariadb://rw:pw@localhost:3306/other")
     assert {semaphore_of(Address.of(uri)) for uri in uris} == {"mysql://localhost:3306/.copies"}
 
@@ -114,7 +114,7 @@ def test_all_spellings_of_a_server_share_one_semaphore():
         ("allowed_sources", "sqlite:////data/*/"),
     ],
 )
-def test_handover_list_setting_that_can_never_match_is_refused(name, value):
+def test_handover_settings_reject_an_allowlist_entry_that_can_never_match(name, value):
     with pytest.raises(BadSetting, match=name):
         of(**{name: value})
 
@@ -129,12 +129,12 @@ def test_handover_list_setting_that_can_never_match_is_refused(name, value):
         ("read_only_user", "ensro"),
     ],
 )
-def test_handover_setting_that_is_unlikely_to_apply_causes_a_warning(name, value):
+def test_database_handover_setting_that_looks_like_a_mistake_causes_a_warning(name, value):
     [warning] = of(allowed_database_types="core", **{name: value}).warnings
     assert warning.startswith(name)
 
 
-def test_division_may_be_spelled_as_in_a_meta_table():
+def test_allowed_divisions_setting_accepts_a_name_with_the_ensembl_prefix():
     assert of(allowed_divisions="EnsemblPlants").divisions == ("plants",)
 
 

@@ -85,7 +85,7 @@ def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
     assert moment > 12
 
 
-def test_failed_metadata_load_restores_the_target(site, monkeypatch):
+def test_handover_restores_the_target_database_if_loading_metadata_fails(site, monkeypatch):
     samples.sqlite(Path(site.target().path), genes=1)
     run = site.run(site.source(3))
 
@@ -104,7 +104,7 @@ def test_failed_metadata_load_restores_the_target(site, monkeypatch):
 
 
 @pytest.mark.slow
-def test_metadata_match_the_target_whenever_the_handover_is_deleted(site):
+def test_metadata_store_matches_the_target_database_after_a_handover_is_aborted_at_any_point(site):
     source = site.source(3)
     seen = set()
     for moment in range(100):
@@ -179,7 +179,7 @@ def test_datachecks_from_a_file_pass_or_fail_the_handover(site):
     assert genes(site.target()) == 5
 
 
-def test_source_is_validated_again_under_its_lock(site):
+def test_handover_fails_if_the_source_database_becomes_invalid_after_submission(site):
     source = site.source(3)
     run = site.run(source)
     samples.execute(Path(source.path), "UPDATE meta SET meta_value = '99' WHERE meta_key = 'schema_version'")
@@ -189,7 +189,7 @@ def test_source_is_validated_again_under_its_lock(site):
     assert not databases.exists(site.target())
 
 
-def test_source_that_changed_after_a_crash_is_checked_again(site):
+def test_handover_resumed_after_a_crash_repeats_its_datachecks_if_the_source_database_changed(site):
     source = site.source(3)
     run = site.run(source)
 

@@ -48,7 +48,7 @@ def test_worker_cannot_update_a_job_after_another_worker_claims_it(jobs: Jobs, r
     assert jobs_to_stop(jobs.database, {ref.number: 5}) == {ref.number: False}
 
 
-def test_only_one_of_many_concurrent_claims_wins(jobs: Jobs, ref: JobRef) -> None:
+def test_only_one_of_many_workers_claiming_a_job_concurrently_gets_it(jobs: Jobs, ref: JobRef) -> None:
     seen = last_token(jobs.database, ref.number)
     won: list[int] = []
 

@@ -52,7 +52,7 @@ def has_succeeded(jobs: Jobs, id: str = "a") -> Job | None:
 
 
 @pytest.mark.slow
-def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
+def test_killed_workflow_service_resumes_its_job_at_the_interrupted_step_after_a_restart(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path
 ) -> None:
     with Program(tmp_path, "service", settings) as service:

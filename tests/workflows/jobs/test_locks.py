@@ -63,7 +63,9 @@ def holds(client: LockdClient) -> list[str]:
     return [f"{holder.name} {holder.mode}" for holder in client.list() if not holder.name.startswith("job:")]
 
 
-def test_shared_job_lock_is_upgraded_when_exclusive_is_required(job_locks: JobLocks, client: LockdClient) -> None:
+def test_jobs_shared_lock_is_upgraded_when_the_job_needs_exclusive_access(
+    job_locks: JobLocks, client: LockdClient
+) -> None:
     assert take(job_locks, a=True)
     assert take(job_locks, a=False)
     assert holds(client) == ["a EXCLUSIVE"]
@@ -77,13 +79,15 @@ def test_job_lock_upgrade_is_blocked_by_another_shared_holder(job_locks: JobLock
     assert take(job_locks, a=False)
 
 
-def test_upgrading_a_job_lock_acquired_together_with_others_raises_deadlock(job_locks: JobLocks) -> None:
+def test_job_gets_a_deadlock_error_if_it_upgrades_one_of_several_locks_acquired_together(job_locks: JobLocks) -> None:
     assert take(job_locks, a=True, b=False)
     with pytest.raises(Deadlock, match="handover:a waits for a"):
         take(job_locks, a=False)
 
 
-def test_keeping_a_job_lock_cancels_its_deferred_release(job_locks: JobLocks, client: LockdClient) -> None:
+def test_pending_release_of_a_lock_is_cancelled_if_the_job_needs_the_lock_again(
+    job_locks: JobLocks, client: LockdClient
+) -> None:
     assert take(job_locks, a=True, b=False)
     job_locks.release(["b"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]
@@ -108,7 +112,7 @@ def test_a_lock_whose_reply_was_lost_blocks_nobody(job_locks: JobLocks, deaf: De
     assert holds(client) == []
 
 
-def test_acquire_after_an_error_first_detects_a_broken_job_lock(
+def test_job_retrying_a_failed_lock_request_detects_that_a_lock_it_held_was_force_released(
     job_locks: JobLocks, deaf: Deaf, client: LockdClient
 ) -> None:
     assert take(job_locks, b=False)
@@ -121,7 +125,7 @@ def test_acquire_after_an_error_first_detects_a_broken_job_lock(
         take(job_locks, a=False)
 
 
-def test_job_lock_acquire_raises_try_again_if_an_earlier_request_is_granted_late(
+def test_job_is_told_to_retry_if_its_own_earlier_request_got_the_lock_without_its_knowledge(
     job_locks: JobLocks, deaf: Deaf, client: LockdClient
 ) -> None:
     """lockd grants the lock only after the job has asked which locks it holds."""

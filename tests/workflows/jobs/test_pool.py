@@ -14,7 +14,9 @@ from tests.support.eventually import eventually
 from tests.workflows.jobs.progress import Serve, ended, is_at, messages
 
 
-def test_steps_run_in_order_and_recall_stored_values(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_job_steps_run_in_order_and_can_read_values_saved_by_earlier_steps(
+    local_jobs: Jobs, serve: Serve, client: LockdClient
+) -> None:
     held: list[str] = []
 
     def first(run: Run) -> None:
@@ -81,7 +83,7 @@ def test_waiting_job_names_the_holder_of_the_lock_that_it_needs(
     assert ended(local_jobs, "second").waits_for == ()
 
 
-def test_a_transient_error_is_retried(local_jobs: Jobs, serve: Serve) -> None:
+def test_worker_retries_a_job_step_after_a_transient_error(local_jobs: Jobs, serve: Serve) -> None:
     tries: list[int] = []
 
     def ask(run: Run) -> None:
@@ -100,7 +102,9 @@ def test_a_transient_error_is_retried(local_jobs: Jobs, serve: Serve) -> None:
     ]
 
 
-def test_an_outage_that_is_too_long_ends_the_job_with_its_reason(local_jobs: Jobs, serve: Serve) -> None:
+def test_job_fails_with_the_cause_if_a_service_it_needs_stays_unavailable_for_too_long(
+    local_jobs: Jobs, serve: Serve
+) -> None:
     def ask(run: Run) -> None:
         raise TryAgain("the copy service does not answer")
 
@@ -251,7 +255,9 @@ def test_a_deadlock_fails_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client
 
 
 @pytest.mark.slow
-def test_job_stays_queued_with_advice_while_lockd_is_down(local_jobs: Jobs, serve: Serve, cluster: Cluster) -> None:
+def test_job_stays_queued_while_lockd_is_down_and_its_status_says_how_to_start_lockd(
+    local_jobs: Jobs, serve: Serve, cluster: Cluster
+) -> None:
     def act(run: Run) -> None:
         run.report("done")
 

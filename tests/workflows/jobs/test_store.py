@@ -41,7 +41,7 @@ def test_job_persists_after_its_database_is_reopened(address: str) -> None:
     assert "s3cret" not in repr(job)
 
 
-def test_submit_is_idempotent_and_refuses_a_conflicting_id(jobs: Jobs) -> None:
+def test_resubmitting_a_job_id_returns_the_existing_job_only_if_the_parameters_are_the_same(jobs: Jobs) -> None:
     job = jobs.submit("handover", Submission(SPEC, id="a"))
     assert jobs.submit("handover", Submission(SPEC, id="a")) == job
     with pytest.raises(IdConflict, match="a different job already has the id a"):
@@ -65,7 +65,7 @@ def test_concurrent_submissions_of_one_id_create_one_job(jobs: Jobs) -> None:
     assert len(set(numbers)) == 1
 
 
-def test_submit_all_is_atomic(jobs: Jobs) -> None:
+def test_submitting_a_batch_of_jobs_stores_all_of_them_or_none(jobs: Jobs) -> None:
     heard: list[str] = []
     jobs.on_submit(lambda job: heard.append(job.id))
     jobs.submit("event", Submission({"n": 2}, id="b"))

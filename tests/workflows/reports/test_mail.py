@@ -61,7 +61,7 @@ def password_file(folder: Path, password: str) -> str:
 
 @pytest.mark.parametrize("stage", ["RCPT", "DATA", "content"])
 @pytest.mark.parametrize("reply", ["450 try later", HANG_UP])
-def test_a_temporary_refusal_is_retried_and_does_not_delay_other_mail(database, mailbox, stage, reply):
+def test_mail_is_retried_after_a_temporary_smtp_error_without_delaying_other_mail(database, mailbox, stage, reply):
     mailbox.refusals[stage, ADA] = reply
     fail(database, ADA)
     fail(database, BOB)

@@ -205,7 +205,7 @@ def test_a_refused_recipient_delays_no_other_mail(database: Database) -> None:
     assert [mail["To"] for mail in mailbox.mails] == ["c@d.e"]
 
 
-def test_event_report_has_the_event_fields_and_its_mail_has_the_get_command() -> None:
+def test_rabbitmq_and_email_reports_about_an_event_job_identify_the_event_and_the_job() -> None:
     event = {"type": "new_assembly", "genome": "homo_sapiens", "uri": "mysql://ada:s3cret@db/x"}
     spec = {"event": event, "process": "dump_dna", "job": "21", "hive": "mysql://db/hive"}
     told = for_amqp(

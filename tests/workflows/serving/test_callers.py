@@ -41,7 +41,7 @@ async def with_tokens(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Ser
             yield service
 
 
-def test_lockd_roles_decide_who_can_read_submit_and_delete(tmp_path: Path) -> None:
+def test_handover_service_enforces_access_token_roles_for_reading_submitting_and_deleting(tmp_path: Path) -> None:
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     spec = {"srcUri": uri, "contact": "a@b.c", "comment": "x"}
 
@@ -221,7 +221,9 @@ def test_access_token_prefixes_limit_which_handovers_a_caller_can_submit_and_see
     run(go())
 
 
-def test_all_callers_are_refused_if_lockd_has_no_authentication(tmp_path: Path) -> None:
+def test_workflow_service_requiring_access_tokens_returns_401_if_lockd_has_authentication_disabled(
+    tmp_path: Path,
+) -> None:
     async def go() -> None:
         async with with_tokens(tmp_path) as service:
             answer = await call(service, "GET", "/v1/handovers", "ann")

@@ -184,7 +184,7 @@ def test_job_output_over_the_response_size_limit_is_omitted(service, http, stub)
     assert http.get("/jobs/list/large").json()["omitted"] == ["output"]
 
 
-def test_event_submission_response_omits_copies_of_the_event_beyond_its_size_limit(http, monkeypatch):
+def test_response_to_a_submitted_event_stops_repeating_the_event_for_each_job_at_the_size_limit(http, monkeypatch):
     monkeypatch.setattr(event_messages, "RESPONSE_BYTES", 1500)
     event = {"type": "new_assembly", "genome": "g", "genes": "x" * 1000}
     found = http.post("/v1/jobs", json={"event": event}).json()["jobs"]

@@ -93,7 +93,9 @@ def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., Non
     run(test)
 
 
-def test_if_running_refuse_returns_409_for_a_busy_genome(run: Callable[..., None]) -> None:
+def test_event_for_a_genome_with_an_unfinished_job_gets_409_if_the_caller_asks_not_to_queue(
+    run: Callable[..., None],
+) -> None:
     async def test(service: Service) -> None:
         event = {"type": "new_assembly", "genome": "homo_sapiens"}
         assert (await service.http.post("/v1/jobs", json={"event": event})).status_code == 200
@@ -103,7 +105,7 @@ def test_if_running_refuse_returns_409_for_a_busy_genome(run: Callable[..., None
     run(test)
 
 
-def test_job_is_addressed_by_process_and_id(run: Callable[..., None]) -> None:
+def test_event_service_serves_a_job_at_a_url_made_of_its_process_name_and_job_id(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         event = {"type": "new_assembly", "genome": "homo_sapiens"}
         first, _ = (await service.http.post("/v1/jobs", json={"event": event, "id": "e1"})).json()["jobs"]
@@ -152,7 +154,7 @@ def test_ehive_jobs_created_outside_lockd_are_listed_after_lockds_own_jobs(
     run(test)
 
 
-def test_list_succeeds_while_ehive_is_unreachable(run: Callable[..., None]) -> None:
+def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert (await service.http.get("/jobs/away")).json() == []
         answer = (await service.http.get("/v1/jobs", params={"process": "away"})).json()
@@ -167,7 +169,7 @@ def test_job_counts_use_the_state_names_of_the_event_api() -> None:
     assert (found["RUNNING"], sum(found.values())) == (2, len(State))
 
 
-def test_event_types_and_processes_are_listed(run: Callable[..., None]) -> None:
+def test_event_service_lists_its_event_types_and_the_processes_they_start(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert "new_assembly" in (await service.http.get("/events")).json()
         assert "dump_dna" in (await service.http.get("/processes")).json()

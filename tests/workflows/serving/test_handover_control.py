@@ -129,7 +129,7 @@ def test_a_retry_never_skips_datachecks_that_have_not_passed(site: Site) -> None
 @pytest.mark.parametrize(
     ("genes", "state", "checks"), [(3, State.SUCCEEDED, 1), (0, State.FAILED, 1), (4, State.SUCCEEDED, 2)]
 )
-def test_a_retry_repeats_a_copy_that_was_rolled_back(
+def test_retrying_a_rolled_back_handover_copies_the_database_again(
     site: Site, monkeypatch: pytest.MonkeyPatch, genes: int, state: State, checks: int
 ) -> None:
     def fail(*_arguments: object, **_options: object) -> None:

@@ -155,7 +155,7 @@ def test_handover_list_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> 
     run(go())
 
 
-def test_passwords_appear_in_no_answer(tmp_path: Path) -> None:
+def test_handover_api_responses_never_contain_database_passwords(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             uri = f"mysql://ann:{SECRET}@127.0.0.1:1/{samples.CORE}"

@@ -94,7 +94,11 @@ def test_workflow_web_ui_updates_the_cluster_health_when_a_node_goes_down(chromi
         expect(page.get_by_text("No handovers have been submitted yet.")).to_be_visible()
 
 
-def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Path, events: Events) -> None:  # noqa: F811
+def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
+    chromium: Browser,
+    tmp_path: Path,
+    events: Events,  # noqa: F811
+) -> None:
     with (
         started(tmp_path, kind="event", make=event_service(events)) as service,
         looking(chromium, url(service), viewport={"width": 390, "height": 844}) as page,
