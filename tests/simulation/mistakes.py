@@ -13,7 +13,7 @@ from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
 from lockd.machine.tables import RegistryEntry
 from lockd.machine.versions import IDENTITY
-from lockd.persistence.memory import MemoryStore
+from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.raft import codec
 from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import RolledBack, VotersDropped
@@ -235,6 +235,14 @@ class Mistakes:
                     self._counts["diverged"] += 1
                     self._sim._replace_disk(node)
                     break
+        elif not self._is_open:
+            for node in self._nodes:
+                if node.process.alive and node.replica.digests.is_outvoted and not node.replica.journal.joined:
+                    # It copied a diverged leader's state. It has no vote yet, so the cluster loses nothing.
+                    self._counts["diverged while joining"] += 1
+                    node.kill()
+                    node.disk.records, node.disk.snapshot_files = {}, MemorySnapshots()
+                    node.boot()
         self._world.later(0.3, self._watch_digests)
 
 
