@@ -37,6 +37,6 @@ def test_full_disk_is_reported_with_the_failed_write(tmp_path, system):
     assert write == f"{tmp_path} cannot be written: No space left on device"
 
 
-def test_slow_disk_is_reported_with_the_time_of_one_write(tmp_path, system, monkeypatch):
+def test_doctor_reports_a_slow_disk_with_its_fsync_latency(tmp_path, system, monkeypatch):
     monkeypatch.setattr(doctor, "time", Mock(monotonic=lambda: system.fsync.call_count * 0.5))
     assert problems(tmp_path) == [f"a synced write to {tmp_path} takes 500 ms"]

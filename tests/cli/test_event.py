@@ -131,7 +131,7 @@ def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(serv
     assert client.retry_job(*job)["status"] == "submitted"
 
 
-def test_event_get_still_shows_a_cancelled_job(service: Service) -> None:
+def test_job_cancelled_through_the_event_service_cli_is_shown_as_cancelled(service: Service) -> None:
     submitted = run(service, "submit", "new_assembly", "homo_sapiens")
     first, second = (line.split() for line in submitted.stdout.splitlines())
     assert run(service, "cancel", *first).stdout.startswith(f"{' '.join(first)}: cancelled")

@@ -111,7 +111,7 @@ def test_lost_lock_exits_75_after_the_terminal_hangs_up(node: FakeNode) -> None:
         assert terminal.ends_with() == 75
 
 
-def test_hangup_while_waiting_exits_130_without_a_usable_stderr(node: FakeNode) -> None:
+def test_run_exits_130_if_its_terminal_closes_while_it_waits_for_the_lock(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
         with on_a_terminal(node, *lockd_run("true")) as terminal:
@@ -210,7 +210,7 @@ def test_run_exits_75_if_another_users_command_outlives_the_lock(node: FakeNode)
 
 
 @pytest.mark.slow
-def test_stopped_command_is_terminated_if_renewal_fails(node: FakeNode) -> None:
+def test_run_terminates_a_command_suspended_by_sigstop_if_its_lock_cannot_be_renewed(node: FakeNode) -> None:
     script = f"trap 'exit 0' TERM; echo $$; kill -STOP $$; {ENDLESS}"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "3")) as process:
         command = psutil.Process(int(process.line()))

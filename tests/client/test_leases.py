@@ -110,7 +110,7 @@ def test_lease_is_renewed_only_while_progress_is_reported() -> None:
 
 
 @pytest.mark.parametrize(("time", "short"), [(0.0, False), (19.0, False), (19.1, True), (40.0, True)])
-def test_lease_is_expiring_with_less_than_a_third_of_its_ttl_left(time: float, short: bool) -> None:
+def test_lease_counts_as_about_to_expire_once_less_than_a_third_of_its_ttl_is_left(time: float, short: bool) -> None:
     assert lease().is_expiring(time) is short
 
 

@@ -47,7 +47,7 @@ def test_token_or_token_file_overrides_both_from_lower_priority_sources(tmp_path
     assert (settings.token, settings.token_file) == (TOKEN, None)
 
 
-def test_certificate_and_key_are_overridden_as_a_pair(tmp_path: Path) -> None:
+def test_client_certificate_and_key_must_come_from_the_same_source_of_settings(tmp_path: Path) -> None:
     environment = config(tmp_path, 'cacert = "ca"\ncert = "c"\nkey = "k"')
     settings = resolve(ClientArguments(cert="/a/c", key="/a/k"), environment)
     assert (settings.cacert, settings.cert, settings.key) == (tmp_path / "ca", Path("/a/c"), Path("/a/k"))

@@ -130,7 +130,7 @@ def test_strace_checker_rejects_a_response_sent_before_fsync_ends(late):
         check([ANSWER], {1: trace(**late)})
 
 
-def test_strace_checker_requires_fsync_on_a_quorum():
+def test_durability_check_fails_if_a_response_precedes_the_fsync_on_a_quorum():
     with pytest.raises(AssertionError, match=r"on the disks of \{1\}"):
         check([ANSWER], {1: trace(), 2: trace(sync_at=5.0), 3: []})
     check([ANSWER], {1: trace(), 2: trace(sync_at=3.2), 3: []})

@@ -67,7 +67,7 @@ def test_keep_alive_restarts_the_session_ttl(machine):
     assert machine.run(keep_alive(session)) == SessionEnded()
 
 
-def test_lock_holder_in_a_client_session_is_reported_with_the_sessions_lease(machine):
+def test_list_of_holders_shows_the_ttl_and_remaining_time_of_each_holders_session(machine):
     token = machine.hold("jobs", session=machine.session(1_000), agent="worker")
     machine.entry(at=400)
     (holder,) = machine.holders("jobs")

@@ -35,7 +35,7 @@ def definitions(descriptor: bytes) -> set[tuple[object, ...]]:
 
 
 @pytest.mark.parametrize("read", [go_descriptor, ruby_descriptor])
-def test_generated_client_code_defines_nothing_that_differs_from_the_proto_file(read) -> None:
+def test_generated_go_and_ruby_code_is_a_subset_of_the_proto_file(read) -> None:
     """The code may lack newer fields, so a change to lockd.proto does not require every language's tools."""
     generated = definitions(read())
     assert ("Mode", "SLOTS", lockd_pb2.SLOTS) in generated

@@ -11,7 +11,9 @@ from tests.support.cluster import ROOT
 RAFT, TESTS = Path(lockd.raft.__file__).parent, ROOT / "tests" / "raft"
 ROWS = re.findall(r"^\| (\d+) \|.*\| ([^|]+) \|$", (ROOT / "docs" / "engine.md").read_text(), re.MULTILINE)
 TESTED = {
-    int(number) for path in TESTS.glob("test_*.py") for number in re.findall(r"def test_(\d\d)_", path.read_text())
+    int(number)
+    for path in TESTS.glob("test_*.py")
+    for number in re.findall(r"def test_fault_(\d\d)_", path.read_text())
 }
 
 

@@ -11,7 +11,7 @@ def terms(cluster: Cluster) -> set[int]:
     return {member.replica.engine.term for member in cluster.alive}
 
 
-def test_21_without_a_pre_vote_a_node_that_hears_nobody_keeps_deposing_the_leader():
+def test_fault_21_without_a_pre_vote_a_node_that_hears_nobody_keeps_deposing_the_leader():
     cluster = started(version=BEFORE)
     deaf, (term,) = cluster.followers[0], terms(cluster)
     cluster.cut |= {(peer, deaf.id) for peer in cluster.members}
@@ -22,7 +22,7 @@ def test_21_without_a_pre_vote_a_node_that_hears_nobody_keeps_deposing_the_leade
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("fault", ["hears nobody", "does not hear the leader", "is cut off"])
-def test_21_a_node_with_a_broken_link_causes_no_election(size: int, fault: str):
+def test_fault_21_a_node_with_a_broken_link_causes_no_election(size: int, fault: str):
     cluster = started(size)
     leader, member, before = cluster.leader, cluster.followers[0], terms(cluster)
     if fault == "is cut off":

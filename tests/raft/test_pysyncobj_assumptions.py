@@ -147,6 +147,6 @@ def test_simulated_raft_run_does_not_depend_on_the_python_hash_seed():
     assert len(set(traces)) == 1
 
 
-def test_18_inet_ntop_still_works_after_importing_pysyncobj() -> None:
+def test_fault_18_inet_ntop_still_works_after_importing_pysyncobj() -> None:
     """PySyncObj replaces socket.inet_ntop when it is loaded."""
     assert socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, "0:0:0:0:0:0:0:1")) == "::1"

@@ -31,7 +31,7 @@ def fail(*args: object, **kwargs: object) -> None:
     raise ZeroDivisionError
 
 
-def test_11_pysyncobj_is_stuck_after_an_exception_in_apply(clock: ManualClock):
+def test_fault_11_pysyncobj_is_stuck_after_an_exception_in_apply(clock: ManualClock):
     plain = Plain(1, ())
     plain.wins(clock)
     plain.ticks(clock)
@@ -45,7 +45,7 @@ def test_11_pysyncobj_is_stuck_after_an_exception_in_apply(clock: ManualClock):
     assert plain.raftLastApplied == 2
 
 
-def test_11_lockd_stops_without_sending_after_an_exception_in_apply(monkeypatch: pytest.MonkeyPatch):
+def test_fault_11_lockd_stops_without_sending_after_an_exception_in_apply(monkeypatch: pytest.MonkeyPatch):
     cluster = Cluster()
     follower, leader = cluster.followers[0], cluster.leader
     cluster.do(range(2))
@@ -78,7 +78,7 @@ def test_11_lockd_stops_without_sending_after_an_exception_in_apply(monkeypatch:
     assert follower.replica.state.lock("lock7").holders
 
 
-def test_11_pysyncobj_applies_an_entry_twice_if_its_callback_raises(clock: ManualClock):
+def test_fault_11_pysyncobj_applies_an_entry_twice_if_its_callback_raises(clock: ManualClock):
     plain = Plain(1, ())
     plain.wins(clock)
     plain.command(b"once", callback=fail)
@@ -89,7 +89,7 @@ def test_11_pysyncobj_applies_an_entry_twice_if_its_callback_raises(clock: Manua
     assert [data for _, data in plain.applied] == [b"once", b"once"]
 
 
-def test_11_pysyncobj_never_fires_callbacks_of_entries_in_a_snapshot(clock: ManualClock, tmp_path: Path):
+def test_fault_11_pysyncobj_never_fires_callbacks_of_entries_in_a_snapshot(clock: ManualClock, tmp_path: Path):
     fired: list[object] = []
     hooks = snapshot_hooks((b"\x01", 49, 2), (b"\x01", 50, 2))
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **hooks)
@@ -102,7 +102,7 @@ def test_11_pysyncobj_never_fires_callbacks_of_entries_in_a_snapshot(clock: Manu
     assert fired == []
 
 
-def test_11_lockd_answers_a_call_whose_entry_arrived_in_a_snapshot():
+def test_fault_11_lockd_answers_a_call_whose_entry_arrived_in_a_snapshot():
     cluster = Cluster(compact_entries=10)
     leader, follower = cluster.leader, cluster.followers[0]
     cluster.do(range(3))
@@ -125,7 +125,7 @@ def test_11_lockd_answers_a_call_whose_entry_arrived_in_a_snapshot():
 # -- 12: forwarding
 
 
-def test_12_deposed_pysyncobj_leader_forwards_queued_commands_to_its_successor(clock: ManualClock):
+def test_fault_12_deposed_pysyncobj_leader_forwards_queued_commands_to_its_successor(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     plain.command(b"stamped in term 1")
@@ -135,7 +135,7 @@ def test_12_deposed_pysyncobj_leader_forwards_queued_commands_to_its_successor(c
     assert [(peer, message["type"]) for peer, message in plain.sends()] == [(2, "apply_command")]
 
 
-def test_12_pysyncobj_leader_appends_a_queued_command_in_a_later_term(clock: ManualClock):
+def test_fault_12_pysyncobj_leader_appends_a_queued_command_in_a_later_term(clock: ManualClock):
     plain = Plain(leaderFallbackTimeout=1.0)
     plain.wins(clock, 2)
     plain.command(b"stamped in term 1")
@@ -151,7 +151,7 @@ def test_12_pysyncobj_leader_appends_a_queued_command_in_a_later_term(clock: Man
     ]
 
 
-def test_12_lockd_neither_sends_nor_accepts_pysyncobjs_command_forwarding_messages(clock: ManualClock):
+def test_fault_12_lockd_neither_sends_nor_accepts_pysyncobjs_command_forwarding_messages(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.sends()
@@ -169,7 +169,7 @@ def test_12_lockd_neither_sends_nor_accepts_pysyncobjs_command_forwarding_messag
     assert ours.end == end
 
 
-def test_12_lockd_appends_each_entry_in_the_raft_term_in_which_it_was_built():
+def test_fault_12_lockd_appends_each_entry_in_the_raft_term_in_which_it_was_built():
     """Commands keep coming through every node while leaders are cut off and killed; each is done once."""
     cluster = Cluster(seed=3)
     proposals = []
@@ -200,7 +200,7 @@ def _acquiring(number: int) -> Any:
     return make
 
 
-def test_12_lost_proposal_is_resent():
+def test_fault_12_lost_proposal_is_resent():
     cluster = Cluster()
     cluster.settle()
     lost: list[Propose] = []
@@ -218,7 +218,7 @@ def test_12_lost_proposal_is_resent():
     assert len(lost) == 1
 
 
-def test_12_pysyncobj_command_waits_forever_without_a_leader(clock: ManualClock):
+def test_fault_12_pysyncobj_command_waits_forever_without_a_leader(clock: ManualClock):
     ended: list[object] = []
     plain = Plain(commandsWaitLeader=True)
     plain.command(b"x", callback=lambda result, error: ended.append(error))
@@ -228,7 +228,7 @@ def test_12_pysyncobj_command_waits_forever_without_a_leader(clock: ManualClock)
     assert ended == []
 
 
-def test_12_lockd_command_times_out_without_a_leader():
+def test_fault_12_lockd_command_times_out_without_a_leader():
     cluster = Cluster()
     cluster.settle()
     member = cluster.followers[0]
@@ -244,7 +244,7 @@ def test_12_lockd_command_times_out_without_a_leader():
 # -- 13: latency is polling
 
 
-def test_13_pysyncobj_delays_a_command_until_the_next_heartbeat(clock: ManualClock):
+def test_fault_13_pysyncobj_delays_a_command_until_the_next_heartbeat(clock: ManualClock):
     plain = Plain(appendEntriesUseBatch=True)
     plain.wins(clock, 2)
     plain.ticks(clock)
@@ -256,7 +256,7 @@ def test_13_pysyncobj_delays_a_command_until_the_next_heartbeat(clock: ManualClo
     assert plain.sends() != []
 
 
-def test_13_lockd_replicates_a_command_immediately(clock: ManualClock):
+def test_fault_13_lockd_replicates_a_command_immediately(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.ticks()
@@ -266,7 +266,7 @@ def test_13_lockd_replicates_a_command_immediately(clock: ManualClock):
     assert sent == [(2, index), (3, index)]
 
 
-def test_13_concurrent_commands_share_log_entries():
+def test_fault_13_concurrent_commands_are_batched_into_few_raft_log_entries():
     cluster = Cluster()
     leader = cluster.leader
     cluster.settle()
@@ -279,7 +279,7 @@ def test_13_concurrent_commands_share_log_entries():
 # -- 15: a leader that is cut off
 
 
-def test_15_partitioned_leader_steps_down_after_the_election_timeout(clock: ManualClock):
+def test_fault_15_partitioned_leader_steps_down_after_the_election_timeout(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 2)
     ours.wins(2)
@@ -296,7 +296,7 @@ def test_15_partitioned_leader_steps_down_after_the_election_timeout(clock: Manu
     assert plain._isLeader()
 
 
-def test_15_partitioned_leader_serves_no_reads():
+def test_fault_15_partitioned_leader_serves_no_reads():
     cluster = Cluster()
     cluster.do(range(2))
     old = cluster.leader
@@ -306,7 +306,7 @@ def test_15_partitioned_leader_serves_no_reads():
     assert isinstance(read.outcome, OutcomeUnknown)
 
 
-def test_15_pysyncobj_reapplies_entries_after_a_restart(clock: ManualClock, tmp_path: Path):
+def test_fault_15_pysyncobj_reapplies_entries_after_a_restart(clock: ManualClock, tmp_path: Path):
     journal = MemoryJournal()
     journal.getRaftCommitIndex = lambda: 3
     for each in [(b"\x01", 1, 0), *entries(2, 3, 1)]:
@@ -318,7 +318,7 @@ def test_15_pysyncobj_reapplies_entries_after_a_restart(clock: ManualClock, tmp_
     assert len(plain.applied) == len(again.applied) == 2
 
 
-def test_15_lockd_does_not_reapply_entries_after_a_restart(clock: ManualClock):
+def test_fault_15_lockd_does_not_reapply_entries_after_a_restart(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 4, 1), commit=3))
     ours.ticks()
@@ -330,7 +330,7 @@ def test_15_lockd_does_not_reapply_entries_after_a_restart(clock: ManualClock):
     assert [index for index, _, _ in again.applied] == [4, 5]
 
 
-def test_15_lockd_registers_no_replicated_methods(clock: ManualClock):
+def test_fault_15_lockd_registers_no_replicated_methods(clock: ManualClock):
     """A method added in an upgrade would renumber the plain library's commands."""
     assert Plain()._methodToID
     assert Ours(clock).engine._raft._methodToID == {}
@@ -339,7 +339,7 @@ def test_15_lockd_registers_no_replicated_methods(clock: ManualClock):
 # -- 16: leadership transfer
 
 
-def test_16_pysyncobj_refuses_a_leadership_transfer_while_an_entry_is_in_flight(clock: ManualClock):
+def test_fault_16_pysyncobj_refuses_a_leadership_transfer_while_an_entry_is_in_flight(clock: ManualClock):
     plain, told = Plain(), []
     plain.wins(clock, 2)
     plain.receives(2, acknowledgement(plain.end))
@@ -349,7 +349,7 @@ def test_16_pysyncobj_refuses_a_leadership_transfer_while_an_entry_is_in_flight(
     assert told == [FAIL_REASON.REQUEST_DENIED]
 
 
-def test_16_lockd_transfers_leadership_under_load():
+def test_fault_16_lockd_transfers_leadership_under_load():
     cluster = Cluster()
     leader = cluster.leader
     proposals: list[Proposal] = []
@@ -375,7 +375,7 @@ def _busy(member: Member, number: int) -> Proposal:
     return member.propose(_acquiring(number), timeout_s=30.0)
 
 
-def test_16_leadership_is_transferred_to_an_up_to_date_follower(clock: ManualClock):
+def test_fault_16_leadership_is_transferred_to_an_up_to_date_follower(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     assert not ours.engine.transfer_leadership(frozenset({2, 3}))
@@ -402,7 +402,7 @@ def heartbeats_keep_it_still(node: Plain | Ours, clock: ManualClock, seconds: in
 
 
 @pytest.mark.parametrize("kind", [Plain, Ours])
-def test_17_transfer_target_that_votes_for_another_node_starts_no_election(clock: ManualClock, kind: type):
+def test_fault_17_transfer_target_that_votes_for_another_node_starts_no_election(clock: ManualClock, kind: type):
     node: Plain | Ours = Plain() if kind is Plain else Ours(clock)
     node.receives(2, append(1, 1, 0, []))
     node.receives(2, {"type": "timeout_now", "term": 1})
@@ -411,7 +411,7 @@ def test_17_transfer_target_that_votes_for_another_node_starts_no_election(clock
     assert heartbeats_keep_it_still(node, clock, seconds=10) == (kind is Ours)
 
 
-def test_17_heartbeats_do_not_delay_the_election_of_a_transfer_target(clock: ManualClock):
+def test_fault_17_heartbeats_do_not_delay_the_election_of_a_transfer_target(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, []))
     ours.receives(2, {"type": "timeout_now", "term": 1})
@@ -423,7 +423,7 @@ def test_17_heartbeats_do_not_delay_the_election_of_a_transfer_target(clock: Man
 # -- 19: a stalled follower
 
 
-def test_19_pysyncobj_starts_an_election_right_after_a_pause(clock: ManualClock):
+def test_fault_19_pysyncobj_starts_an_election_right_after_a_pause(clock: ManualClock):
     plain = Plain()
     assert heartbeats_keep_it_still(plain, clock, 1)
     clock.go(5.0)
@@ -432,7 +432,7 @@ def test_19_pysyncobj_starts_an_election_right_after_a_pause(clock: ManualClock)
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-def test_19_lockd_does_not_depose_the_leader_after_a_pause(seed: int):
+def test_fault_19_lockd_does_not_depose_the_leader_after_a_pause(seed: int):
     cluster = Cluster(seed=seed)
     leader, follower = cluster.leader, cluster.followers[0]
     cluster.settle()
@@ -445,7 +445,7 @@ def test_19_lockd_does_not_depose_the_leader_after_a_pause(seed: int):
     assert (cluster.leader, leader.replica.engine.term) == (leader, term)
 
 
-def test_19_repeatedly_paused_nodes_still_elect_a_leader():
+def test_fault_19_repeatedly_paused_nodes_still_elect_a_leader():
     cluster = Cluster()
     leader, followers = cluster.leader, cluster.followers
     cluster.settle()
@@ -457,7 +457,7 @@ def test_19_repeatedly_paused_nodes_still_elect_a_leader():
     assert any(follower.replica.engine.is_leader for follower in followers)
 
 
-def test_19_paused_node_campaigns_at_once_if_the_leader_is_known_dead():
+def test_fault_19_paused_node_campaigns_at_once_if_the_leader_is_known_dead():
     cluster = Cluster()
     leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
     cluster.settle()

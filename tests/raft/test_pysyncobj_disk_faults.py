@@ -42,7 +42,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 # -- 2: nothing is ever synced, checked or refused
 
 
-def test_02_pysyncobj_never_syncs_to_disk(clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_fault_02_pysyncobj_never_syncs_to_disk(clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, refuse_call(f"os.{name}"))
     for kind in (FileJournal, ResizableFile):
@@ -55,7 +55,7 @@ def test_02_pysyncobj_never_syncs_to_disk(clock: ManualClock, tmp_path: Path, mo
     assert len(plain.applied) == 20
 
 
-def test_02_lockd_persists_votes_and_entries_before_acknowledging():
+def test_fault_02_lockd_persists_votes_and_entries_before_acknowledging():
     """Every acknowledgement and vote is on disk before it is sent, across elections, crashes and rejoins.
 
     A leader may send entries while it writes them, but they never differ from its log.
@@ -93,7 +93,7 @@ def test_02_lockd_persists_votes_and_entries_before_acknowledging():
     assert seen == {"append_entries", "next_node_idx", "pre_vote", "pre_vote_grant", "request_vote", "response_vote"}
 
 
-def test_02_pysyncobj_forgets_a_damaged_vote(clock: ManualClock, tmp_path: Path):
+def test_fault_02_pysyncobj_forgets_a_damaged_vote(clock: ManualClock, tmp_path: Path):
     file = str(tmp_path / "journal")
     plain = Plain(journalFile=file)
     plain.receives(2, {"type": "request_vote", "term": 7, "last_log_index": 9, "last_log_term": 0})
@@ -103,7 +103,7 @@ def test_02_pysyncobj_forgets_a_damaged_vote(clock: ManualClock, tmp_path: Path)
     assert (again.raftCurrentTerm, again.private("votedForNodeId")) == (0, None)
 
 
-def test_02_lockd_refuses_a_damaged_vote(clock: ManualClock):
+def test_fault_02_lockd_refuses_a_damaged_vote(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, {"type": "request_vote", "term": 7, "last_log_index": 9, "last_log_term": 0})
     ours.writes()
@@ -111,7 +111,7 @@ def test_02_lockd_refuses_a_damaged_vote(clock: ManualClock):
         Ours(clock, records={**ours.records(), b"h/vote": b"damaged"})
 
 
-def test_02_pysyncobj_reads_a_damaged_entry_and_lockd_refuses_it(clock: ManualClock, tmp_path: Path):
+def test_fault_02_pysyncobj_reads_a_damaged_entry_and_lockd_refuses_it(clock: ManualClock, tmp_path: Path):
     file = tmp_path / "journal"
     plain, ours = Plain(journalFile=str(file)), Ours(clock)
     for node in (plain, ours):
@@ -127,7 +127,7 @@ def test_02_pysyncobj_reads_a_damaged_entry_and_lockd_refuses_it(clock: ManualCl
 # -- 5: snapshots are installed unsafely
 
 
-def test_05_pysyncobj_leads_with_empty_state_after_a_damaged_snapshot(clock: ManualClock, tmp_path: Path):
+def test_fault_05_pysyncobj_leads_with_empty_state_after_a_damaged_snapshot(clock: ManualClock, tmp_path: Path):
     (tmp_path / "dump").write_bytes(b"damaged")
     plain = Plain(1, (), fullDumpFile=str(tmp_path / "dump"), **snapshot_hooks(None, None))
     plain.wins(clock)  # not even SystemExit gets out of the hook
@@ -137,7 +137,7 @@ def test_05_pysyncobj_leads_with_empty_state_after_a_damaged_snapshot(clock: Man
     assert plain.applied == []
 
 
-def test_05_lockd_refuses_damaged_stored_state(monkeypatch: pytest.MonkeyPatch):
+def test_fault_05_lockd_refuses_damaged_stored_state(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
     cluster = Cluster(1)
     cluster.do(range(3))
@@ -149,7 +149,7 @@ def test_05_lockd_refuses_damaged_stored_state(monkeypatch: pytest.MonkeyPatch):
         member.boot()
 
 
-def test_05_pysyncobj_acknowledges_stale_entries_after_a_failed_snapshot_load(clock: ManualClock, tmp_path: Path):
+def test_fault_05_pysyncobj_acknowledges_stale_entries_after_a_failed_snapshot_load(clock: ManualClock, tmp_path: Path):
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **snapshot_hooks(None, None))
     plain.receives(2, append(1, 1, 0, entries(2, 7, 1)))
     plain.sends()
@@ -157,7 +157,7 @@ def test_05_pysyncobj_acknowledges_stale_entries_after_a_failed_snapshot_load(cl
     assert plain.acknowledged() == 7  # entries of term 1, that the leader of term 2 never had
 
 
-def test_05_lockd_acknowledges_only_committed_entries_on_a_snapshot_offer():
+def test_fault_05_lockd_acknowledges_only_committed_entries_on_a_snapshot_offer():
     cluster = Cluster()
     cluster.do(range(5))
     cluster.settle()
@@ -192,7 +192,7 @@ def test_05_lockd_acknowledges_only_committed_entries_on_a_snapshot_offer():
     assert leader.replica.engine.is_leader
 
 
-def test_05_pysyncobj_rolls_back_to_an_older_snapshot(clock: ManualClock, tmp_path: Path):
+def test_fault_05_pysyncobj_rolls_back_to_an_older_snapshot(clock: ManualClock, tmp_path: Path):
     hooks = snapshot_hooks(entry(4, 1), entry(5, 1))
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **hooks)
     plain.receives(2, append(1, 1, 0, entries(2, 11, 1), commit=9))
@@ -202,7 +202,7 @@ def test_05_pysyncobj_rolls_back_to_an_older_snapshot(clock: ManualClock, tmp_pa
     assert (plain.end, plain.raftLastApplied) == (5, 5)
 
 
-def test_05_pysyncobj_stores_a_snapshot_with_a_missing_chunk(clock: ManualClock, tmp_path: Path):
+def test_fault_05_pysyncobj_stores_a_snapshot_with_a_missing_chunk(clock: ManualClock, tmp_path: Path):
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **snapshot_hooks(None, None))
     for chunk in ((b"begin", True, False), (b"end", False, False), (b"", False, True)):  # "middle" was lost
         plain.receives(2, snapshot_chunk(1, 1, chunk))
@@ -215,7 +215,7 @@ def test_05_pysyncobj_stores_a_snapshot_with_a_missing_chunk(clock: ManualClock,
 # -- 7: a crash between the dump and the log's truncation
 
 
-def test_07_pysyncobj_loses_its_log_tail_in_a_crash_during_compaction(clock: ManualClock, tmp_path: Path):
+def test_fault_07_pysyncobj_loses_its_log_tail_in_a_crash_during_compaction(clock: ManualClock, tmp_path: Path):
     files: Any = {"journalFile": str(tmp_path / "journal"), "fullDumpFile": str(tmp_path / "dump")}
     plain = Plain(**files)
     plain.receives(2, append(1, 1, 0, entries(2, 11, 1), commit=6))
@@ -229,7 +229,7 @@ def test_07_pysyncobj_loses_its_log_tail_in_a_crash_during_compaction(clock: Man
     assert again.end == 6
 
 
-def test_07_pysyncobj_leads_but_never_applies_if_its_snapshot_is_missing(clock: ManualClock):
+def test_fault_07_pysyncobj_leads_but_never_applies_if_its_snapshot_is_missing(clock: ManualClock):
     journal = MemoryJournal()
     for index in range(50, 60):
         journal.add(*entry(index, 1))
@@ -242,7 +242,7 @@ def test_07_pysyncobj_leads_but_never_applies_if_its_snapshot_is_missing(clock: 
     assert plain.applied == []
 
 
-def test_07_lockd_refuses_a_compacted_log_without_its_applied_index(clock: ManualClock):
+def test_fault_07_lockd_refuses_a_compacted_log_without_its_applied_index(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 59, 1), commit=50))
     ours.ticks()
@@ -253,7 +253,7 @@ def test_07_lockd_refuses_a_compacted_log_without_its_applied_index(clock: Manua
         Ours(clock, records=records)
 
 
-def test_07_lockd_loses_no_grant_in_a_crash_between_any_two_writes():
+def test_fault_07_lockd_loses_no_grant_in_a_crash_between_any_two_writes():
     """A single node compacts all the time; it is restarted from the disk as it was after each write."""
     cluster = Cluster(1, compact_entries=10)
     member = cluster.leader
@@ -295,7 +295,7 @@ def replayed(records: Mapping[bytes, bytes]) -> State:
 # -- 8: the dump hook
 
 
-def test_08_pysyncobj_replaces_a_good_snapshot_with_a_partial_one(clock: ManualClock, tmp_path: Path):
+def test_fault_08_pysyncobj_replaces_a_good_snapshot_with_a_partial_one(clock: ManualClock, tmp_path: Path):
     dump = tmp_path / "dump"
     hooks = snapshot_hooks(None, None) | {"serializer": lambda file, data: Path(file).write_text("half")}
     plain = Plain(1, (), fullDumpFile=str(dump), **hooks)  # a thread would go on writing
@@ -308,7 +308,7 @@ def test_08_pysyncobj_replaces_a_good_snapshot_with_a_partial_one(clock: ManualC
     assert dump.read_text() == "half"
 
 
-def test_08_pysyncobj_gives_a_snapshot_an_index_ahead_of_the_stored_state(clock: ManualClock, tmp_path: Path):
+def test_fault_08_pysyncobj_gives_a_snapshot_an_index_ahead_of_the_stored_state(clock: ManualClock, tmp_path: Path):
     labels = []
     hooks = snapshot_hooks(None, None) | {"serializer": lambda file, data: labels.append(data[0][1])}
     plain = Plain(1, (), fullDumpFile=str(tmp_path / "dump"), **hooks)
@@ -322,7 +322,9 @@ def test_08_pysyncobj_gives_a_snapshot_an_index_ahead_of_the_stored_state(clock:
     assert labels == [written + 1]
 
 
-def test_08_pysyncobj_forks_to_write_a_snapshot(clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_fault_08_pysyncobj_forks_to_write_a_snapshot(
+    clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
     forks: list[int] = []
 
     def fork() -> int:
@@ -339,7 +341,7 @@ def test_08_pysyncobj_forks_to_write_a_snapshot(clock: ManualClock, tmp_path: Pa
     assert len(forks) == 1
 
 
-def test_08_lockd_snapshot_matches_the_state_at_its_index(monkeypatch: pytest.MonkeyPatch):
+def test_fault_08_lockd_snapshot_matches_the_state_at_its_index(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(os, "fork", refuse_call("os.fork"))
     cluster = Cluster(compact_entries=10)
     leader, follower = cluster.leader, cluster.followers[0]
@@ -362,7 +364,7 @@ def test_08_lockd_snapshot_matches_the_state_at_its_index(monkeypatch: pytest.Mo
 # -- 9: the leader counts itself before its own sync
 
 
-def test_09_single_pysyncobj_node_commits_without_waiting_for_the_disk(clock: ManualClock):
+def test_fault_09_single_pysyncobj_node_commits_without_waiting_for_the_disk(clock: ManualClock):
     plain = Plain(1, ())
     plain.wins(clock)
     plain.command(b"x")
@@ -372,7 +374,7 @@ def test_09_single_pysyncobj_node_commits_without_waiting_for_the_disk(clock: Ma
     assert plain.applied == [(3, b"x")]
 
 
-def test_09_pysyncobj_leader_counts_its_unwritten_entry_toward_quorum(clock: ManualClock):
+def test_fault_09_pysyncobj_leader_counts_its_unwritten_entry_toward_quorum(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     plain.command(b"x")
@@ -383,7 +385,7 @@ def test_09_pysyncobj_leader_counts_its_unwritten_entry_toward_quorum(clock: Man
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_09_lockd_leader_counts_toward_quorum_only_after_its_own_write(size: int):
+def test_fault_09_lockd_leader_counts_toward_quorum_only_after_its_own_write(size: int):
     """A follower may store the entry first. The leader counts towards the quorum only after its own sync."""
     cluster = Cluster(size)
     leader = cluster.leader
@@ -402,7 +404,7 @@ def test_09_lockd_leader_counts_toward_quorum_only_after_its_own_write(size: int
     cluster.until(lambda: proposal.outcome is not None)
 
 
-def test_09_pysyncobj_applies_without_quorum_if_its_commit_index_exceeds_the_log(clock: ManualClock):
+def test_fault_09_pysyncobj_applies_without_quorum_if_its_commit_index_exceeds_the_log(clock: ManualClock):
     journal = MemoryJournal()
     journal.getRaftCommitIndex = lambda: 50
     plain = Plain(journal=journal)
@@ -413,7 +415,7 @@ def test_09_pysyncobj_applies_without_quorum_if_its_commit_index_exceeds_the_log
     assert set(plain.private("raftMatchIndex").values()) == {0}
 
 
-def test_09_lockd_refuses_a_commit_index_beyond_the_log(clock: ManualClock):
+def test_fault_09_lockd_refuses_a_commit_index_beyond_the_log(clock: ManualClock):
     ours = Ours(clock)
     ours.writes()
     with pytest.raises(JournalCorrupt, match="the commit index 50 lies beyond the log's end, 1"):

@@ -64,7 +64,7 @@ class Poller:
 # -- 1: unauthenticated pickles
 
 
-def test_01_pysyncobj_runs_code_from_an_unauthenticated_frame(clock: ManualClock, is_owned):
+def test_fault_01_pysyncobj_runs_code_from_an_unauthenticated_frame(clock: ManualClock, is_owned):
     here, there = socket.socketpair()
     here.setblocking(False)
     poller = Poller()
@@ -76,7 +76,7 @@ def test_01_pysyncobj_runs_code_from_an_unauthenticated_frame(clock: ManualClock
     assert receiver.recvRandKey is None  # without any authentication
 
 
-def test_01_lockd_drops_a_frame_with_a_pickle(clock: ManualClock, is_owned):
+def test_fault_01_lockd_drops_a_frame_with_a_pickle(clock: ManualClock, is_owned):
     cluster = Cluster()
     follower = cluster.followers[0]
     follower.process.call(follower.replica.on_frame, cluster.leader.id, 99, pickle.dumps(Evil()))
@@ -85,7 +85,7 @@ def test_01_lockd_drops_a_frame_with_a_pickle(clock: ManualClock, is_owned):
     assert follower.process.alive
 
 
-def test_01_pysyncobj_serves_unauthenticated_connections():
+def test_fault_01_pysyncobj_serves_unauthenticated_connections():
     class Unbound(TCPTransport):  # type: ignore[misc]
         ready = True
 
@@ -108,7 +108,7 @@ def test_01_pysyncobj_serves_unauthenticated_connections():
     assert len(node.readonlyNodes) == 1  # it gets the whole log from now on
 
 
-def test_01_pysyncobj_runs_code_from_a_log_entry(clock: ManualClock, is_owned):
+def test_fault_01_pysyncobj_runs_code_from_a_log_entry(clock: ManualClock, is_owned):
     plain = Plain()
     forged = b"\x00" + pickle.dumps((0, (Evil(),)), 2)
     plain.receives(2, append(1, 1, 0, [(forged, 2, 1)], commit=2))
@@ -116,7 +116,7 @@ def test_01_pysyncobj_runs_code_from_a_log_entry(clock: ManualClock, is_owned):
     assert is_owned()
 
 
-def test_01_lockd_does_not_unpickle_log_entries(clock: ManualClock, is_owned):
+def test_fault_01_lockd_does_not_unpickle_log_entries(clock: ManualClock, is_owned):
     ours = Ours(clock)
     forged = pickle.dumps((0, (Evil(),)), 2)
     ours.receives(2, append(1, 1, 0, [(b"\x00" + forged, 2, 1)], commit=2))
@@ -125,14 +125,14 @@ def test_01_lockd_does_not_unpickle_log_entries(clock: ManualClock, is_owned):
     assert not is_owned()
 
 
-def test_01_pysyncobj_adds_a_member_from_a_forged_entry(clock: ManualClock):
+def test_fault_01_pysyncobj_adds_a_member_from_a_forged_entry(clock: ManualClock):
     plain = Plain(dynamicMembershipChange=False)
     plain.receives(2, append(1, 1, 0, [(MEMBERSHIP, 2, 1)], commit=2))
     plain.ticks(clock)
     assert Node(9) in plain.otherNodes
 
 
-def test_01_pysyncobj_applies_an_entry_twice_after_a_forged_version_entry(clock: ManualClock):
+def test_fault_01_pysyncobj_applies_an_entry_twice_after_a_forged_version_entry(clock: ManualClock):
     plain = Plain()
     plain.receives(2, append(1, 1, 0, [(VERSION, 2, 1), entry(3, 1)], commit=3))
     plain.ticks(clock, 5)
@@ -140,7 +140,7 @@ def test_01_pysyncobj_applies_an_entry_twice_after_a_forged_version_entry(clock:
 
 
 @pytest.mark.parametrize("forged", [MEMBERSHIP, VERSION, b"", b"\x01more"])
-def test_01_lockd_rejects_unsupported_entry_kinds_from_peers(clock: ManualClock, forged: bytes):
+def test_fault_01_lockd_rejects_unsupported_entry_kinds_from_peers(clock: ManualClock, forged: bytes):
     frame = pb.Envelope(term=1, sequence=1)
     frame.append_entries.CopyFrom(pb.AppendEntries(prev_index=1, commit_index=2))
     frame.append_entries.entries.add(index=2, term=1, data=forged)
@@ -148,7 +148,7 @@ def test_01_lockd_rejects_unsupported_entry_kinds_from_peers(clock: ManualClock,
         peer_messages.decode(frame.SerializeToString())
 
 
-def test_01_lockd_stops_at_an_unsupported_entry_kind_in_its_log(clock: ManualClock):
+def test_fault_01_lockd_stops_at_an_unsupported_entry_kind_in_its_log(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, [(MEMBERSHIP, 2, 1)], commit=2))
     with pytest.raises(Fatal, match="entry 2 is of a kind that lockd never writes"):
@@ -156,7 +156,7 @@ def test_01_lockd_stops_at_an_unsupported_entry_kind_in_its_log(clock: ManualClo
     assert ours.engine._raft.otherNodes == {Node(2), Node(3)}
 
 
-def test_01_lockd_never_uses_pickle(monkeypatch: pytest.MonkeyPatch):
+def test_fault_01_lockd_never_uses_pickle(monkeypatch: pytest.MonkeyPatch):
     for name in ("loads", "load", "dumps", "dump", "_loads", "_load"):
         monkeypatch.setattr(pickle, name, refuse_call(f"pickle.{name}"))
     cluster = Cluster(compact_entries=20)
@@ -169,7 +169,7 @@ def test_01_lockd_never_uses_pickle(monkeypatch: pytest.MonkeyPatch):
     cluster.settle()
 
 
-def test_01_lockd_raises_a_fatal_error_if_pysyncobj_tries_to_unpickle_data(clock: ManualClock):
+def test_fault_01_lockd_raises_a_fatal_error_if_pysyncobj_tries_to_unpickle_data(clock: ManualClock):
     with Ours(clock).engine._context, pytest.raises(Fatal, match="tried to use pickle"):
         library.pickle.loads(b"")
 
@@ -178,7 +178,7 @@ def test_01_lockd_raises_a_fatal_error_if_pysyncobj_tries_to_unpickle_data(clock
 
 
 @pytest.mark.parametrize("message", [append(1, 4, 1, []), append(1, 1, 0, entries(2, 2, 1))])
-def test_03_heartbeat_or_resend_of_earlier_entries_does_not_truncate_the_log(clock: ManualClock, message):
+def test_fault_03_heartbeat_or_resend_of_earlier_entries_does_not_truncate_the_log(clock: ManualClock, message):
     plain, ours = Plain(), Ours(clock)
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 7, 1)))
@@ -188,7 +188,7 @@ def test_03_heartbeat_or_resend_of_earlier_entries_does_not_truncate_the_log(clo
     assert ours.end == 7
 
 
-def test_03_log_is_truncated_at_the_first_conflict_with_a_later_leader(clock: ManualClock):
+def test_fault_03_log_is_truncated_at_the_first_conflict_with_a_later_leader(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 7, 1), commit=3))
     ours.receives(3, append(2, 3, 1, entries(4, 4, 1) + entries(5, 6, 2), commit=3))
@@ -199,7 +199,7 @@ def test_03_log_is_truncated_at_the_first_conflict_with_a_later_leader(clock: Ma
 # -- 4: acknowledgements carry no term
 
 
-def test_04_an_acknowledgement_of_an_earlier_term_commits_nothing(clock: ManualClock):
+def test_fault_04_an_acknowledgement_of_an_earlier_term_commits_nothing(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 3)
     ours.wins(3)
@@ -216,7 +216,7 @@ def test_04_an_acknowledgement_of_an_earlier_term_commits_nothing(clock: ManualC
     assert ours.commit == 2
 
 
-def test_04_acknowledgement_beyond_the_end_of_the_log_is_ignored(clock: ManualClock):
+def test_fault_04_acknowledgement_beyond_the_end_of_the_log_is_ignored(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 3)
     ours.wins(3)
@@ -229,7 +229,7 @@ def test_04_acknowledgement_beyond_the_end_of_the_log_is_ignored(clock: ManualCl
 # -- 6: a message without a position
 
 
-def test_06_message_without_a_log_position_commits_no_entries(clock: ManualClock):
+def test_fault_06_message_without_a_log_position_commits_no_entries(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 7, 1)))
@@ -240,7 +240,7 @@ def test_06_message_without_a_log_position_commits_no_entries(clock: ManualClock
     assert (ours.commit, ours.applied) == (1, [])
 
 
-def test_06_a_leader_that_compacted_does_not_commit_a_followers_stale_tail():
+def test_fault_06_a_leader_that_compacted_does_not_commit_a_followers_stale_tail():
     """A follower has a dead leader's entries that no other node has, and the new leader has compacted past them."""
     cluster = Cluster(compact_entries=20)
     cluster.do(range(3))
@@ -259,7 +259,7 @@ def test_06_a_leader_that_compacted_does_not_commit_a_followers_stale_tail():
 # -- 10: votes are counted, not attributed; two changes of membership at once
 
 
-def test_10_duplicate_vote_is_counted_once(clock: ManualClock):
+def test_fault_10_duplicate_vote_is_counted_once(clock: ManualClock):
     plain, ours = Plain(1, (2, 3, 4, 5)), Ours(clock, 1, (2, 3, 4, 5))
     plain.wins(clock, 2, 2)
     ours.wins(2, 2)
@@ -269,7 +269,7 @@ def test_10_duplicate_vote_is_counted_once(clock: ManualClock):
     assert ours.engine.is_leader
 
 
-def test_10_vote_from_an_earlier_term_is_not_counted(clock: ManualClock):
+def test_fault_10_vote_from_an_earlier_term_is_not_counted(clock: ManualClock):
     ours = Ours(clock, 1, (2, 3, 4, 5))
     ours.wins(2)
     ours.receives(3, vote(ours.engine.term - 1))
@@ -277,7 +277,7 @@ def test_10_vote_from_an_earlier_term_is_not_counted(clock: ManualClock):
     assert not ours.engine.is_leader
 
 
-def test_10_pysyncobj_adds_two_members_at_once_and_lockd_disables_that_api(clock: ManualClock):
+def test_fault_10_pysyncobj_adds_two_members_at_once_and_lockd_disables_that_api(clock: ManualClock):
     plain, ours = Plain(dynamicMembershipChange=True), Ours(clock)
     plain.wins(clock, 2)
     plain.receives(2, acknowledgement(plain.end))
@@ -308,13 +308,13 @@ def chunks_that_raise(clock: ManualClock, size: int) -> list[str]:
     return raised
 
 
-def test_14_pysyncobj_raises_on_receiving_an_entry_of_about_128_kib(clock: ManualClock):
+def test_fault_14_pysyncobj_raises_on_receiving_an_entry_of_about_128_kib(clock: ManualClock):
     assert chunks_that_raise(clock, 131_000) == []
     assert chunks_that_raise(clock, 131_072) != []
 
 
 @pytest.mark.parametrize("size", [65_535, 65_536, 131_072, adapter.ENTRY_BYTES_MAX - 1])
-def test_14_large_entry_is_sent_in_one_message(clock: ManualClock, size: int):
+def test_fault_14_large_entry_is_sent_in_one_message(clock: ManualClock, size: int):
     leader, follower = Ours(clock, 1, (2,)), Ours(clock, 2, (1,))
     leader.wins(2)
     leader.sends()
@@ -326,7 +326,7 @@ def test_14_large_entry_is_sent_in_one_message(clock: ManualClock, size: int):
     assert follower.log == leader.log
 
 
-def test_14_oversized_entry_is_refused_before_it_is_appended(clock: ManualClock):
+def test_fault_14_oversized_entry_is_refused_before_it_is_appended(clock: ManualClock):
     leader = Ours(clock)
     leader.wins(2)
     with pytest.raises(Fatal, match="the limit is"):
@@ -334,7 +334,7 @@ def test_14_oversized_entry_is_refused_before_it_is_appended(clock: ManualClock)
     assert leader.end == 2
 
 
-def test_14_pysyncobj_never_repairs_a_follower_with_a_longer_compacted_log(clock: ManualClock):
+def test_fault_14_pysyncobj_never_repairs_a_follower_with_a_longer_compacted_log(clock: ManualClock):
     """The follower's log begins above the leader's position and ends above the leader's end."""
     journal = MemoryJournal()
     for index in range(6, 13):
@@ -349,7 +349,7 @@ def test_14_pysyncobj_never_repairs_a_follower_with_a_longer_compacted_log(clock
     assert follower.log[-1] == (12, 1)
 
 
-def test_14_lockd_repairs_a_follower_with_a_longer_compacted_log(clock: ManualClock):
+def test_fault_14_lockd_repairs_a_follower_with_a_longer_compacted_log(clock: ManualClock):
     leader, follower = Ours(clock, 3, (1, 2)), Ours(clock, 2, (1, 3))
     follower.receives(1, append(1, 1, 0, entries(2, 12, 1), commit=7))
     follower.ticks()
@@ -366,7 +366,7 @@ def test_14_lockd_repairs_a_follower_with_a_longer_compacted_log(clock: ManualCl
     assert leader.engine.match_index(2) == leader.end
 
 
-def test_14_leader_caps_next_index_at_the_end_of_its_log(clock: ManualClock):
+def test_fault_14_leader_caps_next_index_at_the_end_of_its_log(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.sends()
@@ -391,7 +391,7 @@ def exchange(leader: Plain | Ours, follower: Plain | Ours, clock: ManualClock) -
     return positions[-1]
 
 
-def test_14_entries_applied_per_tick_are_limited_by_count(clock: ManualClock):
+def test_fault_14_entries_applied_per_tick_are_limited_by_count(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     backlog = 1 + 3 * adapter.APPLY_PER_TICK
     for node in (plain, ours):
@@ -405,7 +405,7 @@ def test_14_entries_applied_per_tick_are_limited_by_count(clock: ManualClock):
     assert len(ours.applied) == backlog - 1
 
 
-def test_14_entries_applied_per_tick_are_limited_by_time(clock: ManualClock, monkeypatch: pytest.MonkeyPatch):
+def test_fault_14_entries_applied_per_tick_are_limited_by_time(clock: ManualClock, monkeypatch: pytest.MonkeyPatch):
     ours = Ours(clock)
     monkeypatch.setattr(ours.engine, "_apply", lambda *_: clock.go(0.6 * adapter.APPLY_S_PER_TICK))
     ours.receives(2, append(1, 1, 0, entries(2, 20, 1), commit=20))

@@ -28,7 +28,7 @@ def ahead(clock: ManualClock) -> Ours:
     return ours
 
 
-def test_20_pysyncobj_resends_entries_in_flight(clock: ManualClock):
+def test_fault_20_pysyncobj_resends_entries_in_flight(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     for _ in range(4):
@@ -40,14 +40,14 @@ def test_20_pysyncobj_resends_entries_in_flight(clock: ManualClock):
     assert indices(plain.sends(), 2) == [4, 5, 6]
 
 
-def test_20_lockd_sends_each_entry_once(ahead: Ours):
+def test_fault_20_lockd_sends_each_entry_once(ahead: Ours):
     for index in (2, 3, 4):
         ahead.receives(2, acknowledgement(index))
     ahead.ticks(200)
     assert (indices(ahead.sends(), 2), ahead.commit) == ([], 4)
 
 
-def test_20_lost_entries_are_resent_when_the_follower_asks(ahead: Ours):
+def test_fault_20_lost_entries_are_resent_when_the_follower_asks(ahead: Ours):
     ahead.receives(2, acknowledgement(3))
     ahead.receives(2, {**acknowledgement(3), "success": False, "reset": True})
     assert indices(ahead.sends(), 2) == [4, 5, 6]

@@ -65,7 +65,7 @@ def test_client_partitioned_from_one_test_server_can_reach_the_next_test_server(
             assert lock.lost.is_set()
 
 
-def test_lock_left_by_a_test_cannot_release_a_later_hold_with_the_same_fencing_token(shared):
+def test_lock_object_from_an_earlier_test_server_cannot_release_a_lock_on_the_next_one(shared):
     with InProcessLockd():
         left = shared.lock("stock")
         left.acquire()

@@ -96,7 +96,7 @@ def test_invalid_event_lookup_files_are_refused_without_showing_a_password(load,
     assert "S3cret" not in str(refusal.value)
 
 
-def test_missing_lookup_file_error_describes_the_expected_content(tmp_path):
+def test_error_for_a_missing_event_lookup_json_says_that_it_must_define_the_event_types(tmp_path):
     with pytest.raises(
         ConfigError, match=r"event_lookup.json: the file: does not exist; it must define the event types"
     ):
