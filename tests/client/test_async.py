@@ -32,6 +32,8 @@ def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
     def run(body: Body) -> None:
         async def main() -> None:
             async with connected(request.param) as (node, client), timeouts.timeout(30):
+                if "client_clock" in request.fixturenames:
+                    await request.getfixturevalue("client_clock").connect(client)
                 await body(node, client)
 
         asyncio.run(main())

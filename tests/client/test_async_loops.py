@@ -246,6 +246,7 @@ def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(
     node.streams = streams
 
     async def main() -> None:
+        await client_clock.connect(client)
         async with client.lock("a", ttl=2) as lock:
             node.before.append(node.hang)
             client_clock.advance(0.7)

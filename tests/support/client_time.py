@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from lockd_client import AsyncLockdClient
 from lockd_client import clock as lease_clock
 from lockd_client._core import leases
 from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
@@ -57,6 +58,15 @@ class ClientClock:
             yield
         finally:
             self.advance(0)
+
+    async def connect(self, client: AsyncLockdClient) -> None:
+        """Connects an asyncio client in real time.
+
+        grpc.aio can lose the status with which a node refuses streams. The client then retries after a backoff, which
+        would never end while the clock stands still.
+        """
+        with self.running():
+            await client.is_locked("unused")
 
     def _stop_at(self, moment: float) -> None:
         self._read = lambda: moment
