@@ -115,7 +115,8 @@ def test_importing_the_client_loads_no_optional_dependency():
 def test_only_client_adapter_modules_import_client_adapter_modules():
     modules, importers = {f"lockd_client.{name}" for name in IN_PLACE_OF_OTHERS}, []
     for path in [*python_files("pyclient/lockd_client"), *python_files("lockd")]:
-        if not IN_PLACE_OF_OTHERS & {path.stem, path.parent.name}:
+        text = path.read_text()
+        if not IN_PLACE_OF_OTHERS & {path.stem, path.parent.name} and any(name in text for name in IN_PLACE_OF_OTHERS):
             importers += [place(path, line) for line, name in lines_of_imports(path) if name in modules]
     assert importers == []
 

@@ -53,6 +53,7 @@ def test_no_catch_all_exception_handler_swallows_the_error():
     swallowed = [
         place(path, handler.lineno)
         for path in product_files()
+        if re.search(r"Exception\b|except:", path.read_text())
         for handler in ast.walk(tree(path))
         if isinstance(handler, ast.ExceptHandler) and catches_all(handler) and not passes_on(handler)
     ]
