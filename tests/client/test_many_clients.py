@@ -609,9 +609,11 @@ def test_overloaded_client_keeps_its_connection_despite_slow_responses() -> None
 
 
 @pytest.mark.parametrize("ttl", [3, 6, 10, 30])
-def test_client_on_an_overloaded_event_loop_keeps_its_lock_when_its_node_stops_responding(ttl: int) -> None:
+def test_client_on_an_overloaded_event_loop_fails_over_from_a_hung_node_and_keeps_its_lock(ttl: int) -> None:
     client = Client()
     lease = client.hold(ttl)
-    client.response_s[client.node] = SILENT
+    hung = client.node
+    client.response_s[hung] = SILENT
     run_lagging(client, 2 * ttl)
-    assert not lease.is_lost
+    assert client.node != hung
+    assert not lease.has_expired(client.time)

@@ -32,9 +32,11 @@ def test_overdue_lease_expires_before_the_commands_of_the_same_log_entry_run(mac
 
 
 def test_lease_ttl_starts_when_the_lock_is_granted(machine):
-    machine.run(lock("jobs", ttl_ms=1_000), at=700)
+    token = machine.hold("jobs")
+    machine.wait("jobs", ttl_ms=1_000)
+    machine.run(unlock(token), at=700)
     assert ended(machine.entry(at=1_700)) == []
-    assert len(ended(machine.entry(at=1_701))) == 1
+    assert ended(machine.entry(at=1_701)) == [token + 1]
 
 
 def test_log_entry_with_an_older_timestamp_does_not_move_the_cluster_clock_back(machine):

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from lockd.persistence.errors import StoreClosed
-from lockd.persistence.leveldb import OFFLOAD_RECORDS
+from lockd.persistence.leveldb import NUMBERED, OFFLOAD_RECORDS
 from lockd.persistence.memory import MemoryStore
 from lockd.persistence.open_store import open_store
 from lockd.persistence.store import Store
@@ -246,7 +246,7 @@ def test_store_reopens_with_all_records_after_concurrent_writes(tmp_path: Path):
     again.close()
 
 
-def test_leveldb_store_bookkeeping_does_not_grow_without_bound_across_writes_and_restarts(
+def test_leveldb_store_keeps_only_the_newest_write_batch_numbers_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("lockd.persistence.leveldb.WINDOW", 10)
@@ -255,7 +255,11 @@ def test_leveldb_store_bookkeeping_does_not_grow_without_bound_across_writes_and
         for number in range(7):
             write(store, {b"%d" % number: os.urandom(8)})
         store.close()
-        assert len(bookkeeping(tmp_path)) == 1 + min(10, 1 + 7 * rounds)
+        keys = bookkeeping(tmp_path)
+        numbers = [int.from_bytes(key.removeprefix(NUMBERED)) for key in keys if key.startswith(NUMBERED)]
+        newest = 1 + 7 * rounds  # Creating the store writes the first batch.
+        assert numbers == list(range(1, newest + 1))[-10:]
+        assert len(keys) == len(numbers) + 1  # The only other key holds the store's identity.
 
 
 def bookkeeping(path: Path) -> list[bytes]:

@@ -66,7 +66,7 @@ def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
     assert task[0].cancelled()
 
 
-def test_follower_resends_a_waiting_lock_request_again_if_the_leader_does_not_answer(cluster: Cluster):
+def test_follower_resends_a_waiting_lock_request_until_the_leader_answers(cluster: Cluster):
     """A snapshot may have skipped the call's answer, and the resent command may be lost too."""
     follower = cluster.followers[0]
     start(cluster.leader, 1)
@@ -82,6 +82,9 @@ def test_follower_resends_a_waiting_lock_request_again_if_the_leader_does_not_an
     (command,) = queued.commands.values()
     assert [one.commands for one in calls.take_unsent(leader, 1000.0)] == [[command]]
     assert [one.commands for one in calls.take_unsent(leader, 1001.0)] == [[command]]  # the first was lost
+    calls.answer_all([Answer(command.call, done[0])])
+    assert calls.take_unsent(leader, 1002.0) == []
+    assert len(calls) == 1  # The call is still waiting for the lock.
 
 
 def test_follower_resends_pending_calls_in_limited_batches_but_keep_alives_at_once(cluster: Cluster):

@@ -126,12 +126,18 @@ def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
     assert list(script.state.iterdir()) == []
 
 
-def test_cluster_script_fails_with_the_log_of_a_node_that_exits_unexpectedly(script):
+def test_cluster_script_stops_the_other_nodes_and_prints_the_log_of_a_node_that_fails(script):
     (script.state / "node2.fails").touch()
     script.start()
     assert script.code() == 1
     assert "node 2 ended by itself with exit code 1" in script.output()
     assert "    no disk" in script.output()
+    survivors = [
+        each for each in psutil.process_iter(["cmdline"]) if str(script.python) in (each.info["cmdline"] or ())
+    ]
+    for node in survivors:
+        node.kill()
+    assert not survivors
 
 
 def test_cluster_script_kills_a_node_that_does_not_stop(script):

@@ -52,7 +52,10 @@ def test_handover_service_enforces_access_token_roles_for_reading_submitting_and
                 assert (await call(service, "POST", "/v1/handovers", name, json=spec)).status_code == submit
             (found,) = (await call(service, "GET", "/v1/handovers", "eve")).json()["handovers"]
             assert found["submittedBy"] == "ann"
-            assert (await call(service, "DELETE", f"/v1/handovers/{found['token']}", "eve")).status_code == 403
+            path = f"/v1/handovers/{found['token']}"
+            for name, delete, look in (("eve", 403, 200), ("ann", 200, 404)):
+                assert (await call(service, "DELETE", path, name)).status_code == delete
+                assert (await call(service, "GET", path, name)).status_code == look
             status = (await call(service, "GET", "/v1/status", "eve")).json()
             assert (status["identity"], status["callerRole"]) == ("eve", "READ")
 
