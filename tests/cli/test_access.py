@@ -75,6 +75,7 @@ def test_commands_accept_credentials_from_options_and_the_environment(
     assert OTHER not in wrong.stderr
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_watch_command_authenticates_with_an_access_token_file(
     guarded: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
@@ -291,6 +292,7 @@ def test_token_create_suggests_revoking_if_the_secret_cannot_be_printed(node: Fa
     assert "token 1 was created, but its secret could not be written. To revoke it:\nlockd token revoke 1\n" in err
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_token_create_reports_an_unknown_outcome(node: FakeNode) -> None:
     node.guard.access.after += [Fail(grpc.StatusCode.UNAVAILABLE)] * 1000
     lost = run(node, "token", "create", "ci", "--role", "read", "--timeout", "3")

@@ -33,6 +33,7 @@ def test_cli_maps_grpc_errors_to_exit_codes_and_messages(node: FakeNode, step: F
     assert result.stderr.startswith("lockd: ")
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_unknown_outcome_exits_75(node: FakeNode) -> None:
     node.after.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 1000)
     assert run(node, "lock", "a", "--timeout", "2").exit_code == 75

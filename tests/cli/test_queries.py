@@ -217,6 +217,7 @@ def test_wait_command_notices_a_free_lock_even_if_the_event_was_lost_to_compacti
         assert process.end() == (0, "", "")
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_exits_1_after_its_timeout(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     late = run(node, "wait", "a", "--timeout", "0.2", "-o", "json")

@@ -13,7 +13,7 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.support.client_time import ClientClock
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 BROKE_OFF = Fail(grpc.StatusCode.UNAVAILABLE)
 
@@ -23,7 +23,7 @@ Body = Callable[[FakeNode, AsyncLockdClient], Awaitable[None]]
 @asynccontextmanager
 async def connected(streams: bool) -> AsyncIterator[tuple[FakeNode, AsyncLockdClient]]:
     with FakeNode(streams=streams) as node:
-        async with AsyncLockdClient(port=node.port) as client:
+        async with AsyncLockdClient(port=node.port, timeout=TIMEOUT_S) as client:
             yield node, client
 
 
@@ -31,7 +31,7 @@ async def connected(streams: bool) -> AsyncIterator[tuple[FakeNode, AsyncLockdCl
 def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
     def run(body: Body) -> None:
         async def main() -> None:
-            async with connected(request.param) as (node, client), timeouts.timeout(30):
+            async with connected(request.param) as (node, client), timeouts.timeout(TIMEOUT_S):
                 if "client_clock" in request.fixturenames:
                     await request.getfixturevalue("client_clock").connect(client)
                 await body(node, client)
@@ -41,6 +41,7 @@ def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
     return run
 
 
+@pytest.mark.usefixtures("client_clock")
 def test_lock_is_held_inside_its_block_and_released_afterwards(run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=30) as lock:
@@ -161,10 +162,11 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(run: Callable[[Body], None
     run(body)
 
 
-def test_lock_is_renewed_in_the_background(run: Callable[[Body], None]) -> None:
+def test_lock_is_renewed_in_the_background(run: Callable[[Body], None], client_clock: ClientClock) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:
-            await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3)
+            with client_clock.running():
+                await async_eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3)
             lock.check()
 
     run(body)

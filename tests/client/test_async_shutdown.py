@@ -146,6 +146,7 @@ def test_closed_client_rejects_calls_and_does_not_block_shutdown(node: FakeNode,
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:
@@ -157,6 +158,7 @@ def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Call
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_expiry_is_reported_after_other_tasks_are_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock, told = client.lock("a", ttl=0.5, auto_renew=False), asyncio.Event()
@@ -229,6 +231,7 @@ def test_call_succeeds_no_matter_when_background_tasks_are_cancelled(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock = client.lock("a", ttl=1)

@@ -334,6 +334,7 @@ def test_errors_survive_pickling() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
+@pytest.mark.usefixtures("stall_free_clock")
 def test_client_recovers_after_hitting_the_thread_limit(monkeypatch: pytest.MonkeyPatch, streams: bool) -> None:
     """A container may be at its thread limit while the client reconnects, and gRPC needs threads for that."""
     start, failed = threading.Thread.start, list[str]()

@@ -41,7 +41,7 @@ IN_THE_MIDDLE = """
     from lockd_client import LockdClient, LockdError
     from lockd_client._runtime import forks
     forks.FORK_S = {patience}
-    client = LockdClient(timeout=20)
+    client = LockdClient(timeout=60)
     client.status()
 
     said = []

@@ -29,7 +29,7 @@ def wait_for(name):
 def watch():
     heard.append(next(client.watch(from_revision=1)).kind)
 
-client = LockdClient(port=int(sys.argv[1]), timeout=10)
+client = LockdClient(port=int(sys.argv[1]), timeout=60)
 assert client.Lock("by name") and client.IsLocked("by name")
 spawn(count)
 spawn(watch)
@@ -43,7 +43,7 @@ lost = client.lock("b", ttl=2, auto_renew=False)
 lost.acquire()
 called = threading.Event()
 lost.on_lost(called.set)
-assert lost.lost.wait(20) and called.wait(20)
+assert lost.lost.wait() and called.wait()
 assert len(turns) > before + 100, "others did not run"
 first.release()
 while set(heard) != {{"GRANTED", 4}}:

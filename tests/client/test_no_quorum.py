@@ -13,6 +13,8 @@ from lockd_client.proto import lockd_pb2
 from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
 
+pytestmark = pytest.mark.usefixtures("stall_free_clock")
+
 
 @pytest.fixture
 def node() -> Iterator[FakeNode]:

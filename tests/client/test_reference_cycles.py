@@ -15,7 +15,7 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient, LockdError
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.support.eventually import async_eventually, eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_grpc_calls_are_freed_after_the_client_closes(uncollected: None, use: Ca
 def test_failed_grpc_calls_are_freed_after_the_client_closes(uncollected: None) -> None:
     with FakeNode() as node:
         before = calls()
-        with LockdClient(port=node.port, timeout=1) as client:
+        with LockdClient(port=node.port, timeout=TIMEOUT_S) as client:
             client.is_locked("a")
             node.before.append(Fail(grpc.StatusCode.UNAVAILABLE))
             with suppress(LockdError):

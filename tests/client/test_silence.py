@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
+from unittest.mock import patch
 
 import pytest
 
@@ -12,6 +13,7 @@ from lockd_client._rpc import channels
 from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
+from tests.support.client_time import ClientClock
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 from tests.support.proxy import Proxy
 
@@ -25,6 +27,14 @@ def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
     options = tuple((name, quick.get(name, value)) for name, value in channels.OPTIONS)
     assert set(quick) < {name for name, _ in options}
     monkeypatch.setattr(channels, "OPTIONS", options)
+
+
+@pytest.fixture
+def stall_free_system_clock() -> Iterator[None]:
+    """Hides stalls from the client. Unlike under `stall_free_clock`, the client still passes its timeouts to gRPC."""
+    clock = ClientClock()
+    with clock.running(), patch("lockd_client.clock._SYSTEM.read", clock.read):
+        yield
 
 
 @pytest.fixture(params=[True, False], ids=["stream", "unary"])
@@ -78,6 +88,7 @@ def test_release_succeeds_after_the_connection_goes_silent(node: FakeNode, proxy
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_renewals_continue_after_the_connection_goes_silent(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=6)
     lock.acquire()
@@ -122,6 +133,7 @@ def test_client_with_a_short_timeout_recovers_from_a_silent_connection(proxy: Pr
         eventually(lambda: is_answered(lambda: client.is_locked("a")))
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:
         assert client.Lock("a")
@@ -132,6 +144,7 @@ def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy
         assert client.IsLocked("a")
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_status_requests_for_a_specific_node_succeed_again_after_its_connection_hangs(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:
         endpoint = f"127.0.0.1:{proxy.port}"
@@ -152,6 +165,7 @@ def test_watch_resumes_after_the_connection_goes_silent(node: FakeNode, proxy: P
     assert next(events).wants == (("b", Mode.EXCLUSIVE),)
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_asyncio_client_recovers_from_a_silent_connection(node: FakeNode, proxy: Proxy) -> None:
     async def main() -> None:
         async with AsyncLockdClient(port=proxy.port, timeout=TIMEOUT_S) as client, timeouts.timeout(2 * TIMEOUT_S):

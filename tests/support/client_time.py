@@ -3,6 +3,7 @@
 They are for tests against a fake node or real processes. `lockd.testing` has a manual clock of its own.
 """
 
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,6 +17,36 @@ from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
 
 LONG_TTL_S = 2 * TIMEOUT_S
 """A TTL that no test reaches."""
+
+TICK_S = 0.05
+
+
+@contextmanager
+def stall_free_time() -> Iterator[Callable[[], float]]:
+    """Provides a function that returns the seconds since the block began, without the time that the process stalled.
+
+    A thread ticks in the background, and the time never gets more than two ticks ahead of it.
+    """
+    last_tick = (0.0, time.monotonic())
+    done = threading.Event()
+
+    def sample() -> tuple[float, float]:
+        elapsed, ticked = last_tick
+        now = time.monotonic()
+        return elapsed + min(now - ticked, 2 * TICK_S), now
+
+    def tick() -> None:
+        nonlocal last_tick
+        while not done.wait(TICK_S):
+            last_tick = sample()
+
+    ticker = threading.Thread(target=tick, name="test-clock", daemon=True)
+    ticker.start()
+    try:
+        yield lambda: sample()[0]
+    finally:
+        done.set()
+        ticker.join()
 
 
 class ClientClock:
@@ -44,20 +75,21 @@ class ClientClock:
 
     @contextmanager
     def running(self, *, after: Callable[[], object] = lambda: True) -> Iterator[None]:
-        """Follows real time within the block, from the moment at which the condition `after` first holds."""
+        """Follows real time within the block, except for stalls, from the moment at which `after` first holds."""
         base = self.read()
         starts: list[float] = []
 
         def read() -> float:
             if not starts and after():
-                starts.append(time.monotonic())
-            return base + time.monotonic() - starts[0] if starts else base
+                starts.append(elapsed())
+            return base + elapsed() - starts[0] if starts else base
 
-        self._read: Callable[[], float] = read
-        try:
-            yield
-        finally:
-            self.advance(0)
+        with stall_free_time() as elapsed:
+            self._read: Callable[[], float] = read
+            try:
+                yield
+            finally:
+                self.advance(0)
 
     async def connect(self, client: AsyncLockdClient) -> None:
         """Connects an asyncio client in real time.
@@ -79,6 +111,16 @@ def client_clock() -> Iterator[ClientClock]:
     lease_clock._use_source(clock)
     yield clock
     lease_clock._use_source(None)
+
+
+@pytest.fixture
+def stall_free_clock(client_clock: ClientClock) -> Iterator[None]:
+    """Makes all clients in this process follow real time, except for stalls. Unlike a stopped clock, it ends backoffs.
+
+    As under any test clock, the client enforces its timeouts itself and passes none to gRPC.
+    """
+    with client_clock.running():
+        yield
 
 
 @pytest.fixture

@@ -138,6 +138,7 @@ def test_job_is_told_to_retry_if_its_own_earlier_request_got_the_lock_without_it
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_job_locks_can_be_closed_while_lockd_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
         job_locks = JobLocks(client, "handover:a", lambda: None)
