@@ -11,9 +11,13 @@ from tests.cli.command import FOLDERS
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
+from tests.support.client_time import LONG_TTL_S
 from tests.support.eventually import eventually
 
 ENDLESS = "while :; do sleep 0.05; done"
+
+RENEWS_OFTEN = f"from lockd_client._core import leases; leases.RENEWALS_PER_TTL = {LONG_TTL_S}; {MAIN}"
+"""A program that runs `lockd`, and renews a lease of LONG_TTL_S every second."""
 
 
 def is_alive(pid: int) -> bool:
@@ -41,6 +45,11 @@ def lockd_run(script: str, *options: str) -> tuple[str, ...]:
     return run_of(("sh", "-c", script), *options)
 
 
+def renewing_run(script: str, *options: str) -> tuple[str, ...]:
+    """Returns a `lockd run` command that renews its lock every second, with a TTL that outlasts any stall."""
+    return run_of(("sh", "-c", script), "--ttl", str(LONG_TTL_S), *options, code=RENEWS_OFTEN)
+
+
 def run_of(command: tuple[str, ...], *options: str, code: str = MAIN) -> tuple[str, ...]:
     return (sys.executable, "-c", code, "run", "a", *options, "--", *command)
 
@@ -58,7 +67,7 @@ def renews_from_now_on(node: FakeNode) -> bool:
 def of_another_user(script: str) -> tuple[str, ...]:
     """Returns a `lockd run` command that runs a script as another user, and lacks the right to signal it."""
     becomes = ("setpriv", f"--reuid={NOBODY}", "--clear-groups", "sh", "-c", script)
-    return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", "3"))
+    return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", str(LONG_TTL_S), code=RENEWS_OFTEN))
 
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="root alone becomes another user")

@@ -12,7 +12,7 @@ import pytest
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import NOWHERE, Process, Started, run
-from tests.cli.running import ENDLESS, is_alive, on_a_terminal, quoted, shell
+from tests.cli.running import ENDLESS, is_alive, on_a_terminal, quoted, renewing_run, shell
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -222,7 +222,8 @@ def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
 
 
 def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
-    with starts(node, ENDLESS, "--ttl", "3", trap="'' TERM") as process:
+    with Started(node, *renewing_run(f"trap '' TERM; echo; {ENDLESS}")) as process:
+        process.line()
         token = node.holds["a"].token
         node.state.events.append(
             lockd_pb2.Event(

@@ -27,6 +27,7 @@ from tests.cli.running import (
     on_a_terminal,
     quoted,
     redirected,
+    renewing_run,
     renews_from_now_on,
     run_of,
     shell,
@@ -58,7 +59,7 @@ def test_a_terminal_that_hangs_up_ends_the_command(node: FakeNode, tmp_path: Pat
 def test_command_that_ignores_sighup_holds_the_lock_until_it_exits(node: FakeNode, tmp_path: Path, first: str) -> None:
     end, said = tmp_path / "end", tmp_path / "said"
     script = f"trap '' HUP; echo ready; until [ -e {end} ]; do sleep 0.05; done; exit 5"
-    with on_a_terminal(node, *redirected(lockd_run(script, "--ttl", "6"), f"2>{said}", first)) as terminal:
+    with on_a_terminal(node, *redirected(renewing_run(script), f"2>{said}", first)) as terminal:
         terminal.sees("ready")
         terminal.hang_up()
         assert renews_from_now_on(node)
@@ -104,7 +105,7 @@ def test_run_under_nohup_keeps_waiting_after_a_hangup(node: FakeNode, tmp_path: 
 
 @pytest.mark.slow
 def test_lost_lock_exits_75_after_the_terminal_hangs_up(node: FakeNode) -> None:
-    with on_a_terminal(node, *lockd_run(f"trap '' HUP; echo ready; {ENDLESS}", "--ttl", "3")) as terminal:
+    with on_a_terminal(node, *renewing_run(f"trap '' HUP; echo ready; {ENDLESS}")) as terminal:
         terminal.sees("ready")
         terminal.hang_up()
         node.lose(node.holds["a"].token)

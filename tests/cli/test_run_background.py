@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from tests.cli.command import Started
-from tests.cli.running import lockd_run, on_a_terminal, renews_from_now_on, run_of
+from tests.cli.running import lockd_run, on_a_terminal, renewing_run, renews_from_now_on, run_of
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.processes import has_ended
@@ -48,7 +48,7 @@ def says_what_it_waits_for(process: Started) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("script", WHERE.values(), ids=WHERE)
 def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, end: Path, script: str) -> None:
-    with Started(node, *lockd_run(f"{script} exit 3", "--ttl", "3")) as process:
+    with Started(node, *renewing_run(f"{script} exit 3")) as process:
         said = says_what_it_waits_for(process)
         assert said.startswith("lockd: sh exited and left ")
         assert "a is held until " in said
@@ -126,7 +126,7 @@ def test_ctrl_c_ends_background_processes(node: FakeNode, end: Path) -> None:
 @pytest.mark.slow
 def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None:
     script = f"trap '' TERM; timeout 60 sh -c '{UNTIL_TOLD}' & ({UNTIL_TOLD}) & exit 0"
-    with Started(node, *lockd_run(script, "--ttl", "3")) as process:
+    with Started(node, *renewing_run(script)) as process:
         says_what_it_waits_for(process)
         left = rest(process)
         assert len(left) >= 3
@@ -139,7 +139,7 @@ def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None
 @pytest.mark.slow
 def test_run_kills_a_child_in_another_process_group_if_the_lock_is_lost(node: FakeNode, end: Path) -> None:
     """This also holds while the command is still running."""
-    with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'", "--ttl", "3")) as process:
+    with Started(node, *renewing_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'")) as process:
         process.line()
         everything = rest(process)
         node.lose(node.holds["a"].token)
@@ -154,7 +154,7 @@ def test_run_kills_an_awaited_child_in_another_unix_session_if_the_lock_is_lost(
 ) -> None:
     """su and sudo run their command this way."""
     script = f"setsid --wait sh -c 'echo; ({UNTIL_TOLD}) & wait'"
-    with Started(node, *lockd_run(script, "--ttl", "3", *options)) as process:
+    with Started(node, *renewing_run(script, *options)) as process:
         process.line()
         everything = rest(process)
         node.lose(node.holds["a"].token)

@@ -17,6 +17,7 @@ from tests.cli.running import (
     of_another_user,
     quoted,
     redirected,
+    renewing_run,
     renews_from_now_on,
     run_of,
     shell,
@@ -116,7 +117,7 @@ def test_ctrl_z_on_lockd_run_stops_a_child_in_another_unix_session(node: FakeNod
 def test_lockd_run_keeps_renewing_the_lock_while_its_child_process_is_suspended(node: FakeNode, end: Path) -> None:
     """A debugger stops and continues only the command, without involving `lockd run`."""
     with shell(node) as terminal:
-        terminal.type(quoted(lockd_run(until(end) + '; echo "do"ne', "--ttl", "6")) + "\n")
+        terminal.type(quoted(renewing_run(until(end) + '; echo "do"ne')) + "\n")
         command, run = processes(end)
         command.send_signal(signal.SIGSTOP)
         eventually(lambda: is_stopped(command))
@@ -193,7 +194,7 @@ def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: Fa
 
 
 def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Path) -> None:
-    run = redirected(lockd_run(until(end), "--ttl", "3"), "", 'trap "" TSTP; ')
+    run = redirected(renewing_run(until(end)), "", 'trap "" TSTP; ')
     with shell(node) as terminal:
         terminal.type(quoted(run) + " | cat\n")
         processes(end)
