@@ -16,7 +16,7 @@ from tests.support.servers import serving
 HOST = "127.0.0.1"
 ANSWER_WITHIN_S = 2.0
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")
-ZOOKEEPER_TICK_MS = 200  # sessions live 2 to 20 ticks
+ZOOKEEPER_TICK_MS = 200  # sessions live at least 2 ticks
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ def zookeeper_server() -> Iterator[Peer]:
         folder = Path(name)
         (folder / "zoo.cfg").write_text(
             f"tickTime={ZOOKEEPER_TICK_MS}\ndataDir={folder}/data\nclientPort={port}\nclientPortAddress={HOST}\n"
-            "admin.enableServer=false\nmaxClientCnxns=0\nforceSync=no\n"
+            "admin.enableServer=false\nmaxClientCnxns=0\nforceSync=no\nmaxSessionTimeout=600000\n"
         )
         machine = [java, "-Xmx128m", "-XX:TieredStopAtLevel=1", "-cp", str(ZOOKEEPER_JAR)]
         program = ["org.apache.zookeeper.server.quorum.QuorumPeerMain", str(folder / "zoo.cfg")]

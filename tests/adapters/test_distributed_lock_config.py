@@ -38,7 +38,7 @@ from lockd_client.distributed_lock.servers import Refused, Server
 from tests.adapters.distributed_lock_user import User
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
 from tests.support.cluster import ROOT, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 VARIABLE = "ISF_DISTRIBUTED_LOCK_CONFIG"
@@ -87,9 +87,9 @@ def test_get_locking_client_returns_a_client_of_the_configured_backend(tmp_path:
     with running(tmp_path, size=1) as cluster, zookeeper_server() as zookeeper:
         node = cluster.nodes[1]
         for entry, kind in [
-            ({"type": "lockd", "config": {"host": "127.0.0.1", "port": node.port, "timeout": 5}}, LockdClient),
+            ({"type": "lockd", "config": {"host": "127.0.0.1", "port": node.port, "timeout": TIMEOUT_S}}, LockdClient),
             ({"type": "lockd", "config": {"endpoints": [f"127.0.0.1:{free_port()}", node.endpoint]}}, LockdClient),
-            (redis_at(one_redis.port, socket_timeout=1), redis.Redis),
+            (redis_at(one_redis.port, socket_timeout=TIMEOUT_S), redis.Redis),
             ({"type": "zookeeper", "config": {"hosts": f"localhost:{zookeeper.port}"}}, KazooClient),
             ({"type": "zookeeper", "config": {"hosts": "localhost", "port": zookeeper.port}}, KazooClient),
             (FILE, type(None)),

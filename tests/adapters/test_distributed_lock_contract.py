@@ -16,13 +16,15 @@ from lockd_client.distributed_lock import get_lock, get_locking_server, get_read
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.adapters.distributed_lock_user import User
 from tests.adapters.peers import redis_server, zookeeper_server
+from tests.support.client_time import LONG_TTL_S
 from tests.support.cluster import running
 from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
 REFUSED_S = 0.4  # the wait of a process that should not get the lock
-OUTLASTED_S = 5.0  # longer than the leases and sessions of these tests last without renewal
+SHORT_TTL_S = 2
+OUTLASTED_S = 5.0  # longer than a lease or session of SHORT_TTL_S lasts without renewal
 PROCESSES = 4
 ROUNDS = 12
 
@@ -48,6 +50,11 @@ class Backend:
         """Starts a process that uses this backend, for a single test."""
         return user_of(self.entry, self.folder)
 
+    def user_with_a_short_ttl(self) -> User:
+        """Starts a process whose locks expire soon after it stops renewing them."""
+        short = {key: SHORT_TTL_S for key in ("ttl", "timeout") if key in self.config}
+        return user_of({"type": self.kind, "config": self.config | short}, self.folder)
+
 
 def user_of(entry: dict[str, Any], folder: Path) -> User:
     file = folder / "locking.yml"
@@ -57,18 +64,18 @@ def user_of(entry: dict[str, Any], folder: Path) -> User:
 
 @pytest.fixture(scope="module", params=["lockd", "redis", "zookeeper", "file"])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Any]]:
-    """Starts each backend in turn, with short leases and sessions."""
+    """Starts each backend in turn, with leases and sessions that outlast any stall."""
     with ExitStack() as stack:
         match request.param:
             case "lockd":
                 cluster = stack.enter_context(running(tmp_path_factory.mktemp("lockd"), size=1))
-                yield "lockd", {"endpoints": cluster.endpoints(), "ttl": 2}
+                yield "lockd", {"endpoints": cluster.endpoints(), "ttl": LONG_TTL_S}
             case "redis":
                 redis = stack.enter_context(redis_server())
-                yield "redis", {"host": redis.host, "port": redis.port, "ttl": 2}
+                yield "redis", {"host": redis.host, "port": redis.port, "ttl": LONG_TTL_S}
             case "zookeeper":
                 zookeeper = stack.enter_context(zookeeper_server())
-                yield "zookeeper", {"hosts": zookeeper.host, "port": zookeeper.port, "timeout": 2}
+                yield "zookeeper", {"hosts": zookeeper.host, "port": zookeeper.port, "timeout": LONG_TTL_S}
             case _:
                 yield "file", {}
 
@@ -185,7 +192,7 @@ def test_readers_in_one_process_release_independently(backend: Backend, first: U
 @pytest.mark.parametrize("kind", ["read", "write"])
 def test_lock_can_be_acquired_after_its_holder_is_killed(backend: Backend, first: User, kind: str) -> None:
     name = backend.name("killed")
-    with backend.user() as holder:
+    with backend.user_with_a_short_ttl() as holder:
         assert holder.acquire(name, kind) is True
         holder.kill()
         assert first.acquire(name, timeout=TIMEOUT_S) is True
@@ -193,7 +200,7 @@ def test_lock_can_be_acquired_after_its_holder_is_killed(backend: Backend, first
 
 def test_killed_waiter_does_not_block_others(backend: Backend, first: User, second: User) -> None:
     name = backend.name("killed waiting")
-    with backend.user() as waiting:
+    with backend.user_with_a_short_ttl() as waiting:
         assert first.acquire(name) is True
         waiting.ask("acquire", name=name, kind="lock", timeout=None)
         waiting.kill()
@@ -214,7 +221,7 @@ def test_interrupted_waiter_does_not_block_others(backend: Backend, first: User,
 def test_holder_paused_past_its_ttl_gets_lock_lost(backend: Backend, first: User) -> None:
     """The file backend is an exception, because its locks do not expire."""
     name = backend.name("stood still")
-    with backend.user() as holder:
+    with backend.user_with_a_short_ttl() as holder:
         assert holder.acquire(name) is True
         holder.send(signal.SIGSTOP)
         is_let_in = first.acquire(name, timeout=REFUSED_S if backend.kind == "file" else TIMEOUT_S)
@@ -255,7 +262,7 @@ def test_forked_child_neither_holds_nor_can_release_its_parents_lock(backend: Ba
 def test_forked_child_can_acquire_after_its_parent_releases(backend: Backend) -> None:
     """The child then excludes its parent until it releases the lock or exits."""
     name = backend.name("after the fork")
-    with backend.user() as parent:
+    with backend.user_with_a_short_ttl() as parent:
         assert parent.acquire(name) is True
         assert parent.call("in_a_fork_after_release", name=name) == [True, False]
         assert parent.acquire(name, timeout=TIMEOUT_S) is True
@@ -298,7 +305,7 @@ def test_two_lock_objects_with_the_same_name_exclude_each_other(backend: Backend
 
 def test_unreferenced_lock_stays_held_until_its_process_exits(backend: Backend, first: User) -> None:
     name = backend.name("forgotten")
-    with backend.user() as holder:
+    with backend.user_with_a_short_ttl() as holder:
         assert holder.call("acquire_and_forget", name=name) is True
         assert first.acquire(name, timeout=OUTLASTED_S) is False
     assert first.acquire(name, timeout=TIMEOUT_S) is True

@@ -17,6 +17,7 @@ from lockd_client.distributed_lock import get_lock, get_locking_client, update_c
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import TTL_S
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
+from tests.support.client_time import LONG_TTL_S
 from tests.support.eventually import TIMEOUT_S, eventually
 
 
@@ -29,7 +30,7 @@ def _as_in_a_new_process() -> Iterator[None]:
 @pytest.fixture
 def one_redis() -> Iterator[Peer]:
     with redis_server() as peer:
-        use_redis(peer, ttl=1)
+        use_redis(peer, ttl=LONG_TTL_S)
         yield peer
 
 
@@ -54,7 +55,7 @@ def expire(client: KazooClient, peer: Peer) -> None:
 
 def test_deleted_redis_key_raises_lock_lost(one_redis: Peer, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
-    with pytest.raises(LockLost, match=r"x: it was not renewed for 1\.0 s, or its key was deleted"), lock:
+    with pytest.raises(LockLost, match=f"x: it was not renewed for {LONG_TTL_S} s, or its key was deleted"), lock:
         assert get_locking_client().delete(lock.name) == 1
     with pytest.raises(NotOwned):
         lock.release()

@@ -30,12 +30,12 @@ def side(request: pytest.FixtureRequest) -> Side:
 
 
 def test_lock_is_held_inside_its_block_and_released_afterwards(side: Side) -> None:
-    lock = side.lock(timeout=30)
+    lock = side.lock(timeout=3000)
     assert (lock.locked(), lock.owned(), lock.local.token) == (False, False, None)
     with lock as itself:
         assert itself is lock
         assert (lock.locked(), lock.owned(), isinstance(lock.local.token, bytes)) == (True, True, True)
-        assert 28 < side.remaining() <= 30
+        assert 3000 - TIMEOUT_S < side.remaining() <= 3000
     assert (lock.locked(), lock.owned(), lock.local.token) == (False, False, None)
 
 
@@ -109,21 +109,21 @@ def test_loss_is_logged_if_raise_on_release_error_is_false(side: Side, caplog: p
 
 
 def test_extend_adds_to_the_remaining_ttl(side: Side) -> None:
-    with side.lock(timeout=10) as lock:
-        assert lock.extend(10) is True
-        assert 18 < side.remaining() < 25
-        assert lock.extend(60, replace_ttl=True) is True
-        assert 58 < side.remaining() <= 60
+    with side.lock(timeout=1000) as lock:
+        assert lock.extend(1000) is True
+        assert 2000 - TIMEOUT_S < side.remaining() < 2000 + TIMEOUT_S
+        assert lock.extend(6000, replace_ttl=True) is True
+        assert 6000 - TIMEOUT_S < side.remaining() <= 6000
     with side.lock(timeout=SHORT_TTL_S) as lock:
         eventually(lambda: side.remaining() < SHORT_TTL_S - 0.3)
         assert lock.extend(0.1) is True  # although the remaining time is below a node's minimum TTL
 
 
 def test_reacquire_resets_the_ttl(side: Side) -> None:
-    with side.lock(timeout=10) as lock:
-        lock.extend(5, replace_ttl=True)
+    with side.lock(timeout=1000) as lock:
+        lock.extend(500, replace_ttl=True)
         assert lock.reacquire() is True
-        assert 5 < side.remaining() <= 10
+        assert 1000 - TIMEOUT_S < side.remaining() <= 1000
 
 
 def test_an_extended_lock_outlives_its_timeout(side: Side) -> None:

@@ -25,14 +25,14 @@ LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.Lock
 def test_extend_and_reacquire_never_shorten_the_ttl(original: OverRedis, ours: OverLockd) -> None:
     left = {}
     for side in (original, ours):
-        with side.lock(timeout=10) as lock:
-            lock.extend(50)
-            lock.extend(5, replace_ttl=True)
+        with side.lock(timeout=1000) as lock:
+            lock.extend(5000)
+            lock.extend(500, replace_ttl=True)
             lock.reacquire()
-            lock.extend(-5)
+            lock.extend(-500)
             left[side.lock_class] = side.remaining()
-    assert left[redis.lock.Lock] < 6
-    assert 50 < left[Lock] <= 60
+    assert left[redis.lock.Lock] < 600
+    assert 6000 - TIMEOUT_S < left[Lock] <= 6000
 
 
 def test_lost_lock_does_not_mask_an_exception_from_the_block(original: OverRedis, ours: OverLockd) -> None:

@@ -269,6 +269,7 @@ def test_stopping_a_tooz_coordinator_releases_its_locks_and_group_leadership(url
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_tooz_coordinator_can_be_stopped_while_the_cluster_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:
         url = f"lockd://{cluster.nodes[1].endpoint}?timeout=1&lock_timeout=600"
@@ -353,12 +354,12 @@ def test_url_without_a_host_uses_lockd_endpoints(url: str, monkeypatch: pytest.M
 
 
 def test_url_options_set_the_namespace_and_lock_timeout(url: str, client: LockdClient) -> None:
-    with started(f"{url}?timeout=5&namespace=app&membership_timeout=9") as coordinator:
-        assert coordinator.lock_timeout == 5
+    with started(f"{url}?timeout=500&namespace=app&membership_timeout=900") as coordinator:
+        assert coordinator.lock_timeout == 500
         with coordinator.get_lock(b"a"):
-            assert client.holders("app/locks/a")[0].ttl == 5
-    with started(f"{url}?timeout=5&lock_timeout=7.5", lock_timeout=8) as coordinator:
-        assert coordinator.lock_timeout == 8
+            assert client.holders("app/locks/a")[0].ttl == 500
+    with started(f"{url}?timeout=500&lock_timeout=750.5", lock_timeout=800) as coordinator:
+        assert coordinator.lock_timeout == 800
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ def test_every_error_reason_maps_to_an_http_status() -> None:
 def test_lock_can_be_acquired_read_and_released_over_http() -> None:
     async def go() -> None:
         async with serving() as (http, _):
-            taken = await http.post("/v1/lock", json={"name": "db/main", "ttlMs": 10_000, "owner": "ann"})
+            taken = await http.post("/v1/lock", json={"name": "db/main", "ttlMs": 120_000, "owner": "ann"})
             assert taken.status_code == 200
             token = taken.json()["token"]
             shown = (await http.get("/v1/locks/db%2Fmain")).json()["holders"]

@@ -116,7 +116,7 @@ async def test_metrics_count_calls_cancelled_by_the_client_under_a_separate_outc
 async def test_metrics_report_the_state_of_the_cluster():
     async with running_with_http() as (_, http):
         tokens = [(await http.post("/v1/lock", json={"name": name})).json()["token"] for name in "ab"]
-        session = (await http.post("/v1/sessions", json={"ttlMs": 10_000})).json()["sessionId"]
+        session = (await http.post("/v1/sessions", json={"ttlMs": 120_000})).json()["sessionId"]
         await http.post("/v1/lock", json={"name": "c", "sessionId": session})
         waits = asyncio.ensure_future(http.post("/v1/lock", json={"name": "a", "waitMs": 60_000}))
         found = await until(http, "lockd_waiters", 1)

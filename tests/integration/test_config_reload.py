@@ -14,7 +14,7 @@ from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster, new_secret, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 
@@ -128,7 +128,9 @@ def test_reload_removes_and_adds_http_origins(tmp_path: Path) -> None:
     origin, port = "https://console.example", free_port()
 
     def status() -> int:
-        return httpx.get(f"http://127.0.0.1:{port}/v1/status", headers={"Origin": origin}, trust_env=False).status_code
+        return httpx.get(
+            f"http://127.0.0.1:{port}/v1/status", headers={"Origin": origin}, timeout=TIMEOUT_S, trust_env=False
+        ).status_code
 
     with running(tmp_path, 1, settings={"http_origins": [origin]}, options=["--http", f"127.0.0.1:{port}"]) as node:
         assert status() == 200

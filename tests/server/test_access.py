@@ -117,7 +117,7 @@ async def test_paging_through_contended_locks_does_not_reveal_locks_outside_the_
 
 async def test_lock_of_another_identity_can_be_released_only_by_force():
     async with running(auth=AUTH) as node:
-        token = (await ask(node, CI, "Lock", name="ci/a", ttl_ms=5_000)).token
+        token = (await ask(node, CI, "Lock", name="ci/a", ttl_ms=120_000)).token
         assert (await ask(node, ADMIN, "Unlock", token=token)).outcome == pb.NOT_HELD
         assert (await ask(node, ADMIN, "Renew", token=token, ttl_ms=60_000)).outcome == pb.NOT_HELD
         assert await refused(node, CI, "Unlock", token=token, force=True) == "PERMISSION_DENIED"
@@ -133,7 +133,7 @@ async def test_lock_of_another_identity_can_be_released_only_by_force():
 
 async def test_another_identity_cannot_renew_or_close_a_session():
     async with running(auth=AUTH) as node:
-        session = (await ask(node, CI, "OpenSession", ttl_ms=10_000)).session_id
+        session = (await ask(node, CI, "OpenSession", ttl_ms=120_000)).session_id
         with pytest.raises(Refusal, match="SESSION_ENDED"):
             await ask(node, ADMIN, "KeepAlive", session_id=session)
         await ask(node, ADMIN, "CloseSession", session_id=session)
@@ -171,8 +171,8 @@ async def test_unlock_response_shows_no_holder_outside_the_callers_prefixes():
 
 async def test_deadlock_cycle_hides_waits_outside_the_callers_prefixes():
     async with running(auth=AUTH) as node:
-        ours = (await ask(node, CI, "OpenSession", ttl_ms=10_000)).session_id
-        theirs = (await ask(node, ADMIN, "OpenSession", ttl_ms=10_000)).session_id
+        ours = (await ask(node, CI, "OpenSession", ttl_ms=120_000)).session_id
+        theirs = (await ask(node, ADMIN, "OpenSession", ttl_ms=120_000)).session_id
         mine: dict[str, Any] = {"session_id": ours, "agent": "ci-1", "wait_ms": -1}
         ops: dict[str, Any] = {"session_id": theirs, "wait_ms": -1}
         await ask(node, CI, "Lock", name="ci/a", **mine)

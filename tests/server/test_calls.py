@@ -110,8 +110,8 @@ async def test_lock_listing_is_filtered_and_paginated():
 
 async def test_session_holds_reentrant_locks_until_it_is_closed():
     async with running() as node:
-        opened = await node.call("OpenSession", ttl_ms=5_000, owner="me")
-        assert (opened.ttl_ms, opened.lease_remaining_ms) == (5_000, 5_000)
+        opened = await node.call("OpenSession", ttl_ms=120_000, owner="me")
+        assert (opened.ttl_ms, opened.lease_remaining_ms) == (120_000, 120_000)
         session = opened.session_id
         held = await node.lock("a", session_id=session, agent="t1")
         again = await node.lock("a", session_id=session, agent="t1", reentrant=True)
@@ -120,8 +120,8 @@ async def test_session_holds_reentrant_locks_until_it_is_closed():
         upgrade += [await node.lock("b", session_id=session, agent="t1", reentrant=True)]
         assert [one.outcome for one in upgrade] == [pb.GRANTED, pb.UPGRADE_REFUSED]
         assert (await node.unlock(name="a", session_id=session, agent="t1")).count == 1
-        assert (await node.call("KeepAlive", session_id=session)).lease_remaining_ms == 5_000
-        assert (await refusal(node.call("Renew", token=held.token, ttl_ms=5_000))).reason == "IN_SESSION"
+        assert (await node.call("KeepAlive", session_id=session)).lease_remaining_ms == 120_000
+        assert (await refusal(node.call("Renew", token=held.token, ttl_ms=120_000))).reason == "IN_SESSION"
         await node.call("CloseSession", session_id=session)
         assert not (await node.call("IsLocked", name="a")).is_locked
         ended = await refusal(node.call("KeepAlive", session_id=session))
@@ -183,7 +183,7 @@ async def test_cancel_rpc_cancels_a_request_whether_it_is_already_waiting_or_arr
         await node.call("Cancel", request=request(2))
         assert (await node.lock("b", request=request(2))).outcome == pb.CANCELLED
         await node.call("Cancel", request=request(3))
-        cancelled = await refusal(node.call("OpenSession", ttl_ms=5_000, request=request(3)))
+        cancelled = await refusal(node.call("OpenSession", ttl_ms=120_000, request=request(3)))
         assert (cancelled.code, cancelled.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "CANCELLED")
 
 

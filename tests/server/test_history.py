@@ -13,7 +13,7 @@ async def test_history_reports_holders_and_how_each_hold_ended():
     async with running() as node:
         first = await node.lock("a", owner="stuck", reason="nightly", lock_delay_ms=1)
         await node.unlock(token=first.token, force=True, reason="hangs", owner="ops")
-        second = await node.lock("a", owner="ann", mode=pb.SHARED, wait_ms=1000)
+        second = await node.lock("a", owner="ann", mode=pb.SHARED, wait_ms=60_000)
         answer = await node.call("History", name="a")
         held, broken = answer.entries
         assert (held.token, held.owner, held.mode, held.end, held.ended_ms) == (second.token, "ann", pb.SHARED, 0, 0)

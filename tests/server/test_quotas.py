@@ -27,10 +27,10 @@ async def test_quota_error_states_prefix_limit_usage_and_remedy():
 async def test_session_quota_limits_only_its_identity():
     async with running(auth=AUTH) as node:
         await ask(node, "SetQuota", ADMIN, identity="ci", sessions=1)
-        await ask(node, "OpenSession", CI, ttl_ms=5_000)
-        refusal = await refused(node, "OpenSession", CI, ttl_ms=5_000)
+        await ask(node, "OpenSession", CI, ttl_ms=120_000)
+        refusal = await refused(node, "OpenSession", CI, ttl_ms=120_000)
         assert "the quota of the identity ci is used up: 1 of 1 sessions are open" in refusal.message
-        await ask(node, "OpenSession", ADMIN, ttl_ms=5_000)
+        await ask(node, "OpenSession", ADMIN, ttl_ms=120_000)
 
 
 async def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():

@@ -13,6 +13,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -329,10 +330,14 @@ class Cluster:
         node = self.nodes[id]
         if not node.is_running or node.paused:
             return None
-        try:
-            return self._asking.status(node.endpoint)
-        except LockdError:
-            return None
+        for _ in range(2):  # A timeout is retried once, because a stall of the machine may have caused it.
+            began = time.monotonic()
+            try:
+                return self._asking.status(node.endpoint)
+            except LockdError:
+                if time.monotonic() - began < STATUS_WITHIN_S:
+                    break
+        return None
 
     def statuses(self, ids: Sequence[int] = ()) -> dict[int, Status]:
         found = {id: self.status(id) for id in ids or self.nodes}

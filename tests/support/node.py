@@ -79,7 +79,7 @@ class Node:
     async def get(self, name: str) -> Any:
         return await self.call("Get", name=name)
 
-    async def open_session(self, ttl_ms: int = 10_000) -> int:
+    async def open_session(self, ttl_ms: int = 120_000) -> int:
         session: int = (await self.call("OpenSession", ttl_ms=ttl_ms)).session_id
         return session
 

@@ -5,6 +5,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.gateway.console.browsing import Nodes, row
+from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
 
@@ -47,7 +48,9 @@ def test_history_shows_release_requests_conversions_and_hand_overs(page: Page, n
     page.get_by_label("Your name").fill("ann")
     page.get_by_role("button", name="Ask", exact=True).click()
     expect(page.get_by_role("region", name="Summary")).to_contain_text("ago by ann (deploy at 14:00)")
-    seen = httpx.get(f"{node.url()}/v1/check-token?name=index&token={token}", trust_env=False, verify=False).json()
+    seen = httpx.get(
+        f"{node.url()}/v1/check-token?name=index&token={token}", timeout=TIMEOUT_S, trust_env=False, verify=False
+    ).json()
     assert (seen["asked"]["by"], seen["asked"]["reason"]) == ("ann", "deploy at 14:00")
     token = node.post("convert", token=token, wants=[{"name": "index"}])["token"]
     node.post("take-over", token=token, owner="worker", ttlMs=600_000)

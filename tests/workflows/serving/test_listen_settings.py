@@ -13,7 +13,7 @@ from lockd.cli import main
 from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.settings import BadSetting
 from tests.support.certificates import CertificateAuthority
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.workflows.serving.service import serving
 
 
@@ -55,7 +55,9 @@ def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> Non
     def believes(authority: CertificateAuthority, port: int) -> bool:
         try:
             context = ssl.create_default_context(cafile=str(authority.ca))
-            httpx.get(f"https://127.0.0.1:{port}/ping", verify=context, trust_env=False).raise_for_status()
+            httpx.get(
+                f"https://127.0.0.1:{port}/ping", verify=context, timeout=TIMEOUT_S, trust_env=False
+            ).raise_for_status()
         except httpx.ConnectError:
             return False
         return True
@@ -71,10 +73,14 @@ def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> Non
                 return await asyncio.to_thread(believes, new, port)
 
             await async_eventually(is_new)
-            arguments = ["handover", "list", "--service", f"127.0.0.1:{service.server.grpc_port}", "--timeout", "5"]
-            found = await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--cacert", str(new.ca)])
+            arguments = ["handover", "list", "--service", f"127.0.0.1:{service.server.grpc_port}"]
+            found = await asyncio.to_thread(
+                CliRunner().invoke, main, [*arguments, "--cacert", str(new.ca), "--timeout", str(TIMEOUT_S)]
+            )
             assert (found.exit_code, found.stderr) == (0, "no matching handovers\n")
-            wrong = await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--cacert", str(old.ca)])
+            wrong = await asyncio.to_thread(
+                CliRunner().invoke, main, [*arguments, "--cacert", str(old.ca), "--timeout", "5"]
+            )
             assert (wrong.exit_code, "check cacert" in wrong.stderr) == (69, True)
 
     asyncio.run(go())

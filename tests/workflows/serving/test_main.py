@@ -49,7 +49,7 @@ def test_service_completes_a_handover_and_exits_cleanly_on_sigterm(lockd: str, t
         def is_ready() -> bool:
             assert process.poll() is None, (tmp_path / "service.log").read_text()
             try:
-                return httpx.get(f"http://127.0.0.1:{port + 1}/readyz", trust_env=False).is_success
+                return httpx.get(f"http://127.0.0.1:{port + 1}/readyz", timeout=TIMEOUT_S, trust_env=False).is_success
             except httpx.TransportError:
                 return False
 
