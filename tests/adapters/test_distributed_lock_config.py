@@ -214,7 +214,9 @@ QUIET = """
 
 @pytest.mark.slow
 @pytest.mark.parametrize("are_silent", [False, True], ids=["refuse", "say nothing"])
-def test_unreachable_servers_are_skipped_without_output_or_leaked_threads(file: Path, are_silent: bool) -> None:
+def test_distributed_lock_skips_unreachable_backends_without_output_or_leaked_threads(
+    file: Path, are_silent: bool
+) -> None:
     """None of the loggers is configured, as in most programs: warnings would go to stderr."""
     ports = [free_port() for _ in range(3)]
     sockets = [socket.create_server(("127.0.0.1", port)) for port in ports if are_silent]
@@ -421,7 +423,7 @@ def config_of(file: Path, text: str) -> dict[str, Any]:
     return dict(entry.config)
 
 
-def test_config_values_are_converted_to_their_field_types(file: Path) -> None:
+def test_distributed_lock_config_converts_strings_to_numbers_and_booleans_where_needed(file: Path) -> None:
     found = config_of(file, "- {type: redis, config: {port: '6379', db: 1, password: 0777, ssl: 'no', ttl: 1.5}}")
     assert found == {"port": 6379, "db": 1, "password": "0777", "ssl": False, "ttl": 1.5}
     found = config_of(file, "- {type: lockd, config: {endpoints: [db1, db2:2080], token: 123, insecure: 'no'}}")

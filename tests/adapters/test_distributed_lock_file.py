@@ -77,7 +77,7 @@ def test_file_lock_creates_a_hidden_lock_file_next_to_the_locked_file_or_directo
     assert not path.is_dir() or files_in(path) == []
 
 
-def test_a_path_that_is_made_replaced_and_removed_while_it_is_locked_stays_locked(folder: Path, other: User) -> None:
+def test_file_lock_stays_held_when_its_path_is_created_replaced_or_removed(folder: Path, other: User) -> None:
     path = folder / "results"
     with InterProcessLockNoWritePermission(path):
         path.write_text("made by its holder")

@@ -134,7 +134,7 @@ def test_ensembl_lock_has_no_ttl_and_stays_held_after_its_resource_locker_closes
         another.unlock(lock)
 
 
-def test_get_locks_combines_filters(locker: ResourceLocker) -> None:
+def test_ensembl_locker_lists_only_locks_that_match_every_filter(locker: ResourceLocker) -> None:
     a_read, a_write = locker.lock(ANN, DB, "read"), locker.lock(ANN, "another", "write")
     b_read = locker.lock(BOB, DB, "read")
     assert locker.get_locks(client_name=ANN) == [a_read, a_write]

@@ -64,7 +64,7 @@ def test_waiter_acquires_the_lock_after_release(side: Side) -> None:
     assert other.locked()
 
 
-def test_lock_is_not_reentrant(side: Side) -> None:
+def test_redis_lock_is_not_reentrant(side: Side) -> None:
     with side.lock(timeout=30) as lock:
         assert not lock.acquire(blocking=False)
         assert lock.owned()
@@ -100,7 +100,9 @@ def test_lost_redis_lock_raises_lock_not_owned_on_release(side: Side) -> None:
             lock.local.token = token
 
 
-def test_loss_is_logged_if_raise_on_release_error_is_false(side: Side, caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_redis_lock_logs_a_warning_instead_of_raising_if_raise_on_release_error_is_false(
+    side: Side, caplog: pytest.LogCaptureFixture
+) -> None:
     with pytest.raises(LockNotOwnedError), side.lock(timeout=30):
         side.lose()
     with caplog.at_level(logging.WARNING), side.lock(timeout=30, raise_on_release_error=False):

@@ -146,7 +146,7 @@ def test_lock_name_may_be_any_bytes(url: str, client: LockdClient, name: bytes, 
         assert [holder.name for holder in client.list("names/")] == [f"names/locks/{key}"]
 
 
-def test_blocking_and_timeout_arguments_both_limit_the_wait(coordinator: LockdDriver, url: str) -> None:
+def test_tooz_acquire_gives_up_after_the_time_given_as_blocking_or_timeout(coordinator: LockdDriver, url: str) -> None:
     with started(url, b"m2") as other, other.get_lock(b"bounded"):
         lock = coordinator.get_lock(b"bounded")
         assert not lock.acquire(blocking=0.1)
@@ -372,7 +372,7 @@ def test_url_options_set_the_namespace_and_lock_timeout(url: str, client: LockdC
         ("lockd://db1?executor=none", "Unknown executor 'none' provided"),
     ],
 )
-def test_invalid_url_options_are_rejected(url: str, message: str) -> None:
+def test_tooz_driver_rejects_invalid_url_options(url: str, message: str) -> None:
     with pytest.raises(tooz.ToozError) as caught:
         coordination.get_coordinator(url, b"m1")
     assert message in str(caught.value)

@@ -80,7 +80,7 @@ def election(node, monkeypatch):
     return steps
 
 
-def test_transfer_names_the_old_and_the_new_leader(node):
+def test_leadership_transfer_command_prints_the_old_and_the_new_leader(node):
     assert run(node, "transfer").stdout == "node 3 is now the leader (was node 1)\n"
     assert json.loads(run(node, "transfer", "--to", "3", "-o", "json").stdout) == {"before": 1, "leader": 3}
 
@@ -160,7 +160,7 @@ def test_member_add_reports_that_a_node_is_too_old_for_the_command(node):
     assert "a node is too old for this command" in result.stderr
 
 
-def test_quota_list_names_the_node_that_has_no_quotas(node):
+def test_quota_list_reports_that_a_node_is_too_old_to_support_quotas(node):
     result = run(node, "quota", "list")
     assert result.exit_code == 1
     assert f"{node.endpoint} runs a version of lockd without quotas" in result.stderr

@@ -305,7 +305,7 @@ def test_certificate_expires_no_later_than_its_ca(folder: Path) -> None:
     assert certificate.not_valid_after_utc == root.certificate.not_valid_after_utc
 
 
-def test_issuer_is_the_ca_in_the_bundle_that_matches_the_key(folder: Path) -> None:
+def test_certificate_is_signed_by_the_ca_that_matches_the_key_if_the_ca_file_has_several(folder: Path) -> None:
     old, new = forge.authority("old"), forge.authority("new")
     Path("ca.crt").write_bytes(old.cert + new.cert)
     Path("ca.key").write_bytes(new.key)

@@ -43,7 +43,9 @@ def held(node: FakeNode) -> FakeNode:
         (("help", "unl"), ["unlock"]),
     ],
 )
-def test_completion_offers_the_matching_words(held: FakeNode, words: tuple[str, ...], found: list[str]) -> None:
+def test_shell_completion_offers_the_words_that_match_the_input(
+    held: FakeNode, words: tuple[str, ...], found: list[str]
+) -> None:
     assert answered(held, *words) == found
 
 

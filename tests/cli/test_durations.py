@@ -35,7 +35,7 @@ def options(command: click.Command) -> Iterator[click.Parameter]:
         ("2d 1s", 172801),
     ],
 )
-def test_a_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
+def test_duration_option_is_parsed_into_seconds(text: str, seconds: float) -> None:
     assert DURATION.convert(text, None, None) == seconds
 
 

@@ -153,7 +153,9 @@ def test_asyncio_explain_returns_the_wait_chain(cluster: Cluster) -> None:
         assert asyncio.run(use()) == ["db/b", "c"]
 
 
-def test_list_shows_what_the_caller_may_see(cluster: Cluster, client: LockdClient) -> None:
+def test_list_command_shows_only_locks_under_the_prefixes_that_the_access_token_allows(
+    cluster: Cluster, client: LockdClient
+) -> None:
     tokens = [client.try_lock(name, ttl=30).token for name in ("db/seen", "unseen")]
     for prefix in ("", "d"):
         code, stdout, stderr = answered(cluster, "list", prefix, "-o", "json", token="db")

@@ -98,7 +98,9 @@ def test_bulk_handover_submits_nothing_if_an_input_line_is_malformed(
     assert "no matching handovers" in run(service, "list").stderr
 
 
-def test_a_summary_has_the_last_handover_of_each_database(service: Service, tmp_path: Path) -> None:
+def test_handover_summary_command_shows_only_the_latest_handover_of_each_database(
+    service: Service, tmp_path: Path
+) -> None:
     submit(service, tmp_path)
     last = submit(service, tmp_path)
     mouse = submit(service, tmp_path, MOUSE)

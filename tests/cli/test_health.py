@@ -81,7 +81,9 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
         ((StatusResult("db1:2080", None, "silent"),), ""),
     ],
 )
-def test_pending_upgrade_names_the_nodes_that_block_it(answers: tuple[StatusResult, ...], who: str) -> None:
+def test_pending_upgrade_message_names_the_nodes_that_still_need_a_newer_lockd(
+    answers: tuple[StatusResult, ...], who: str
+) -> None:
     line = f"machine version 2 takes effect once {who} a newer lockd; until then, you can still downgrade"
     assert pending_upgrade(answers) == ([line] if who else [])
 

@@ -64,7 +64,7 @@ def test_history_json_has_the_details_of_each_entry(endpoint: str) -> None:
     assert abs(broken["began"] - time.time()) < 3600
 
 
-def test_at_and_since_filter_history_by_time(endpoint: str) -> None:
+def test_history_command_filters_by_time_with_the_at_and_since_options(endpoint: str) -> None:
     result = run(endpoint, "history", "db/main", "--at", "2h")
     assert (result.exit_code, result.stdout) == (0, "")
     assert "no history for db/main at that time" in result.stderr

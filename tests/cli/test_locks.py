@@ -51,7 +51,9 @@ def test_lock_passes_its_options_to_the_request(node: FakeNode) -> None:
         (("--wait", "forever"), -1),
     ],
 )
-def test_wait_option_sets_the_wait_of_the_request(node: FakeNode, options: tuple[str, ...], wait_ms: int) -> None:
+def test_lock_command_sends_its_wait_option_to_the_server_in_milliseconds(
+    node: FakeNode, options: tuple[str, ...], wait_ms: int
+) -> None:
     assert run(node, "lock", "a", *options).exit_code == 0
     assert node.calls(lockd_pb2.LockRequest)[0].wait_ms == wait_ms
 
@@ -211,7 +213,7 @@ def test_lock_prints_the_fencing_token_on_stderr_if_stdout_is_full(node: FakeNod
 # ---- break
 
 
-def test_break_shows_the_holder_and_sends_the_reason(node: FakeNode) -> None:
+def test_break_command_prints_the_lock_holder_and_sends_the_reason_to_the_server(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann", "--reason", "tests")
     broken = run(node, "break", "a", "--token", "1", "--reason", "ann has gone", "--owner", "ops", "--yes")
     assert (broken.exit_code, broken.stdout) == (0, "")

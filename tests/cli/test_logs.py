@@ -32,7 +32,7 @@ def json_lines(stream: io.StringIO) -> list[dict[str, object]]:
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
-def test_logs_are_json_lines_without_a_terminal() -> None:
+def test_logs_are_json_lines_if_the_output_is_not_a_terminal() -> None:
     stream = io.StringIO()
     logs.configure(stream=stream)
     structlog.get_logger("lockd.x").info("it leads", term=3)

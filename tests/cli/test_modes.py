@@ -124,11 +124,11 @@ def test_lock_semaphore_and_freeze_commands_reject_invalid_arguments_without_sid
 @pytest.mark.parametrize(
     ("numbers", "text"), [([2], "slot 2"), ([3, 0], "slots 0,3"), ([0, 1], "slots 0,1"), ([0, 1, 2, 5], "slots 0-2,5")]
 )
-def test_slot_numbers_are_shortened_to_ranges(numbers: list[int], text: str) -> None:
+def test_consecutive_semaphore_slot_numbers_are_printed_as_ranges(numbers: list[int], text: str) -> None:
     assert describe_slots(numbers) == text
 
 
-def test_a_semaphore_is_shown_with_its_slots(cli: Cli, queue: Queue) -> None:
+def test_cli_shows_which_slots_of_a_semaphore_are_held_and_by_whom(cli: Cli, queue: Queue) -> None:
     assert cli.json("lock gpu --slots 8 --take 4 --owner ann")["held_slots"] == {"gpu": [0, 1, 2, 3]}
     assert cli.json("lock db --slot-of gpu=8 --owner bob")["held_slots"] == {"gpu": [4]}
     cli.ok("lock gpu --slots 8 --owner eve")

@@ -48,7 +48,7 @@ def test_list_command_filters_locks_by_prefix_and_owner(node: FakeNode) -> None:
         ("web1", []),
     ],
 )
-def test_owner_filter_matches_a_user_or_a_host(node: FakeNode, owner: str, found: list[str]) -> None:
+def test_list_command_filters_lock_owners_by_user_or_by_host(node: FakeNode, owner: str, found: list[str]) -> None:
     for name, holder in (
         ("a", "ann"),
         ("b", "ann@web1:812"),
@@ -159,7 +159,9 @@ def test_info_shows_holders_waiters_and_the_lock_delay(node: FakeNode, monkeypat
     ]
 
 
-def test_many_shared_holders_are_summarized(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_shortens_a_long_list_of_shared_lock_holders_with_a_count(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     holders = [lockd_pb2.Holder(name="a", token=n, owner=f"r{n}", mode=lockd_pb2.SHARED) for n in range(1, 9)]
     answer = lockd_pb2.GetResponse(holders=holders, holders_count=8)
     monkeypatch.setattr(node, "_get", lambda _: answer)

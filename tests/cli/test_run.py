@@ -124,12 +124,12 @@ def test_run_passes_its_options_to_the_lock_request(node: FakeNode) -> None:
     assert (request.ttl_ms, request.owner, request.reason, request.lock_delay_ms) == (20_000, "ann", "true", 3000)
 
 
-def test_run_lists_one_lock_per_line_in_lockd_name(node: FakeNode) -> None:
+def test_lockd_run_passes_several_lock_names_in_one_environment_variable_with_one_per_line(node: FakeNode) -> None:
     assert ended(node, "a b", "c", "--", "sh", "-c", 'echo "$LOCKD_NAME"') == (0, "a b\nc\n", "")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_run_adds_no_ignored_or_blocked_signals(node: FakeNode) -> None:
+def test_command_under_lockd_run_inherits_no_extra_ignored_or_blocked_signals(node: FakeNode) -> None:
     """The command inherits only the signal settings that `lockd run` itself inherited."""
     looks = ("grep", "^Sig[IB]", "/proc/self/status")
     assert ended(node, "a", "--", *looks)[1] == subprocess.run(looks, capture_output=True, text=True).stdout

@@ -133,7 +133,7 @@ def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: Fake
 # ---- a terminal that is another's
 
 
-def test_caller_gets_the_terminal_back_after_the_run(node: FakeNode) -> None:
+def test_parent_shell_can_read_from_the_terminal_after_lockd_run_exits(node: FakeNode) -> None:
     """A shell without job control does not take it back by itself."""
     script = '"$@"; read x; echo "g"ot "$x"'
     with on_a_terminal(node, "sh", "-c", script, "sh", *lockd_run("read x; echo ready")) as terminal:
@@ -227,7 +227,9 @@ def test_run_terminates_a_command_suspended_by_sigstop_if_its_lock_cannot_be_ren
 @pytest.mark.linux
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1), (0, 1, 2)])
-def test_closed_descriptors_stay_closed_for_the_command(node: FakeNode, closed: tuple[int, ...]) -> None:
+def test_file_descriptors_closed_for_lockd_run_stay_closed_for_its_command(
+    node: FakeNode, closed: tuple[int, ...]
+) -> None:
     script = "".join(f"[ ! -e /proc/$$/fd/{fd} ] && " for fd in closed) + "exit 7"
     with Started(node, *redirected(lockd_run(script), " ".join(f"{fd}>&-" for fd in closed))) as process:
         assert process.end() == (7, "", "")

@@ -175,7 +175,9 @@ def test_run_kills_a_child_in_another_unix_session_that_ignores_sigterm(node: Fa
 
 
 @pytest.mark.slow
-def test_children_of_the_command_get_the_grace_period(node: FakeNode, tmp_path: Path) -> None:
+def test_lockd_run_gives_child_processes_a_grace_period_to_clean_up_after_the_lock_is_lost(
+    node: FakeNode, tmp_path: Path
+) -> None:
     """The command exits immediately on SIGTERM, but its children still get the grace period to clean up."""
     ended = tmp_path / "ended"
     script = f"sh -c 'trap \"sleep 0.5; touch {ended}; exit\" TERM; echo; while :; do sleep 0.05; done'; exit 1"

@@ -174,7 +174,7 @@ def test_run_once_inside_a_run_on_the_same_lock_reports_a_deadlock_unless_the_jo
         ("--attempts 2", 64, "--attempts requires --once or --every"),
     ],
 )
-def test_invalid_options_are_refused_before_connecting(options, code, message):
+def test_lockd_run_rejects_invalid_run_once_options_before_connecting(options, code, message):
     result = run(None, "run", "job", *shlex.split(options), "--", "true")
     assert result.exit_code == code
     assert message in result.stderr

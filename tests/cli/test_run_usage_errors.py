@@ -34,7 +34,7 @@ def typed(result: Result | subprocess.CompletedProcess[str]) -> str:
         ("", "lockd run NAME -- COMMAND"),
     ],
 )
-def test_missing_double_dash_gets_a_corrected_command(arguments: str, meant: str) -> None:
+def test_lockd_run_without_a_double_dash_suggests_the_corrected_command_line(arguments: str, meant: str) -> None:
     result = run(None, "run", *arguments.split())
     assert (result.exit_code, result.stdout) == (64, "")
     assert typed(result) == meant

@@ -64,7 +64,7 @@ def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
     assert modules.isdisjoint(UNUSED_BY_RUN), modules.intersection(UNUSED_BY_RUN)
 
 
-def test_help_imports_every_command_but_not_the_client(node: FakeNode) -> None:
+def test_cli_help_does_not_import_grpc_or_server_dependencies(node: FakeNode) -> None:
     modules = imported_by(node, "--help")
     assert modules >= {f"lockd.cli.{module}" for module in COMMANDS.values()}
     assert modules.isdisjoint({"grpc", "google", "plyvel", "pysyncobj", "structlog", "yaml"})

@@ -89,7 +89,7 @@ def test_tables_fit_a_terminal_and_are_whole_in_a_pipe(endpoint: str) -> None:
     run(endpoint, "unlock", LONG, "--token", token.strip())
 
 
-def test_reports_and_errors_do_not_break_words(endpoint: str) -> None:
+def test_cli_wraps_long_output_to_the_terminal_width_without_splitting_words(endpoint: str) -> None:
     token = run(endpoint, "lock", "vault", "--reason", "the nightly backup " * 8).stdout.strip()
     for command in ("explain", "lock"):
         _, text = read(endpoint, command, "vault")

@@ -26,7 +26,7 @@ from tests.support.time_zones import time_zone
         (86400 * 3 + 4 * 3600 + 59, "3d04h"),
     ],
 )
-def test_durations_are_formatted(seconds: float, text: str) -> None:
+def test_cli_formats_a_number_of_seconds_as_a_readable_duration(seconds: float, text: str) -> None:
     assert duration(seconds) == text
 
 
@@ -44,7 +44,7 @@ def test_durations_are_formatted(seconds: float, text: str) -> None:
         ("\xa0", "\\xa0"),
     ],
 )
-def test_escaped_text_is_printable(text: str, shown: str) -> None:
+def test_cli_escapes_unprintable_characters(text: str, shown: str) -> None:
     assert escaped(text) == shown
     assert escaped(text).isprintable()
 
@@ -80,7 +80,7 @@ def test_table_aligns_wide_and_combining_characters() -> None:
         ("東京タワー", 7, "東…ー"),
     ],
 )
-def test_shortened_text_keeps_both_ends(text: str, width: int, shown: str) -> None:
+def test_text_too_wide_for_its_column_is_shortened_in_the_middle(text: str, width: int, shown: str) -> None:
     assert shortened(text, width) == shown
     assert columns(shown) <= width
 
@@ -113,7 +113,7 @@ def test_wide_table_drops_an_important_column_only_if_truncating_its_text_is_not
     assert (first_line(50), first_line(35), first_line(20)) == (["ID", "MESSAGE"], ["ID"], ["ID", "a" * 30])
 
 
-def test_prose_is_wrapped_between_words_and_a_command_stays_in_one_piece() -> None:
+def test_cli_line_wrapping_never_splits_a_word_or_a_suggested_command() -> None:
     line = "  the nightly backup holds it: lockd unlock a --token 1"
     assert wrapped(line, 20) == ["  the nightly backup", "    holds it:", "    lockd unlock a --token 1"]
     assert wrapped(line, float("inf")) == [line]

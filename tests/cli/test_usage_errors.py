@@ -66,6 +66,6 @@ def test_help_command_works_for_every_command() -> None:
         assert f" {verb} " in run(None, "help", verb).stdout.splitlines()[0]
 
 
-def test_only_similar_options_are_suggested() -> None:
+def test_unknown_cli_option_gets_a_suggestion_only_if_a_similar_option_exists() -> None:
     assert "lockd member remove 1 --cert x" in run(None, "member", "remove", "1", "--certs", "x").stderr
     assert "Did you mean" not in run(None, "member", "remove", "1", "--yes").stderr

@@ -131,7 +131,7 @@ def test_file_fencing_token_check_accepts_a_timedelta_as_its_timeout(tmp_path: P
         fence.check(2, wait=timedelta(0))
 
 
-def test_wait_true_still_works_but_warns_at_the_callers_line(client: LockdClient) -> None:
+def test_passing_true_as_a_lock_wait_duration_works_but_gives_a_warning(client: LockdClient) -> None:
     with pytest.warns(UserWarning, match="wait=True means 1 second.*To wait indefinitely, omit") as caught:
         lock = client.lock("f", wait=True)
     assert [warning.filename for warning in caught] == [__file__]

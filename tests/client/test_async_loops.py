@@ -240,7 +240,7 @@ def test_renewals_continue_while_the_loop_is_blocked(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
-def test_a_renewal_that_is_in_flight_when_the_loop_blocks_is_repeated(
+def test_unanswered_lease_renewal_is_retried_while_the_event_loop_is_blocked(
     node: FakeNode, client: AsyncLockdClient, streams: bool, client_clock: ClientClock
 ) -> None:
     node.streams = streams

@@ -147,7 +147,9 @@ def test_closed_client_rejects_calls_and_does_not_block_shutdown(node: FakeNode,
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
-def test_renewals_go_on_after_all_tasks_were_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
+def test_asyncio_lock_is_still_renewed_after_all_other_tasks_are_cancelled(
+    node: FakeNode, run: Callable[[Body], None]
+) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:
             cancel_others()

@@ -97,7 +97,7 @@ def test_client_rounds_a_ttl_up_to_whole_milliseconds(
     assert request.ttl_ms == sent_ms
 
 
-def test_the_default_owner_is_this_process(client: LockdClient) -> None:
+def test_default_lock_owner_identifies_the_client_process(client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
     (holder,) = client.holders("a")
     assert holder.owner.endswith(f":{os.getpid()}")
@@ -184,7 +184,7 @@ def test_call_on_a_closed_client_raises_client_closed(client: LockdClient) -> No
         client.try_lock("b", ttl=0)
 
 
-def test_closing_ends_calls_in_flight(node: FakeNode, client: LockdClient) -> None:
+def test_closing_the_client_makes_calls_in_flight_raise_client_closed(node: FakeNode, client: LockdClient) -> None:
     client.status()
     node.before.append(node.hang)
     failed: list[Exception] = []

@@ -52,7 +52,7 @@ def test_unreachable_host_name_is_resolved_again_after_a_delay(
 
 
 @pytest.mark.parametrize("has_responded", [True, False], ids=["went silent", "is not connected yet"])
-def test_a_silent_connection_is_replaced_but_not_one_that_is_still_being_made(has_responded: bool) -> None:
+def test_client_replaces_an_unresponsive_connection_unless_it_is_still_connecting(has_responded: bool) -> None:
     """If the first name server is down, a lookup takes seconds. Restarting it each time would never finish."""
     found = Channels(Credentials(Settings(endpoints=("db1:2080",))), lambda *_: object())
     way = found.acquire("db1:2080")

@@ -25,7 +25,9 @@ def test_deadline_safety_margin_grows_with_the_lease(remaining: float, margin: f
     assert clock.deadline_of(100.0, remaining) == pytest.approx(100.0 + remaining - margin)
 
 
-def test_lease_clock_can_be_read_reentrantly(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_clock_stays_monotonic_if_a_signal_handler_reads_it_during_another_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A signal handler may read the clock at any moment."""
     lease_clock = clock._LeaseClock()
     inside: list[float] = []

@@ -154,7 +154,7 @@ class Happening:
             events.append(lockd_pb2.Event(revision=len(events) + 1, kind=lockd_pb2.EVENT_GRANTED, wants=[want]))
 
 
-def test_observe_yields_each_change_of_leader(node: FakeNode, client: LockdClient) -> None:
+def test_election_observer_yields_each_change_of_leader(node: FakeNode, client: LockdClient) -> None:
     happens, seen = Happening(node), client.observe("a")
     assert next(seen) is None
     first = client.elect("a", "one")

@@ -247,7 +247,7 @@ def test_waiter_fails_over_from_a_node_that_stays_leaderless(bench: Bench) -> No
     assert bench.link.endpoint == "b:1"
 
 
-def test_unlimited_wait_times_out_only_after_its_connection_breaks(bench: Bench) -> None:
+def test_lock_wait_without_a_time_limit_raises_outcome_unknown_if_the_client_cannot_reconnect(bench: Bench) -> None:
     waiting = bench.lock(wait=math.inf)
     link = bench.open()
     (sent,) = bench.out()
@@ -400,7 +400,7 @@ def test_lease_renewal_pauses_after_a_missed_progress_deadline_until_the_holder_
     assert fields(bench.out()) == ["renew"]
 
 
-def test_renewal_response_after_the_deadline_is_ignored() -> None:
+def test_lease_stays_lost_if_its_renewal_response_arrives_after_the_deadline() -> None:
     bench = Bench()
     lease = Lease(30, deadline=129.0, sent=100.0, token=7)
     bench.engine.leases.keep(lease)

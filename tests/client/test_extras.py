@@ -11,7 +11,7 @@ from lockd_client._config.extras import install
     ("installed", "named"),
     [(["lockd"], "lockd"), (["lockd_client"], "lockd-client"), (["lockd", "lockd_client"], "lockd-client")],
 )
-def test_install_hint_names_the_installed_distribution(
+def test_pip_install_hint_names_lockd_or_lockd_client_depending_on_which_is_installed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: list[str], named: str
 ) -> None:
     for name in installed:

@@ -111,7 +111,7 @@ def test_call_with_a_lost_response_is_retried_and_applied_once(nodes: list[FakeN
     assert nodes[0].state.last_token == 1
 
 
-def test_the_node_that_answered_last_is_asked_first(nodes: list[FakeNode], client: LockdClient) -> None:
+def test_client_keeps_using_the_node_that_it_failed_over_to(nodes: list[FakeNode], client: LockdClient) -> None:
     nodes[0].before.append(NO_LEADER)
     client.is_locked("a")
     client.is_locked("a")
@@ -326,7 +326,7 @@ def test_client_timeout_limits_the_whole_call_when_every_node_hangs(
     assert all(left <= timeout + 0.1 for node in nodes for left in node.attempt_timeouts[1:])
 
 
-def test_errors_survive_pickling() -> None:
+def test_outcome_unknown_error_keeps_its_fields_when_pickled() -> None:
     error = OutcomeUnknown("127.0.0.1:2080: gone", endpoints=["127.0.0.1:2080"])
     again = pickle.loads(pickle.dumps(error))
     assert (str(again), again.endpoints, again.reason) == (str(error), error.endpoints, error.reason)

@@ -25,7 +25,7 @@ CLEAN = "eins: zwölf\nzwei: 2\n"
         CLEAN.replace("\n", "\r").encode(),
     ],
 )
-def test_file_encodings_and_line_endings_are_normalized(content: bytes) -> None:
+def test_client_reads_a_text_file_the_same_in_any_supported_encoding_and_line_ending(content: bytes) -> None:
     assert files.text(content) == CLEAN
 
 

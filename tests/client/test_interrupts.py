@@ -169,7 +169,7 @@ def test_interrupt_at_any_line_leaks_no_lock_or_waiter(handled: list[int], reent
 
 
 @pytest.mark.slow
-def test_an_interrupt_at_any_line_of_a_second_acquisition_keeps_the_first(handled: list[int]) -> None:
+def test_interrupting_a_nested_acquire_of_a_reentrant_lock_keeps_the_outer_hold(handled: list[int]) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, reentrant=True)
         for line in itertools.count(1):

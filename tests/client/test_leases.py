@@ -60,7 +60,7 @@ def test_renewal_does_not_extend_an_expired_lease() -> None:
     assert held.deadline == 29.0
 
 
-def test_rejected_renewal_does_not_renew_the_lease() -> None:
+def test_client_does_not_count_a_lease_as_renewed_if_the_server_rejects_the_renewal() -> None:
     assert not lease().renewed(RenewAnswer(renewed=False, lease_remaining=0, deadline=-math.inf), 1.0)
 
 

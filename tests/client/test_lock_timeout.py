@@ -61,7 +61,7 @@ def test_timeout_during_a_lock_delay_reports_the_delay_and_no_holder(lockd_serve
     assert (str(error), error.holder) == ("Lock 'x' could not be acquired in time: a lock delay ends in 30s.", None)
 
 
-def test_timeout_reports_that_the_lock_object_is_already_in_use(lockd_server: InProcessLockd) -> None:
+def test_lock_timeout_error_says_so_if_the_same_lock_object_is_already_in_use(lockd_server: InProcessLockd) -> None:
     with lockd_server.client().lock("x", wait=0) as lock:
         assert str(refused(lock)) == "Lock 'x' could not be acquired in time: this lock object is already in use."
 

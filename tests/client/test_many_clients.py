@@ -302,7 +302,7 @@ def in_an_outage(seed: int) -> tuple[Client, Lease]:
     return client, lease
 
 
-def test_retries_are_spread_over_the_time_that_the_lease_has_left() -> None:
+def test_clients_spread_their_renewal_retries_over_the_remaining_lease_time_during_an_outage() -> None:
     second_attempts, attempts = [], []
     for seed in range(40):
         client, _ = in_an_outage(seed)
@@ -341,7 +341,7 @@ def test_call_fails_over_within_the_connect_timeout_while_a_renewal_is_connectin
 
 
 @pytest.mark.parametrize("is_connected", [True, False])
-def test_a_renewal_does_not_take_a_slow_node_for_a_dead_one(is_connected: bool) -> None:
+def test_slow_lease_renewal_responses_do_not_make_the_client_fail_over(is_connected: bool) -> None:
     client = Client(endpoints=VOTERS)
     lease = client.hold()
     if not is_connected:

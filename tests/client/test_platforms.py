@@ -84,7 +84,7 @@ def test_string_enums_print_as_their_values():
     assert str(Mode.SHARED) == f"{Mode.SHARED}" == "SHARED"
 
 
-def test_an_asyncio_timeout_raises_the_built_in_error():
+def test_asyncio_timeout_helper_raises_the_builtin_timeout_error():
     async def wait_forever():
         async with timeouts.timeout(0):
             await asyncio.Event().wait()

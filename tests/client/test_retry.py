@@ -39,7 +39,7 @@ def test_client_stays_on_the_endpoint_that_succeeded_and_resets_its_retry_backof
     assert campaign.not_before == pytest.approx(10.05)
 
 
-def test_resetting_the_backoff_allows_an_immediate_attempt() -> None:
+def test_resetting_the_clients_retry_backoff_allows_an_immediate_attempt() -> None:
     campaign = route()
     for _ in range(30):
         campaign.failed(campaign.endpoint, 0.0)

@@ -14,7 +14,7 @@ from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
 @pytest.mark.parametrize(
     "at_least", [5, 50, timedelta(seconds=50)], ids=["shorter than the TTL", "longer", "timedelta"]
 )
-def test_a_lock_that_is_released_early_is_free_after_the_minimum_time(
+def test_lock_released_before_its_minimum_hold_time_stays_held_until_that_time_has_passed(
     lockd_server: InProcessLockd, lockd_client: LockdClient, at_least: Any
 ) -> None:
     with lockd_client.lock("a", ttl=30, at_least=at_least) as lock:
@@ -109,7 +109,7 @@ def test_run_once_propagates_an_exception_and_skips_the_next_call(lockd_client: 
     assert report() is None
 
 
-def test_a_coroutine_function_runs_once_across_event_loops(lockd_server: InProcessLockd) -> None:
+def test_run_once_decorator_skips_a_repeated_async_call_from_another_event_loop(lockd_server: InProcessLockd) -> None:
     @lockd_server.async_client().run_once("report", at_least=5)
     async def report() -> bool:
         return True

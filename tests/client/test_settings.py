@@ -38,7 +38,7 @@ def test_arguments_override_the_environment_which_overrides_the_file(tmp_path: P
     assert resolve(ClientArguments(host="h", cacert=tmp_path), environment).cacert == tmp_path
 
 
-def test_token_or_token_file_overrides_both_from_lower_priority_sources(tmp_path: Path) -> None:
+def test_access_token_setting_overrides_a_token_or_token_file_from_a_lower_priority_source(tmp_path: Path) -> None:
     environment = config(tmp_path, f'token = "{OTHER}"')
     assert resolve(ClientArguments(), environment).token == OTHER
     settings = resolve(ClientArguments(), environment | {"LOCKD_TOKEN_FILE": "/env/token"})
@@ -184,7 +184,7 @@ def test_token_from_the_environment_is_stripped_of_bom_and_carriage_return() -> 
         ("1:2:3", "[1:2:3]:2080"),
     ],
 )
-def test_ip_addresses_are_normalized(host: str, endpoint: str) -> None:
+def test_client_normalizes_ip_addresses_in_its_endpoints(host: str, endpoint: str) -> None:
     assert resolve(ClientArguments(endpoints=[host]), {}).endpoints == (endpoint,)
 
 

@@ -98,7 +98,7 @@ def test_watch_has_no_idle_timeout_if_the_node_does_not_send_progress_notificati
     assert watch.silence_limit() == watch_cursor.SILENCE_S
 
 
-def test_time_on_a_silent_node_does_not_count_towards_the_watch_timeout() -> None:
+def test_watch_fails_over_from_an_unresponsive_node_without_using_up_its_timeout() -> None:
     watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
     watch.timed_out("a:1", 5)
     assert watch.picker.endpoint == "b:1"

@@ -51,7 +51,7 @@ def fail_renewals(node: FakeNode, count: int) -> None:
     node.before.extend([REFUSED] * count)
 
 
-def test_unheld_lock_has_no_state(client: LockdClient) -> None:
+def test_lock_reports_a_connection_state_only_while_it_is_held(client: LockdClient) -> None:
     lock = client.lock("a")
     assert state_of(lock) is None
     with lock:
@@ -87,7 +87,9 @@ def test_lock_is_suspended_and_then_lost_when_its_node_stops(
     assert lock.state is None
 
 
-def test_lock_follows_the_state_of_its_session(node: FakeNode, client: LockdClient, client_clock: ClientClock) -> None:
+def test_lock_is_reported_as_lost_when_its_client_session_is_lost(
+    node: FakeNode, client: LockdClient, client_clock: ClientClock
+) -> None:
     session, told = client.open_session(ttl=2), list[State]()
     session.on_state(told.append)
     lock = client.lock("a", session=session)
@@ -140,7 +142,9 @@ def test_lock_rejects_a_progress_report_timeout_that_is_not_positive(client: Loc
         client.lock("a", progress_within=within)
 
 
-def test_progress_within_requires_auto_renew(client: LockdClient) -> None:
+def test_lock_rejects_a_progress_report_timeout_unless_it_renews_its_own_lease_automatically(
+    client: LockdClient,
+) -> None:
     with pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):
         client.lock("a", progress_within=5, auto_renew=False)
     with pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):

@@ -18,7 +18,7 @@ from tests.compatibility.released import RELEASES, ROOT, SUPERSEDED, releases
 @pytest.mark.slow
 @pytest.mark.parametrize("interface", INTERFACES)
 @pytest.mark.parametrize("commit", releases())
-def test_released_interface_is_still_compatible(commit: str, interface: str):
+def test_public_interfaces_are_backward_compatible_with_earlier_releases(commit: str, interface: str):
     broken, idle = compare(commit, interface)
     told = "\n".join(f"  {each}" for each in broken)
     assert not broken, (

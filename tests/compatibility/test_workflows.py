@@ -59,7 +59,7 @@ def test_jobs_and_reports_stored_by_a_release_are_read_completely(commit: str, k
 
 @pytest.mark.external
 @pytest.mark.parametrize("commit", COMMITS)
-def test_upgrade_completes_unfinished_jobs_and_keeps_finished_ones(commit: str, tmp_path: Path):
+def test_upgraded_workflow_services_complete_unfinished_jobs_and_keep_finished_ones(commit: str, tmp_path: Path):
     smtp_port = free_port()
     with workflows.new_site(tmp_path) as site, Cluster(site.folder, 1) as cluster, Mailbox(smtp_port) as mailbox:
         answered = Recorded(commit).unpack(site)

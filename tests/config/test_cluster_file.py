@@ -48,7 +48,7 @@ def test_explicit_settings_override_the_defaults() -> None:
     assert cluster.limits.ttl_min_ms == 4000, "derived from the upper election timeout"
 
 
-def test_values_are_parsed_without_yaml_type_guessing() -> None:
+def test_cluster_file_values_are_not_misread_as_yaml_octals_or_booleans() -> None:
     """YAML 1.1 would read some of these as octal or base-60 numbers, or as booleans."""
     cluster = parse(
         "nodes: [{id: '1', host: 127.0.0.1, port: '2080'}]\ncompact_entries: 10_000\npeer_secret: 0777\n"

@@ -338,7 +338,7 @@ def test_only_addresses_of_this_machine_are_local() -> None:
     assert not HostLookups().is_local("a" * 70 + ".example")
 
 
-def test_leadership_settings_are_read() -> None:
+def test_leader_priority_and_slow_leader_settings_are_read_from_the_cluster_file() -> None:
     config = resolved(LOCAL.replace("2080", "2080, priority: 7") + "slow_leader_steps_aside: false", Flags(id=1))
     assert [node.priority for node in config.nodes] == [7, 0, 0]
     assert not config.slow_leader_steps_aside

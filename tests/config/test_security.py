@@ -44,7 +44,7 @@ def test_tls_and_auth_are_off_by_default() -> None:
     assert (config.tls, config.auth) == (None, None)
 
 
-def test_tls_paths_expand_node_id_and_home(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_id_placeholder_and_home_directory_are_expanded_in_tls_file_paths(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/me")
     assert resolved(NODE.replace("1,", "7,") + TLS, Flags(id=7)).tls == Tls(
         ca=Path("/etc/lockd/pki/ca.crt"),
@@ -354,7 +354,7 @@ def test_two_access_tokens_with_the_same_secret_are_refused(tmp_path: Path) -> N
     assert [token.name for token in auth.tokens] == ["a", "a"]
 
 
-def test_reread_tokens_picks_up_and_validates_a_changed_file(tmp_path: Path) -> None:
+def test_changed_access_token_file_is_reloaded_and_validated(tmp_path: Path) -> None:
     write(tmp_path / "token", SECRET)
     first = loaded(tmp_path, TOKEN + "\n").auth
     assert first

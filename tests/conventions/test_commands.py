@@ -41,7 +41,7 @@ def check(words: list[str]) -> None:
     assert not left
 
 
-def test_command_examples_are_found_in_the_docs() -> None:
+def test_docs_checker_finds_more_than_twenty_command_examples() -> None:
     assert len(set(shown())) > 20
 
 

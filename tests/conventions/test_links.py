@@ -54,13 +54,13 @@ def test_linked_files_and_anchors_exist(page: Path) -> None:
     assert not unknown
 
 
-def test_source_files_that_pages_name_exist() -> None:
+def test_source_files_mentioned_in_the_docs_exist() -> None:
     named = {(str(page.relative_to(ROOT)), file) for page in PAGES for file in SOURCE.findall(page.read_text())}
     assert named
     assert not [(page, file) for page, file in named if not (ROOT / file).is_file()]
 
 
-def test_the_readme_leads_to_every_page() -> None:
+def test_every_docs_page_is_reachable_by_links_from_the_readme() -> None:
     reached, todo = set[Path](), [ROOT / "README.md"]
     while todo:
         page = todo.pop()

@@ -48,7 +48,7 @@ def unmet(requirements, versions):
     ]
 
 
-def test_locked_versions_satisfy_pyproject():
+def test_pinned_dependency_versions_satisfy_pyproject():
     for_the_server = [each for each in needs() if str(each.marker) != 'python_version < "3.11"']
     assert unmet(for_the_server, locked("dev")) == [], STALE
 
@@ -57,13 +57,13 @@ def test_lock_file_has_no_requirement_removed_from_pyproject():
     assert asked_for_by_hand("dev") <= {canonicalize_name(each.name) for each in needs()}, STALE
 
 
-def test_the_build_backends_are_locked():
+def test_build_dependencies_are_pinned_in_the_requirements_files():
     backends = [Requirement(each) for path in PROJECTS for each in project(path)["build-system"]["requires"]]
     assert unmet(backends, locked("build")) == [], STALE
 
 
 @pytest.mark.parametrize("name", FLOORS)
-def test_floor_lock_files_pin_the_minimum_dependency_versions(name):
+def test_requirements_for_the_oldest_supported_setup_pin_the_minimum_dependency_versions(name):
     assert unmet(map(Requirement, FLOORS[name].pins()), locked(f"floor-{name}")) == [], STALE
 
 

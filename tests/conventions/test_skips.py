@@ -14,10 +14,10 @@ SKIPPED = """\
 import pytest
 
 @pytest.mark.parametrize("disk", ["slow", "full"])
-def test_that_needs_a_disk(disk):
+def test_missing_disk_causes_a_skip(disk):
     pytest.skip("no such disk")
 
-def test_that_runs():
+def test_empty_body_passes():
     pass
 """
 
@@ -30,11 +30,11 @@ import pytest
 def mariadb():
     pass
 
-def test_with_a_server(mariadb):
+def test_server_fixture_allows_a_program(mariadb):
     subprocess.run(["true"])
 
 @pytest.mark.parametrize("database", ["sqlite", "mariadb"])
-def test_with_a_parameter(database):
+def test_server_parameter_allows_a_program(database):
     subprocess.run(["true"])
 """
 
@@ -53,22 +53,22 @@ def run(folder: Path, ci: str, allowed: str, tests: str = SKIPPED) -> subprocess
     ("ci", "allowed", "code"),
     [
         ("true", "", 1),
-        ("true", "test_disk.py::test_that_needs_a_disk[slow] | no such disk here | make disk\n", 1),
-        ("true", "# all of them\ntest_disk.py::test_that_needs_a_disk | no such disk here | make disk\n", 0),
+        ("true", "test_disk.py::test_missing_disk_causes_a_skip[slow] | no such disk here | make disk\n", 1),
+        ("true", "# all of them\ntest_disk.py::test_missing_disk_causes_a_skip | no such disk here | make disk\n", 0),
         ("", "", 0),
     ],
 )
 def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, code):
     done = run(tmp_path, ci, allowed)
     assert done.returncode == code, done.stdout
-    refused = "skipped, and not in allowed_skips.txt: test_disk.py::test_that_needs_a_disk[full]"
+    refused = "skipped, and not in allowed_skips.txt: test_disk.py::test_missing_disk_causes_a_skip[full]"
     assert (refused in done.stdout) == (code == 1)
 
 
 def test_a_test_that_starts_another_program_fails_unless_it_is_marked_external(tmp_path):
     output = run(tmp_path, "", "", TIERS).stdout
     assert "1 failed, 2 passed" in output, output
-    assert "FAILED test_disk.py::test_with_a_parameter[sqlite]" in output
+    assert "FAILED test_disk.py::test_server_parameter_allows_a_program[sqlite]" in output
     assert "this test starts true, so mark it with @pytest.mark.external" in output
 
 

@@ -36,7 +36,7 @@ def test_grpc_and_http_connection_limits_together_fit_a_low_open_file_limit(limi
     assert said[0]["open_files_max"] == hard
 
 
-def test_http_gets_the_descriptors_left_over_by_grpc(limits):
+def test_http_connection_limit_is_lowered_before_the_grpc_limit_if_file_descriptors_are_scarce(limits):
     limits.update(hard=20_000)
     assert connection_limits(10_000, serves_http=True, reserve=500) == (10_000, 9_500)
 

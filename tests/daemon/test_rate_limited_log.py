@@ -15,7 +15,7 @@ def test_repeated_warning_is_logged_once_even_if_its_detail_differs():
     assert [(line["peer"], line.get("detail")) for line in lines] == [("10.0.0.1", "try 0"), ("10.0.0.2", None)]
 
 
-def test_number_of_distinct_warnings_is_limited():
+def test_rate_limited_log_caps_the_number_of_distinct_warnings():
     complaints = RateLimitedLog(structlog.get_logger("test"))
     with capture_logs() as lines:
         for number in range(1000):

@@ -45,7 +45,7 @@ def watch_of_health() -> bytes:
     )
 
 
-def test_a_connection_whose_other_end_is_silent_breaks() -> None:
+def test_server_closes_a_connection_whose_client_does_not_answer_keepalive_pings() -> None:
     """The connection breaks after keepalive_time plus keepalive_timeout (scaled down 20 times), not after gRPC's
     minute.
     """

@@ -60,7 +60,9 @@ def names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return names
 
 
-def test_holder_examples_write_and_send_the_fencing_token(names: dict[str, Any], tmp_path: Path) -> None:
+def test_documented_fencing_examples_record_the_token_in_sql_write_a_file_and_send_the_header(
+    names: dict[str, Any], tmp_path: Path
+) -> None:
     assert inspect(names["engine"]).get_table_names() == ["lockd_fence"]
     with names["engine"].connect() as connection:
         assert set(connection.scalars(text("SELECT name FROM lockd_fence"))) == {"nightly-report", "shard\t0"}

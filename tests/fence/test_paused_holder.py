@@ -133,7 +133,7 @@ def test_stale_write_of_a_paused_holder_is_rejected(endpoint, holders, guard):
     assert read(paused.resource, guard) == "fresh"
 
 
-def test_unfenced_paused_holder_overwrites_the_next_holders_data(endpoint, holders):
+def test_paused_lock_holder_overwrites_the_next_holders_data_if_fencing_tokens_are_not_checked(endpoint, holders):
     let_the_next_holder_write(endpoint, holders["none"])
     assert holders["none"].go_on() == {"reason": "written"}
     assert read(holders["none"].resource, "none") == "stale"

@@ -43,7 +43,7 @@ def test_fencing_token_header_round_trips_and_is_printable_ascii(holds):
         (Fence("ä", 2**53 - 1), "%C3%A4 9007199254740991"),
     ],
 )
-def test_fence_header_keeps_lock_names_readable(fence, value):
+def test_fencing_token_header_shows_lock_names_in_readable_form(fence, value):
     assert header(fence) == {"Lockd-Fence": value}
     assert parse(value) == (fence,)
 

@@ -121,7 +121,7 @@ def test_atomic_lock_is_released_after_the_commit_and_before_on_commit_callbacks
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_the_lock_lasts_until_the_outer_transaction_ends(server: InProcessLockd, commits: bool) -> None:
+def test_django_atomic_lock_is_held_until_the_outer_transaction_ends(server: InProcessLockd, commits: bool) -> None:
     with transaction.atomic():
         for _ in range(2):
             with atomic_lock("a"):
@@ -155,7 +155,7 @@ def test_atomic_lock_refuses_to_decorate_a_coroutine_or_generator_function() -> 
         atomic_lock("a")(generator)
 
 
-def test_failed_commit_releases_the_lock(server: InProcessLockd) -> None:
+def test_django_atomic_lock_is_released_if_the_database_commit_fails(server: InProcessLockd) -> None:
     with pytest.raises(IntegrityError), transaction.atomic(), atomic_lock("a"):
         execute("INSERT INTO item VALUES (1, 99)")
     assert (server.holders("a"), rows()) == ((), 0)

@@ -122,7 +122,7 @@ if IS_FULL_SIZE:
 
 
 @pytest.mark.parametrize("name", SERVERS)
-def test_workers_of_a_server_never_hold_a_lock_together(folder, observer, name):
+def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, name):
     server, options = SERVERS[name]
     assert answers_of(server, folder, *options) == {"ok"}, (folder / "log").read_text()
     check_jobs(folder, observer)

@@ -50,7 +50,7 @@ async def test_go_lockd_api_accepts_the_lock_name_in_a_json_field(base: str) -> 
         ("a%2F..%2Fb", "a/../b"),
     ],
 )
-async def test_name_in_the_path_refers_to_the_same_lock_as_in_grpc(path: str, name: str) -> None:
+async def test_lock_name_in_an_http_url_refers_to_the_same_lock_as_in_grpc(path: str, name: str) -> None:
     async with serving() as (http, node):
         assert await said(http, "POST", f"/lock/{path}") == (200, {})
         assert (await node.get(name)).holders_count == 1

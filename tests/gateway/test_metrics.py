@@ -142,7 +142,7 @@ async def test_metrics_require_a_token_when_auth_is_enabled():
         await metrics(http, {"Authorization": f"Bearer {SECRET}"})
 
 
-async def test_prometheus_gets_the_format_that_it_asks_for():
+async def test_metrics_endpoint_returns_openmetrics_if_the_accept_header_prefers_it():
     async with running_with_http() as (_, http):
         wanted = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2"
         answer = await http.get("/metrics", headers={"Accept": wanted})

@@ -66,7 +66,7 @@ def test_a_connected_learner_does_not_make_a_quorum():
     assert "reaches 1 of 3 nodes, which is not a quorum" in line
 
 
-def test_leaderless_warning_explains_the_cause():
+def test_warning_about_a_missing_leader_explains_the_cause():
     (alone,) = said(Member(), FIRST_S - 1, FIRST_S, FIRST_S + 1)
     assert "reaches 1 of 3 nodes, which is not a quorum; unreachable: 2, 3" in alone
     (slow,) = said(Member(connected=frozenset({2, 3})), FIRST_S)

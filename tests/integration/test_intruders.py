@@ -317,7 +317,7 @@ def loaded(tmp_path: Path) -> Iterator[list[bytes]]:
     assert not path.exists()
 
 
-def test_pickle_payload_creates_a_file_when_loaded(tmp_path: Path) -> None:
+def test_malicious_pickle_used_by_the_security_tests_really_runs_when_unpickled(tmp_path: Path) -> None:
     with pickle.loads(pickle.dumps(Opened(tmp_path / "unpickled"))):
         assert (tmp_path / "unpickled").exists()
 

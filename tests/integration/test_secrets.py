@@ -156,7 +156,7 @@ def misused(secured: ClusterSecrets, node: Node, headers: list[str]) -> grpc.Rpc
     return caught.value
 
 
-def test_the_command_line_prints_a_secret_when_it_is_made_and_never_again(tmp_path: Path) -> None:
+def test_cli_prints_an_access_token_secret_only_when_it_creates_the_token(tmp_path: Path) -> None:
     transcript = Transcript()
     with running(tmp_path, 1, tls="none", options=("--log-level", "debug")) as cluster:
         admin = cluster.secured.secret("admin")

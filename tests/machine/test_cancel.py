@@ -146,7 +146,7 @@ def test_cancel_does_not_affect_another_callers_request_with_the_same_id(machine
     assert granted(machine.run(ask))
 
 
-def test_cancelling_is_idempotent(machine):
+def test_cancelling_a_lock_request_again_gives_the_same_result(machine):
     ask = read_lock("jobs")
     machine.run(ask)
     assert [machine.run(cancel(ask)) for _ in range(3)] == [Cancelled()] * 3
@@ -159,7 +159,7 @@ def test_cancelled_request_for_several_locks_leaves_all_of_their_queues(machine)
     assert [machine.lock_state(name).waiters for name in ("jobs", "mail")] == [(), ()]
 
 
-def test_cancel_does_not_overwrite_a_session_ended_outcome(machine):
+def test_lock_request_whose_session_expired_still_reports_the_expiry_after_it_is_cancelled(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs", session=machine.session(10))
     machine.entry(at=11)

@@ -17,7 +17,7 @@ SCHEDULES = 1_500
 
 
 @pytest.mark.slow
-def test_no_lease_ends_early():
+def test_no_lease_expires_early_in_random_simulations_of_clocks_and_leader_changes():
     seen: Counter[str] = Counter()
     for seed in range(SCHEDULES):
         tally = Schedule(seed).run()

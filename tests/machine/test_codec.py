@@ -97,7 +97,7 @@ def test_every_command_field_round_trips(command_type):
         c.Barrier(call=c.CallId(0, 0, 0)),
     ],
 )
-def test_zero_and_empty_fields_round_trip(command):
+def test_command_codec_round_trips_zero_and_empty_fields(command):
     assert codec.decode_command(codec.encode_command(command)) == command
 
 
@@ -139,7 +139,7 @@ def test_every_stored_request_outcome_round_trips_through_the_codec(outcome):
 
 
 @pytest.mark.parametrize("value_type", [*COMMANDS, *VALUES])
-def test_protobuf_message_has_the_same_fields_as_its_class(value_type):
+def test_each_state_machine_class_has_the_same_fields_as_its_protobuf_message(value_type):
     message = pb.RegistryEntry if value_type is t.RegistryEntry else getattr(pb, value_type.__name__)
     assert list(message.DESCRIPTOR.fields_by_name) == list(fields_of(value_type))
 
@@ -179,7 +179,7 @@ def test_encoded_numeric_keys_sort_in_numeric_order(table, numbers):
     assert keys == sorted(keys)
 
 
-def test_strings_round_trip_without_normalization():
+def test_command_codec_round_trips_lock_names_without_unicode_normalization():
     """Strings are not normalized, so two that only look the same stay different."""
     for name in ("é", "e\u0301", "a\x00b", "\ud7ff", "\U0010ffff", " a ", "mysql://u@host:3306/db"):
         command = c.IsLocked(call=CALL, name=name)
@@ -203,7 +203,7 @@ garbage = st.binary(max_size=200)
 
 
 @given(garbage)
-def test_arbitrary_bytes_decode_or_raise_codec_error(data):
+def test_decoding_random_bytes_as_a_log_entry_raises_nothing_but_codec_error(data):
     read(codec.decode_entry, data)
     read(codec.decode_command, data)
 
@@ -286,7 +286,7 @@ def test_undamaged_sample_store_restores_all_records():
 
 @given(st.data())
 @settings(max_examples=300)
-def test_damaged_store_is_rejected_or_satisfies_the_invariants(data):
+def test_damaged_stored_lock_state_is_either_rejected_or_restored_to_a_consistent_state(data):
     stored = dict(image())
     key = data.draw(st.sampled_from(sorted(stored)))
     stored[key] = data.draw(damaged(stored[key]))

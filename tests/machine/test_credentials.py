@@ -64,7 +64,7 @@ def test_two_credentials_never_share_a_secret(machine):
     assert whole(machine.state) == before
 
 
-def test_several_credentials_may_have_one_name(machine):
+def test_several_access_tokens_may_share_a_name(machine):
     assert outcomes(machine.entry(create(sha256=b"1"), create(sha256=b"2"))) == [
         CredentialCreated(1),
         CredentialCreated(2),

@@ -181,7 +181,7 @@ def test_threads_of_one_session_contending_for_one_lock_never_deadlock(agents, m
             agents.run(*map(unlock, tokens))
 
 
-def test_agents_with_the_same_name_in_different_sessions_are_distinct(agents):
+def test_threads_with_the_same_name_in_different_sessions_are_not_mistaken_for_a_deadlock(agents):
     agents.hold("jobs", session=agents.session(), agent="a")
     agents.hold("mail", agent="a")
     agents.holds("a", "post")

@@ -99,7 +99,7 @@ def test_command_refused_for_a_stale_leader_epoch_can_be_retried_with_the_same_r
     assert machine.run(ask) == Granted(1, 0)
 
 
-def test_clock_is_the_highest_applied_timestamp(machine):
+def test_cluster_clock_equals_the_highest_timestamp_of_any_applied_log_entry(machine):
     for stamp_ms, clock_ms in ((100, 100), (99, 100), (100, 100), (101, 101), (0, 101)):
         machine.entry(at=stamp_ms)
         assert machine.clock_ms == clock_ms

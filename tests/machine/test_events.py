@@ -87,7 +87,7 @@ def test_timed_out_waiter_emits_a_left_event_with_the_reason(machine: Machine):
         (lambda ask: [], EventKind.EXPIRED),
     ],
 )
-def test_event_kind_reports_how_the_hold_ended(machine: Machine, end, what):
+def test_watch_event_says_why_a_lock_is_no_longer_held(machine: Machine, end, what):
     ask = lock("a", ttl_ms=1_000, owner="ann")
     machine.run(ask)
     commands = end(ask)

@@ -155,7 +155,7 @@ def test_a_writer_is_not_starved_by_readers(machine):
     assert machine.waits(later)
 
 
-def test_readers_in_a_row_are_granted_together_up_to_the_next_writer(machine):
+def test_consecutive_waiting_readers_are_granted_together_up_to_the_next_writer(machine):
     token = machine.hold("jobs")
     modes = [S, S, X, S]
     waiting = [machine.wait("jobs", mode=mode) for mode in modes]

@@ -84,7 +84,7 @@ def test_a_renewal_may_change_the_ttl(machine):
     assert [(holder.ttl_ms, holder.lease_remaining_ms) for holder in machine.holders("jobs")] == [(7_000, 7_000)]
 
 
-def test_renewal_to_the_same_deadline_updates_the_ttl(machine):
+def test_lease_renewal_stores_the_new_ttl_even_if_the_deadline_does_not_change(machine):
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.run(renew(token, 400), at=600)
     assert [(lease.deadline_ms, lease.ttl_ms) for lease in machine.state.leases.values()] == [(1_000, 400)]
@@ -108,7 +108,7 @@ def test_expired_lease_cannot_be_renewed(machine):
     assert machine.run(renew(token, 1_000)) == NotHeld()
 
 
-def test_a_lease_renewed_twice_in_one_entry_to_the_same_deadline_ends_once(machine):
+def test_lease_renewed_twice_in_one_log_entry_expires_only_once(machine):
     """The simulator found that the second renewal queued the deadline again, which later raised a KeyError."""
     token = machine.hold("jobs", ttl_ms=1_000)
     assert ended(machine.entry(renew(token, 1_000), renew(token, 1_000), at=500)) == []
@@ -195,7 +195,7 @@ def test_overdue_lease_whose_expiry_is_deferred_to_a_later_log_entry_can_be_rene
     assert list(crowded.names()) == ["0", "3"]
 
 
-def test_expiry_of_lock_sets_respects_the_limit_of_names_per_entry(machine, monkeypatch):
+def test_expiry_of_multi_lock_holds_frees_a_limited_number_of_locks_per_log_entry(machine, monkeypatch):
     """A hold on several locks ends at once. If it exceeds the budget, it and all later ones wait for the next entry."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 4)
     tokens = [machine.hold(*names, ttl_ms=100 + at) for at, names in enumerate(("ab", "cde", "f"))]

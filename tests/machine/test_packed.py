@@ -25,12 +25,12 @@ def packed_entry(epoch: int, stamp_ms: int, packed: list[bytes], wall_ms: int) -
 
 
 @given(commands)
-def test_packed_command_round_trips(command):
+def test_command_round_trips_through_the_compact_binary_encoding(command):
     assert codec.unpack(codec.pack(command)) == command
 
 
 @given(st.lists(commands, min_size=1, max_size=5))
-def test_packed_and_protobuf_entries_decode_to_the_same_batch(asked):
+def test_log_entry_decodes_to_the_same_commands_from_the_compact_and_the_protobuf_encoding(asked):
     packed = packed_entry(3, 4, [codec.pack(command) for command in asked], 5)
     messages = codec.encode_batch(3, 4, [codec.encode_command(command) for command in asked], 5)
     assert codec.decode_entry(packed) == codec.decode_entry(messages)
@@ -42,7 +42,7 @@ def test_log_entry_with_a_damaged_packed_command_decodes_or_raises_codec_error(d
     read(codec.decode_entry, packed_entry(1, 2, [packed, data.draw(damaged(packed))], 3))
 
 
-def test_an_unknown_command_is_a_codec_error():
+def test_decoding_a_log_entry_with_an_unknown_command_type_raises_codec_error():
     with pytest.raises(CodecError, match="Invalid value 255"):
         codec.decode_entry(packed_entry(1, 2, [b"\x91\xcc\xff"], 3))
 

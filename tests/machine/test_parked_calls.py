@@ -121,7 +121,7 @@ def test_withdrawn_waiter_leaves_the_queue(parked):
     assert machine.run(again(ask)) == Withdrawn()
 
 
-def test_a_grant_that_was_not_delivered_is_freed_without_lock_delay(machine):
+def test_lock_whose_grant_never_reached_its_client_passes_to_the_next_waiter_immediately(machine):
     machine.hold("jobs")
     ask = machine.wait("jobs", ttl_ms=5_000, lock_delay_ms=60_000)
     waiting = machine.wait("jobs")

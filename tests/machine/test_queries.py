@@ -30,7 +30,7 @@ def test_name_without_holders_is_not_locked(machine):
     assert machine.run(is_locked("jobs")) == LockState()
 
 
-def test_is_locked_counts_waiters_and_get_lists_them(machine):
+def test_is_locked_query_counts_waiters_while_the_get_query_lists_them(machine):
     machine.hold("jobs")
     machine.wait("jobs")
     seen = machine.run(is_locked("jobs"))
@@ -38,7 +38,7 @@ def test_is_locked_counts_waiters_and_get_lists_them(machine):
     assert len(machine.run(get("jobs")).waiters) == 1
 
 
-def test_get_lists_holders_and_waiters_in_order(machine):
+def test_lock_details_list_holders_and_waiters_in_arrival_order(machine):
     for owner in ("ann", "bob"):
         machine.hold("jobs", mode=SHARED, owner=owner)
     machine.entry(at=100)
@@ -140,7 +140,7 @@ def test_listing_sorts_names_by_code_point(listed):
         ("\U0010ffff", []),
     ],
 )
-def test_listing_matches_the_prefix_literally(listed, prefix, found):
+def test_lock_listing_matches_its_name_prefix_literally(listed, prefix, found):
     assert listed(prefix=prefix) == (found, "")
 
 
@@ -202,7 +202,7 @@ def test_lock_listing_stops_at_the_scan_limit_and_returns_a_cursor_even_if_nothi
     assert listed(owner="nobody", after=NAMES[2]) == ([], NAMES[5])
 
 
-def test_lock_set_is_listed_under_each_of_its_names(machine):
+def test_locks_acquired_together_are_listed_separately_with_the_same_fencing_token(machine):
     token = machine.hold("jobs", shared("mail"))
     (jobs, mail) = machine.run(ListHolds(call=call())).holders
     assert [(row.name, row.mode, row.token, row.names) for row in (jobs, mail)] == [

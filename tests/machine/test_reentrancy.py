@@ -75,7 +75,9 @@ def test_retried_acquire_increments_the_hold_count_once(machine, worker):
 
 
 @pytest.mark.parametrize(("held", "asked", "is_granted"), [(X, X, True), (X, S, True), (S, S, True), (S, X, False)])
-def test_reentry_is_refused_only_for_a_stronger_mode(machine, worker, held, asked, is_granted):
+def test_reentrant_acquire_is_refused_only_if_it_asks_for_exclusive_access_to_a_shared_lock(
+    machine, worker, held, asked, is_granted
+):
     machine.run(lock("jobs", mode=held, **worker))
     outcome = machine.run(lock("jobs", mode=asked, wait_ms=-1, **worker))
     assert outcome == (Granted(1, 10_000, count=2) if is_granted else UpgradeRefused(1))
@@ -110,13 +112,13 @@ def test_another_caller_cannot_reenter_a_hold(machine, worker):
     assert isinstance(machine.run(lock("jobs", req=request(free_key(caller="bob")), **bob)), HeldByOther)
 
 
-def test_reentry_requires_a_session(machine):
+def test_reentrant_acquire_is_refused_without_a_client_session(machine):
     """Two clients of the same caller may use the same names for their threads."""
     machine.run(lock("jobs", agent="worker", reentrant=True))
     assert isinstance(machine.run(lock("jobs", agent="worker", reentrant=True)), HeldByOther)
 
 
-def test_reentry_requires_the_reentrant_flag(machine, worker):
+def test_holder_cannot_acquire_its_lock_again_without_the_reentrant_flag(machine, worker):
     machine.run(lock("jobs", **worker))
     assert isinstance(machine.run(lock("jobs", **{**worker, "reentrant": False})), HeldByOther)
 

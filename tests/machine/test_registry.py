@@ -115,7 +115,7 @@ def test_registered_resource_name_is_found_by_its_id_as_a_resource_but_not_as_a_
         assert machine.run(ask) == Registered(CLIENT, ())
 
 
-def test_unregistered_entries_are_not_listed(machine):
+def test_unregistered_resource_names_are_not_listed(machine):
     machine.entry(*(register(RESOURCE, name) for name in "abcd"))
     machine.entry(unregister(RESOURCE, 2), unregister(RESOURCE, 4))
     assert machine.run(registered(RESOURCE, limit=1)) == Registered(RESOURCE, ((1, "a"),), next=1)

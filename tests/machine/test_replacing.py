@@ -83,7 +83,9 @@ def test_holder_that_changes_its_slot_count_keeps_its_slot_numbers_even_after_th
 
 @pytest.mark.parametrize("replace_hold", [lambda token: convert(token, shared("a")), take_over])
 class TestBothCommands:
-    def test_replacing_a_hold_invalidates_the_old_token_and_is_idempotent(self, machine, replace_hold):
+    def test_lock_conversion_or_takeover_invalidates_the_old_fencing_token_and_is_idempotent(
+        self, machine, replace_hold
+    ):
         old = machine.hold("a", ttl_ms=1_000)
         command = replace_hold(old)
         outcome = machine.run(command)
@@ -94,7 +96,7 @@ class TestBothCommands:
         machine.run(unlock(outcome.token))
         assert machine.run(again(command)) == machine.run(cancel(command)) == Lost(outcome.token)
 
-    def test_lock_is_never_free_during_a_replacement(self, machine, replace_hold):
+    def test_lock_is_never_free_during_a_conversion_or_takeover(self, machine, replace_hold):
         old = machine.hold("a")
         waiter = machine.wait("a")
         released, new = machine.entry(replace_hold(old)).events
@@ -102,25 +104,27 @@ class TestBothCommands:
         assert (new.kind, new.replaces) == (EventKind.GRANTED, old)
         assert machine.waits(waiter)
 
-    def test_cancel_and_withdraw_do_not_undo_a_replacement(self, machine, replace_hold):
+    def test_cancelling_does_not_undo_a_completed_lock_conversion_or_takeover(self, machine, replace_hold):
         first = lock("a")
         command = replace_hold(machine.run(first).token)
         outcome = machine.run(command)
         assert machine.run(withdraw(command), withdraw(first), cancel(first), cancel(command)) == outcome
         assert machine.tokens("a") == [outcome.token]
 
-    def test_replacement_cancelled_in_advance_keeps_the_old_hold(self, machine, replace_hold):
+    def test_lock_conversion_or_takeover_that_arrives_after_its_cancellation_changes_nothing(
+        self, machine, replace_hold
+    ):
         old = machine.hold("a")
         command = replace_hold(old)
         assert machine.run(cancel(command)) == machine.run(command) == Cancelled()
         assert machine.tokens("a") == [old]
 
-    def test_replacing_a_reentered_hold_returns_hold_busy(self, machine, replace_hold):
+    def test_lock_acquired_twice_reentrantly_cannot_be_converted_or_taken_over(self, machine, replace_hold):
         how = {"session": machine.session(), "agent": "p", "reentrant": True}
         machine.hold("a", **how)
         assert machine.run(replace_hold(machine.hold("a", **how))) == HoldBusy()
 
-    def test_release_request_carries_over_to_the_replacement_hold(self, machine, replace_hold):
+    def test_request_to_release_a_lock_survives_a_conversion_or_takeover(self, machine, replace_hold):
         old = machine.hold("a")
         asked = machine.run(c.Ask(call=call(), token=old, caller="bo", reason="deploy")).asked
         assert check(machine, "a", machine.run(replace_hold(old)).token).asked == asked

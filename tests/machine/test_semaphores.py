@@ -110,7 +110,7 @@ def test_shrinking_a_semaphore_keeps_holders_and_refuses_waiters_that_no_longer_
     assert machine.run(c.ListSizes(call=call())) == SizePage((SizeInfo("gpu", size=2, held=4, waiters=1),))
 
 
-def test_a_cycle_is_no_deadlock_while_another_holder_can_release_a_slot(machine):
+def test_wait_cycle_is_not_a_deadlock_while_another_holder_can_release_a_semaphore_slot(machine):
     machine.hold(slots("gpu", of=2), agent="p")
     outsider = machine.hold(slots("gpu", of=2), agent="r")
     machine.hold("db", agent="q")

@@ -38,7 +38,7 @@ from tests.machine.driver import (
 from tests.machine.expiry import more_is_due
 
 
-def test_a_session_is_opened_with_a_lease(machine):
+def test_opening_a_client_session_creates_a_lease_with_the_requested_ttl(machine):
     assert machine.run(open_session(5_000, owner="ann@a:1"), at=100) == Opened(1, 5_000, 5_000)
     assert [(lease.deadline_ms, lease.owner) for lease in machine.state.leases.values()] == [(5_100, "ann@a:1")]
 

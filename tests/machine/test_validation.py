@@ -90,7 +90,7 @@ def test_proposed_command_too_large_for_a_log_entry_is_rejected():
         c.Release(call=CALL, request=request(), token=U64),
     ],
 )
-def test_internal_commands_pass_validation(command: c.Command):
+def test_commands_that_a_node_proposes_for_itself_pass_validation(command: c.Command):
     assert validation_error(command) == ""
     assert codec.decode_proposal(codec.encode_command(command), NODE) == command
 

@@ -7,7 +7,7 @@ from tests.machine.driver import FOREVER, SHARED, granted, lock, outcomes, unloc
 from tests.machine.expiry import more_is_due
 
 
-def test_zero_wait_is_refused_without_queueing(machine):
+def test_request_for_a_held_lock_with_zero_wait_time_is_refused_without_queueing(machine):
     machine.hold("jobs")
     assert isinstance(machine.run(lock("jobs", wait_ms=0)), HeldByOther)
     assert machine.state.waiters == {}
@@ -47,7 +47,7 @@ def test_grant_reports_the_time_waited(machine):
     assert machine.last_answer(asked) == Granted(token + 1, 0, waited_ms=300)
 
 
-def test_lease_of_a_waiter_starts_at_the_grant(machine):
+def test_lease_of_a_queued_lock_request_starts_when_the_lock_is_granted(machine):
     token = machine.hold("jobs")
     asked = machine.wait("jobs", ttl_ms=1_000)
     machine.run(unlock(token), at=5_000)

@@ -348,7 +348,9 @@ def test_client_discards_a_grant_that_arrives_after_its_lease_has_expired(progra
     assert token_of(program.says()) > late
 
 
-def test_a_grant_after_a_long_wait_is_renewed_and_kept(program: Program, fake: FakeNode) -> None:
+def test_client_renews_a_lock_granted_after_a_long_wait_instead_of_giving_it_up(
+    program: Program, fake: FakeNode
+) -> None:
     """The allowance for clock drift is 2 % of the wait, so a long wait leaves nothing of the lease, as here."""
     fake.lease_remaining_ms = 1
     assert token_of(program.ask("lock job 30 for-ever")) == 1

@@ -197,7 +197,7 @@ def test_memory_store_does_not_modify_its_initial_contents():
 # Tests of LevelStore only:
 
 
-def test_writes_persist_after_reopening(tmp_path: Path):
+def test_store_keeps_its_writes_after_it_is_reopened(tmp_path: Path):
     store = level(tmp_path)
     write(store, {b"a": b"1", b"b": b"2"})
     write(store, {b"a": None})

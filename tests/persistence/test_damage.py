@@ -173,7 +173,7 @@ LOG_CHANGES: dict[str, tuple[Change, str]] = {
 
 
 @pytest.mark.parametrize("name", LOG_CHANGES)
-def test_damaged_log_is_read_whole_or_refused(data: Path, name: str):
+def test_store_with_a_damaged_write_ahead_log_either_loses_no_data_or_refuses_to_open(data: Path, name: str):
     how, expected = LOG_CHANGES[name]
     change(one(data, "*.log"), how)
     assert held_or_refused(data, at_least=BATCHES) == expected
@@ -229,7 +229,7 @@ REPETITIONS: dict[str, Change] = {
 
 
 @pytest.mark.parametrize("name", REPETITIONS)
-def test_a_log_with_repeated_batches_is_refused_before_leveldb_reads_it(data: Path, name: str):
+def test_write_ahead_log_with_duplicated_batches_raises_store_corrupt(data: Path, name: str):
     """A build of LevelDB with assertions would abort the process."""
     change(one(data, "*.log"), REPETITIONS[name])
     with pytest.raises(StoreCorrupt, match="repeated or misplaced batch at byte"):

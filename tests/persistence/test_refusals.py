@@ -92,7 +92,7 @@ def test_leveldb_of_another_application_is_refused(tmp_path: Path):
         contents(tmp_path)
 
 
-def test_failure_to_create_the_directory_reports_the_os_error(tmp_path: Path):
+def test_failure_to_create_the_data_directory_reports_the_os_error(tmp_path: Path):
     (tmp_path / "file").write_bytes(b"")
     for path in (tmp_path / "file", tmp_path / "file" / "data"):
         with pytest.raises(StoreFailed, match="Not a directory"):

@@ -75,7 +75,7 @@ def test_empty_log_is_not_reported_as_damage():
 
 
 @given(records=RECORDS, data=st.data())
-def test_truncated_log_is_not_reported_as_damage(records: list[bytes], data: st.DataObject):
+def test_truncated_write_ahead_log_is_not_reported_as_corrupt(records: list[bytes], data: st.DataObject):
     log, ends = log_of(*records)
     cut = data.draw(st.integers(0, len(log) - 1))
     finding = examine(log[:cut])

@@ -226,7 +226,7 @@ def test_damaged_certificate_is_refused(files: Files) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_corruption_raises_only_certificate_error(tmp_path: Path, seed: int) -> None:
+def test_loading_randomly_corrupted_certificate_files_raises_only_certificate_error(tmp_path: Path, seed: int) -> None:
     """Parts of a certificate are decoded late, some of them by OpenSSL; no damage may come out as another error."""
     rng = random.Random(seed)
     authority = CertificateAuthority(tmp_path)

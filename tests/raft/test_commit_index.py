@@ -57,7 +57,7 @@ def test_follower_with_a_waiting_caller_gets_the_commit_index_immediately(cluste
     assert leader.replica.journal.applied == follower.replica.journal.applied == other.replica.journal.applied + 1
 
 
-def test_commit_index_of_a_peer_is_adopted_only_for_a_matching_entry(cluster: Cluster):
+def test_follower_adopts_a_peers_commit_index_only_if_its_own_log_has_the_same_entry(cluster: Cluster):
     """This is how the others learn that they no longer need the vote of a removed peer."""
     proposal = cluster.acquire(10, through=cluster.followers[0])
     cluster.until(lambda: proposal.outcome is not None)
@@ -81,7 +81,7 @@ def test_all_followers_get_the_commit_index_when_the_leader_is_idle(cluster: Clu
     assert len(seen) <= 2, "who has heard it is not told again"
 
 
-def test_a_follower_applies_small_entries_together_and_within_a_tick(cluster: Cluster):
+def test_follower_batches_small_committed_entries_but_applies_them_within_one_tick(cluster: Cluster):
     leader, follower = cluster.leader, cluster.followers[0].replica
     committed_at: dict[int, float] = {}
     lags = []
@@ -94,7 +94,7 @@ def test_a_follower_applies_small_entries_together_and_within_a_tick(cluster: Cl
     assert max(lags) > 2
 
 
-def test_a_follower_acknowledges_before_it_applies(cluster: Cluster, monkeypatch: pytest.MonkeyPatch):
+def test_follower_acknowledges_log_entries_before_applying_them(cluster: Cluster, monkeypatch: pytest.MonkeyPatch):
     """The leader's next entry waits for the acknowledgement, but not for the follower to apply."""
     monkeypatch.setattr("lockd.raft.replica.DEFER_APPLY_BYTES", 0)
     leader, follower = cluster.leader, cluster.followers[0]

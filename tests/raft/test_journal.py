@@ -113,7 +113,7 @@ def test_raft_log_behaves_like_the_pysyncobj_journal_and_is_unchanged_after_a_re
     assert (again.joined, again.bytes) == (ours.joined, ours.bytes)
 
 
-def test_appends_truncations_votes_and_joining_require_a_sync():
+def test_raft_log_and_vote_changes_require_an_fsync_but_the_commit_index_does_not():
     """Appends, truncations and votes require a sync. The commit and applied indices can be recovered from the log."""
     kept = three()
     kept.journal.setRaftCommitIndex(3)
@@ -178,7 +178,7 @@ DAMAGE: dict[str, tuple[Any, str]] = {
 
 
 @pytest.mark.parametrize("kind", DAMAGE)
-def test_inconsistent_store_raises_journal_corrupt_with_the_cause(kind: str):
+def test_loading_an_inconsistent_raft_log_raises_an_error_with_the_cause(kind: str):
     damage, message = DAMAGE[kind]
     kept = three()
     asyncio.run(kept.store.write(damage(dict(kept.store.scan(b"")))))
@@ -190,7 +190,7 @@ def test_inconsistent_store_raises_journal_corrupt_with_the_cause(kind: str):
 # -- cuts
 
 
-def test_compaction_keeps_entries_from_the_given_index():
+def test_raft_log_compaction_drops_only_the_entries_before_the_given_index():
     kept = three()
     kept.journal.compact(2)
     kept.write()
@@ -213,7 +213,7 @@ def test_installing_a_snapshot_keeps_later_log_entries_only_if_its_index_and_ter
     assert again.getRaftCommitIndex() == index
 
 
-def test_log_read_returns_one_entry_even_above_its_byte_limit():
+def test_raft_log_read_returns_at_least_one_entry_even_if_it_exceeds_the_byte_limit():
     journal = three().journal
     assert [index for _, index, _ in journal.entries_from(2, 1)] == [2]
     assert [index for _, index, _ in journal.entries_from(2, 1_000)] == [2, 3]

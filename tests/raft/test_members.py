@@ -126,7 +126,7 @@ def test_removed_node_stops_and_stops_again_after_a_restart():
     cluster.do(range(20, 23))
 
 
-def test_standby_removed_while_down_stops_after_a_restart():
+def test_learner_that_was_removed_while_down_stops_after_a_restart():
     cluster = grown()
     standby = standing_by(cluster)
     standby.kill()
@@ -135,7 +135,7 @@ def test_standby_removed_while_down_stops_after_a_restart():
     cluster.until(lambda: is_removed(standby))
 
 
-def test_a_leader_hands_over_before_it_is_removed():
+def test_leader_can_be_removed_from_the_cluster_and_the_rest_keep_serving():
     cluster = grown()
     leader = cluster.leader
     assert ask(cluster, REMOVED, leader.id) == ""

@@ -69,7 +69,7 @@ def test_leader_discards_its_in_flight_log_entry_if_another_leader_overwrote_it(
     assert pipeline_after([], 0.0).finish(100, b"theirs", 1.0) is None
 
 
-def test_requests_take_one_round_trip_while_others_are_in_flight():
+def test_pipelined_requests_commit_in_one_round_trip_while_others_are_in_flight():
     cluster = distant_cluster()
     leader = cluster.leader
     proposals = stream(cluster, leader, range(10, 15))
@@ -137,7 +137,7 @@ def test_leadership_transfer_drains_the_replication_pipeline_under_load():
     assert_granted(cluster, proposals)
 
 
-def test_entries_after_a_lost_message_are_resent_once():
+def test_log_entries_after_a_lost_append_message_are_resent_only_once():
     cluster = distant_cluster()
     leader, follower, sent = cluster.leader, cluster.followers[0], list[int]()
 

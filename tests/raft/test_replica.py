@@ -99,7 +99,7 @@ def test_resent_command_is_queued_once():
     assert (len(commands), commands.size("")) == (0, 0)
 
 
-def test_batch_respects_its_byte_limit_but_takes_at_least_one_proposal():
+def test_raft_batch_respects_its_byte_limit_but_takes_at_least_one_proposal():
     commands = ProposalQueue()
     for number in range(4):
         commands.put(proposed(number, b"x" * 10))
@@ -148,7 +148,7 @@ def test_renewals_and_keep_alives_precede_other_commands_of_their_caller():
     assert taken[2:] == [1, 3]
 
 
-def test_commands_are_split_into_proposals_at_the_weight_or_size_limit():
+def test_commands_are_split_into_several_raft_proposals_at_the_cost_or_size_limit():
     """A proposal is split only when it reaches the limit of weight or size."""
     locks = [c.IsLocked(call=c.CallId(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
     pieces = split_into_proposals(locks, "token:1", "ann")

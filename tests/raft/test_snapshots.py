@@ -109,7 +109,7 @@ def test_truncated_snapshot_fetch_resumes_at_its_offset(made):
     assert source.asked == [0, 130, 130]
 
 
-def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
+def test_partly_downloaded_snapshot_is_deleted_when_another_snapshot_is_fetched(made):
     manifest, body = made
     files = MemorySnapshots()
     snapshots = Snapshots(files, offload)

@@ -140,7 +140,7 @@ async def test_another_identity_cannot_renew_or_close_a_session():
         assert (await ask(node, CI, "KeepAlive", session_id=session)).lease_remaining_ms > 0
 
 
-async def test_watching_shows_no_name_outside_of_the_prefixes():
+async def test_watch_events_omit_lock_names_outside_the_callers_allowed_prefixes():
     async with running(auth=AUTH) as node:
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
         await watch.read()

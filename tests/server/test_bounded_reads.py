@@ -126,7 +126,7 @@ async def test_explain_finds_holders_at_the_end_of_a_long_queue_without_listing_
                 task.cancel()
 
 
-async def test_brief_status_has_only_the_leader_and_the_clock():
+async def test_brief_status_response_has_the_leader_but_omits_the_member_list():
     async with running() as node, node.stream(pb.Operation(id=1, status={"brief": True})) as stream:
         status = (await stream.result()).status
         assert (status.leader_id, status.node_id, list(status.members)) == (1, 0, [])

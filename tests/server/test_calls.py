@@ -80,7 +80,7 @@ async def test_lock_set_is_acquired_atomically():
         assert not (await node.call("IsLocked", name="c")).is_locked
 
 
-async def test_responses_report_when_a_lock_delay_ends():
+async def test_responses_report_when_a_force_released_lock_can_be_acquired_again():
     async with running() as node:
         held = await node.lock("a", lock_delay_ms=60_000)
         broken = await node.unlock(token=held.token, force=True, reason="stuck", owner="operator")
@@ -201,7 +201,7 @@ async def test_grpc_deadline_ends_the_wait_and_removes_the_waiter():
         await node.waiters("a", 0)
 
 
-async def test_default_deadline_does_not_limit_a_wait():
+async def test_lock_wait_may_outlast_the_servers_default_request_deadline():
     async with running(default_deadline_ms=100) as node:
         held = await node.lock("a")
         waits = [asyncio.ensure_future(node.lock(name, wait_ms=wait)) for name, wait in (("a", 60_000), ("a", -1))]

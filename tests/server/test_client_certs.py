@@ -144,7 +144,7 @@ def test_client_cert_status_reports_trust_and_expiry() -> None:
         ("", None),
     ],
 )
-def test_peer_of_parses_grpc_peer_strings(text: str, peer: Peer | None) -> None:
+def test_client_address_is_parsed_from_a_grpc_peer_string(text: str, peer: Peer | None) -> None:
     assert peer_of(text) == peer
 
 

@@ -121,7 +121,7 @@ def test_cluster_diagnosis_omits_an_unreadable_peer_status_and_reports_a_silent_
     beside_a_peer(scenario)
 
 
-def test_diagnosis_suggests_raising_only_configurable_limits() -> None:
+def test_cluster_diagnosis_suggests_raising_a_limit_only_if_it_is_configurable() -> None:
     status = status_of(pb.StatusResponse(node_id=1, recently_refused={"reports": 3, "searches": 3, "streams_max": 3}))
     reports, searches, streams = (finding.do for finding in limits([status]))
     assert reports == searches

@@ -41,7 +41,7 @@ def test_doctor_reports_leader_priorities_that_differ_between_cluster_files():
     ]
 
 
-def test_cpu_clock_adds_waiting_time_if_the_kernel_reports_it(monkeypatch, tmp_path):
+def test_cpu_time_measurement_includes_run_queue_wait_if_the_kernel_reports_it(monkeypatch, tmp_path):
     monkeypatch.setattr("lockd.daemon.cpu_time.SCHEDULER_STATISTICS", tmp_path / "schedstat")
     monkeypatch.setattr(time, "process_time", lambda: 2.0)
     with cpu_clock() as clock:

@@ -21,7 +21,7 @@ def token(name: str, *prefixes: str) -> DeclaredToken:
     )
 
 
-async def test_list_awaited_sorts_by_longest_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_contended_locks_are_listed_with_the_longest_wait_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overview, "ROWS_PER_CHUNK", 2)
 
     async with running() as node:
@@ -45,7 +45,7 @@ async def test_list_awaited_sorts_by_longest_wait(monkeypatch: pytest.MonkeyPatc
             task.cancel()
 
 
-async def test_list_awaited_returns_the_locks_a_holder_waits_for() -> None:
+async def test_contended_lock_listing_can_be_filtered_to_the_locks_that_one_holder_waits_for() -> None:
     async with running() as node:
         held = await node.lock("report", agent="bob")
         await node.lock("db")

@@ -53,7 +53,7 @@ def test_access_and_registry_service_methods_match_their_protobuf_definitions(se
         assert brings_an_id(method) == ("request" in service.methods_by_name[name].input_type.fields_by_name)
 
 
-def test_stream_operations_match_the_unary_methods():
+def test_grpc_stream_offers_the_same_operations_as_the_unary_methods():
     operations = {field.name: field for field in pb.Operation.DESCRIPTOR.oneofs_by_name["what"].fields}
     results = {field.name: field for field in pb.Result.DESCRIPTOR.oneofs_by_name["what"].fields}
     assert set(operations) == set(BY_FIELD) | {"status"}
@@ -139,7 +139,7 @@ def test_every_response_outcome_can_be_encoded(outcome):
     assert fitting > 0
 
 
-def test_encoded_outcomes_match_the_proto_enum():
+def test_every_outcome_in_the_protobuf_enum_is_produced_by_some_server_response():
     said = {METHODS["Lock"].encode(answer, 0)["outcome"] for answer in ANSWERS[:8]}
     said |= {METHODS["Unlock"].encode(answer, 0)["outcome"] for answer in ANSWERS[8:10]}
     said |= {METHODS["Renew"].encode(ANSWERS[10], 0)["outcome"]}

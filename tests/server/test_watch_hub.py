@@ -63,7 +63,7 @@ def test_watch_from_a_compacted_revision_is_refused():
     assert raised.value.reason is Reason.COMPACTED
 
 
-def test_watch_from_before_a_restart_is_refused():
+def test_watch_from_a_revision_before_the_node_restarted_is_refused():
     feed = WatchHub(7, 100, 10)
     assert feed.first == 8
     with pytest.raises(Refused):

@@ -125,7 +125,7 @@ def test_a_client_renews_its_locks_while_its_loop_is_not_running(lockd_server):
         runner.run(client.close())
 
 
-def test_blocking_server_methods_are_rejected_in_an_event_loop(lockd_server):
+def test_blocking_methods_of_the_test_server_raise_if_called_in_an_event_loop(lockd_server):
     async def main() -> None:
         with pytest.raises(RuntimeError, match="use await advance_async"):
             lockd_server.advance(1)

@@ -103,7 +103,7 @@ def test_partition_does_not_affect_other_clients(lockd_server, lockd_client):
     assert other.owned
 
 
-def test_partitioned_waiter_leaves_the_queue_after_the_keepalive_timeout(lockd_server, lockd_client, in_thread):
+def test_partitioned_client_leaves_the_lock_queue_after_the_keepalive_timeout(lockd_server, lockd_client, in_thread):
     """The waiter leaves after the 15 s keepalive timeout, plus 2 s in which it could reconnect."""
     lockd_server.client().lock("a").acquire()
     waits = in_thread(lockd_client.lock("a").acquire)
@@ -181,7 +181,7 @@ def test_expiring_a_lock_in_a_session_ends_all_of_the_sessions_locks(lockd_serve
     assert session.lost.is_set()
 
 
-def test_expire_rejects_a_lock_that_is_unheld_or_has_no_lease(lockd_server, lockd_client):
+def test_simulating_expiry_raises_if_the_lock_is_not_held_or_has_no_lease(lockd_server, lockd_client):
     with pytest.raises(LookupError, match="'a' is not held"):
         lockd_server.expire("a")
     lockd_client.lock("a", ttl=0).acquire()

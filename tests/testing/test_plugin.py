@@ -25,7 +25,7 @@ def run(pytester: pytest.Pytester) -> Callable[..., pytest.RunResult]:
 def test_plugin_provides_fixtures_without_a_conftest(run):
     result = run(
         """
-        def test_that_forgets_to_look(lockd_server, lockd_client):
+        def test_fails_because_its_lock_expires(lockd_server, lockd_client):
             with lockd_client.lock("a", ttl=30):
                 lockd_server.expire("a")
         """
@@ -34,16 +34,16 @@ def test_plugin_provides_fixtures_without_a_conftest(run):
     result.stdout.fnmatch_lines(["*LockLost: The lock was lost: its lease ended*"])
 
 
-def test_each_test_has_a_cluster_and_clients_of_its_own(run):
+def test_pytest_fixtures_give_each_test_a_fresh_server_and_fresh_clients(run):
     result = run(
         """
         import asyncio
 
-        def test_one(lockd_server, lockd_client):
+        def test_lock_can_be_left_held(lockd_server, lockd_client):
             lockd_client.lock("a").acquire()
             lockd_server.advance(100)
 
-        def test_other(lockd_server, lockd_client, lockd_async_client):
+        def test_lock_left_by_an_earlier_test_is_free(lockd_server, lockd_client, lockd_async_client):
             assert lockd_client.lock("a").acquire(blocking=False)
             assert asyncio.run(lockd_async_client.is_locked("a"))
             assert lockd_server.elapsed == 0
@@ -57,7 +57,7 @@ def test_unused_pytest_plugin_imports_neither_server_nor_client(run):
         """
         import sys
 
-        def test_what_is_loaded(pytestconfig):
+        def test_plugin_is_loaded_without_server_or_client(pytestconfig):
             assert pytestconfig.pluginmanager.has_plugin("lockd")
             strangers = {"grpc", "plyvel", "structlog", "lockd.server", "lockd.testing.in_process", "lockd_client"}
             assert not strangers & set(sys.modules)
@@ -66,7 +66,7 @@ def test_unused_pytest_plugin_imports_neither_server_nor_client(run):
     result.assert_outcomes(passed=1)
 
 
-def test_fixtures_are_listed_with_a_description(run):
+def test_pytest_lists_the_lockd_fixtures_with_their_descriptions(run):
     result = run("def test(): pass", "--fixtures")
     result.stdout.fnmatch_lines(
         [

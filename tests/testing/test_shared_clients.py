@@ -151,7 +151,7 @@ def test_client_created_at_import_is_redirected_to_the_in_process_server(names_e
         assert client.endpoints == (endpoint,)
 
 
-def test_client_that_one_test_created_works_in_the_next():
+def test_client_created_under_one_test_server_works_with_the_next():
     with InProcessLockd():
         client = LockdClient()
         left, lock = client.lock("stock"), client.lock("stock")

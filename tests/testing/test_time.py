@@ -37,7 +37,7 @@ def test_lock_with_a_short_ttl_keeps_being_renewed_while_the_fake_clock_advances
     assert lock.owned
 
 
-def test_clock_can_advance_by_an_idle_year(lockd_server, lockd_client):
+def test_test_server_still_answers_after_its_clock_advances_by_a_year(lockd_server, lockd_client):
     lockd_server.advance(365 * 86_400)
     assert not lockd_client.is_locked("a")
 

@@ -37,7 +37,7 @@ from tests.support.ports import free_port
         ("ann:{}@db1:3306/genes", "p@ss"),
     ],
 )
-def test_a_password_is_masked(template: str, password: str) -> None:
+def test_password_in_text_is_replaced_with_asterisks(template: str, password: str) -> None:
     assert mask_passwords(template.format(password)) == template.format("***")
     assert has_password(template.format(password))
 
@@ -80,7 +80,7 @@ def test_errors_of_the_job_database_have_no_password(form: str) -> None:
     assert "Sesame" not in str(error.value)
 
 
-def test_a_password_in_the_query_is_not_mistaken_for_a_user_name() -> None:
+def test_database_url_error_does_not_leak_a_query_string_password_that_contains_an_at_sign() -> None:
     with pytest.raises(BadAddress) as error:
         Address.of("mysql://ann@db1/genes?password=Sesame@db2/x")
     assert "Sesame" not in str(error.value)

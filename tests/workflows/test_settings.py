@@ -10,7 +10,7 @@ from lockd.workflows.settings import BadSetting, CommonSettings, LockdSettings, 
 NAMES = {**settings.NAMES, "staging_uri": "where databases go", "allowed_divisions": "a list"}
 
 
-def test_options_override_the_environment_which_overrides_the_file(tmp_path: Path) -> None:
+def test_workflow_command_line_options_override_the_environment_which_overrides_the_config_file(tmp_path: Path) -> None:
     file = tmp_path / "handover.yml"
     file.write_text("staging_uri: of the file\nat_once: 3\nallowed_divisions: [plants, fungi]\nsmtp_server:\n")
     environ = {"STAGING_URI": "of the environment", "AT_ONCE": "4", "REPORT_SERVER": "", "HOME": "/root"}
@@ -88,7 +88,7 @@ def test_empty_allowed_divisions_is_refused_in_the_environment_and_on_the_comman
         gather(NAMES, options={"allowed_divisions": ""}, environ={})
 
 
-def test_settings_without_effect_cause_warnings() -> None:
+def test_ineffective_or_misspelled_workflow_settings_cause_warnings() -> None:
     warnings: list[str] = []
     environ = {"STAGING_URI": "", "MAIL_FROM": "a@b", "ALLOWED_DIVISION": "plants", "LOCKD_TOKEN": "x", "HOME": "/"}
     gather(NAMES, options={}, environ=environ, warn=warnings.append)

@@ -50,7 +50,7 @@ def test_job_subprocess_with_a_missing_executable_fails_with_the_os_error():
         subprocesses.run(["/no/such"], "", {}, wait)
 
 
-def test_child_processes_end_with_their_command(tmp_path):
+def test_background_children_of_a_job_subprocess_are_killed_when_it_exits(tmp_path):
     assert run(SLEEPERS.format(tmp_path / "pid") + "echo done").stdout == "done\n"
     assert gone(tmp_path / "pid")
 

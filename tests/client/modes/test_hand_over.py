@@ -82,7 +82,7 @@ def test_lock_object_can_be_acquired_again_after_detach_and_release(client):
         assert lock.token > ticket
 
 
-def test_a_rejected_detach_keeps_the_lock(lockd_server, client):
+def test_lock_stays_held_if_detaching_it_for_another_process_is_rejected(lockd_server, client):
     with client.lock("a", reentrant=True) as lock:
         for options in ({"ttl": 0}, {"ttl": 10**9}, {"ttl": 60, "heir": 1}):
             with pytest.raises(InvalidArgument, match=f"^{list(options)[-1]} "):

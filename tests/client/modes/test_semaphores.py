@@ -89,7 +89,7 @@ def test_watch_events_and_lock_history_include_semaphore_slot_numbers(client):
     assert [entry.held_slots for entry in client.history("gpu").entries] == [(0, 1)]
 
 
-def test_the_asyncio_client_has_semaphores(lockd_async_client):
+def test_asyncio_client_can_size_acquire_and_list_a_semaphore(lockd_async_client):
     async def test():
         assert await lockd_async_client.set_size("gpu", 2) is None
         async with lockd_async_client.semaphore("gpu", take=2) as lock:

@@ -173,7 +173,7 @@ def test_unique_task_waits_for_a_running_duplicate_even_with_free_semaphore_slot
     assert broker.deliver_all() == ["SUCCESS"]
 
 
-def test_the_last_task_of_a_chain_is_sent_even_if_it_is_a_duplicate(broker: Broker) -> None:
+def test_last_task_of_a_celery_chain_runs_even_if_a_duplicate_is_queued(broker: Broker) -> None:
     job = broker.task(UniqueTask)(lambda self, what: what)
     last = chain(job.si(1), job.si(2), app=broker.app).delay()
     job.delay(2)

@@ -216,7 +216,7 @@ def test_history_finds_the_holder_at_a_given_time(locks):
         assert [row.token for row in rows] == ([token] if token else [])
 
 
-def test_history_survives_a_cluster_restart(locks):
+def test_lock_history_survives_a_cluster_restart(locks):
     tokens = locks.churn("a", 4)
     before = everywhere(locks.cluster, "a")
     for member in locks.cluster.alive:

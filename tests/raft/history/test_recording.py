@@ -144,7 +144,7 @@ def test_history_includes_a_cluster_outage_in_lock_wait_and_hold_times(machine):
     assert bystander in notable_holds(machine)
 
 
-def test_quick_change_of_leader_is_no_outage(machine):
+def test_quick_leader_change_is_not_recorded_as_an_outage(machine):
     machine.fail_over(450)
     assert outages(machine.node.view) == []
 

@@ -48,7 +48,7 @@ async def test_report_and_blockers_identify_the_holder_that_delayed_a_job() -> N
         assert [(each["owner"], each["causedWaitMs"]) for each in found["holders"]] == [(CULPRIT, "2340000")]
 
 
-async def test_report_agrees_with_the_responses_to_real_calls() -> None:
+async def test_contention_report_matches_the_lock_requests_made_to_a_real_node() -> None:
     async with running() as node:
         ann = await node.lock("db/a", owner="ann", reason="load")
         assert (await node.lock("db/a", owner="eve", wait_ms=20)).outcome == pb.TIMED_OUT
@@ -93,7 +93,7 @@ async def test_lock_timeline_supports_filtering_pagination_and_zooming() -> None
         assert json.loads(to_json(whole)) == json.loads(await to_json_in_steps(whole))
 
 
-async def test_the_owner_filter_of_the_timeline_is_exact() -> None:
+async def test_lock_timeline_owner_filter_requires_an_exact_match() -> None:
     async with running() as node:
 
         async def labels(**fields: Any) -> list[str]:

@@ -224,7 +224,7 @@ def test_an_invalid_handover_is_refused_at_once(changed: dict[str, Any], reason:
     assert "S3cret" not in str(refused.value)
 
 
-def test_a_summary_has_the_last_handover_of_each_database(caplog: pytest.LogCaptureFixture) -> None:
+def test_handover_summary_email_has_only_the_latest_handover_of_each_database(caplog: pytest.LogCaptureFixture) -> None:
     def handover(name: str, message: str, contact: str = "ada@example.org") -> dict[str, str]:
         uri = f"mysql://u@db1:3306/{name}" if name != "d" else "sqlite:////srv/d.db"
         return {"src_uri": uri, "contact": contact, "current_message": message, "handover_token": "t"}

@@ -70,7 +70,7 @@ def test_querying_a_file_that_is_not_a_sqlite_database_fails_with_a_clear_error(
         meta(Address.of(f"sqlite:///{tmp_path}/x.db"), "schema_version")
 
 
-def test_a_wrong_password_is_permanent_and_an_outage_is_transient(mariadb: Address) -> None:
+def test_database_outage_is_retryable_but_a_wrong_password_is_not(mariadb: Address) -> None:
     wrong = replace(mariadb, password="Wr0ng-pa55")
     with pytest.raises(Failed, match="user or password is wrong") as refused:
         exists(wrong.with_name("x"))

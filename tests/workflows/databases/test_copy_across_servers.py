@@ -237,7 +237,9 @@ def test_documented_mysql_privileges_are_enough_to_copy_a_database(servers: list
     assert rows(writer, "SELECT * FROM sizes") == [(20, "aé")]
 
 
-def test_binary_log_restrictions_are_found_before_the_copy(mariadb, mysql8, new_name) -> None:
+def test_copy_precheck_reports_functions_and_triggers_that_mysql_binary_logging_forbids(
+    mariadb, mysql8, new_name
+) -> None:
     script = """
         CREATE TABLE t (id INT);
         CREATE FUNCTION undeclared() RETURNS INT RETURN 1;

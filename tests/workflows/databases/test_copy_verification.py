@@ -134,7 +134,7 @@ def test_database_copy_refuses_a_table_row_too_large_for_max_allowed_packet(sour
     restore(target, TOKEN)
 
 
-def test_tables_are_copied_in_parallel_and_a_stop_ends_them_all(mariadb, source: Address, target: Address) -> None:
+def test_stopping_a_parallel_table_copy_ends_all_of_its_threads(mariadb, source: Address, target: Address) -> None:
     with open_session(source) as execute:
         execute("CREATE TABLE other ENGINE=MyISAM SELECT * FROM gene")
     waiting = f"SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = '{source.name}' AND INFO LIKE 'SELECT IFNULL%%'"
@@ -184,7 +184,7 @@ def test_changed_value_in_a_sqlite_copy_fails_verification(tmp_path_factory, val
         sqlite_copy.verify(source, target, fingerprint_of(source), Heartbeat())
 
 
-def test_a_sqlite_source_that_changed_is_not_copied(tmp_path: Path) -> None:
+def test_sqlite_copy_fails_if_the_source_changed_after_it_was_fingerprinted(tmp_path: Path) -> None:
     source = write(tmp_path / "s.db", "CREATE TABLE t (a)")
     expected = fingerprint_of(source)
     write(tmp_path / "s.db", "CREATE INDEX i ON t (a)")
@@ -206,7 +206,7 @@ def test_a_sqlite_file_with_a_corrupt_index_is_refused(tmp_path: Path) -> None:
         copy(source, Address.of(f"sqlite:///{tmp_path}/t.db"), TOKEN)
 
 
-def test_a_sqlite_file_may_use_virtual_tables_and_its_owner_s_collations(tmp_path: Path) -> None:
+def test_sqlite_database_with_virtual_tables_and_custom_collations_can_be_copied(tmp_path: Path) -> None:
     source = write(
         tmp_path / "s.db",
         "CREATE TABLE t (a TEXT COLLATE own UNIQUE, b AS (a || 'x'))",

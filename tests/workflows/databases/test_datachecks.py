@@ -50,7 +50,7 @@ def checks(folder: Path, content: str) -> tuple[datachecks.Datacheck, ...]:
     return read(path)
 
 
-def test_failed_datachecks_are_described(database: Address, tmp_path: Path) -> None:
+def test_failed_datacheck_reports_what_it_expected_and_what_it_found(database: Address, tmp_path: Path) -> None:
     found = checks(tmp_path, CHECKS)
     (problem,) = problems(database, found, ["core"])
     rows = "found 2 offending rows, such as gene_id 3, name bc; gene_id 4, name tab\\t"

@@ -31,7 +31,7 @@ def test_mysql_command_failure_is_retryable_only_if_its_cause_is_temporary(statu
     assert "hunter2" not in str(raised.value)
 
 
-def test_missing_client_is_reported_with_the_package_to_install(monkeypatch, tmp_path):
+def test_missing_mysql_client_program_is_reported_with_the_package_to_install(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Failed, match="apt-get install mariadb-client"):
         tools.run(ADDRESS, b"SELECT 1")

@@ -75,7 +75,9 @@ def test_database_copy_skips_unreadable_schema_objects_with_a_warning(source: Ad
     assert check_copy(reader, target).warnings == []
 
 
-def test_missing_privileges_are_named_with_the_grants_that_supply_them(source: Address, target: Address) -> None:
+def test_database_copy_reports_missing_privileges_with_working_grant_statements(
+    source: Address, target: Address
+) -> None:
     create(source, TABLES + "CREATE TABLE unseen (id INT);")
     reader = user(source, "reader", f"SELECT ON {source.name}.gene")
     writer = user(target, "writer", f"SELECT, CREATE ON {target.name}.*")

@@ -87,7 +87,7 @@ def test_check_copy_reports_restrictions_of_the_target_server(mysql8, new_name, 
             execute(f"SET GLOBAL {variable} = 0")
 
 
-def test_foreign_key_needs_the_references_privilege_on_mysql(mysql8, new_name):
+def test_copy_precheck_asks_for_the_references_privilege_if_a_mysql_table_has_a_foreign_key(mysql8, new_name):
     script = TABLE + "CREATE TABLE exon (gene INT, FOREIGN KEY (gene) REFERENCES gene (id));"
     source, name = create(mysql8.with_name(new_name()), script), new_name()
     with open_session(mysql8) as execute:

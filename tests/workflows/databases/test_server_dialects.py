@@ -85,7 +85,7 @@ PRICES = """CREATE TABLE t (id INT, j JSON); INSERT INTO t VALUES (2, NULL),
         "j = IFNULL(j, 'null')",
     ],
 )
-def test_json_numbers_are_compared_by_value(mysql8, new_name, damage):
+def test_copy_verification_detects_a_changed_number_in_a_json_column(mysql8, new_name, damage):
     job = filled(create(mysql8.with_name(new_name()), PRICES), mysql8.with_name(new_name()))
     job.verify()
     change(job.scratch, f"UPDATE t SET {damage}")

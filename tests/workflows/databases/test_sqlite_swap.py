@@ -47,7 +47,7 @@ def leave_in_log(path: Path, value: str) -> None:
     assert Path(f"{path}-wal").stat().st_size
 
 
-def test_write_ahead_log_content_is_copied_and_restored(tmp_path: Path) -> None:
+def test_sqlite_copy_and_rollback_include_data_that_is_still_in_the_write_ahead_log(tmp_path: Path) -> None:
     source, target = make(tmp_path / "s.db", "first", "WAL"), make(tmp_path / "t.db", "second", "WAL")
     leave_in_log(tmp_path / "s.db", "new")
     leave_in_log(tmp_path / "t.db", "former")

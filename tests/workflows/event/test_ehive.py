@@ -37,7 +37,7 @@ def test_ehive_job_counts_are_correct_after_jobs_are_added_started_and_withdrawn
     )
 
 
-def test_job_counts_are_not_updated_if_the_hive_uses_triggers(hive):
+def test_adding_an_ehive_job_leaves_job_counts_alone_if_database_triggers_maintain_them(hive):
     hive.execute("INSERT INTO hive_meta VALUES ('hive_use_triggers', '1')")
     ehive.add(hive.address, [("dump_dna", EVENT)])
     assert hive.execute("SELECT total_job_count FROM analysis_stats WHERE analysis_id = 1")[0].total_job_count == 0

@@ -178,7 +178,7 @@ def test_ehive_job_created_outside_lockd_can_be_read_and_deleted(events, hive):
 @pytest.mark.parametrize(
     ("process", "id"), [("dump_dna", "7"), ("dump_dna", "x"), ("list", "1"), ("no", "1"), ("", "")]
 )
-def test_get_and_delete_raise_for_an_unknown_job(events, process, id):
+def test_reading_or_deleting_an_unknown_event_job_raises_unknown_job(events, process, id):
     for act in (events.get, events.delete):
         with pytest.raises(UnknownJob):
             act(process, id)

@@ -237,7 +237,7 @@ def test_a_command_that_fails_is_a_failed_job(events, serve):
     assert done.output["exit_status"] == 3
 
 
-def test_commands_at_once_limits_concurrent_commands(events, serve, tmp_path):
+def test_event_service_runs_no_more_subprocesses_at_once_than_configured(events, serve, tmp_path):
     events.settings = replace(events.settings, commands_at_once=2)
     serve(events)
     fields = {"type": "counted", "folder": str(tmp_path)}

@@ -117,7 +117,7 @@ def test_database_handover_drops_no_older_version_if_either_version_has_a_custom
     assert len(site.left()) == 2
 
 
-def test_a_database_of_another_species_is_not_superseded(site):
+def test_handover_does_not_drop_an_older_database_that_belongs_to_another_species(site):
     hand_over(site, OLD, species__production_name="mus_spretus")
     hand_over(site, NEW, species__production_name="mus_musculus")
     assert len(site.left()) == 2

@@ -126,7 +126,7 @@ def test_cancelling_a_handover_interrupts_a_running_sqlite_datacheck_query(tmp_p
 
 
 @pytest.mark.slow
-def test_poll_of_a_service_that_does_not_answer_is_interrupted(monkeypatch):
+def test_request_to_an_unresponsive_ensembl_service_can_be_interrupted(monkeypatch):
     monkeypatch.setattr(ensembl_services, "RESPONSE_S", 3000)
     with socket.create_server(("127.0.0.1", 0)) as silent, interrupting(lambda: True), pytest.raises(TryAgain):
         url = f"http://127.0.0.1:{silent.getsockname()[1]}/jobs"

@@ -61,7 +61,7 @@ def test_sqlite_handover_to_a_given_folder_needs_no_settings(tmp_path, staging):
         build_spec(settings, {"src_uri": source.uri, **CONTACT})
 
 
-def test_a_staging_server_of_another_engine_is_refused(tmp_path, staging):
+def test_handover_of_a_sqlite_database_to_a_mysql_staging_server_is_refused(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     assert refusal(staging, source, {"staging_uri": "mysql://ada:pw@db1/"}) == (
         f"tgt_uri: is missing, and staging_uri, mysql://ada@db1:3306/, uses another database engine than {source}"
@@ -146,7 +146,7 @@ def test_handover_rejects_a_target_that_is_the_source_database_under_any_path(tm
         assert refusal(staging, source, tgt_uri=f"sqlite:///{spelling}").endswith("is the source itself")
 
 
-def test_bacteria_and_grch37_go_to_the_secondary_staging_server(tmp_path, staging):
+def test_bacteria_and_grch37_databases_are_handed_over_to_the_secondary_staging_server(tmp_path, staging):
     second = tmp_path / "second"
     second.mkdir()
     own = {"secondary_staging_uri": f"sqlite:///{second}/"}

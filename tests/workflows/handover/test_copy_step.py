@@ -50,7 +50,7 @@ def test_a_source_that_changes_during_the_copy_is_checked_and_copied_again(site,
 @pytest.mark.parametrize(
     ("ids", "reason"), [([-5], "datachecks found problems"), ([10, 11, 12], "during each of 3 copies")]
 )
-def test_content_that_no_datacheck_has_passed_never_reaches_the_target(site, monkeypatch, ids, reason):
+def test_handover_never_copies_data_to_the_target_that_has_not_passed_the_datachecks(site, monkeypatch, ids, reason):
     add_genes_before_copies(monkeypatch, *ids)
     run = site.run(site.source(3))
     with pytest.raises(Failed, match=reason):

@@ -28,7 +28,9 @@ def token_file(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_service_calls_use_the_configured_ca_and_token(tmp_path: Path, token_file: str) -> None:
+def test_handover_calls_remote_services_with_the_configured_ca_and_access_token(
+    tmp_path: Path, token_file: str
+) -> None:
     authority = CertificateAuthority(tmp_path / "pki")
     place = dict(zip(("tls_cert", "tls_key"), authority.node(1), strict=True))
     ca = str(authority.ca)

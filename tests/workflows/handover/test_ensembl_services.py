@@ -46,7 +46,7 @@ def ask(run, ensembl, settings=SETTINGS):
     )
 
 
-def test_a_job_is_polled_at_growing_intervals(run, ensembl):
+def test_remote_job_status_is_polled_at_growing_intervals(run, ensembl):
     ensembl.states = [{"status": "submitted"}, *[{"status": "running"}] * 9, {"status": "complete", "output": 5}]
     assert ask(run, ensembl)["output"] == 5
     assert ensembl.posted == [REQUEST]
@@ -110,7 +110,7 @@ def test_job_rejected_by_a_remote_ensembl_service_fails_with_that_services_error
     assert str(failure.value) == f"the datacheck service at {ensembl.url}/jobs answered 400: {reason}"
 
 
-def test_unreachable_service_is_a_transient_error(run, ensembl):
+def test_unreachable_ensembl_service_raises_a_retryable_error(run, ensembl):
     with pytest.raises(TryAgain, match="does not answer: .*Connection refused"):
         run_remote_job(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, SETTINGS)
 

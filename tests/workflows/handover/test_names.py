@@ -67,12 +67,12 @@ def test_multi_species_database_name_is_parsed(text, of_type, division, release)
 
 
 @pytest.mark.parametrize("text", BAD)
-def test_non_ensembl_names_are_refused(text):
+def test_database_name_that_does_not_follow_the_ensembl_format_is_refused(text):
     with pytest.raises(BadName, match="is not the name of an Ensembl database: SPECIES_TYPE_RELEASE_ASSEMBLY"):
         DatabaseName.parse(text)
 
 
-def test_grch37_and_bacteria_are_recognised_by_name():
+def test_grch37_and_bacteria_databases_are_recognised_by_name():
     assert DatabaseName.parse("homo_sapiens_core_100_37").is_grch37
     assert not DatabaseName.parse("homo_sapiens_core_100_38").is_grch37
     assert not DatabaseName.parse("mus_musculus_core_100_37").is_grch37

@@ -52,7 +52,7 @@ def test_handover_step_uses_a_remote_service_only_if_it_is_configured_with_an_ht
     assert (settings.metadata, settings.metadata_store) == ("", Address.of("mysql://db1/metadata"))
 
 
-def test_dispatch_settings_accept_text_or_collections():
+def test_handover_destination_settings_accept_comma_separated_text_or_collections():
     text = of(dispatch_targets="core=mysql://a/,variation=mysql://b/", dispatch_species="homo_sapiens,mus_musculus")
     assert text.dispatch == {"core": Address.of_location("mysql://a/"), "variation": Address.of_location("mysql://b/")}
     assert text.dispatch_species == ("homo_sapiens", "mus_musculus")

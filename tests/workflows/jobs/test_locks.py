@@ -98,7 +98,9 @@ def test_pending_release_of_a_lock_is_cancelled_if_the_job_needs_the_lock_again(
     assert holds(client) == []
 
 
-def test_a_lock_whose_reply_was_lost_blocks_nobody(job_locks: JobLocks, deaf: Deaf, client: LockdClient) -> None:
+def test_job_can_retry_and_release_a_lock_whose_grant_response_was_lost(
+    job_locks: JobLocks, deaf: Deaf, client: LockdClient
+) -> None:
     assert take(job_locks, b=False)
     deaf.is_deaf = True
     with pytest.raises(OutcomeUnknown):
@@ -139,7 +141,7 @@ def test_job_is_told_to_retry_if_its_own_earlier_request_got_the_lock_without_it
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
-def test_job_locks_can_be_closed_while_lockd_is_down(tmp_path: Path) -> None:
+def test_closing_a_jobs_locks_does_not_raise_while_lockd_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
         job_locks = JobLocks(client, "handover:a", lambda: None)
         assert take(job_locks, a=False)

@@ -139,7 +139,9 @@ def undoing(act: Callable[[Run], None], client: LockdClient, undone: list[Any]) 
     return Workflow("handover", (Step("act", act),), rollback=undo)
 
 
-def test_a_failed_job_is_rolled_back_under_its_locks(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_failed_job_still_holds_its_locks_during_its_rollback(
+    local_jobs: Jobs, serve: Serve, client: LockdClient
+) -> None:
     def act(run: Run) -> None:
         run.lock(exclusive=["db/target"])
         raise Failed("the source has no tables")
@@ -171,7 +173,9 @@ def test_a_deleted_running_job_is_rolled_back_and_removed(local_jobs: Jobs, serv
 
 
 @pytest.mark.slow
-def test_a_job_that_is_deleted_while_it_waits_is_gone(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_deleting_a_job_that_waits_for_a_lock_removes_the_job_and_its_lock_request(
+    local_jobs: Jobs, serve: Serve, client: LockdClient
+) -> None:
     def act(run: Run) -> None:
         run.lock(exclusive=["db/target"])
 

@@ -16,7 +16,7 @@ from tests.workflows.jobs.progress import Serve, ended, is_at, messages
 KIND = "handover"
 
 
-def test_cancel_and_retry_update_the_job_state_in_each_database(jobs: Jobs) -> None:
+def test_queued_job_can_be_cancelled_and_retried_on_every_database_engine(jobs: Jobs) -> None:
     number = jobs.submit(KIND, Submission({"name": "Zoë 🧬"}, id="a")).number
     with pytest.raises(WrongState, match="handover a is queued; only a failed or cancelled"):
         jobs.retry(KIND, "a")
@@ -45,7 +45,7 @@ def test_cancel_and_retry_update_the_job_state_in_each_database(jobs: Jobs) -> N
     assert jobs.list().jobs == ()
 
 
-def test_a_retry_resumes_at_the_failed_step(local_jobs: Jobs, serve: Serve) -> None:
+def test_retried_job_resumes_at_the_step_that_failed(local_jobs: Jobs, serve: Serve) -> None:
     calls: list[str] = []
 
     def first(run: Run) -> None:
@@ -69,7 +69,7 @@ def test_a_retry_resumes_at_the_failed_step(local_jobs: Jobs, serve: Serve) -> N
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_a_cancelled_job_is_rolled_back_and_kept(
+def test_cancelled_job_is_rolled_back_and_stays_visible_as_cancelled(
     local_jobs: Jobs, serve: Serve, client: LockdClient, restart: bool
 ) -> None:
     def act(run: Run) -> None:

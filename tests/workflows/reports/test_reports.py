@@ -101,7 +101,9 @@ def test_reports_from_a_broker_outage_arrive_later_and_in_order(database: Databa
 
 
 @pytest.mark.external
-def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Database, broker: RabbitMQ) -> None:
+def test_job_report_that_rabbitmq_rejects_is_resent_without_delaying_other_reports(
+    database: Database, broker: RabbitMQ
+) -> None:
     exchange = Exchange("limited", type="topic")
     one_message = {"x-max-length": 1, "x-overflow": "reject-publish"}
     with (
@@ -141,7 +143,7 @@ def test_job_reports_are_published_to_an_existing_rabbitmq_exchange_of_another_t
 
 
 @pytest.mark.external
-def test_the_broker_notifier_survives_a_nack(
+def test_announcing_jobs_to_workers_recovers_after_rabbitmq_rejects_a_message(
     database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     accepts = threading.Event()
@@ -161,7 +163,7 @@ def test_the_broker_notifier_survives_a_nack(
     assert announcer.stop()
 
 
-def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Database) -> None:
+def test_job_contact_is_emailed_about_a_failure_but_not_about_progress(database: Database) -> None:
     port = free_port()
     reports = Reports(
         database, CommonSettings(jobs_uri="", smtp_server=f"127.0.0.1:{port}", mail_from="lockd@example.org")

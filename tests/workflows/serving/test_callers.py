@@ -147,7 +147,7 @@ def test_workflow_service_rereads_its_ca_file_to_verify_access_tokens_with_lockd
         run(go(cluster))
 
 
-def test_a_call_after_a_certificate_change_does_not_wait_for_earlier_calls(tmp_path: Path) -> None:
+def test_access_token_check_after_a_ca_change_does_not_wait_for_checks_on_the_old_connection(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path / "pki")
     cert, key = authority.node(1)
     cacert = tmp_path / "ca.crt"

@@ -179,7 +179,7 @@ def test_event_service_lists_its_event_types_and_the_processes_they_start(run: C
     run(test)
 
 
-def test_the_openapi_document_is_complete() -> None:
+def test_event_api_has_a_route_for_every_rpc_and_no_broken_openapi_references() -> None:
     whole = document(API)
     assert {route.call for route in API.routes} == {
         method.name for method in pb.DESCRIPTOR.services_by_name["EventService"].methods

@@ -173,7 +173,7 @@ def test_handover_api_responses_never_contain_database_passwords(tmp_path: Path)
     run(go())
 
 
-def test_the_openapi_document_is_complete() -> None:
+def test_handover_api_has_a_route_for_every_rpc_and_no_broken_openapi_references() -> None:
     whole = document(API)
     assert {route.call for route in API.routes} == {
         method.name for method in pb.DESCRIPTOR.services_by_name["HandoverService"].methods

@@ -87,6 +87,6 @@ def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("origin", ["app.example.org", "https://*.example.org", "https://example.org/app"])
-def test_origin_that_no_browser_sends_is_refused(origin):
+def test_malformed_origin_in_the_http_origins_setting_is_refused(origin):
     with pytest.raises(BadSetting, match="http_origins must list origins"):
         ListenSettings.of({"http_origins": origin}, 5000)
