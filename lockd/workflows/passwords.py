@@ -17,6 +17,8 @@ _HOST = r"(?:[\w.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])"
 
 _USER = re.compile(r"://([^:/\[\n]{0,256}):")
 _NO_PASSWORD = re.compile(r"\d{0,5}(?:[/\s,;)'\"]|[.:](?:\s|$)|$)")  # a port, or a colon that ends a clause
+# In a report of a wait or a deadlock, a database's lock name is followed by an owner, such as ann@web1:812.
+_LOCK_BEFORE_OWNER = re.compile(r"\d{1,5}/[^\s@]*(?:, held by | -> )")
 _BEFORE_SERVER = re.compile(rf"@(?={_HOST}(?:[/?]|:\d))")
 _WORD = re.compile(r"\S*")
 _QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
@@ -89,6 +91,8 @@ def _password_length(text: str, user: re.Match[str]) -> int:
     start = user.end()
     next_url = text.find("://", start)
     rest = text[start:] if next_url < 0 else text[start:next_url]
+    if _LOCK_BEFORE_OWNER.match(rest):
+        return 0
     has_space = " " in user[1]
     looks_harmless = has_space or _NO_PASSWORD.match(rest) is not None
     if "@" not in rest and not looks_harmless:

@@ -23,6 +23,7 @@ from tests.support.ports import free_port
             ("cannot reach mysql://ann:{}@db1/genes, says ann@example.org", password)
             for password in ("pw", "open Sesame", "p@ss", "p@s/s w@rd", "3306/x", "12 34", " x", "a://b", "a\nb", "?#")
         ),
+        ("Waiting for mysql://db1:3306/a, held by mysql://ann:{}@db1/genes", "pw"),
         ("mysql://ann@server1:{}@db1/genes", "pw"),
         ("mysql://ann lee:{}@[::1]:3306/genes", "pw"),
         ("amqp://:{}@broker", "open p@ss word"),
@@ -49,6 +50,8 @@ def test_password_in_text_is_replaced_with_asterisks(template: str, password: st
         "mysql://ann@[::1]:3306/x was sent by ann@example.org",
         "http://checks:5000 does not answer; tell ann@example.org",
         "http://checks: tell ann@example.org",
+        "Waiting for mysql://db1:3306/a, mysql://db2:3306/b, held by ann@web1:812, bob@web2:9",
+        "handover:a waits for mysql://db1:3306/a -> ann@web1:812 waits for mysql://db1:3306/b",
         "sqlite:////data/12:30/x.db",
         "user or password is wrong",
         "mailto:ann@example.org",
