@@ -1,12 +1,12 @@
 """A helper process that runs a job's command, and makes sure that neither it nor its descendants outlive the job.
 
-The service runs this file as a program. It writes one line of JSON with `command`, `environment`, `input` and `silence`
-to standard input, followed by a keepalive byte at regular intervals. The command is terminated when the input ends, as
-it does when the service is killed. It is also terminated after `silence` seconds without a keepalive, because the
-service may be paused and may have lost its lock.
+The service runs this file as a program. It writes one line of JSON with `command`, `environment`, `input` and
+`deadline_ms` to standard input, and then keeps extending that deadline with further lines, each a number. A deadline
+is the time, in milliseconds on the system's monotonic clock, at which the job's locks may expire. The command is killed
+before then, even if the service is paused. It is also terminated when the input ends, as it does if the service dies.
 
-The result is one line of JSON with `status` and the tails of `stdout` and `stderr`, or with `error` if the command
-could not be started.
+The result is one line of JSON with `status` and the tails of `stdout` and `stderr`. It has `error` instead if the
+command could not be started, or `interrupted` if the command was not allowed to finish.
 
 On Linux this process is a subreaper: it adopts orphaned descendants, so none can escape. It uses only the standard
 library, because it has to start quickly.
@@ -24,7 +24,8 @@ from contextlib import suppress
 from typing import IO, Any
 
 OUTPUT_MAX = 64 * 1024  # how many bytes are kept from the end of each output stream
-GRACE_S = 5.0  # the time between SIGTERM and SIGKILL
+GRACE_S = 5.0  # the time between SIGTERM and SIGKILL, unless the deadline comes first
+TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.2  # how long before the deadline each signal is sent at the latest
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -38,6 +39,12 @@ def main() -> None:
         signal.signal(number, signal.SIG_IGN)
     if _IS_LINUX:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    json.dump(_run(request), sys.stdout)
+
+
+def _run(request: dict[str, Any]) -> dict[str, Any]:
+    if _seconds_until(request["deadline_ms"]) <= TERM_MARGIN_S:
+        return {"interrupted": True}
     try:
         process = subprocess.Popen(
             request["command"],
@@ -48,10 +55,12 @@ def main() -> None:
             preexec_fn=_prepare,  # safe, because this process has only one thread
         )
     except OSError as error:
-        result: dict[str, Any] = {"error": error.strerror or str(error)}
-    else:
-        result = _supervise(process, request["input"].encode(), request["silence"])
-    json.dump(result, sys.stdout)
+        return {"error": error.strerror or str(error)}
+    return _supervise(process, request["input"].encode(), request["deadline_ms"])
+
+
+def _seconds_until(deadline_ms: int) -> float:
+    return deadline_ms / 1000 - time.monotonic()
 
 
 def _prepare() -> None:
@@ -61,8 +70,8 @@ def _prepare() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def _supervise(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> dict[str, Any]:
-    """Feeds the command and collects its output until it exits or the keepalives stop. Returns the result."""
+def _supervise(process: "subprocess.Popen[bytes]", input: bytes, deadline_ms: int) -> dict[str, Any]:
+    """Feeds the command and collects its output until it exits or must be stopped. Returns the result."""
     assert process.stdin
     assert process.stdout
     assert process.stderr
@@ -71,14 +80,14 @@ def _supervise(process: "subprocess.Popen[bytes]", input: bytes, silence: float)
     signal.set_wakeup_fd(wakeup_write)
     signal.signal(signal.SIGCHLD, lambda *_: None)  # makes select() return when a child exits
     kept: dict[IO[bytes], bytes] = {process.stdout: b"", process.stderr: b""}
-    last_keepalive = time.monotonic()
+    is_wanted = True
     with selectors.DefaultSelector() as selector:
         for readable in (sys.stdin.fileno(), wakeup_read, process.stdout, process.stderr):
             selector.register(readable, selectors.EVENT_READ)
         os.set_blocking(process.stdin.fileno(), False)
         selector.register(process.stdin, selectors.EVENT_WRITE)
-        while process.poll() is None and time.monotonic() - last_keepalive < silence:
-            for key, _ in selector.select(timeout=silence / 4):
+        while process.poll() is None and is_wanted and _seconds_until(deadline_ms) > TERM_MARGIN_S:
+            for key, _ in selector.select(timeout=_seconds_until(deadline_ms) - TERM_MARGIN_S):
                 if key.fileobj is process.stdin:
                     input = _write_some(process.stdin, input)
                     if not input:
@@ -89,10 +98,14 @@ def _supervise(process: "subprocess.Popen[bytes]", input: bytes, silence: float)
                 if key.fileobj in kept:
                     kept[key.fileobj] = (kept[key.fileobj] + data)[-OUTPUT_MAX:]
                 elif key.fd == sys.stdin.fileno():
-                    last_keepalive = time.monotonic() if data else last_keepalive - silence
+                    is_wanted = bool(data)
+                    deadline_ms = max([deadline_ms, *map(int, data.split())])  # Part of a line is a smaller number.
                 if not data:
                     selector.unregister(key.fileobj)
-    _terminate_all(process)
+    has_finished = process.poll() is not None
+    _terminate_all(process, min(GRACE_S, _seconds_until(deadline_ms) - KILL_MARGIN_S))
+    if not has_finished:  # Its exit status means nothing, because it may have handled SIGTERM by exiting with 0.
+        return {"interrupted": True}
     for stream in kept:  # drain the pipes, now that their writers are gone
         os.set_blocking(stream.fileno(), False)
         while data := _read(stream):
@@ -118,10 +131,10 @@ def _read(stream: IO[bytes]) -> bytes:
         return b""
 
 
-def _terminate_all(process: "subprocess.Popen[bytes]") -> None:
-    """Terminates the command and all its descendants, with SIGTERM first and SIGKILL after GRACE_S seconds."""
+def _terminate_all(process: "subprocess.Popen[bytes]", grace_s: float) -> None:
+    """Terminates the command and all its descendants, with SIGTERM first and SIGKILL after `grace_s` seconds."""
     signalled: set[int] = set()
-    deadline = time.monotonic() + GRACE_S
+    deadline = time.monotonic() + grace_s
     while process.poll() is None or _has_children():
         is_late = time.monotonic() > deadline
         for pid in _children() if _IS_LINUX else [process.pid]:

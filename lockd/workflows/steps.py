@@ -89,6 +89,10 @@ class Run(Protocol):
         """Raises Stopped if this worker must stop running the job. Call it before every irreversible action."""
         ...
 
+    def lease_remaining(self) -> float:
+        """Returns the seconds until the job's locks expire unless they are renewed. Any thread may call it."""
+        ...
+
     def is_halted(self) -> bool:
         """Returns whether this worker has been told to stop running the job. Any thread may call it."""
         ...

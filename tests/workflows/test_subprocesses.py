@@ -5,21 +5,22 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 
 import psutil
 import pytest
 
-from lockd.workflows import subprocesses
-from lockd.workflows.steps import Failed, Stopped
-from tests.support.eventually import eventually
+from lockd.workflows import reaper, subprocesses
+from lockd.workflows.steps import Failed, Stopped, TryAgain
+from tests.support.eventually import TIMEOUT_S, eventually
 
 wait = threading.Event().wait
 SLEEPERS = "sleep 1000 & setsid sleep 1000 & echo $! > {}; "
 
 
 def run(script: str, pause=wait, **environment: str) -> subprocesses.CommandResult:
-    return subprocesses.run(["sh", "-c", script], '{"type": "new"}', environment, pause)
+    return subprocesses.run(["sh", "-c", script], '{"type": "new"}', environment, pause, lambda: TIMEOUT_S)
 
 
 def gone(file: Path) -> bool:
@@ -66,13 +67,14 @@ def test_stopping_a_job_terminates_its_subprocess(tmp_path):
     assert gone(tmp_path / "pid")
 
 
-@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
+@pytest.mark.parametrize(
+    "end", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.slow)], ids=["killed", "paused"]
+)
 def test_subprocess_of_a_job_is_terminated_if_the_workflow_service_is_killed_or_paused(tmp_path, end):
     """A paused service loses its locks, so another one may have started the same job."""
     program = f"""
 import time
 from lockd.workflows import subprocesses
-subprocesses.KEEPALIVE_TIMEOUT_S = 1.0
 subprocesses.run(["sh", "-c", {SLEEPERS.format(tmp_path / "pid") + "wait"!r}], "", {{}}, time.sleep)
 """
     service = subprocess.Popen([sys.executable, "-c", program], cwd=os.getcwd())
@@ -84,3 +86,32 @@ subprocesses.run(["sh", "-c", {SLEEPERS.format(tmp_path / "pid") + "wait"!r}], "
     finally:
         service.kill()
         service.wait()
+
+
+def test_job_subprocess_is_not_started_if_its_lease_has_expired(tmp_path):
+    with pytest.raises(TryAgain, match="locks were not renewed in time"):
+        subprocesses.run(["sh", "-c", f": > {tmp_path}/ran"], "", {}, wait, lambda: 0.0)
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("on_sigterm", ["", "exit 0"], ids=["ignores SIGTERM", "exits with 0"])
+def test_job_subprocess_is_stopped_and_retried_if_its_lease_is_not_renewed(tmp_path, monkeypatch, on_sigterm):
+    """The grace period is made endless, so that only the lease's deadline can cause SIGKILL."""
+    patient_reaper = tmp_path / "patient_reaper.py"
+    source = Path(reaper.__file__).read_text()
+    patient_reaper.write_text(source.replace("def main()", "GRACE_S = 1e9\ndef main()"))
+    monkeypatch.setattr(reaper, "__file__", str(patient_reaper))
+    command = ["sh", "-c", f"trap '{on_sigterm}' TERM; sleep 1000 & wait"]
+    expiry = time.monotonic() + 2
+    with pytest.raises(TryAgain, match="locks were not renewed in time"):
+        subprocesses.run(command, "", {}, wait, lambda: expiry - time.monotonic())
+
+
+@pytest.mark.slow
+def test_job_subprocess_keeps_running_while_its_lease_is_renewed_and_the_jobs_thread_is_blocked(tmp_path):
+    def blocked(_seconds):
+        eventually((tmp_path / "done").exists)
+
+    script = f"sleep {subprocesses.KEEPALIVE_TIMEOUT_S}; : > {tmp_path}/done"
+    assert subprocesses.run(["sh", "-c", script], "", {}, blocked).status == 0

@@ -107,7 +107,7 @@ def _run_command(process: Process, run: Run) -> None:
     }
     run.remember(state=State.RUNNING)
     run.report(f"{process.name} is running")
-    result = subprocesses.run(process.command, event, environment, run.pause)
+    result = subprocesses.run(process.command, event, environment, run.pause, run.lease_remaining)
     output = {"exit_status": result.status, "stdout": result.stdout, "stderr": result.stderr}
     run.remember(under_way=False, output=output)
     if result.status:

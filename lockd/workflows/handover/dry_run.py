@@ -103,6 +103,9 @@ class _TransientRun:
 
     def unlock(self, *names: str) -> None: ...
 
+    def lease_remaining(self) -> float:
+        return 0.0  # A dry run holds no locks.
+
     def is_halted(self) -> bool:
         return self._abort.is_set()
 

@@ -49,7 +49,7 @@ class JobLocks:
     """The locks that one run of a job holds in lockd.
 
     Only the job's own thread may acquire and release them, because lockd detects deadlocks by thread. All methods
-    except close() and check() raise LockdError if lockd is unreachable.
+    except close(), check() and lease_remaining() raise LockdError if lockd is unreachable.
     """
 
     def __init__(self, client: LockdClient, owner: str, on_lost: Callable[[], object]) -> None:
@@ -69,6 +69,10 @@ class JobLocks:
     @property
     def held_by_steps(self) -> set[str]:
         return {name for held in self._holds[1:] for name in held.needed}
+
+    def lease_remaining(self) -> float:
+        """Returns the seconds until the session may expire, by the local clock. Any thread may call this."""
+        return self._session.remaining()
 
     def acquire_job_lock(self, name: str) -> int:
         """Tries to acquire the job's own lock, which must be the first one. Raises LocksLost.
