@@ -115,6 +115,8 @@ def test_follow_prints_each_report_and_exits_when_the_handover_ends(service: Ser
         assert follows.line().endswith("  Datachecks passed\n")
         service.report(token, Level.WARN, "the copy is slow")
         assert follows.line().endswith("  WARN: the copy is slow\n")
+        service.report(token, Level.WARN, "run GRANT ALL ON `a\\_%`.*\x1b")  # The statement must work when pasted.
+        assert follows.line().endswith("run GRANT ALL ON `a\\_%`.*\\x1b\n")
         service.jobs.delete("handover", token)
         code, _, said = follows.end()
     assert (code, "was not handed over" in said) == (exits.ANSWER_IS_NO, True)

@@ -162,7 +162,7 @@ def _dry_run(fields: dict[str, str], output: str, access: Access) -> None:
         }
         for label, values in rows.items():
             for value in values:
-                click.echo(f"{label:14} {escaped(value)}")
+                click.echo(f"{label:14} {_message(value)}")
     if forecast.problems:
         exits.fail("the handover would fail; nothing was changed", exits.ANSWER_IS_NO)
 
@@ -226,7 +226,12 @@ def _activity(handover: Any) -> str:
 
 def _report_line(report: Any) -> str:
     level = "" if report.level == "INFO" else f"{report.level}: "
-    return f"{timestamp(report.time_ms)}  {level}{escaped(report.message)}"
+    return f"{timestamp(report.time_ms)}  {level}{_message(report.message)}"
+
+
+def _message(text: str) -> str:
+    """Escapes a message for the terminal, but keeps its backslashes, because it may have SQL for the user to paste."""
+    return escaped(text, keep="\\")
 
 
 @handover_command.command("get", short_help="Show one handover and its reports.")
@@ -343,7 +348,7 @@ def _row(handover: Any) -> tuple[str, ...]:
         f"{handover.progress_complete}/{handover.progress_total}",
         duration(time.time() - handover.created_ms / 1000),
         escaped(handover.contact),
-        escaped(f"waiting for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
+        _message(f"waiting for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
         escaped(handover.token),
     )
 
@@ -418,7 +423,7 @@ def cancel_command(id_or_database: str, follow: bool, output: str, access: Acces
         if follow:
             _follow(service, token, output, after=known, expected="CANCELLED")
         else:
-            click.echo(as_json(as_dict(found)) if output == "json" else escaped(found.message))
+            click.echo(as_json(as_dict(found)) if output == "json" else _message(found.message))
 
 
 def _last_report(service: Connection, token: str) -> int:
