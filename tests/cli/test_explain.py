@@ -173,3 +173,20 @@ def test_history_of_all_locks_shows_only_the_prefixes_that_the_access_token_allo
         client.unlock(client.try_lock(name, ttl=60).token)
     code, shown, _ = answered(cluster, "history", "--since", "1h", "-n", "1000", token="db")
     assert (code, "db/visible" in shown, "hidden" in shown) == (0, True, False)
+
+
+def test_unlock_says_that_a_lock_belongs_to_another_identity(cluster: Cluster, client: LockdClient) -> None:
+    with client.lock("db/theirs", ttl=0) as lock:
+        code, _, stderr = answered(cluster, "unlock", "db/theirs", "--token", str(lock.token), token="db")
+        assert code == 1
+        assert stderr.startswith("lockd: db/theirs was locked by another identity")
+        assert f"lockd break db/theirs --token {lock.token}" in stderr
+
+
+def test_unlock_of_one_name_under_a_tree_lock_suggests_releasing_the_whole_tree(cluster: Cluster) -> None:
+    fence = answered(cluster, "lock", "db/tree/", "--tree", token="db")[1].strip()
+    code, _, stderr = answered(cluster, "unlock", "db/tree/a", "--token", fence, token="db")
+    assert answered(cluster, "unlock", "db/tree/", "--token", fence, token="db")[0] == 0
+    assert code == 1
+    assert "cannot be released in part" in stderr
+    assert f"lockd unlock db/tree/ --token {fence}" in stderr

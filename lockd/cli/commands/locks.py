@@ -221,7 +221,15 @@ def _show_freed(name: str, token: int, answer: "UnlockAnswer", output: str) -> N
 
 
 def _wrong_token_message(name: str, token: int, holders: "tuple[Holder, ...]") -> str:
-    return "\n".join([f"token {token} does not hold {escaped(name)}", *map(describe_holder, holders)])
+    """Returns the message that says why a fencing token did not release a lock."""
+    hold = next((holder for holder in holders if holder.token == token), None)
+    if hold is None:
+        return "\n".join([f"token {token} does not hold {escaped(name)}", *map(describe_holder, holders)])
+    if hold.tree and hold.tree != name:
+        problem = f"token {token} holds the whole tree {escaped(hold.tree)}, which cannot be released in part"
+        return "\n".join([problem, *release_hint(hold, "unlock")])
+    problem = f"{escaped(name)} was locked by another identity, so you cannot release it"
+    return "\n".join([problem, describe_holder(hold), *release_hint(hold, "break")])
 
 
 def _missing_token_message(command: str, name: str, info: "LockInfo", reason: str = "") -> str:
