@@ -49,6 +49,13 @@ def test_report_page_ranks_the_worst_blocker_first(page: Page, night: Night) -> 
     expect(details(page).get_by_role("heading").first).to_have_text(f"{CULPRIT} held {CULPRIT_LOCK} for 40 min")
 
 
+def test_overview_shows_exact_timeout_counts_if_only_refusals_were_not_recorded(page: Page, night: Night) -> None:
+    page.goto("/")
+    expect(page.locator("#coverage")).to_contain_text("turned away were not recorded")
+    timeouts = sum(each.granted_ms is None for each in night.requests)
+    expect(page.locator("#failures")).to_have_text(re.compile(rf"^{timeouts}\stimeout[^≥]*$"))
+
+
 def test_search_for_a_delayed_job_leads_to_its_blocker_in_two_clicks(page: Page) -> None:
     page.goto("/")
     page.get_by_label("Held by").fill(DELAYED)  # A whole label leads to exactly that owner.

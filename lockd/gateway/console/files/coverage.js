@@ -23,6 +23,9 @@ export const rangeOf = (each) => [Number(each.fromUnixMs), Number(each.untilUnix
 /** Returns the gaps in which waits, failures or refusals may be missing. */
 export const unknownIn = (coverage) => coverage.gaps.filter((gap) => !isRoutine(gap));
 
+/** Returns whether all waits, timeouts, expiries and breaks are known, even if some refusals are not. */
+export const hasAllWaits = (coverage) => unknownIn(coverage).every((gap) => gap.reason === "GAP_REFUSALS");
+
 /** Returns sentences that say which parts of a period's history are missing, or "" if none is. */
 export function gapsIn({ gaps }) {
   const sentence = (reason) => {

@@ -3,7 +3,7 @@
 import { take } from "./actions.js";
 import { Problem, scan } from "./api.js";
 import { activityCharts } from "./charts.js";
-import { showCoverage, unknownIn } from "./coverage.js";
+import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may } from "./frame.js";
@@ -75,18 +75,20 @@ function showPast({ report, problem }) {
   byId("report").href = pageUrl("report", period.fields());
   if (problem) return put(byId("delays"), quiet(`The history is not available. ${problem.message}`));
   showCoverage(report.coverage);
-  const isKnown = !unknownIn(report.coverage).length;
+  const isKnown = hasAllWaits(report.coverage);
   const lines = [...report.holders.map(delayLine), ...report.refusals.slice(0, 1).map(refusalLine)];
   const none = isKnown ? "No holder made anyone wait in this period." : "Not known: the history is incomplete.";
   put(byId("delays"), lines.length ? lines : quiet(none));
   const failures = [
-    [report.totals.refused, "attempt turned away", "attempts turned away"],
-    [report.totals.timeouts, "timeout", "timeouts"],
-    [report.totals.expiries, "expiry", "expiries"],
-    [report.totals.breaks, "break", "breaks"],
+    [!unknownIn(report.coverage).length, report.totals.refused, "attempt turned away", "attempts turned away"],
+    [isKnown, report.totals.timeouts, "timeout", "timeouts"],
+    [isKnown, report.totals.expiries, "expiry", "expiries"],
+    [isKnown, report.totals.breaks, "break", "breaks"],
   ];
-  const known = failures.filter(([many]) => isKnown || Number(many));
-  byId("failures").textContent = known.map((each) => `${isKnown ? "" : "≥ "}${plural(...each)}`).join(" · ");
+  byId("failures").textContent = failures
+    .filter(([isExact, many]) => isExact || Number(many))
+    .map(([isExact, ...figure]) => `${isExact ? "" : "≥ "}${plural(...figure)}`)
+    .join(" · ");
 }
 
 function refusalLine(group) {

@@ -1,7 +1,7 @@
 // The contention report: who made others wait in a period, on which locks, and what went wrong.
 
 import { scan } from "./api.js";
-import { showCoverage, unknownIn } from "./coverage.js";
+import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
 import { byId, cell, gauge, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { button, live } from "./frame.js";
@@ -58,8 +58,7 @@ function show(report) {
 /** Returns the totals. One that a gap in the history affects is shown as a lower bound, and never as zero. */
 function tiles(totals, coverage) {
   const gaps = unknownIn(coverage);
-  const hasAllWaits = gaps.every((gap) => gap.reason === "GAP_REFUSALS");
-  function tile(label, value, { isExact = hasAllWaits, format = count, kind = "", part } = {}) {
+  function tile(label, value, { isExact = hasAllWaits(coverage), format = count, kind = "", part } = {}) {
     const isZero = !Number(value);
     const text = isExact ? format(value) : isZero ? "unknown" : `≥\u00a0${format(value)}`;
     const figure = part && !isZero ? h("a", { href: `#${part}-part` }, text) : text;
