@@ -54,7 +54,7 @@ def shared_engine(server: str) -> Engine:
     return engine_of(server)
 
 
-def check(engine: Engine, name: str, token: int, **options: bool) -> None:
+def check(engine: Engine, name: str, token: int, **options: Any) -> None:
     with engine.begin() as connection:
         FENCE.check(connection, name, token, **options)
 
@@ -305,6 +305,17 @@ def test_concurrent_transaction_with_a_higher_token_waits_for_the_commit(shared_
             early.commit()
             late.result(TIMEOUT_S)
     assert highest(shared_engine, name) == 7
+
+
+def test_open_transaction_of_a_semaphore_slot_blocks_fencing_checks_of_that_slot_only(shared_engine, name):
+    with shared_engine.connect() as stale:
+        FENCE.check(stale, name, 5, slot=0)
+        check(shared_engine, name, 6, slot=1)
+        with in_a_thread(lambda: check(shared_engine, name, 7, slot=0)) as successor:
+            wait_until_one_waits(shared_engine)
+            assert not successor.done()
+            stale.commit()
+            successor.result(TIMEOUT_S)
 
 
 def test_blocked_transaction_with_a_lower_fencing_token_succeeds_if_the_higher_one_rolls_back(shared_engine, name):
