@@ -121,7 +121,8 @@ def test_node_refuses_to_start_with_corrupted_store(stopped):
 
 
 @pytest.mark.slow
-def test_node_exits_on_a_full_disk_and_keeps_acknowledged_locks(tmp_path):
+def test_node_exits_on_a_full_disk_and_keeps_acknowledged_locks(tmp_path, monkeypatch):
+    monkeypatch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)  # Saving coverage to a full disk prints a traceback.
     with running(tmp_path, 1) as cluster:
         acknowledged = set()
         with cluster.client(timeout=3.0) as client:
