@@ -13,6 +13,7 @@ from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
 from tests.support.cluster import running
+from tests.support.eventually import TIMEOUT_S
 from tests.support.time_zones import time_zone
 
 
@@ -121,7 +122,8 @@ def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
         assert found.entries[2].lasted >= 0.1
         held = found.entries[0]
         assert held.began is not None
-        assert asked_at - 5 < held.began + held.lasted < time.time() + 5  # An idle cluster's clock lags.
+        # An idle cluster's clock lags.
+        assert asked_at - TIMEOUT_S < held.began + held.lasted < time.time() + TIMEOUT_S
         assert len(client.history(prefix="db/", limit=2).entries) == 2
         assert not client.history(prefix="db/", limit=2).is_whole
         for asked in ({"limit": 0}, {"name": "a", "prefix": "b"}, {"name": "\ud800"}):

@@ -1,4 +1,8 @@
-"""Scenarios that check when leases expire, as each node reports it."""
+"""Scenarios that check when leases expire, as each node reports it.
+
+They report how late leases expire, but a stalled machine can exceed any limit. `tests/raft/test_lease_expiry.py` checks
+that limit in simulated time.
+"""
 
 import contextlib
 import threading
@@ -22,8 +26,6 @@ from tests.support.eventually import eventually, sleep_in_real_time
 
 TTL_MS = 3000
 TTL_S = TTL_MS / 1000
-LATE_S = 0.5
-"""A lease may expire at most this long after the deadline that its last renewal reported."""
 
 LEASES = 12
 """The number of leases. Half have their own TTL and half are sessions, and they are renewed from 0 to RENEWALS
@@ -116,8 +118,8 @@ def renew_at_a_third(held: Held, times: int) -> Held:
     return held
 
 
-def expiry_delays(held: list[Held], watches: list[ExpiryWatch], late_s: float) -> tuple[list[float], list[float]]:
-    """Waits until every watched node reports that the holds have expired, and asserts that none was early or late.
+def expiry_delays(held: list[Held], watches: list[ExpiryWatch]) -> tuple[list[float], list[float]]:
+    """Waits until every watched node reports that the holds have expired, and asserts that none was early.
 
     Returns the delays from the sending of each last renewal, and from the deadline that its reply reported.
     """
@@ -125,7 +127,6 @@ def expiry_delays(held: list[Held], watches: list[ExpiryWatch], late_s: float) -
     after_sending = [one.expired_at[each.token] - each.sent for each in held for one in watches]
     after_deadline = [one.expired_at[each.token] - each.answered - TTL_S for each in held for one in watches]
     assert min(after_sending) >= TTL_S, f"one ended {min(after_sending)} s after its renewal was sent"
-    assert max(after_deadline) <= late_s, f"one ended {max(after_deadline)} s after its deadline, limit {late_s} s"
     return after_sending, after_deadline
 
 
@@ -144,12 +145,12 @@ def leases_end_in_time(folder: Path) -> str:
 
         with ThreadPoolExecutor(LEASES) as pool:
             held = list(pool.map(live, range(LEASES)))
-        after_sending, after_deadline = expiry_delays(held, watches, LATE_S)
+        after_sending, after_deadline = expiry_delays(held, watches)
         return f"{len(held)} leases of {TTL_S:.0f} s on {len(watches)} nodes: {describe(after_sending, after_deadline)}"
 
 
 def leases_outlive_their_leader(folder: Path) -> str:
-    """If the leader is killed, leases still never expire early, and are late by at most the time of the election."""
+    """If the leader is killed, leases still expire on every node, and never early."""
     sendings: list[float] = []
     deadlines: list[float] = []
     elections: list[float] = []
@@ -171,7 +172,7 @@ def leases_outlive_their_leader(folder: Path) -> str:
                 cluster.kill(leader)
                 cluster.wait_for_leader(*others, every_s=POLL_S)
                 elections.append(time.monotonic() - began)
-                sent, late = expiry_delays(held, watches, LATE_S + elections[-1])
+                sent, late = expiry_delays(held, watches)
             cluster.start(leader)
             sendings += sent
             deadlines += late

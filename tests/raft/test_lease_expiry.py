@@ -1,0 +1,32 @@
+"""Checks in simulated time that leases expire within the limits of docs/guarantees.md."""
+
+import pytest
+from msgspec.structs import replace
+
+from tests.raft.cluster import Cluster, acquire
+
+TTL_S = 3
+LATE_S = 0.5
+
+
+@pytest.mark.parametrize("kill_after_s", [None, 0.39, 0.75, 1.5, 1.95, 2.25])
+def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader(kill_after_s):
+    cluster = Cluster()
+    leader, election_s = cluster.leader, 0.0
+    sent = cluster.world.now
+    leader.propose(lambda call: replace(acquire(call, 0), ttl_ms=1000 * TTL_S))
+
+    def is_held_on_each_node():
+        return [bool(member.replica.state.holds) for member in cluster.alive]
+
+    cluster.until(lambda: all(is_held_on_each_node()))
+    if kill_after_s:
+        cluster.run(kill_after_s)
+        killed = cluster.world.now
+        leader.kill()
+        assert cluster.leader is not leader  # This waits for the election.
+        election_s = cluster.world.now - killed
+    cluster.until(lambda: not all(is_held_on_each_node()))
+    assert cluster.world.now - sent >= TTL_S
+    cluster.until(lambda: not any(is_held_on_each_node()))
+    assert cluster.world.now - sent <= TTL_S + LATE_S + election_s
