@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from lockd_client import InvalidArgument, LimitReached, PermissionDenied, Unauth
 from lockd_client.event import EventClient
 from lockd_client.handover import Conflict, HandoverClient, NoAnswer, NotFound, ServiceError
 from tests.support.certificates import CertificateAuthority
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
 TOKEN = "t" * 40
@@ -131,11 +133,15 @@ def test_handover_client_raises_the_servers_error_for_a_refused_request_without_
 
 
 @pytest.mark.parametrize(("answer", "error"), [((429, {}), LimitReached), ((503, {}), NoAnswer), (None, NoAnswer)])
-def test_transient_errors_are_retried_until_the_timeout(server: Server, answer: Answer, error: type[Exception]) -> None:
+def test_transient_errors_are_retried_until_the_timeout(
+    server: Server, monkeypatch: pytest.MonkeyPatch, answer: Answer, error: type[Exception]
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: TIMEOUT_S * len(server.asked), sleep=lambda _seconds: None)
+    monkeypatch.setattr("lockd_client._ensembl.http.time", clock)  # Each attempt seems to take TIMEOUT_S.
     server.answers = [answer]
     with pytest.raises(error):
-        HandoverClient(server.uri, timeout=1).list_handovers()
-    assert len(server.asked) > 1
+        HandoverClient(server.uri, timeout=3 * TIMEOUT_S).list_handovers()
+    assert len(server.asked) == 3
 
 
 def test_error_for_an_unreachable_workflow_service_explains_how_to_find_or_retry_the_submission() -> None:
