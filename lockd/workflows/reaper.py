@@ -20,12 +20,14 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import IO, Any
 
 OUTPUT_MAX = 64 * 1024  # how many bytes are kept from the end of each output stream
 GRACE_S = 5.0  # the time between SIGTERM and SIGKILL, unless the deadline comes first
 TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.2  # how long before the deadline each signal is sent at the latest
+SIGNALLED_WAIT_S = 2.0  # how long the result is held back if this process has received a signal
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -35,11 +37,17 @@ _IS_LINUX = sys.platform == "linux"
 def main() -> None:
     request = json.loads(sys.stdin.buffer.readline())
     # These signals go to the whole process group. Only the end of the input stops this process.
+    received: set[int] = set()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)
+        signal.signal(number, lambda number, _frame: received.add(number))
     if _IS_LINUX:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    json.dump(_run(request), sys.stdout)
+    result = _run(request)
+    if received:
+        # systemd signals the service and the command together. The service must halt the job before it sees a result,
+        # because the command may have exited early with 0. The signal may also be the command's own `kill 0`.
+        time.sleep(SIGNALLED_WAIT_S)
+    json.dump(result, sys.stdout)
 
 
 def _run(request: dict[str, Any]) -> dict[str, Any]:
@@ -137,7 +145,7 @@ def _terminate_all(process: "subprocess.Popen[bytes]", grace_s: float) -> None:
     deadline = time.monotonic() + grace_s
     while process.poll() is None or _has_children():
         is_late = time.monotonic() > deadline
-        for pid in _children() if _IS_LINUX else [process.pid]:
+        for pid in _children(recursive=is_late) if _IS_LINUX else [process.pid]:
             if is_late or pid not in signalled:
                 signalled.add(pid)
                 with suppress(ProcessLookupError, PermissionError):
@@ -155,13 +163,31 @@ def _has_children() -> bool:
     return True
 
 
-def _children() -> list[int]:
-    found = []
+def _children(*, recursive: bool) -> list[int]:
+    by_parent: dict[int, list[int]] = {}
+    for pid, parent, _session in _processes():
+        by_parent.setdefault(parent, []).append(pid)
+    found = generation = by_parent.pop(os.getpid(), [])
+    while recursive and generation:
+        generation = [child for pid in generation for child in by_parent.pop(pid, [])]
+        found = found + generation
+    return found
+
+
+def _processes() -> Iterator[tuple[int, int, int]]:
+    """Yields the ID, the parent's ID and the session ID of each process on Linux."""
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-            if int(file.read().rpartition(b")")[2].split()[1]) == os.getpid():
-                found.append(int(name))
-    return found
+            _state, parent, _group, session, *_ = file.read().rpartition(b")")[2].split()
+            yield int(name), int(parent), int(session)
+
+
+def kill_session(leader: int) -> None:
+    """Kills the process groups in the session of a reaper that has died. The service calls this."""
+    members = [pid for pid, _parent, session in _processes() if session == leader] if _IS_LINUX else []
+    for pid in (leader, *members):
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(leader if pid == leader else os.getpgid(pid), signal.SIGKILL)
 
 
 if __name__ == "__main__":

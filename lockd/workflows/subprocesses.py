@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 import subprocess
 import sys
 import tempfile
@@ -109,8 +108,7 @@ def _terminate(process: "subprocess.Popen[bytes]") -> None:
     except subprocess.TimeoutExpired:
         process.kill()
     if process.wait():  # the reaper died, so its command may still be running
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(process.pid, signal.SIGKILL)
+        reaper.kill_session(process.pid)
 
 
 def _parse_result(result: bytes, name: str) -> CommandResult:
@@ -124,5 +122,5 @@ def _parse_result(result: bytes, name: str) -> CommandResult:
     if "error" in found:
         raise Failed(f"{name} cannot be started: {found['error']}")
     if "interrupted" in found:
-        raise TryAgain(f"{name} was stopped, because the job's locks were not renewed in time")
+        raise TryAgain(f"{name} was stopped, because the service was paused or could not reach lockd")
     return CommandResult(found["status"], found["stdout"], found["stderr"])

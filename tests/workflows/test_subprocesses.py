@@ -13,6 +13,7 @@ import pytest
 
 from lockd.workflows import reaper, subprocesses
 from lockd.workflows.steps import Failed, Stopped, TryAgain
+from tests.cli.running import is_alive
 from tests.support.eventually import TIMEOUT_S, eventually
 
 wait = threading.Event().wait
@@ -89,7 +90,7 @@ subprocesses.run(["sh", "-c", {SLEEPERS.format(tmp_path / "pid") + "wait"!r}], "
 
 
 def test_job_subprocess_is_not_started_if_its_lease_has_expired(tmp_path):
-    with pytest.raises(TryAgain, match="locks were not renewed in time"):
+    with pytest.raises(TryAgain, match="paused or could not reach lockd"):
         subprocesses.run(["sh", "-c", f": > {tmp_path}/ran"], "", {}, wait, lambda: 0.0)
     assert not (tmp_path / "ran").exists()
 
@@ -104,7 +105,7 @@ def test_job_subprocess_is_stopped_and_retried_if_its_lease_is_not_renewed(tmp_p
     monkeypatch.setattr(reaper, "__file__", str(patient_reaper))
     command = ["sh", "-c", f"trap '{on_sigterm}' TERM; sleep 1000 & wait"]
     expiry = time.monotonic() + 2
-    with pytest.raises(TryAgain, match="locks were not renewed in time"):
+    with pytest.raises(TryAgain, match="paused or could not reach lockd"):
         subprocesses.run(command, "", {}, wait, lambda: expiry - time.monotonic())
 
 
@@ -115,3 +116,19 @@ def test_job_subprocess_keeps_running_while_its_lease_is_renewed_and_the_jobs_th
 
     script = f"sleep {subprocesses.KEEPALIVE_TIMEOUT_S}; : > {tmp_path}/done"
     assert subprocesses.run(["sh", "-c", script], "", {}, blocked).status == 0
+
+
+@pytest.mark.linux
+def test_job_subprocess_in_another_process_group_is_killed_if_its_supervisor_dies(tmp_path):
+    script = f"set -m; sleep 1000 & echo $! > {tmp_path}/pid; kill -9 $PPID; wait"
+    with pytest.raises(Failed, match="killed from outside"):
+        subprocesses.run(["bash", "-c", script], "", {}, wait)
+    eventually(lambda: not is_alive(int((tmp_path / "pid").read_text())))
+
+
+@pytest.mark.slow
+def test_result_of_a_job_subprocess_is_held_back_after_a_signal_to_its_process_group():
+    """A service that has received the same signal uses this time to halt the job, which then runs again."""
+    began = time.monotonic()
+    assert run("trap 'exit 0' TERM; kill 0").status == 0
+    assert time.monotonic() - began >= reaper.SIGNALLED_WAIT_S

@@ -1,8 +1,8 @@
 """The entry points of a workflow service and of its workers, which construct and connect all components.
 
 A service reads its settings, opens the job database, listens on its ports and then starts its workers. On shutdown it
-stops accepting calls, finishes those in flight, and then stops the running steps. That releases their locks, and the
-jobs resume at the next start.
+stops the running steps, stops accepting calls and finishes those in flight. The jobs release their locks, and resume
+at the next start.
 """
 
 import asyncio
@@ -217,8 +217,9 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
         await stop.wait()
     finally:
         log.info("stopping")
-        await server.stop()
-        if not await asyncio.to_thread(workers.stop):
+        # Jobs are halted without delay, because their commands may have received the same signal.
+        have_stopped, _ = await asyncio.gather(asyncio.to_thread(workers.stop), server.stop())
+        if not have_stopped:
             log.warning("a step did not stop in time; its job will resume at the next start")
         await asyncio.to_thread(reports.stop)
         api.close()

@@ -77,6 +77,9 @@ class SmallRun:
         if lost := [name for name, lock in self._locks.items() if not lock.owned]:
             raise Stopped(f"{lost[0]} is lost")
 
+    def lease_remaining(self) -> float:
+        return min((lock.remaining() for lock in self._locks.values()), default=0.0)
+
     def is_halted(self) -> bool:
         return False
 
