@@ -56,7 +56,7 @@ def _run(request: dict[str, Any]) -> dict[str, Any]:
     try:
         process = subprocess.Popen(
             request["command"],
-            env={**os.environ, **request["environment"]},
+            env={name: value for name, value in {**os.environ, **request["environment"]}.items() if value is not None},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -36,11 +36,13 @@ class CommandResult:
 def run(
     command: Sequence[str],
     input: str,
-    environment: Mapping[str, str],
+    environment: Mapping[str, str | None],
     pause: Callable[[float], object],
     lease_remaining: Callable[[], float] = lambda: KEEPALIVE_TIMEOUT_S,
 ) -> CommandResult:
     """Runs a command to completion, with `environment` added to this process's own. Raises Failed if it cannot start.
+
+    A variable whose value is None is removed.
 
     `pause` is called to sleep between polls. If it raises, the command is terminated and the exception propagates.
 
