@@ -30,6 +30,7 @@ from lockd.machine.constants import (
     RUN_KEEP_MAX_MS,
     RUN_KEY_BYTES_MAX,
     SLOTS_MAX,
+    STOP_WAIT_MAX_MS,
 )
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
@@ -176,6 +177,8 @@ def check_release(command: c.Release, limits: Limits) -> None:
     check_request(command.request)
     if command.succeeded and command.force:
         raise invalid("succeeded", "cannot be combined with force; a broken hold never records a success")
+    if command.stop_ms:
+        _check_stop(command)
     if command.force and not command.token:
         raise invalid("token", "is missing; force requires the fencing token of the hold to break")
     if command.session:
@@ -188,6 +191,15 @@ def check_release(command: c.Release, limits: Limits) -> None:
         check_token(command.token)
     if command.name or not command.token:
         check_name(command.name, limits)
+
+
+def _check_stop(command: c.Release) -> None:
+    if command.stop_ms > STOP_WAIT_MAX_MS:
+        raise invalid("stop_ms", f"is {command.stop_ms}; the limit is {STOP_WAIT_MAX_MS}")
+    if command.succeeded:
+        raise invalid("succeeded", "cannot be combined with stop_ms; work that is stopped never records a success")
+    if not command.token:
+        raise invalid("token", "is missing; stop_ms requires the fencing token of the hold")
 
 
 def check_cancel(command: c.Cancel, _limits: Limits) -> None:
@@ -304,9 +316,14 @@ class AuditEntry(NamedTuple):
     """The command's details. A key `outcome` replaces the result that is logged by default."""
 
 
-def _audit_break(command: c.Release, outcome: object) -> AuditEntry:
-    fields = {"token": command.token, "reason": command.reason, "label": command.owner}
-    return AuditEntry("lock broken", isinstance(outcome, o.Released), fields)
+def _audit_break(command: c.Release, outcome: object) -> AuditEntry | None:
+    """Describes a break. One that stops the holder first is logged when it begins, and when the caller sees it end."""
+    fields: dict[str, object] = {"token": command.token, "reason": command.reason, "label": command.owner}
+    if isinstance(outcome, o.Stopping):
+        return AuditEntry("holder told to stop", True, fields) if outcome.is_new else None
+    if isinstance(outcome, o.Confirmed | o.Unconfirmed):
+        return AuditEntry("lock broken", True, fields | {"confirmed": isinstance(outcome, o.Confirmed)})
+    return AuditEntry("lock broken", isinstance(outcome, o.Released), fields) if command.force else None
 
 
 def _audit_create_credential(command: c.CreateCredential, outcome: object) -> AuditEntry:
@@ -515,12 +532,15 @@ RULES: Mapping[type, Rule] = {
 BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, by_token=True, audit=_audit_break)
 """This rule applies to a Release with `force`, which can break another caller's hold."""
 
+STOP = replace(RULES[c.Release], audit=_audit_break)
+"""This rule applies to a Release with `stop_ms` but without `force`, which can break only the caller's own hold."""
+
 
 _NODE_COMMAND = Rule(check=lambda _command, _limits: None, role=Role.ADMIN, unrestricted_only=True)
 
 
 def rule_of(command: c.Command) -> Rule:
     """Returns the rule for a command. A command that only nodes propose requires an unrestricted admin."""
-    if type(command) is c.Release and command.force:
-        return BREAK
+    if type(command) is c.Release and (command.force or command.stop_ms):
+        return BREAK if command.force else STOP
     return RULES.get(type(command), _NODE_COMMAND)

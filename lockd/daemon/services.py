@@ -102,6 +102,7 @@ class Services:
         diagnosis = DiagnosisService(cluster)
         replica.monitor.own_health, replica.monitor.note_health = diagnosis.own_health, diagnosis.note_health
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
+        replica.event_buffer.notify = self.streams.notices.deliver
         self.watches = Watches(self.watch_hub, self.admission)
         services: dict[ServiceDescriptor, tuple[object, ...]] = {
             _LOCKD["LockService"]: (

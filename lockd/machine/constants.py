@@ -1,6 +1,6 @@
 """Defines the state machine's constants. Replicas must agree on them, so changing one requires a new version."""
 
-VERSION = 8
+VERSION = 9
 """The newest state machine version that this code implements. A node refuses an epoch with a higher version."""
 
 RECORD_KEEP_MS = 300_000
@@ -38,6 +38,14 @@ JOB_KEEP_MS = 30 * DAY_MS
 
 RUN_KEY_BYTES_MAX = 256
 RUN_KEEP_MAX_MS = 3_650 * DAY_MS
+
+STOP_WAIT_MS = 10_000
+"""A Release that waits for the end of the holder's lease waits at least this long for the holder to stop."""
+
+STOP_WAIT_MAX_MS = DAY_MS
+
+TAKEN_TOKENS_MAX = 256
+"""A session remembers this many of the holds that were taken away from it, and reports them with each KeepAlive."""
 
 HOLDERS_REPORTED_MAX = 32
 """The answer to a conflicting request lists at most this many holders."""

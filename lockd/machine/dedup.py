@@ -20,6 +20,7 @@ from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
     AttemptsExhausted,
     Cancelled,
+    Confirmed,
     CredentialCreated,
     Deadlock,
     Done,
@@ -40,8 +41,10 @@ from lockd.machine.outcomes import (
     RunForgotten,
     SessionEnded,
     SizeSet,
+    Stopping,
     TimedOut,
     TooFewSlots,
+    Unconfirmed,
     UpgradeRefused,
     Withdrawn,
 )
@@ -127,6 +130,12 @@ def replay(txn: Transaction, record: Record) -> Outcome:
             return UpgradeRefused(record.token)
         case "Released":
             return Released(record.token, record.count, record.run)
+        case "Stopping":
+            return Stopping(record.token)
+        case "Confirmed":
+            return Confirmed(record.token)
+        case "Unconfirmed":
+            return Unconfirmed(record.token, max(0, record.count - txn.now) if record.count else -1)
         case "Done" if record.run:
             return Done(record.run)
         case "AttemptsExhausted" if record.run:

@@ -1,8 +1,8 @@
 """Expires leases, waiters, lock delays and records, doing a limited amount of work in each log entry.
 
 An entry first continues with the leases and changes of size that earlier entries left unfinished. It then expires node
-leases, waits and lock delays, and then other leases in order of their deadlines. An overdue lease stays fully valid
-until it is reached. Repeated deadlock searches and the backlog of grants come last.
+leases, waits, lock delays and the time that holders have to stop, and then other leases in order of their deadlines. An
+overdue lease stays fully valid until it is reached. Repeated deadlock searches and the backlog of grants come last.
 
 Every order must derive from values in the state, never from dict order: a replica that was restored from disk has its
 tables in a different order than one that kept running.
@@ -35,6 +35,7 @@ def expire_due(txn: Transaction) -> None:
     _expire_nodes(txn)
     _expire_waits(txn, is_behind=is_behind)
     _expire_delays(txn)
+    _expire_stops(txn)
     _expire_leases(txn)
     _expire_records(txn)
     _expire_runs(txn)
@@ -98,6 +99,14 @@ def _expire_delays(txn: Transaction) -> None:
     while left and (due := state.delay_deadlines.due(txn.now)) is not None:
         left -= 1
         txn.end_delay(state.delays[DelayKey(due[0], Mode[due[1]], due[2])])
+
+
+def _expire_stops(txn: Transaction) -> None:
+    """Breaks the holds whose holders were told to stop, and have not confirmed that in time."""
+    state = txn.state
+    while (token := state.stop_deadlines.due(txn.now)) is not None and len(state.holds[token].wants) <= txn.names_left:
+        txn.names_left -= len(state.holds[token].wants)
+        txn.end_hold(state.holds[token], EventKind.BROKEN, is_taken=True)
 
 
 def _expire_leases(txn: Transaction) -> None:

@@ -136,7 +136,9 @@ def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
             yield f"request record {key} waits for a hold that is gone"
         elif record.outcome == "Queued" and key not in state.waiters:
             yield f"request record {key} waits for a waiter that is gone"
-        elif record.outcome not in ("Granted", "Queued"):
+        elif record.outcome == "Stopping" and not (record.token in state.holds and state.holds[record.token].stop):
+            yield f"request record {key} waits for a holder that was not told to stop"
+        elif record.outcome not in ("Granted", "Queued", "Stopping"):
             yield f"request record {key} would last forever"
     if any(id != row.id or id > state.scalars.last_credential for id, row in state.credentials.items()):
         yield "a credential has an id that was never issued"

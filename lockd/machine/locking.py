@@ -6,8 +6,9 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, blocking, gates, wait_graph
+from lockd.machine import attempts, blocking, gates, stopping, wait_graph
 from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
+from lockd.machine.constants import STOP_WAIT_MAX_MS
 from lockd.machine.dedup import (
     is_answered,
     look_up,
@@ -243,16 +244,21 @@ def _is_released_by(hold: Hold, name: str) -> bool:
     )
 
 
-def _release_once(txn: Transaction, hold: Hold, *, reason: str = "") -> int:
+def _release_once(txn: Transaction, hold: Hold, *, reason: str = "", is_taken: bool = False) -> int:
     """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count."""
     if hold.count > 1:
         txn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
-    txn.end_hold(hold, EventKind.RELEASED, reason=reason)
+    txn.end_hold(hold, EventKind.RELEASED, reason=reason, is_taken=is_taken)
     return 0
 
 
 # -- Release, Cancel, Withdraw, Renew, Ask
+
+
+def validate_release(command: Release) -> str:
+    """Returns the reason why a Release must not enter the log, or an empty string if it is valid."""
+    return f"stop_ms: {command.stop_ms} is above {STOP_WAIT_MAX_MS}" if command.stop_ms > STOP_WAIT_MAX_MS else ""
 
 
 def release(txn: Transaction, command: Release) -> Outcome:
@@ -265,14 +271,21 @@ def release(txn: Transaction, command: Release) -> Outcome:
         name = command.name or (other.wants[0].name if other else "")
         names = (name,) if name else ()
         return record_outcome(txn, command.request, NotHeld(txn.conflict(names).holders), names=names)
+    if command.stop_ms and stopping.can_be_told(txn, hold):
+        return stopping.tell_to_stop(txn, command, hold)
     if command.force:
-        txn.end_hold(hold, EventKind.BROKEN, reason=command.reason, by=command)
+        txn.end_hold(hold, EventKind.BROKEN, reason=command.reason, by=command, is_taken=True)
         count = 0
     elif command.succeeded and hold.once:
         return _release_succeeded(txn, command, hold)
     else:
-        count = _release_once(txn, hold)
+        count = _release_once(txn, hold, is_taken=_is_by_another_client(command, hold))
     return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
+
+
+def _is_by_another_client(command: Release, hold: Hold) -> bool:
+    """Returns whether the request IDs show that someone other than the holder releases a hold that is in use."""
+    return hold.in_use and hold.key.client not in (b"", command.request.key.client)
 
 
 def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcome:
@@ -281,7 +294,7 @@ def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcom
     if hold.session and state.leases[hold.session].ending:
         return record_outcome(txn, command.request, NotHeld())
     attempts.succeed(state, hold, txn.unix_ms)
-    if count := _release_once(txn, hold, reason="succeeded"):
+    if count := _release_once(txn, hold, reason="succeeded", is_taken=_is_by_another_client(command, hold)):
         txn.dirty[hold.wants[0]] = None  # a re-entered hold remains, but the waiters with its key are done
     released = Released(hold.token, count, state.runs[attempts.run_key(hold)])
     return record_run_outcome(txn, command.request, released, token=hold.token, count=count)
@@ -338,7 +351,7 @@ def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
 def renew(txn: Transaction, command: Renew) -> Outcome:
     state = txn.state
     hold = state.holds.get(command.token)
-    if hold is None or hold.key.caller != command.caller:
+    if hold is None or hold.key.caller != command.caller or hold.stop:
         return NotHeld()
     if not hold.lease:
         return Refusal.NO_LEASE

@@ -8,7 +8,7 @@ from enum import Enum
 from msgspec import Struct
 
 from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Slots, Want
-from lockd.machine.tables import Asked, Hold, Job, Link, Run, Waiter
+from lockd.machine.tables import Asked, Hold, Job, Link, Run, Stop, Waiter
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):
@@ -37,6 +37,8 @@ class Holder(Struct, frozen=True, gc=False, kw_only=True):
     asked: Asked | None = None
     run_key: str = ""
     run_attempt: int = 0
+    in_use: bool = False
+    stop: Stop | None = None
 
 
 class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
@@ -172,6 +174,28 @@ class Released(Struct, frozen=True, gc=False):
     """The run record, if the release recorded a success."""
 
 
+class Stopping(Struct, frozen=True, gc=False):
+    """The holder has been told to stop, and still has the lock. A retry of the request reports how the hold ended."""
+
+    token: int
+    is_new: bool = False
+    """False if this answers a retry."""
+
+
+class Confirmed(Struct, frozen=True, gc=False):
+    """A holder that was told to stop has released its hold."""
+
+    token: int
+
+
+class Unconfirmed(Struct, frozen=True, gc=False):
+    """The hold of a holder that was told to stop has ended without its confirmation."""
+
+    token: int
+    may_run_ms: int
+    """How much longer the holder may believe that it has the lock, or -1 if the hold had no lease."""
+
+
 class NotHeld(Struct, frozen=True, gc=False):
     """The caller does not have the hold that it tried to release or renew, so nothing changed."""
 
@@ -239,6 +263,8 @@ class Opened(Struct, frozen=True, gc=False):
 
 class Kept(Struct, frozen=True, gc=False):
     lease_remaining_ms: int
+    taken: tuple[int, ...] = ()
+    """The fencing tokens of the session's holds that someone else has ended or is ending."""
 
 
 class Closed(Struct, frozen=True, gc=False):
@@ -386,6 +412,9 @@ Outcome = (
     | Superseded
     | Lost
     | Released
+    | Stopping
+    | Confirmed
+    | Unconfirmed
     | NotHeld
     | Renewed
     | Opened
@@ -487,6 +516,13 @@ class Refused(Struct, frozen=True, gc=False):
     """The fencing tokens of some holds that were in its way."""
 
 
+class Notice(Struct, frozen=True, gc=False):
+    """Tells the client of a hold that someone else has ended the hold, or has told its holder to stop."""
+
+    hold: Hold
+    has_ended: bool
+
+
 class Applied(Struct, frozen=True, gc=False):
     """Collects the answers, events and ended holds or waits that one log entry produced."""
 
@@ -496,3 +532,4 @@ class Applied(Struct, frozen=True, gc=False):
     dequeued: tuple[Waiter, ...] = ()
     """The waiters that were granted or left their queues."""
     refused: tuple[Refused, ...] = ()
+    notices: tuple[Notice, ...] = ()

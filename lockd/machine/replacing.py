@@ -120,9 +120,9 @@ def take_over(txn: Transaction, command: TakeOver) -> Outcome:
 
 
 def _live_hold(state: State, token: int) -> Hold | None:
-    """Returns the hold with this fencing token, unless its session has begun to end."""
+    """Returns the hold with this fencing token, unless its holder must stop or its session has begun to end."""
     hold = state.holds.get(token)
-    return None if hold is None or (hold.session and state.leases[hold.session].ending) else hold
+    return None if hold is None or hold.stop or (hold.session and state.leases[hold.session].ending) else hold
 
 
 def _replace(txn: Transaction, request: Request, old: Hold, new: Hold, reason: str) -> Outcome:

@@ -41,7 +41,7 @@ def keep_alive(txn: Transaction, command: KeepAlive) -> Outcome:
     deadline_ms = txn.now + lease.ttl_ms
     if deadline_ms > lease.deadline_ms:
         state.put_lease(replace(lease, deadline_ms=deadline_ms))
-    return Kept(state.remaining_ms(lease.id))
+    return Kept(state.remaining_ms(lease.id), lease.taken)
 
 
 def close_session(txn: Transaction, command: CloseSession) -> Outcome | None:

@@ -20,6 +20,7 @@ from lockd.machine.tables import (
     RegistryEntry,
     Run,
     Size,
+    Stop,
     Waiter,
 )
 
@@ -42,12 +43,12 @@ _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
 """The cost in bytes of one lock name in a hold, in a waiter, and in any other row."""
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
-_SEMAPHORE, _SLOT, _ASKED = 1_300, 40, 250
+_SEMAPHORE, _SLOT, _ASKED, _STOP, _TOKEN = 1_300, 40, 250, 600, 40
 _ONCE, _RUN, _RUN_INDEXES, _JOB = 400, 500, 450, 600
 
 
 def of_hold(hold: Hold) -> int:
-    """Returns the cost of a hold without its `asked` field, which is set later."""
+    """Returns the cost of a hold without its `asked` and `stop` fields, which are set later."""
     size = len(hold.wants) * _HELD + _of_request(hold)
     if hold.slots or hold.heir:
         size += sum([_SEMAPHORE + slots.take * _SLOT for slots in hold.slots]) + _string_bytes((hold.heir,))
@@ -56,6 +57,10 @@ def of_hold(hold: Hold) -> int:
 
 def of_asked(asked: Asked | None) -> int:
     return _ASKED + _string_bytes((asked.reason, asked.by, asked.by_identity)) if asked else 0
+
+
+def of_stop(stop: Stop | None) -> int:
+    return _STOP + _string_bytes((stop.reason, stop.by, stop.by_identity, stop.by_credential)) if stop else 0
 
 
 def of_delay(delay: Delay) -> int:
@@ -110,7 +115,7 @@ def _of_link(link: Link) -> int:
 
 
 def of_lease(lease: Lease) -> int:
-    return _string_bytes((lease.owner,)) if lease.owner else 0
+    return (_string_bytes((lease.owner,)) if lease.owner else 0) + len(lease.taken) * _TOKEN
 
 
 def of_mark(mark: Mark | None) -> int:

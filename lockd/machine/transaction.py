@@ -22,6 +22,7 @@ from lockd.machine.constants import (
     REMOVALS_PER_ENTRY,
     SLOTS_PER_STEP,
     STEPS_PER_ENTRY,
+    TAKEN_TOKENS_MAX,
     TOKEN_MAX,
     URGENT_SEARCH_STEPS,
     WAITERS_PER_ENTRY,
@@ -31,6 +32,7 @@ from lockd.machine.index.locks import NO_LOCK, Lock
 from lockd.machine.outcomes import (
     Answer,
     Applied,
+    Confirmed,
     Conflict,
     Done,
     Ended,
@@ -38,13 +40,15 @@ from lockd.machine.outcomes import (
     EventKind,
     Granted,
     Holder,
+    Notice,
     Outcome,
     Refused,
     TimedOut,
+    Unconfirmed,
 )
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Delay, Gate, GateKind, Hold, Lease, Mark, Record, Waiter
-from lockd.machine.versions import STEPS
+from lockd.machine.versions import STEPS, STOPS
 from lockd.machine.wants import TREE_MODES, slots_of
 
 
@@ -72,6 +76,7 @@ class Transaction:
         self._ended: list[Ended] = []
         self._dequeued: list[Waiter] = []
         self.refused: list[Refused] = []
+        self._notices: tuple[Notice, ...] = ()
         self.dirty: dict[Want, None] = {}
         """The wants that have stopped blocking since grant_waiters() last ran. It rechecks overlapping waiters."""
         scalars = state.scalars
@@ -101,7 +106,12 @@ class Transaction:
         if self.state.scalars.has_backlog != (self.steps_left <= 0):
             self.state.set_scalars(has_backlog=self.steps_left <= 0)
         return Applied(
-            tuple(self.answers), tuple(self._events), tuple(self._ended), tuple(self._dequeued), tuple(self.refused)
+            tuple(self.answers),
+            tuple(self._events),
+            tuple(self._ended),
+            tuple(self._dequeued),
+            tuple(self.refused),
+            self._notices,
         )
 
     # -- answers, events, records
@@ -187,14 +197,39 @@ class Transaction:
         self.emit(EventKind.ASKED, hold, hold.token, asked.reason, hold.acquired_ms)
         self._amend_event(by=asked.by, by_identity=asked.by_identity)
 
+    def notify_holder(self, hold: Hold, *, has_ended: bool) -> None:
+        """Tells a holder that someone else takes its hold away. Its session, if any, keeps reporting that."""
+        state = self.state
+        if state.scalars.version < STOPS:
+            return
+        self._notices += (Notice(hold, has_ended),)
+        if hold.session and hold.token not in (session := state.leases[hold.session]).taken:
+            state.put_lease(replace(session, taken=(*session.taken, hold.token)[-TAKEN_TOKENS_MAX:]))
+
     def end_hold(
-        self, hold: Hold, kind: EventKind, *, reason: str = "", by: Release | None = None, successor: Hold | None = None
+        self,
+        hold: Hold,
+        kind: EventKind,
+        *,
+        reason: str = "",
+        by: Release | None = None,
+        successor: Hold | None = None,
+        is_taken: bool = False,
     ) -> None:
         """Ends a hold and its own lease, unless a successor keeps that, and starts the expiry of its request records.
 
-        If the hold expired or was broken, its lock delay begins.
+        If the hold expired or was broken, its lock delay begins. A hold whose holder was told to stop counts as broken,
+        however it ends. `is_taken` means that someone other than the holder ends it.
         """
-        state = self.state
+        state, stop = self.state, hold.stop
+        if is_taken:
+            self.notify_holder(hold, has_ended=True)
+        if stop:
+            is_confirmed = kind is EventKind.RELEASED and not is_taken
+            for record in state.stop_records_of(hold):
+                outcome = Confirmed if is_confirmed else Unconfirmed
+                self.expire_record(replace(record, outcome=outcome.__name__, count=stop.lease_until_ms))
+            kind, reason = EventKind.BROKEN, reason if by else stop.reason
         with_session = hold.session > 0 and state.leases[hold.session].ending
         state.drop_hold(hold)
         if hold.lease and not hold.session and not (successor and successor.lease == hold.lease):
@@ -210,6 +245,8 @@ class Transaction:
         event = self.emit(kind, hold, hold.token, reason, hold.acquired_ms)
         if by:
             event = self._amend_event(by=by.owner, by_identity=by.request.key.caller, by_credential=by.credential)
+        elif stop:
+            event = self._amend_event(by=stop.by, by_identity=stop.by_identity, by_credential=stop.by_credential)
         elif successor:
             event = self._amend_event(replaced_by=successor.token)
         succeeded = hold.once is not None and attempts.end(state, hold, successor, self.unix_ms)
@@ -463,4 +500,6 @@ def holder(state: State, hold: Hold, want: Want, name: str) -> Holder:
         asked=hold.asked,
         run_key=hold.once.key if hold.once else "",
         run_attempt=hold.run_attempt,
+        in_use=hold.in_use,
+        stop=hold.stop,
     )

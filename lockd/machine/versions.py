@@ -33,6 +33,9 @@ STEPS = 7
 RUNS = 8
 """From this version on, a request can carry a key, and the state has run records and periodic jobs (attempts.py)."""
 
+STOPS = 9
+"""From this version on, a holder can be told to stop before its lock is taken away (stopping.py)."""
+
 ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from lockd.machine.outcomes import Event
+from lockd.machine.outcomes import Event, Notice
 
 Write = tuple[float, Mapping[bytes, bytes | None]]
 """The duration of one write to the store in seconds, and the records that it wrote."""
@@ -14,11 +14,13 @@ def _ignore(*_: object) -> None:
 
 
 class EventBuffer:
-    """Collects a replica's events and writes, and passes them to two callbacks in batches."""
+    """Collects a replica's events and writes, and passes them to callbacks in batches."""
 
     def __init__(self) -> None:
         self.publish: Callable[[Sequence[Event], int], None] = _ignore
         """Receives one entry's events and the revision after them. A gap in the revisions means a snapshot install."""
+        self.notify: Callable[[Sequence[Notice]], None] = _ignore
+        """Receives one entry's notices for holders. They are never buffered, so that they precede later answers."""
         self.record_writes: Callable[[Sequence[Write]], None] = _ignore
         """Receives the buffered writes at every flush, even if there are none."""
         self.events: list[tuple[Sequence[Event], int]] = []

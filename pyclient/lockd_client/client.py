@@ -588,7 +588,9 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         wants = LockSpec(names=(item,), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay)
         return self._issued.record(self._transport.run(try_lock_flow(wants, self._agents.label(), request)))
 
-    def unlock(self, token: int, *, name: str = "", request: RequestId | None = None) -> UnlockAnswer:
+    def unlock(
+        self, token: int, *, name: str = "", request: RequestId | None = None, stop_within: float | timedelta = 0.0
+    ) -> UnlockAnswer:
         """Release a hold, and return an answer that is true if it was released.
 
         Args:
@@ -596,26 +598,39 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             name: If given, the token must belong to this lock. Otherwise the answer lists the lock's holders.
             request: The `request` of an `OutcomeUnknown` error, to find out what happened to that call. All other
                 arguments must be the same as they were.
+            stop_within: If another process works under the lock, stop it first, as `break_hold()` does.
 
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        call = calls.unlock(token, name=name, request=request)
+        label = calls.default_owner() if stop_within else ""
+        call = calls.unlock(token, name=name, request=request, owner=label, stop_within=stop_within)
         answer = self._transport.ask(call.issued_at(self._issued.time_of(token)))
         if answer.released:
             self._issued.forget(token)
         return answer
 
-    def break_hold(self, token: int, *, reason: str, owner: str | None = None) -> UnlockAnswer:
+    def break_hold(
+        self, token: int, *, reason: str, owner: str | None = None, stop_within: float | timedelta = 0.0
+    ) -> UnlockAnswer:
         """Release anyone's hold by force, which starts its lock delay. This requires the admin role.
+
+        Pass `stop_within` unless you know that the holder is dead, or its work may overlap the next holder's::
+
+            answer = client.break_hold(token, reason="it hangs", stop_within=10)
+            if answer.confirmed is False:
+                print("the holder may go on for", answer.may_run_for, "seconds")
 
         Args:
             token: The fencing token of the hold.
             reason: Why the hold is being broken. Watchers see it.
             owner: A label for whoever breaks the hold. The default is `user@host:pid`.
+            stop_within: Tell the holder to stop first, and wait this many seconds for it to release the lock. With
+                `math.inf`, wait until its lease has ended. With 0, break the hold at once.
         """
         label = calls.default_owner() if owner is None else owner
-        return self._transport.ask(calls.unlock(token, force=True, reason=reason, owner=label))
+        call = calls.unlock(token, force=True, reason=reason, owner=label, stop_within=stop_within)
+        return self._transport.ask(call)
 
     def renew(self, token: int, ttl: float | timedelta) -> RenewAnswer:
         """Extend a lease, and return an answer that is true if it was renewed.

@@ -37,6 +37,7 @@ class Outcome(StrEnum):
     ASKED = "ASKED"
     DONE = "DONE"  # a run with the same key has already succeeded
     ATTEMPTS_EXHAUSTED = "ATTEMPTS_EXHAUSTED"
+    STOPPING = "STOPPING"  # the holder has been told to stop; the client's own calls wait for the end of that
 
 
 class Mode(StrEnum):
@@ -155,6 +156,8 @@ class Holder:
         asked: The request to release the lock, if anyone has made one.
         key: The run key, or an empty string if the hold has none.
         attempt: Which attempt at that run this hold is, counting from 1, or 0 without a key.
+        in_use: Whether a client works under the lock itself, unlike the holder of a ticket.
+        stopping: Who is breaking the lock and why, if its holder has been told to stop.
     """
 
     name: str
@@ -178,6 +181,8 @@ class Holder:
     asked: Asked | None = None
     key: str = ""
     attempt: int = 0
+    in_use: bool = False
+    stopping: Asked | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -484,12 +489,16 @@ class UnlockAnswer:
         outcome: The outcome of the request.
         holders: The current holders, if nothing was released and a name was given.
         count: The number of re-entrant acquisitions that remain.
+        confirmed: Whether the holder confirmed that it has stopped. It is None if the holder was not told to stop.
+        may_run_for: If it did not confirm, how many more seconds it may believe that it has the lock.
     """
 
     released: bool
     outcome: Outcome
     holders: tuple[Holder, ...]
     count: int = 0
+    confirmed: bool | None = None
+    may_run_for: float = 0.0
 
     def __bool__(self) -> bool:
         return self.released

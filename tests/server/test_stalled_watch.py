@@ -6,6 +6,7 @@ import grpc
 import pytest
 
 from lockd.raft.replica import Replica
+from lockd.server.services import stall
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
@@ -15,7 +16,7 @@ from tests.support.node import Node, Refusal, StreamClient, running
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "QUIET_S", 0.02)
-    monkeypatch.setattr(module, "STALLED_S", 0.02)
+    monkeypatch.setattr(stall, "STALLED_S", 0.02)
 
 
 def with_progress(node: Node, prefix: str = "") -> StreamClient:

@@ -1,6 +1,8 @@
 """Implements `lockd lock`, `lockd unlock` and `lockd break`."""
 
+import math
 import sys
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,6 +13,7 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import (
     cluster_options,
+    combined,
     lock_delay_option,
     output_option,
     yes_option,
@@ -23,13 +26,26 @@ from lockd.cli.output.hints import (
     timeout_note,
 )
 from lockd.cli.output.locks import all_json, as_json, describe_holder
-from lockd.cli.output.terminal import confirm, is_terminal, print_stderr
+from lockd.cli.output.terminal import confirm, is_terminal, print_stderr, time_of_day
+from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
 from lockd.cli.wants import HOLDERS_MAX, mode_options
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import Holder, Lock, LockdClient, LockInfo, UnlockAnswer
+
+STOP_WITHIN_S = 10.0
+"""By default, a holder that is told to stop has this long to confirm that it has."""
+
+_stop_options = combined(
+    click.option("--now", is_flag=True, help="Do not wait for a holder that is still working. Its work may overlap."),
+    click.option(
+        "--wait-for-expiry",
+        is_flag=True,
+        help="If such a holder does not confirm that it has stopped, wait until its lease has ended, instead of 10s.",
+    ),
+)
 
 
 @click.command("lock", short_help="Acquire one or more locks and leave them held.")
@@ -128,10 +144,14 @@ def _name_heir(lock: "Lock", ttl: float, heir: str) -> int:
 @click.command("unlock", short_help="Release a lock that `lockd lock` acquired.")
 @click.argument("name", type=NAME)
 @click.option("--token", type=TOKEN, metavar="TOKEN", help="The fencing token that `lockd lock` printed.")
+@_stop_options
 @output_option
 @cluster_options
-def unlock_command(name: str, token: int | None, output: str, cluster: Cluster, timeout: float) -> None:
-    """Release the lock NAME, and any locks that were acquired together with it.
+def unlock_command(
+    name: str, token: int | None, now: bool, wait_for_expiry: bool, output: str, cluster: Cluster, timeout: float
+) -> None:
+    """Release the lock NAME, and any locks that were acquired together with it. If a program is still working under the
+    lock, it is stopped first, as by `lockd break`.
 
     If the token does not hold the lock, nothing changes and the exit code is 1. Omitting --token is a usage error (64),
     which shows the holder and the full command. To release someone else's lock, use `lockd break`.
@@ -140,10 +160,11 @@ def unlock_command(name: str, token: int | None, output: str, cluster: Cluster, 
     Example:
       lockd unlock nightly-report --token 17
     """
+    stop_within = _stop_within(now, wait_for_expiry)
     with connected(cluster, timeout) as client:
         if token is None:
             exits.fail(_missing_token_message("unlock", name, _get_for_unlock(client, name)), exits.USAGE)
-        answer = client.unlock(token, name=name)
+        answer = client.unlock(token, name=name, stop_within=stop_within)
     _show_freed(name, token, answer, output)
 
 
@@ -163,6 +184,7 @@ def _get_for_unlock(client: "LockdClient", name: str) -> "LockInfo":
 @click.option("--token", type=TOKEN, metavar="TOKEN", help="The holder's fencing token. Omit it to look it up.")
 @click.option("--reason", type=TEXT, default="", help="Why you break the lock, for watchers and the audit log.")
 @click.option("--owner", type=TEXT, help="Who breaks the lock. Default: user@host.")
+@_stop_options
 @yes_option
 @output_option
 @cluster_options
@@ -171,13 +193,17 @@ def break_command(
     token: int | None,
     reason: str,
     owner: str | None,
+    now: bool,
+    wait_for_expiry: bool,
     yes: bool,
     output: str,
     cluster: Cluster,
     timeout: float,
 ) -> None:
-    """Force the release of the lock NAME, and of any locks that were acquired together with it. The holder may keep
-    working until it notices.
+    """Force the release of the lock NAME, and of any locks that were acquired together with it.
+
+    A holder that is still working is told to stop, and the next waiter gets the lock when it has confirmed that. After
+    10 seconds without a confirmation, the lock is broken anyway, and stderr says until when the holder may go on.
 
     The command shows the holder and asks for confirmation. In a script, pass --yes. If the token does not hold the
     lock, or if you decline, nothing changes and the exit code is 1. Without --token, it prints the full command to run.
@@ -186,7 +212,7 @@ def break_command(
     Example:
       lockd break db/main --token 17 --reason "host web3 is gone"
     """
-    may_ask = is_terminal(sys.stdin)
+    may_ask, stop_within = is_terminal(sys.stdin), _stop_within(now, wait_for_expiry)
     with connected(cluster, timeout) as client:
         info = client.get(name, limit=HOLDERS_MAX)
         if token is None:
@@ -202,8 +228,35 @@ def break_command(
         if not yes:
             what = f"all {hold.names} locks" if hold.names > 1 else "the whole tree lock" if hold.tree else "the lock"
             confirm(f"Break {what} of {escaped(hold.owner)}?")
-        answer = client.break_hold(token, reason=reason, owner=user_at_host() if owner is None else owner)
+        if hold.in_use and hold.ttl and stop_within and is_terminal(sys.stderr):
+            longest = max(STOP_WITHIN_S, hold.lease_remaining) if wait_for_expiry else stop_within
+            print_stderr(f"Waiting up to {duration(longest)} for {escaped(hold.owner)} to stop…")
+        owner = user_at_host() if owner is None else owner
+        answer = client.break_hold(token, reason=reason, owner=owner, stop_within=stop_within)
+    if answer.released and answer.confirmed is None and hold.in_use:
+        answer = replace(answer, confirmed=False, may_run_for=hold.ttl or math.inf)
     _show_freed(name, token, answer, output)
+
+
+def _stop_within(now: bool, wait_for_expiry: bool) -> float:
+    if now and wait_for_expiry:
+        raise click.UsageError("--now and --wait-for-expiry cannot be combined")
+    return 0.0 if now else math.inf if wait_for_expiry else STOP_WITHIN_S
+
+
+def _describe_stop(name: str, answer: "UnlockAnswer") -> str:
+    """Says whether a holder that was working under a broken lock has stopped."""
+    if answer.confirmed:
+        return f"The holder of {escaped(name)} confirmed that it has stopped."
+    left = answer.may_run_for
+    if not left:
+        return f"The holder of {escaped(name)} did not confirm that it has stopped, but its lease has ended."
+    until = (
+        "indefinitely, because it has no lease"
+        if left == math.inf
+        else f"until {time_of_day(left)}, for {duration(left)}"
+    )
+    return f"The holder of {escaped(name)} did not confirm that it has stopped. It may go on working {until}."
 
 
 def _show_freed(name: str, token: int, answer: "UnlockAnswer", output: str) -> None:
@@ -214,10 +267,14 @@ def _show_freed(name: str, token: int, answer: "UnlockAnswer", output: str) -> N
             "released": answer.released,
             "outcome": answer.outcome,
             "holders": all_json(answer.holders),
+            "confirmed": answer.confirmed,
+            "may_run_for": None if answer.may_run_for == math.inf else answer.may_run_for,
         }
         click.echo(as_json(content))
     if not answer.released:
         exits.fail(_wrong_token_message(name, token, answer.holders), exits.ANSWER_IS_NO)
+    if answer.confirmed is not None:
+        print_stderr(_describe_stop(name, answer))
 
 
 def _wrong_token_message(name: str, token: int, holders: "tuple[Holder, ...]") -> str:

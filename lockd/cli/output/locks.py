@@ -53,9 +53,11 @@ def _describe_held(holder: "Holder") -> str:
 
 
 def describe_hold(holder: "Holder") -> list[str]:
-    """Returns the line of `describe_holder()`, and another if someone has asked the holder to release the lock."""
-    asked = holder.asked
+    """Returns the line of `describe_holder()`, and more if someone has asked for the lock or is breaking it."""
+    asked, stopping = holder.asked, holder.stopping
     more = [f"  asked for {duration(asked.age)} ago by {describe_asker(asked)}"] if asked else []
+    if stopping:
+        more.append(f"  told to stop {duration(stopping.age)} ago by {describe_asker(stopping)}")
     return [describe_holder(holder), *more]
 
 

@@ -113,6 +113,8 @@ def _entry_bytes(entry: o.Holder | o.WaiterInfo) -> int:
         size += SLOT_BYTES * len(entry.slots.held)
     if isinstance(entry, o.Holder) and entry.asked:
         size += _text_bytes((entry.asked.reason, entry.asked.by, entry.asked.by_identity))
+    if isinstance(entry, o.Holder) and entry.stop:
+        size += _text_bytes((entry.stop.reason, entry.stop.by, entry.stop.by_identity))
     return size + sum(_text_bytes(pair, PAIR_BYTES) for pair in entry.metadata)
 
 

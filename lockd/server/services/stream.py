@@ -25,6 +25,7 @@ from lockd.raft.proposals import weight
 from lockd.server.rpc import Receive, Send
 from lockd.server.services import translate, unary
 from lockd.server.services.dispatch import BY_FIELD, METHODS, NAMES, Method
+from lockd.server.services.notices import Notices
 from lockd.server.services.status import ClusterService
 from lockd.server.services.translate import Fields, RequestContext
 from lockd.server.status_codes import CODES, number
@@ -73,6 +74,7 @@ class Streams:
         """Creates the service. Operations are counted for the metrics in `calls`."""
         self.admission, self.cluster, self.refusals, self.shared = admission, cluster, refusals, shared
         self.calls = calls or CallMetrics()
+        self.notices = Notices(admission.replica)
         self._open: set[_Stream] = set()
         self._slots = FairSlots("streams_max", admission.limits.streams_max)
         self._is_ending = False
@@ -89,6 +91,7 @@ class Streams:
                 await stream.run()
             finally:
                 self._open.discard(stream)
+                self.notices.forget(stream)
 
     def count(self) -> int:
         return len(self._open)
@@ -123,7 +126,7 @@ class _Stream:
     def __init__(self, service: Streams, caller: Caller, receive: Receive, send: Send) -> None:
         self._admission, self._cluster, self.caller = service.admission, service.cluster, caller
         self._refusals, self._shared, self._calls = service.refusals, service.shared, service.calls
-        self._receive, self._send = receive, send
+        self._notices, self._receive, self._send = service.notices, receive, send
         self._in_flight: dict[int, _Operation] = {}
         """The operations that have no final result yet, by ID."""
         self._results: list[tuple[bytes, Sequence[_Operation | None]]] = []
@@ -188,6 +191,8 @@ class _Stream:
             while not self._is_read_to_end and (message := await self._receive()):
                 if isinstance(message, Refused):
                     raise message
+                if message.client:
+                    self._notices.listen(self, self.caller.identity, message.client)
                 await self._begin_all(message.operations)
         except Exception as error:  # noqa: BLE001  # run() raises it
             self.end(error)
@@ -358,6 +363,14 @@ class _Stream:
             self._put(results[:half], ended[:half])
             self._put(results[half:], ended[half:])
             return
+        self._queue(data, ended)
+
+    def push(self, message: pb.StreamResponse) -> None:
+        """Queues a message that answers no operation. It is dropped if the client has stopped reading."""
+        if self._unsent <= UNSENT_BYTES_MAX:
+            self._queue(message.SerializeToString(), ())
+
+    def _queue(self, data: bytes, ended: Sequence[_Operation | None]) -> None:
         if not self._results:
             _wake(self._wakeup)
         self._results.append((data, ended))

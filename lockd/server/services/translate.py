@@ -19,7 +19,7 @@ from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX
-from lockd.machine.tables import Asked, Link, Run
+from lockd.machine.tables import Asked, Link, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
@@ -265,8 +265,9 @@ def release(message: pb.UnlockRequest, call: c.CallId, context: RequestContext) 
         force=message.force,
         reason=message.reason,
         owner=message.owner,
-        credential=context.credential if message.force else "",
+        credential=context.credential if message.force or message.stop_ms else "",
         succeeded=message.succeeded,
+        stop_ms=message.stop_ms,
     )
 
 
@@ -379,6 +380,11 @@ def unlock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
             return {**fields, "run": run(outcome.run)} if outcome.run else fields
         case o.NotHeld(found):
             return {"outcome": pb.NOT_HELD, "holders": holders(found), "clock_ms": clock_ms}
+        case o.Stopping():
+            return {"outcome": pb.STOPPING, "told_to_stop": True, "clock_ms": clock_ms}
+        case o.Confirmed() | o.Unconfirmed():
+            how = {"may_run_ms": outcome.may_run_ms} if isinstance(outcome, o.Unconfirmed) else {"confirmed": True}
+            return {"outcome": pb.RELEASED, "released": True, "told_to_stop": True, "clock_ms": clock_ms, **how}
         case o.Cancelled():
             return {"outcome": pb.CANCELLED, "clock_ms": clock_ms}
     raise AssertionError(f"an Unlock cannot end as {outcome}")
@@ -430,7 +436,7 @@ def open_session_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def keep_alive_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     if isinstance(outcome, o.Kept):
-        return {"lease_remaining_ms": outcome.lease_remaining_ms, "clock_ms": clock_ms}
+        return {"lease_remaining_ms": outcome.lease_remaining_ms, "clock_ms": clock_ms, "taken": outcome.taken}
     raise AssertionError(f"a KeepAlive cannot end as {outcome}")
 
 
@@ -525,6 +531,10 @@ def _holder(holder: o.Holder) -> Fields:
         fields |= {"key": holder.run_key, "run_attempt": holder.run_attempt}
     if holder.asked:
         fields["asked"] = asked(holder.asked)
+    if holder.in_use:
+        fields["in_use"] = True
+    if holder.stop:
+        fields["stopping"] = asked(holder.stop)
     return fields
 
 
@@ -550,7 +560,7 @@ def _waiter(waiter: o.WaiterInfo) -> Fields:
     }
 
 
-def asked(found: Asked | None) -> Fields | None:
+def asked(found: Asked | Stop | None) -> Fields | None:
     if found is None:
         return None
     return {"reason": found.reason, "by": found.by, "by_identity": found.by_identity, "since_ms": found.since_ms}

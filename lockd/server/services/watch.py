@@ -18,6 +18,7 @@ from lockd.machine.outcomes import Event
 from lockd.machine.wants import TREE_MODES
 from lockd.server.rpc import Send
 from lockd.server.services import translate
+from lockd.server.services.stall import stall_of
 from lockd.server.services.stream import Pace
 from lockd.server.services.watch_hub import Watcher, WatchHub
 from lockd_client.proto import lockd_pb2 as pb
@@ -31,9 +32,6 @@ EVENTS_PER_START = 4
 
 QUIET_S = 2.0
 """After this long without events, a watch gets a progress message, or is ended if the node has stalled."""
-
-STALLED_S = 2.0
-"""A node has stalled when a write has taken this long, or when it has been without a leader for this long."""
 
 
 class Watches:
@@ -89,24 +87,13 @@ class Watches:
                 async with asyncio.timeout(QUIET_S):
                     return await watcher.next()
             watcher.check()
-            stall = self._stall()
+            stall = stall_of(self._admission.replica)
             if stall or progress:
                 events, revision = watcher.take()
                 if events or not stall:
                     return events, revision
                 await send(self._message((), revision, progress=progress))  # The client resumes from this revision.
                 raise stall
-
-    def _stall(self) -> Refused | None:
-        """Returns an error if other nodes may be applying events that this node does not see, and otherwise None."""
-        replica = self._admission.replica
-        if not replica.others:
-            return None
-        if replica.writing_s > STALLED_S:
-            return Refused(Reason.NO_ANSWER, "a disk write on this node has stalled; watch on another node")
-        if not replica.reaches_leader and replica.news_age_ms > 1000 * STALLED_S:
-            return Refused(Reason.NO_LEADER, "this node cannot reach a leader; watch on another node")
-        return None
 
     def count(self) -> int:
         return len(self._open)

@@ -21,6 +21,7 @@ from lockd_client._core.cluster_survey import ClusterSurvey, is_tied_to_cluster,
 from lockd_client._core.clusters import Clusters, Decision
 from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.links import Action, CancelCall, Links, UnaryCall, Warn
+from lockd_client._core.listening import Listening
 from lockd_client._core.loop_lag import LoopLag
 from lockd_client._core.operation import PING_S, Answer, Link, LinkState, Operation, ignore_result, least_slack
 from lockd_client._core.renewals import LeaseRenewer
@@ -71,7 +72,7 @@ class Engine:
         self.leases = LeaseRenewer(self.submit)
         self.survey = ClusterSurvey(Clusters(endpoints, timeout), self.submit, self._wake_at, self._warn)
         self.hold_checks: set[Callable[[], None]] = set()  # Each reads whether a hold is wanted, for lockd.testing.
-        self._lag = LoopLag()
+        self._lag, self._listening = LoopLag(), Listening()
         self._outage_reported = -math.inf
         self._has_reached_node = False
         self._replaced_at = -math.inf  # when the client last switched to an unrelated cluster
@@ -188,6 +189,8 @@ class Engine:
         if link.wants_ping:
             link.wants_ping, link.ping_key = False, next(self.links.keys)
             request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest(brief=link.is_ping_brief))
+            if link.state is LinkState.OPENING:
+                request.client = self._requests.client
         outbox, size, operations = link.outbox, 0, request.operations
         requests: RequestIds | None = self._requests
         for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
@@ -211,6 +214,11 @@ class Engine:
         if link not in self.links.all:
             return
         link.last_response = time
+        if response.notices:
+            self.leases.heed(response.notices, time)
+        if response.stalled:
+            link.is_stalled = True
+            self._wake_at(self._listening.plan(self.links, time))
         is_first = True
         for result in response.results[:]:
             operation, what = link.in_flight.get(result.id), result.WhichOneof("what")
@@ -223,8 +231,8 @@ class Engine:
                 operation.on_queued()
                 self._on_link_works(link, time)
                 self._alarm = min(self._alarm, time + PING_S)
-            elif is_first:  # the clock and the link need only one update per message
-                is_first = False
+            elif is_first or (what == "unlock" and message.outcome == lockd_pb2.STOPPING):
+                is_first = False  # the clock and the link need only one update per message
                 self._answered(operation, message, time)
             else:
                 self._finish(operation, Answer(message, operation.sent), time)
@@ -274,6 +282,8 @@ class Engine:
             self.links.check_silence(time)
         self._dispatch(time)
         self.leases.process_due(time)
+        if time >= self._listening.due and not self.is_paused:
+            self._listening.attempt(self.links, time, holds_locks=bool(self.leases))
         self._review_patient_calls(time)
         self._alarm = self._next_due(time)
         if grace and self._alarm <= time:
@@ -343,6 +353,8 @@ class Engine:
 
     def _dispatch(self, time: float) -> None:
         """Sends the queued calls that are ready, and opens a link if there is none."""
+        if self.links.current is None and self.leases and not self.is_paused:
+            self._wake_at(self._listening.plan(self.links, time))
         while self._queue and self._queue[0].result is not None:
             self._queue.popleft()  # it finished while it was queued
         if self.is_paused or self.is_closed or not self._queue:
@@ -457,6 +469,8 @@ class Engine:
             moved = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client moved to this node")
             self._requeue(self.links.take_long_waits(link, time), moved, time)
         if self.links.on_status(link, status, time):
+            if self.leases and not self._operations:  # No call will show that the link works.
+                self._on_link_works(link, time)
             self._conclude_if_due(time)
             self._dispatch(time)
         else:
@@ -473,7 +487,10 @@ class Engine:
             self._on_link_works(link, time)
             if operation.call.is_scheduled:
                 self.links.review(link, time)
-        self._finish(operation, Answer(message, operation.sent), time)
+        if operation.call.method is methods.UNLOCK and message.outcome == lockd_pb2.STOPPING:
+            self._retry(operation, time, operation.ask_again(time))
+        else:
+            self._finish(operation, Answer(message, operation.sent), time)
 
     def _on_link_works(self, link: Link, time: float) -> None:
         if link is self.links.current and link.endpoint != self.links.picker.last_working:
@@ -541,7 +558,8 @@ class Engine:
             self._undo(request, time)
 
     def _next_due(self, time: float) -> float:
-        found = min(*self.links.due(), math.inf if self.is_paused else self.links.silence_due(), math.inf)
+        found = math.inf if self.is_paused else min(self.links.silence_due(), self._listening.due)
+        found = min([found, *self.links.due()])
         for operation in self._operations:
             found = min(found, operation.due())
         if self._queue and not self.is_paused:
@@ -634,6 +652,7 @@ class Engine:
         self._requeue(self.links.on_failure(link, failure, time, is_renewing=is_renewing), failure, time)
         if was_current and failure.code != "UNIMPLEMENTED":
             self._report_to_queue(failure, time)
+            self._wake_at(self._listening.plan(self.links, time))  # A grant may not have its lease yet.
             self._pause_reconnect(time)
         self._dispatch(time)
 

@@ -139,6 +139,7 @@ class ChangeableLockState(RecordingLockState):
             self._slots = kept_slots(self._slots, target) if outcome.slots is None else outcome.slots
             self.token, self._items = outcome.token, target
         self.replacement = None
+        self._check_not_taken(engine)
         self._follow()
 
     def _on_slots(self, token: int, slots: HeldSlots) -> None:

@@ -66,6 +66,7 @@ class Lease:
         self._progressed = sent
         self._notified_state = State.CONNECTED
         self._listeners: dict[int, Listener] = {}
+        self._hold_checks: dict[int, Callable[[], None]] = {}
         self._listener_ids = count()
 
     def remaining(self, time: float) -> float:
@@ -154,14 +155,27 @@ class Lease:
         if state not in (self._notified_state, State.LOST):
             self._notify(state)
 
-    def listen(self, listener: Listener) -> Callable[[], None]:
+    def listen(self, listener: Listener, check_hold: Callable[[], None] | None = None) -> Callable[[], None]:
         """Registers a listener for state changes, and returns a function that removes it.
 
-        The listener is called with the engine locked, so it must not block.
+        `check_hold` is called when one of a session's holds has been taken away. Both are called with the engine
+        locked, so they must not block.
         """
         key = next(self._listener_ids)
         self._listeners[key] = listener
-        return lambda: self._listeners.pop(key, None) and None
+        if check_hold is not None:
+            self._hold_checks[key] = check_hold
+
+        def remove() -> None:
+            self._listeners.pop(key, None)
+            self._hold_checks.pop(key, None)
+
+        return remove
+
+    def check_holds(self) -> None:
+        """Makes each hold of this session check whether it has been taken away."""
+        for check in list(self._hold_checks.values()):
+            check()
 
     def abandon(self, ends: CleanupCalls) -> None:
         """Schedules the release of a hold in this session whose lock object was garbage-collected.

@@ -249,6 +249,14 @@ class Links:
             link.is_under_review, link.slack = True, 0.0 if link.is_pinged else LATE_ANSWER_S
             self.ask_status(link, time)
 
+    def move_on(self, link: Link, time: float) -> bool:
+        """Starts to move from the current link to a random other endpoint. Returns False if there is none."""
+        others = [endpoint for endpoint in self.picker.endpoints if endpoint != link.endpoint]
+        if len(self.picker.endpoints) == 1:  # It is usually a load balancer, and the only way to the other nodes.
+            return False
+        self._switch(link, others[int(self.picker.rng() * len(others)) % len(others)], time)
+        return True
+
     def _switch(self, link: Link, address: str, time: float) -> None:
         """Opens a link that will take over from the current one, unless another switch is under way."""
         if link is not self.current or link.state is not LinkState.OPEN or self.standby is not None:

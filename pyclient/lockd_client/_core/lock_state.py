@@ -347,6 +347,14 @@ class LockState(LeaseOwner):
     def remaining(self) -> float:
         return 0.0 if self.lease is None or self._has_ended else self.lease.remaining(now())
 
+    def time_to_stop(self) -> float | None:
+        """Returns the seconds until someone else may get a lock that is being taken away, or None if it is not."""
+        with self.driver.locked_engine() as engine:
+            lease, deadline = self.lease, engine.leases.taken.get(self.token)
+            if lease is None or deadline is None:
+                return None
+            return 0.0 if lease.session_id and lease.is_lost else max(0.0, min(deadline, lease.deadline) - now())
+
     def state(self) -> State | None:
         if self.lease is None:
             return None
@@ -529,6 +537,11 @@ class LockState(LeaseOwner):
         if self.lease is not None and token == self.token and self.replacement is None:
             self._lose(engine, self.lease)
 
+    def _check_not_taken(self, engine: Engine) -> None:
+        """Reports the hold as lost if a notice has named its token. The engine must be locked."""
+        if self.lease is not None and self.token in engine.leases.taken:
+            self._lose(engine, self.lease)
+
     def _await_replacement(self) -> Flow[None]:
         """Finds out which token counts after an interrupted conversion, unless the lock is lost anyway."""
         replacement = self.replacement
@@ -575,6 +588,11 @@ class LockState(LeaseOwner):
             with self.driver.locked_engine() as engine:
                 if lease.is_lost:
                     raise SessionLost
+                if answer.token in engine.leases.taken:
+                    if self.wants.reentrant:
+                        raise LockLost(self._names())
+                    engine.background(calls.unlock(answer.token).issued_at(answer.sent), now())
+                    return False
                 if self.count and self.token != answer.token:  # the earlier hold ended unnoticed
                     self._mark_ended(lease)
                     raise LockLost(self._names())
@@ -585,7 +603,8 @@ class LockState(LeaseOwner):
                     self.run = answer.run
                 if self.lease is not lease:
                     self.lease, self._was_lost, self._first_token = lease, False, answer.token
-                    self._unwatch = lease.listen(partial(self.on_lease_state, lease))
+                    check = None if session is None else partial(self._check_not_taken, engine)
+                    self._unwatch = lease.listen(partial(self.on_lease_state, lease), check)
                 if session is None:
                     if self._progress_within < math.inf:
                         lease.progress(now())

@@ -39,6 +39,8 @@ reserve does not count as remaining time.
 """
 LATE_ANSWER_S = 20
 """The response to an automatic renewal is still used if it arrives within this time of the attempt's timeout."""
+POLL_MIN_S, POLL_MAX_S = 0.05, 1.0
+"""While a holder is stopping, the pause between two requests for the outcome grows between these values."""
 REQUESTS_PER_CALL_MAX = 3
 """The maximum number of request ids that one call uses if nodes reject them as too old."""
 RECONNECTS_MAX = 3
@@ -175,6 +177,16 @@ class Operation:
         self.link = None
         self.key = 0
 
+    def ask_again(self, time: float) -> float:
+        """Prepares to repeat an Unlock whose holder is still stopping, and returns when. Its timeout starts afresh."""
+        if self.link is not None:
+            self.link.in_flight.pop(self.key, None)
+        self.detach(time)
+        self.attempt_log.in_doubt = True
+        when = time + min(POLL_MAX_S, max(POLL_MIN_S, (time - self.began) / 10))
+        self.deadline = self.last = when + self.timeout
+        return when
+
     def due(self) -> float:
         """Returns the time at which the current attempt or the whole call times out."""
         if self.key and not self.is_parked and self.link is not None and self.link.is_stream and self.call.method.field:
@@ -292,6 +304,7 @@ class Link:
         self.probes: dict[int, str] = {}  # the endpoints of those that have not named a leader, by key
         self.is_under_review = False  # the pending ping asks for the members (placement.py)
         self.leaderless = 0
+        self.is_stalled = False  # the node has said that it cannot send notices (listening.py)
         self.leader_address = ""  # set if this node reported itself as the leader
 
     @property

@@ -1,7 +1,7 @@
 """Renews a client's leases on schedule, and reports those that are lost."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any
@@ -10,12 +10,16 @@ from lockd_client._core.leases import Lease
 from lockd_client._core.operation import Answer, Operation, ignore_result
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call
+from lockd_client.clock import deadline_of
 from lockd_client.errors import SessionLost
+from lockd_client.proto import lockd_pb2
 
 Submit = Callable[[Call[Any], Callable[[Operation], None], float], Operation]
 
 CLEANUP_TIMEOUT_S = 300.0
 """The client keeps trying for this long to close a lost session or to release an abandoned hold."""
+TAKEN_MAX = 4096
+"""The client remembers this many holds that were taken away, because a notice can overtake the grant."""
 
 
 class LeaseSchedule:
@@ -83,6 +87,26 @@ class LeaseRenewer(LeaseSchedule):
     def __init__(self, submit: Submit) -> None:
         super().__init__()
         self._submit = submit
+        self.taken: dict[int, float] = {}
+        """The tokens of the holds that were taken away, each with the time when someone else may get the lock."""
+
+    def take_all(self) -> list[Lease]:
+        self.taken = {}  # The next cluster may reuse the tokens.
+        return super().take_all()
+
+    def heed(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
+        """Reports the holds that a node's notices name as lost. They are released only when their work has ended."""
+        sessions = {notice.session_id for notice in notices if notice.token not in self.taken}
+        for notice in notices:
+            deadline = math.inf if notice.stop_ms < 0 else deadline_of(time, notice.stop_ms / 1000)
+            self.taken[notice.token] = min(deadline, self.taken.get(notice.token, math.inf))
+        for lease in list(self._leases) if sessions else ():
+            if lease.token in self.taken:
+                self.lose(lease, time)
+            elif lease.session_id and lease.session_id in sessions:
+                lease.check_holds()
+        while len(self.taken) > TAKEN_MAX:
+            del self.taken[next(iter(self.taken))]
 
     def lose(self, lease: Lease, time: float) -> None:
         """Marks a lease as lost. A lost session is also closed, so that none of its holds survive in the cluster."""
@@ -134,6 +158,8 @@ class LeaseRenewer(LeaseSchedule):
             if not (lease.renewed(answer, time) or lease.excuse_rejection(time)):
                 self.lose(lease, time)
                 return
+            if lease.session_id and (missed := [token for token in result.message.taken if token not in self.taken]):
+                self.heed([lockd_pb2.Notice(token=token, session_id=lease.session_id) for token in missed], time)
         else:
             lease.postpone(time)
         lease.notify(time)

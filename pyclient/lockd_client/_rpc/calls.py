@@ -34,6 +34,7 @@ from lockd_client.values import (
 
 PAGE = 1000
 """The page size for listings, which is the lowest limit that a node can be configured with."""
+STOP_WITHIN_MAX_S = 86_400
 
 T = TypeVar("T")
 
@@ -125,10 +126,18 @@ def unlock(
     force: bool = False,
     reason: str = "",
     owner: str = "",
+    stop_within: float | timedelta = 0.0,
     on_abandon: OnAbandon = OnAbandon.DROP,
 ) -> Call[UnlockAnswer]:
     check_type(request, RequestId, "request")
     message = build(lockd_pb2.UnlockRequest, token=token, name=name, force=force, reason=reason, owner=owner)
+    if stop_within != 0:
+        limit = seconds(stop_within, "stop_within", allow_infinity=True)
+        if STOP_WITHIN_MAX_S < limit < math.inf:
+            raise InvalidArgument(
+                f"stop_within must be at most {STOP_WITHIN_MAX_S} seconds, or math.inf, not {limit:g}"
+            )
+        message.stop_ms = -1 if limit == math.inf else milliseconds(limit)
     return Call(
         methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True, request=request, on_abandon=on_abandon
     )
@@ -138,13 +147,15 @@ _RELEASED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
 
 
 def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAnswer:
-    if message.outcome == lockd_pb2.RELEASED and message.released and not message.count:
+    if message.outcome == lockd_pb2.RELEASED and message.released and not (message.count or message.told_to_stop):
         return _RELEASED  # the common case (bench/README.md)
     return UnlockAnswer(
         released=message.released,
         outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
         holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
         count=message.count,
+        confirmed=message.confirmed if message.told_to_stop else None,
+        may_run_for=math.inf if message.may_run_ms < 0 else message.may_run_ms / 1000,
     )
 
 

@@ -52,9 +52,10 @@ def asked_in(
     clock_ms: int,
 ) -> Asked | None:
     """Converts the `asked` field of a message, or returns None if it is not set."""
-    if not message.HasField("asked"):
-        return None
-    asked = message.asked
+    return _asked(message.asked, clock_ms) if message.HasField("asked") else None
+
+
+def _asked(asked: lockd_pb2.Asked, clock_ms: int) -> Asked:
     return Asked(
         reason=asked.reason,
         by=asked.by,
@@ -88,6 +89,8 @@ def holders_of(messages: Iterable[lockd_pb2.Holder], clock_ms: int) -> tuple[Hol
             asked=asked_in(message, clock_ms),
             key=message.key,
             attempt=message.run_attempt,
+            in_use=message.in_use,
+            stopping=_asked(message.stopping, clock_ms) if message.HasField("stopping") else None,
         )
         for message in messages
     )

@@ -34,6 +34,7 @@ class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ASKED: _ClassVar[Outcome]
     DONE: _ClassVar[Outcome]
     ATTEMPTS_EXHAUSTED: _ClassVar[Outcome]
+    STOPPING: _ClassVar[Outcome]
 
 class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -135,6 +136,7 @@ HOLD_BUSY: Outcome
 ASKED: Outcome
 DONE: Outcome
 ATTEMPTS_EXHAUSTED: Outcome
+STOPPING: Outcome
 LINEARIZABLE: Consistency
 STALE: Consistency
 ANY_MODE: ModeFilter
@@ -234,7 +236,7 @@ class Asked(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class Holder(_message.Message):
-    __slots__ = ("name", "token", "owner", "acquired_ms", "ttl_ms", "lease_remaining_ms", "reason", "metadata", "mode", "session_id", "agent", "count", "names", "identity", "tree", "held_slots", "asked", "slots", "key", "run_attempt")
+    __slots__ = ("name", "token", "owner", "acquired_ms", "ttl_ms", "lease_remaining_ms", "reason", "metadata", "mode", "session_id", "agent", "count", "names", "identity", "tree", "held_slots", "asked", "slots", "key", "run_attempt", "in_use", "stopping")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -262,6 +264,8 @@ class Holder(_message.Message):
     SLOTS_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    IN_USE_FIELD_NUMBER: _ClassVar[int]
+    STOPPING_FIELD_NUMBER: _ClassVar[int]
     name: str
     token: int
     owner: str
@@ -282,7 +286,9 @@ class Holder(_message.Message):
     slots: int
     key: str
     run_attempt: int
-    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ...) -> None: ...
+    in_use: bool
+    stopping: Asked
+    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., in_use: bool = ..., stopping: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class Waiter(_message.Message):
     __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes", "key")
@@ -660,7 +666,7 @@ class ForgetRunResponse(_message.Message):
     def __init__(self, forgotten: bool = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
-    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded")
+    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -670,6 +676,7 @@ class UnlockRequest(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    STOP_MS_FIELD_NUMBER: _ClassVar[int]
     token: int
     name: str
     request: RequestId
@@ -679,23 +686,30 @@ class UnlockRequest(_message.Message):
     reason: str
     owner: str
     succeeded: bool
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ...) -> None: ...
+    stop_ms: int
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ...) -> None: ...
 
 class UnlockResponse(_message.Message):
-    __slots__ = ("outcome", "released", "holders", "clock_ms", "count", "run")
+    __slots__ = ("outcome", "released", "holders", "clock_ms", "count", "run", "told_to_stop", "confirmed", "may_run_ms")
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     RELEASED_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    TOLD_TO_STOP_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    MAY_RUN_MS_FIELD_NUMBER: _ClassVar[int]
     outcome: Outcome
     released: bool
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     clock_ms: int
     count: int
     run: Run
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., released: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., run: _Optional[_Union[Run, _Mapping]] = ...) -> None: ...
+    told_to_stop: bool
+    confirmed: bool
+    may_run_ms: int
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., released: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., told_to_stop: bool = ..., confirmed: bool = ..., may_run_ms: _Optional[int] = ...) -> None: ...
 
 class CancelRequest(_message.Message):
     __slots__ = ("request",)
@@ -880,12 +894,14 @@ class KeepAliveRequest(_message.Message):
     def __init__(self, session_id: _Optional[int] = ...) -> None: ...
 
 class KeepAliveResponse(_message.Message):
-    __slots__ = ("lease_remaining_ms", "clock_ms")
+    __slots__ = ("lease_remaining_ms", "clock_ms", "taken")
     LEASE_REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    TAKEN_FIELD_NUMBER: _ClassVar[int]
     lease_remaining_ms: int
     clock_ms: int
-    def __init__(self, lease_remaining_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    taken: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, lease_remaining_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., taken: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CloseSessionRequest(_message.Message):
     __slots__ = ("session_id",)
@@ -1404,10 +1420,12 @@ class ActivityBucket(_message.Message):
     def __init__(self, from_unix_ms: _Optional[int] = ..., grants: _Optional[int] = ..., waits: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., held: _Optional[float] = ..., waiting: _Optional[float] = ..., complete: bool = ...) -> None: ...
 
 class StreamRequest(_message.Message):
-    __slots__ = ("operations",)
+    __slots__ = ("operations", "client")
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
     operations: _containers.RepeatedCompositeFieldContainer[Operation]
-    def __init__(self, operations: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ...) -> None: ...
+    client: bytes
+    def __init__(self, operations: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., client: _Optional[bytes] = ...) -> None: ...
 
 class Operation(_message.Message):
     __slots__ = ("id", "timeout_ms", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "convert", "take_over", "ask")
@@ -1448,14 +1466,28 @@ class Operation(_message.Message):
     def __init__(self, id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., lock: _Optional[_Union[LockRequest, _Mapping]] = ..., unlock: _Optional[_Union[UnlockRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedRequest, _Mapping]] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., list: _Optional[_Union[ListRequest, _Mapping]] = ..., renew: _Optional[_Union[RenewRequest, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenRequest, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionRequest, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveRequest, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ..., convert: _Optional[_Union[ConvertRequest, _Mapping]] = ..., take_over: _Optional[_Union[TakeOverRequest, _Mapping]] = ..., ask: _Optional[_Union[AskRequest, _Mapping]] = ...) -> None: ...
 
 class StreamResponse(_message.Message):
-    __slots__ = ("results", "leader_address", "slow_disk")
+    __slots__ = ("results", "leader_address", "slow_disk", "notices", "stalled")
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     SLOW_DISK_FIELD_NUMBER: _ClassVar[int]
+    NOTICES_FIELD_NUMBER: _ClassVar[int]
+    STALLED_FIELD_NUMBER: _ClassVar[int]
     results: _containers.RepeatedCompositeFieldContainer[Result]
     leader_address: str
     slow_disk: bool
-    def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ..., slow_disk: bool = ...) -> None: ...
+    notices: _containers.RepeatedCompositeFieldContainer[Notice]
+    stalled: bool
+    def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ..., slow_disk: bool = ..., notices: _Optional[_Iterable[_Union[Notice, _Mapping]]] = ..., stalled: bool = ...) -> None: ...
+
+class Notice(_message.Message):
+    __slots__ = ("token", "session_id", "stop_ms")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SESSION_ID_FIELD_NUMBER: _ClassVar[int]
+    STOP_MS_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    session_id: int
+    stop_ms: int
+    def __init__(self, token: _Optional[int] = ..., session_id: _Optional[int] = ..., stop_ms: _Optional[int] = ...) -> None: ...
 
 class Result(_message.Message):
     __slots__ = ("id", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "error", "convert", "take_over", "ask")

@@ -174,7 +174,8 @@ class LockServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Unlock(self, request, context):
-        """Releases a hold. If there is no such hold, nothing changes.
+        """Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
+        set `stop_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -19,7 +19,8 @@ const _ = grpc.SupportPackageIsVersion7
 type LockServiceClient interface {
 	// Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
 	Lock(ctx context.Context, in *LockRequest, opts ...grpc.CallOption) (*LockResponse, error)
-	// Releases a hold. If there is no such hold, nothing changes.
+	// Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
+	// set `stop_ms`.
 	Unlock(ctx context.Context, in *UnlockRequest, opts ...grpc.CallOption) (*UnlockResponse, error)
 	// Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
 	// that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or
@@ -411,7 +412,8 @@ func (x *lockServiceStreamClient) Recv() (*StreamResponse, error) {
 type LockServiceServer interface {
 	// Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
 	Lock(context.Context, *LockRequest) (*LockResponse, error)
-	// Releases a hold. If there is no such hold, nothing changes.
+	// Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
+	// set `stop_ms`.
 	Unlock(context.Context, *UnlockRequest) (*UnlockResponse, error)
 	// Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
 	// that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or

@@ -26,7 +26,8 @@ module Lockd
 
         # Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
         rpc :Lock, ::Lockd::V1::LockRequest, ::Lockd::V1::LockResponse
-        # Releases a hold. If there is no such hold, nothing changes.
+        # Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
+        # set `stop_ms`.
         rpc :Unlock, ::Lockd::V1::UnlockRequest, ::Lockd::V1::UnlockResponse
         # Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
         # that has not arrived yet will be rejected. After the outcome CANCELLED, ignore any grant for that id. A Convert or

@@ -1,0 +1,18 @@
+"""Decides when a node has stalled, so that the clients that wait for its news should turn to another node."""
+
+from lockd.access.errors import Reason, Refused
+from lockd.raft.replica import Replica
+
+STALLED_S = 2.0
+"""A node has stalled when a write has taken this long, or when it has been without a leader for this long."""
+
+
+def stall_of(replica: Replica) -> Refused | None:
+    """Returns an error if other nodes may be applying entries that this node does not see, and otherwise None."""
+    if not replica.others:
+        return None
+    if replica.writing_s > STALLED_S:
+        return Refused(Reason.NO_ANSWER, "a disk write on this node has stalled; watch on another node")
+    if not replica.reaches_leader and replica.news_age_ms > 1000 * STALLED_S:
+        return Refused(Reason.NO_LEADER, "this node cannot reach a leader; watch on another node")
+    return None
