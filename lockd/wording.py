@@ -1,11 +1,16 @@
-"""Formats durations, counts and shell commands for the messages of both the command line and the nodes."""
+"""Formats durations, counts, errors and shell commands for the messages of both the command line and the nodes."""
 
+import re
 import shlex
 from collections.abc import Iterable
 
 from lockd.escape import escaped
 
 _TENTHS_BELOW_S = 10.0
+_CONNECTING = re.compile(
+    r"UNAVAILABLE: failed to connect to all addresses; last error: .*: Failed to connect to remote host: "
+    r"(?:connect: )?([\w ]+)"
+)
 
 
 def duration(seconds: float) -> str:
@@ -22,6 +27,27 @@ def duration(seconds: float) -> str:
 def counted(count: int, noun: str) -> str:
     """Returns a count with its noun in the singular or plural, such as `1 lock` or `3 locks`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def no_quorum(up: int, total: int) -> str:
+    """Returns a message that `up` of `total` nodes are not a quorum. It is empty if they are, or if `up` is 0."""
+    if not 0 < up <= total // 2:
+        return ""
+    needed = total // 2 + 1
+    return (
+        f"no quorum: {nodes_up(up, total)}, but {needed} are required. No lock can be granted or released until "
+        f"{needed - up} more {'is' if needed - up == 1 else 'are'} up"
+    )
+
+
+def nodes_up(up: int, total: int) -> str:
+    """Says how many nodes are running, as in `1 of 3 nodes is up`."""
+    return f"{up} of {counted(total, 'node')} {'is' if up == 1 else 'are'} up"
+
+
+def shorten_grpc_error(error: str) -> str:
+    """Shortens gRPC's long message for a failed connection to its cause, such as `connection refused`."""
+    return _CONNECTING.sub(lambda found: found[1].lower(), error)
 
 
 def shell_word(text: str) -> str:

@@ -15,6 +15,7 @@ from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_clust
 from lockd.cli.imports import import_quickly
 from lockd.cli.output.hints import arguments_of, explain_range, see
 from lockd.escape import escaped
+from lockd.wording import no_quorum, shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import LockdClient, LockdError
@@ -75,7 +76,6 @@ def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
 def _fail(error: "LockdError") -> NoReturn:
     """Exits with the message and the exit code for an error of the client."""
     import lockd_client as client
-    from lockd.diagnosis.health import no_quorum, shorten_grpc_error
 
     unknown = "not authenticated; pass an access token (LOCKD_TOKEN, --token-file) or a certificate (--cert)"
     denied = f"permission denied; {PERMISSION_HINT}"

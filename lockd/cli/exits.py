@@ -1,5 +1,6 @@
 """Defines the exit codes of `lockd`, and the exception that ends a command with one of them."""
 
+import signal
 from typing import NoReturn
 
 import click
@@ -37,6 +38,14 @@ class Failure(click.ClickException):
     def __init__(self, message: str, exit_code: int) -> None:
         super().__init__(message)
         self.code = exit_code
+
+
+def die_of_sigint() -> NoReturn:
+    """Ends this process as SIGINT would, which is how a calling shell tells that it should stop too."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+    signal.raise_signal(signal.SIGINT)
+    raise SystemExit(INTERRUPTED)  # The first process of a container ignores its own signal.
 
 
 def fail(message: str, exit_code: int) -> NoReturn:

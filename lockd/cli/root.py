@@ -79,9 +79,11 @@ class Root(OrderedGroup):
         except click.ClickException as error:  # click could not open a file.
             write_stderr(error.show)
             sys.exit(exits.IO)
-        except click.Abort:
+        except click.Abort as abort:
             signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C must not interrupt the exit.
             print_stderr("lockd: interrupted")
+            if typed[:1] == ["run"] and type(abort.__context__) is KeyboardInterrupt:
+                exits.die_of_sigint()
             sys.exit(exits.INTERRUPTED)
         sys.exit(result if isinstance(result, int) else 0)
 

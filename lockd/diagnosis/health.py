@@ -1,6 +1,5 @@
 """Describes whether a cluster's nodes have a quorum and a leader, and whether they belong to one cluster."""
 
-import re
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -9,17 +8,14 @@ from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
 from lockd.machine.versions import ON_DEMAND
-from lockd.wording import counted, duration, shell_word
+from lockd.wording import counted, duration, no_quorum, nodes_up, shell_word
+from lockd.wording import shorten_grpc_error as shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import LockdError, Problem, Status
 
 _IGNORED = ("foreign_node", "rolled_back")  # A node with one of these problems does not count towards the quorum.
 EXPIRES_SOON_S = 30 * 24 * 3600
-_CONNECTING = re.compile(
-    r"UNAVAILABLE: failed to connect to all addresses; last error: .*: Failed to connect to remote host: "
-    r"(?:connect: )?([\w ]+)"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,23 +55,14 @@ def waiting_nodes(statuses: Iterable["Status"]) -> set[int]:
     return {member.node_id for status in statuses for member in status.members if member.part == "waits"}
 
 
-def no_quorum(up: int, total: int) -> str:
-    """Returns a message that `up` of `total` nodes are not a quorum. It is empty if they are, or if `up` is 0."""
-    if not 0 < up <= total // 2:
-        return ""
-    needed = total // 2 + 1
-    return (
-        f"no quorum: {_are_up(up, total)}, but {needed} are required. No lock can be granted or released until "
-        f"{needed - up} more {'is' if needed - up == 1 else 'are'} up"
-    )
-
-
 def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
     """Returns a message that explains why no node reports a leader."""
     up, total = _count(answers)
     if not total:
         return "no node answered: check that lockd is running, and that the addresses are right"
-    return no_quorum(up, total) or f"there is no leader, but {_are_up(up, total)}: they should elect one within seconds"
+    return (
+        no_quorum(up, total) or f"there is no leader, but {nodes_up(up, total)}: they should elect one within seconds"
+    )
 
 
 def health(answers: tuple[StatusResult, ...]) -> str:
@@ -89,7 +76,7 @@ def health(answers: tuple[StatusResult, ...]) -> str:
         tolerance = f"; the cluster tolerates {counted(spare, 'failure')}"
     else:
         tolerance = "; one more failure would lose the quorum" if total > 1 else ""
-    return f"{_are_up(up, total)}; node {leader} is the leader{tolerance}"
+    return f"{nodes_up(up, total)}; node {leader} is the leader{tolerance}"
 
 
 def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[str]:
@@ -132,15 +119,6 @@ def pending_version(answers: tuple[StatusResult, ...]) -> tuple[int, list[str]]:
     }
     supported |= {status.node_id: status.machine_version for status in statuses}
     return newest, [str(id) for id, version in sorted(supported.items()) if version < newest]
-
-
-def _are_up(up: int, total: int) -> str:
-    return f"{up} of {counted(total, 'node')} {'is' if up == 1 else 'are'} up"
-
-
-def shorten_grpc_error(error: str) -> str:
-    """Shortens gRPC's long message for a failed connection to its cause, such as `connection refused`."""
-    return _CONNECTING.sub(lambda found: found[1].lower(), error)
 
 
 def endpoints_by_cluster(answers: Iterable[StatusResult]) -> dict[str, list[str]]:

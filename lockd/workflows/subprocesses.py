@@ -1,7 +1,8 @@
-"""Runs a command for a job under reaper.py, which makes sure that the command does not outlive the job."""
+"""Runs a command for a job under a supervisor process, which makes sure that it does not outlive the job."""
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -12,25 +13,32 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from lockd.workflows import reaper
+import lockd
+from lockd.supervision import processes, runner
+from lockd.supervision.kernel import clock, try_signal
+from lockd.supervision.watchdog import TICK_S
 from lockd.workflows.steps import Failed, TryAgain
 
 KEEPALIVE_TIMEOUT_S: Final = 8.0  # how long a command without a lease may run while this process is paused
 _KEEPALIVE_INTERVAL_S: Final = 0.1
 _POLL_MIN_S: Final = 0.05
 _POLL_MAX_S: Final = 1.0
+_ORPHAN_WAIT_S: Final = 2.0  # how long the watchdog of a killed supervisor gets to end the command
+_SUPERVISOR: Final = "import sys; sys.path.append(sys.argv[1]); from lockd.supervision.runner import main; main()"
 
 
 @dataclass(frozen=True, slots=True)
 class CommandResult:
     """The exit status of a command, and the last 64 KiB of each of its output streams.
 
-    A negative status is the signal that ended the command, such as -9 for SIGKILL.
+    A negative status is the signal that ended the command, such as -9 for SIGKILL. `leftovers` describes the
+    background processes that the command left running, and which were killed.
     """
 
     status: int
     stdout: str
     stderr: str
+    leftovers: tuple[str, ...] = ()
 
 
 def run(
@@ -47,23 +55,25 @@ def run(
     `pause` is called to sleep between polls. If it raises, the command is terminated and the exception propagates.
 
     `lease_remaining` returns the seconds until the locks that protect the command may expire, and is called from
-    another thread. If they are not renewed, the command is killed before they expire, and TryAgain is raised.
+    another thread. If they are not renewed, the command is killed before they expire, and TryAgain is raised. So it is
+    if a signal from outside tells the command to stop, whatever its exit status.
     """
 
-    def deadline_ms() -> int:
-        return int(1000 * (time.monotonic() + lease_remaining()))  # In this order, a pause only makes it earlier.
+    def deadline() -> float:
+        return clock() + lease_remaining()  # In this order, a pause only makes it earlier.
 
-    request = {"command": [*command], "environment": {**environment}, "input": input, "deadline_ms": deadline_ms()}
+    request = {"command": [*command], "environment": {**environment}, "input": input, "deadline": deadline()}
     with tempfile.TemporaryFile() as result:
-        program = [sys.executable, "-I", "-S", reaper.__file__]
+        program = [sys.executable, "-I", "-S", "-c", _SUPERVISOR, os.path.dirname(lockd.__path__[0])]
         process = subprocess.Popen(
             program, stdin=subprocess.PIPE, stdout=result, stderr=subprocess.STDOUT, start_new_session=True
         )
         try:
             _send(process, json.dumps(request).encode() + b"\n")
             wait = _POLL_MIN_S
-            with _extending_deadline(process, deadline_ms):
+            with _extending_deadline(process, deadline):
                 while process.poll() is None:
+                    process.send_signal(signal.SIGCONT)  # a stopped supervisor would hold the job up for ever
                     pause(wait)
                     wait = min(wait * 1.5, _POLL_MAX_S)
         finally:
@@ -73,14 +83,14 @@ def run(
 
 
 @contextmanager
-def _extending_deadline(process: "subprocess.Popen[bytes]", deadline_ms: Callable[[], int]) -> Iterator[None]:
-    """Keeps sending the deadline to the reaper. This needs a thread, because the job's own may wait for a server."""
+def _extending_deadline(process: "subprocess.Popen[bytes]", deadline: Callable[[], float]) -> Iterator[None]:
+    """Keeps sending the deadline to the supervisor. This needs a thread, because the job's own may be blocked."""
     done = threading.Event()
 
     def extend() -> None:
         while not done.wait(_KEEPALIVE_INTERVAL_S):
-            with suppress(BrokenPipeError, BlockingIOError):  # the reaper has exited, or is paused
-                os.write(pipe, b"%d\n" % deadline_ms())
+            with suppress(BrokenPipeError, BlockingIOError):  # the supervisor has exited, or is paused
+                os.write(pipe, b"%f\n" % deadline())
 
     assert process.stdin
     pipe = process.stdin.fileno()
@@ -96,7 +106,7 @@ def _extending_deadline(process: "subprocess.Popen[bytes]", deadline_ms: Callabl
 
 def _send(process: "subprocess.Popen[bytes]", data: bytes) -> None:
     assert process.stdin
-    with suppress(BrokenPipeError):  # the reaper has exited
+    with suppress(BrokenPipeError):  # the supervisor has exited
         process.stdin.write(data)
         process.stdin.flush()
 
@@ -105,12 +115,24 @@ def _terminate(process: "subprocess.Popen[bytes]") -> None:
     assert process.stdin
     with suppress(BrokenPipeError):
         process.stdin.close()
+    process.send_signal(signal.SIGCONT)
     try:
-        process.wait(reaper.GRACE_S * 2)
+        process.wait(runner.GRACE_S * 2)
     except subprocess.TimeoutExpired:
         process.kill()
-    if process.wait():  # the reaper died, so its command may still be running
-        reaper.kill_session(process.pid)
+    if process.wait():
+        _end_session(process.pid)
+
+
+def _end_session(leader: int) -> None:
+    """Waits for the watchdog of a dead supervisor to end the command. If that died too, it kills what is left."""
+    if not processes.can_list():
+        time.sleep(2 * TICK_S)
+    end = time.monotonic() + _ORPHAN_WAIT_S
+    while (left := processes.in_session(leader)) and time.monotonic() < end + _ORPHAN_WAIT_S:
+        for process in left if time.monotonic() > end else ():
+            try_signal(os.kill, process.pid, signal.SIGKILL)
+        time.sleep(_POLL_MIN_S)
 
 
 def _parse_result(result: bytes, name: str) -> CommandResult:
@@ -122,7 +144,7 @@ def _parse_result(result: bytes, name: str) -> CommandResult:
             f"{name} was killed from outside: {text.strip()[-200:] or 'its supervising process was killed'}"
         ) from None
     if "error" in found:
-        raise Failed(f"{name} cannot be started: {found['error']}")
+        raise Failed(f"{name} {found['error']}")
     if "interrupted" in found:
-        raise TryAgain(f"{name} was stopped, because the service was paused or could not reach lockd")
-    return CommandResult(found["status"], found["stdout"], found["stderr"])
+        raise TryAgain(f"{name} was stopped, because {found['interrupted']}")
+    return CommandResult(found["status"], found["stdout"], found["stderr"], tuple(found["leftovers"]))

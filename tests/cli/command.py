@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 import lockd
 import lockd_client
 from lockd.cli import main
-from lockd.cli.run import watchdog
+from lockd.supervision import child
 from tests.cli.stacks import MAIN, Stacks, who_has
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -25,11 +25,31 @@ ROOT = Path(__file__).resolve().parents[2]
 NOWHERE = "127.0.0.1:1"
 
 
+class NoWatchdog:
+    """Forks the command directly. The helpers of `lockd run` need a process without gRPC's threads, unlike this one."""
+
+    pid = 0
+
+    def __init__(self, run_child, **_options) -> None:
+        parent, self.command_pid = os.getpid(), os.fork()
+        if self.command_pid == 0:
+            run_child(parent)
+        with suppress(OSError):
+            os.setpgid(self.command_pid, self.command_pid)
+
+    def set_deadlines(self, *_times) -> None:
+        pass
+
+    def reports(self):
+        return iter(())
+
+    dismiss = reports
+
+
 def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | None = None) -> Result:
     """Runs `lockd` in this process against a node. `env` adds to the environment, and may override LOCKD_ENDPOINTS."""
     endpoint = node.endpoint if isinstance(node, FakeNode) else node or NOWHERE
-    # The watchdog of `lockd run` needs a process without gRPC's threads, so only subprocesses get one.
-    with patch.object(watchdog, "is_supported", return_value=False):
+    with patch.multiple(child, Watchdog=NoWatchdog, Witness=lambda _group: None):
         result = CliRunner(env={"LOCKD_ENDPOINTS": endpoint, **(env or {})}).invoke(main, arguments)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result

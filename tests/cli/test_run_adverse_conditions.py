@@ -318,7 +318,7 @@ RAISES = """
 import sys, threading
 
 from lockd.cli import main
-from lockd.cli.run.child import Child
+from lockd.supervision.child import Child
 
 def look(frame, event, _):
     if (event, frame.f_code.co_qualname) == ("call", "Child.poll"):

@@ -189,14 +189,10 @@ def test_lockd_run_gives_child_processes_a_grace_period_to_clean_up_after_the_lo
 
 
 WITHOUT_PROC = """
-import os, sys
-
-import lockd.cli.run.child as child
 from lockd.cli import main
+from lockd.supervision import processes
 
-child.descendants = lambda *_, **__: []
-exists = os.path.exists
-os.path.exists = lambda path: path != "/proc/self/stat" and exists(path)
+processes.can_list = lambda: False
 main()
 """
 

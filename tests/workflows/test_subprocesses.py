@@ -11,9 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from lockd.workflows import reaper, subprocesses
+from lockd.supervision.witness import STOPPING
+from lockd.workflows import subprocesses
 from lockd.workflows.steps import Failed, Stopped, TryAgain
-from tests.cli.running import is_alive
+from tests.cli.running import ENDLESS, is_alive
 from tests.support.eventually import TIMEOUT_S, eventually
 
 wait = threading.Event().wait
@@ -99,10 +100,8 @@ def test_job_subprocess_is_not_started_if_its_lease_has_expired(tmp_path):
 @pytest.mark.parametrize("on_sigterm", ["", "exit 0"], ids=["ignores SIGTERM", "exits with 0"])
 def test_job_subprocess_is_stopped_and_retried_if_its_lease_is_not_renewed(tmp_path, monkeypatch, on_sigterm):
     """The grace period is made endless, so that only the lease's deadline can cause SIGKILL."""
-    patient_reaper = tmp_path / "patient_reaper.py"
-    source = Path(reaper.__file__).read_text()
-    patient_reaper.write_text(source.replace("def main()", "GRACE_S = 1e9\ndef main()"))
-    monkeypatch.setattr(reaper, "__file__", str(patient_reaper))
+    patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['GRACE_S'] = 1e9; main()")
+    monkeypatch.setattr(subprocesses, "_SUPERVISOR", patient)
     command = ["sh", "-c", f"trap '{on_sigterm}' TERM; sleep 1000 & wait"]
     expiry = time.monotonic() + 2
     with pytest.raises(TryAgain, match="paused or could not reach lockd"):
@@ -126,9 +125,53 @@ def test_job_subprocess_in_another_process_group_is_killed_if_its_supervisor_die
     eventually(lambda: not is_alive(int((tmp_path / "pid").read_text())))
 
 
-@pytest.mark.slow
-def test_result_of_a_job_subprocess_is_held_back_after_a_signal_to_its_process_group():
-    """A service that has received the same signal uses this time to halt the job, which then runs again."""
-    began = time.monotonic()
-    assert run("trap 'exit 0' TERM; kill 0").status == 0
-    assert time.monotonic() - began >= reaper.SIGNALLED_WAIT_S
+def test_job_subprocess_that_ends_its_own_helpers_with_kill_0_succeeds():
+    assert run("sleep 1000 & trap 'exit 0' TERM; kill 0").status == 0
+
+
+@pytest.mark.parametrize("number", sorted(STOPPING), ids=lambda number: number.name)
+@pytest.mark.parametrize("target", ["supervisor", "group"])
+def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_is_retried(tmp_path, number, target):
+    """systemd signals the command together with its service, which may not have halted the job yet."""
+    file, sent = tmp_path / "pid", []
+
+    def pause(seconds: float) -> None:
+        if not sent and file.exists() and file.read_text():
+            command = psutil.Process(int(file.read_text()))
+            sent.append(number)
+            os.kill(command.parent().ppid() if target == "supervisor" else -command.pid, number)
+        wait(seconds)
+
+    with pytest.raises(TryAgain, match=f"was stopped, because it received {number.name}"):
+        run(f"ulimit -c 0; trap 'exit 0' TERM INT HUP QUIT XCPU; echo $$ > {file}; {ENDLESS}", pause)
+
+
+@pytest.mark.linux
+def test_background_processes_that_a_job_subprocess_leaves_are_named_in_its_result():
+    (leftover,) = run("sleep 1000 &").leftovers
+    assert leftover.startswith("`sleep 1000` (pid ")
+
+
+def test_variable_whose_value_is_none_is_removed_from_a_job_subprocess(monkeypatch):
+    monkeypatch.setenv("SECRET", "inherited")
+    assert run("echo ${SECRET-unset}", SECRET=None).stdout == "unset\n"
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("victims", [["supervisor"], ["supervisor", "watchdog"]], ids=" and ".join)
+def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_reported(tmp_path, victims):
+    file, killed = tmp_path / "pid", []
+
+    def pause(seconds: float) -> None:
+        if not killed and file.exists() and file.read_text():
+            _shell, watchdog, supervisor, *_ = psutil.Process(int(file.read_text())).parents()
+            killed.extend({"supervisor": supervisor, "watchdog": watchdog}[name] for name in victims)
+            for process in killed:
+                process.suspend()
+            for process in killed:
+                process.kill()
+        wait(seconds)
+
+    with pytest.raises(Failed, match="killed from outside"):
+        run(f"timeout 1000 sleep 1000 & echo $! > {file}; wait", pause)
+    assert not is_alive(int(file.read_text()))

@@ -15,7 +15,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.attempt import Attempt, take_over_option, wanted_locks
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
+from lockd.cli.diagnosis.cluster_ids import prepare_cluster_check, warn_if_cluster_changed
 from lockd.cli.options import (
     cluster_options,
     lock_delay_option,
@@ -25,8 +25,8 @@ from lockd.cli.output.runs import describe_attempt, describe_work, forget_line
 from lockd.cli.output.terminal import log_time, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
-from lockd.cli.run.child import NOT_FOUND, Child
 from lockd.cli.run.loss_reason import describe_loss
+from lockd.cli.run.messages import Messages
 from lockd.cli.run.minimum_hold import MinimumHold
 from lockd.cli.run.nesting import Nesting
 from lockd.cli.run.notices import Notices
@@ -35,6 +35,8 @@ from lockd.cli.run.signals import Recipients, Signals
 from lockd.cli.run.supervisor import Supervisor, Termination
 from lockd.cli.wants import mode_options
 from lockd.escape import escaped
+from lockd.supervision.child import NOT_FOUND, Child
+from lockd.wording import shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
@@ -43,6 +45,8 @@ TTL_S = 30.0
 GRACE_DIVISOR = 6
 """By default, the grace period is the TTL divided by this number."""
 GRACE_MAX_S = 10.0
+BREAK_GRACE_S = 1.0
+"""By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
 SHORT_TTL_S = 10.0
 """A short --at-least lowers the default TTL, but not below this value."""
 
@@ -74,6 +78,12 @@ class _WithCommand(click.Command):
 @click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, type=NAME)
 @once_options
+@click.option(
+    "--trust-exit-code",
+    is_flag=True,
+    help="Record a success whenever COMMAND exits with 0, even if it was told to stop or a background process failed. "
+    "Use this for programs that finish their work before they obey a signal.",
+)
 @mode_options
 @take_over_option
 @click.option(
@@ -137,7 +147,8 @@ class _WithCommand(click.Command):
 @click.option(
     "--grace",
     type=DURATION,
-    help="Time between SIGTERM and SIGKILL if the lock cannot be renewed. Default: a sixth of the TTL, up to 10s.",
+    help="Time between SIGTERM and SIGKILL if the lock cannot be renewed or is being broken. Default: a sixth of the "
+    "TTL, up to 10s, or up to 1s for a break.",
 )
 @lock_delay_option
 @click.option("--reason", type=TEXT, help="Why you need the lock. Others can see this. Default: the command's name.")
@@ -145,6 +156,7 @@ class _WithCommand(click.Command):
 @cluster_options
 def run_command(
     names: tuple[str, ...],
+    trust_exit_code: bool,
     ticket: int | None,
     wait: float,
     no_wait: bool,
@@ -171,12 +183,12 @@ def run_command(
     Several names are acquired atomically. COMMAND gets stdin, the terminal and signals. Its environment has the lock
     name in LOCKD_NAME, the fencing token in LOCKD_FENCE, and a semaphore's slot numbers in LOCKD_SLOTS, such as 0,3.
 
-    If the lock cannot be renewed, COMMAND and its children get SIGTERM, and then SIGKILL before anyone else can acquire
-    the lock. The exit code is then 75.
+    If the lock cannot be renewed or someone breaks it, COMMAND and its children get SIGTERM, and then SIGKILL before
+    anyone else can acquire the lock. The exit code is then 75.
 
-    With --once or --every, lockd records that COMMAND exited with 0, and other callers then skip it. If it fails, the
-    next caller runs it. COMMAND gets the key in LOCKD_RUN_KEY and the number of its attempt in LOCKD_ATTEMPT. It must
-    be safe to repeat, because a host can die just before its success is recorded.
+    With --once or --every, lockd records that COMMAND exited with 0, and other callers then skip it. If it fails, or a
+    signal told it to stop, the next caller runs it. COMMAND gets the key in LOCKD_RUN_KEY and the number of its attempt
+    in LOCKD_ATTEMPT. It must be safe to repeat, because a host can die just before its success is recorded.
 
     \b
     Examples:
@@ -208,12 +220,14 @@ def run_command(
     if ttl is None:
         ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else TTL_S
     given = _grace(ctx, ttl, grace)
-    child = Child(command)
-    signals = Signals(child, forward_to)
+    break_grace = min(given, BREAK_GRACE_S) if grace is None else grace
+    child = Child(command, has_witness=bool(once or ticket))
+    signals, messages = Signals(child, forward_to), Messages()
     nesting = Nesting(independent=independent, may_keep_hold=at_least > 0)
     attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait, once)
     try:
         with signals, connected(cluster, timeout) as client:
+            prepare_cluster_check(client)
             lock = attempt.new_lock(
                 client,
                 owner=owner,
@@ -222,7 +236,7 @@ def run_command(
             )
             nesting.apply_to(lock)
             what, notices = escaped(os.path.basename(command[0])), Notices(lock, when_wanted, when_asked)
-            supervisor = Supervisor(child, lock, what, given, signals, not close, notices)
+            supervisor = Supervisor(child, lock, what, given, break_grace, signals, not close, notices, messages)
             minimum = MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
                 if attempt.wait and nesting.has_other_agents_around:
@@ -240,16 +254,23 @@ def run_command(
                 lock.on_lost(signals.wake)
                 notices.listen(signals.wake)
                 with signals.job_control():
-                    child.start(_environment(lock) | nesting.environment(lock.token, waits_for_background=not close))
+                    variables = nesting.environment(lock.token, waits_for_background=not close)
+                    supervisor.start(_environment(lock) | variables)
                     termination = supervisor.watch()
             except BaseException:
                 supervisor.end(releases=not (child.is_started and minimum.left() > 0))
                 raise
-            return _finish(client, supervisor, minimum, nesting, termination)
+            code = _finish(client, supervisor, minimum, nesting, termination, trust_exit_code=trust_exit_code)
     finally:
         nesting.close()
         if not child.is_started:
-            child.abandon()
+            child.close()
+        messages.close()
+    # A shell script goes on after Ctrl-C unless its command dies of SIGINT. A group leader is not part of a script.
+    stops_script = code and signals.got_ctrl_c and os.getpgrp() != os.getpid()
+    if stops_script or (code == exits.INTERRUPTED and signals.got_sigint):
+        exits.die_of_sigint()
+    return code
 
 
 def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quiet: bool) -> int:
@@ -330,11 +351,10 @@ def _explaining_timeout(names: tuple[str, ...], timeout: float, *, quiet: bool) 
 
 def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
     """Releases a lock that has a run record, and exits with 75 unless the command's success is now recorded."""
-    from lockd.diagnosis.health import shorten_grpc_error
     from lockd_client import LockLost, SuccessNotRecorded
 
     lock = supervisor.lock
-    (name, _), token, record = lock.names[0], lock.token, lock._holding.run
+    (name, _), token = lock.names[0], lock.token
     try:
         lock.release(succeeded=True)
     except SuccessNotRecorded as error:
@@ -342,11 +362,21 @@ def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
         why = describe_loss(client, [name], token) if is_lost else escaped(shorten_grpc_error(error.last_error))
         message = not_recorded_message(supervisor.what, name, why, is_unknown=error.is_unknown)
         exits.fail(f"{log_time()}: {message}", exits.TEMPFAIL)
-    if record and (number := supervisor.signals.interrupted_by):
-        print_stderr(
-            f"lockd: {supervisor.what} exited with 0 after {signal.Signals(number).name}, so {describe_work(record)} "
-            f"is recorded as done. If it stopped early: {forget_line(record)}"
+
+
+def _outcome(supervisor: Supervisor, *, trust_exit_code: bool) -> int:
+    """Returns the exit code of work that ended by itself. With a run record, it is 0 only if the work is finished."""
+    code, record = supervisor.code(), supervisor.lock._holding.run
+    failure, why = (0, "") if code or trust_exit_code else supervisor.unfinished()
+    if failure and record:
+        supervisor.messages.say(
+            f"lockd: {why}, so {describe_work(record)} is not recorded as done.\n"
+            "lockd: If its exit code always says whether the work is finished, pass --trust-exit-code."
         )
+        return failure
+    if failure and not supervisor.signals.stopped_by:
+        supervisor.messages.say(f"lockd: warning: {why}. To pass that failure on, `wait` for the process.")
+    return code
 
 
 def _finish(
@@ -355,6 +385,8 @@ def _finish(
     minimum: MinimumHold,
     nesting: Nesting,
     termination: Termination | None,
+    *,
+    trust_exit_code: bool,
 ) -> int:
     """Releases the lock after the command has exited, and returns the command's exit code.
 
@@ -362,10 +394,14 @@ def _finish(
     """
     from lockd_client import LockdError, LockLost
 
-    lock, code = supervisor.lock, supervisor.code()
+    lock, code, say = supervisor.lock, exits.TEMPFAIL, supervisor.messages.say
     names, token = [name for name, _ in lock.names], lock.token
     if termination is None:
         supervisor.warn_about_daemons()
+    supervisor.child.close()
+    supervisor.signals.note_sightings()
+    if termination is None:
+        code = _outcome(supervisor, trust_exit_code=trust_exit_code)
         if lock.key and code == 0:
             # A ticket can have both a key and --at-least, and only a release records the success.
             minimum.may_expire = False
@@ -376,26 +412,26 @@ def _finish(
     was_held = False  # Whether the lock was still held when the command exited.
     try:
         if termination is None and minimum.left() > 0:
-            if not client.check_token(names[0], token):
+            if not (lock.owned and client.check_token(names[0], token)):
                 raise LockLost
             was_held = True
             if minimum.leave_or_wait():
                 return code
-        if termination is None or not minimum.left():
+        is_broken = lock._holding.time_to_stop() is not None  # The release then confirms that the work has stopped.
+        if termination is None or (supervisor.has_ended_work if is_broken else not minimum.left()):
             lock.release()
             nesting.holds_nothing = True
     except LockLost:
         if was_held:
             how = describe_loss(client, names, token)
-            print_stderr(f"lockd: {log_time()}: {how}, before --at-least was over. Someone else may hold it now")
+            say(f"lockd: {log_time()}: {how}, before --at-least was over. Someone else may hold it now")
         elif termination is None:
             how = describe_loss(client, names, token)
             exits.fail(f"{log_time()}: {how}, before {supervisor.what} exited", exits.TEMPFAIL)
     except LockdError as error:
-        print_stderr(
-            f"lockd: {log_time()}: {supervisor.names()} was not released, and will expire: {escaped(error.last_error)}"
-        )
+        say(f"lockd: {log_time()}: {supervisor.names()} was not released, and will expire: {escaped(error.last_error)}")
     if termination is not None:
         how = supervisor.names() if termination.is_cut_off else describe_loss(client, names, token)
-        exits.fail(termination.message(how), exits.TEMPFAIL)
+        elsewhere = ". The work that it started elsewhere may still be running" if supervisor.only_launches else ""
+        exits.fail(termination.message(how) + elsewhere, exits.TEMPFAIL)
     return code

@@ -8,6 +8,7 @@ import logging
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,12 @@ def client_warnings_shown() -> Iterator[None]:
         yield
     finally:
         logger.removeHandler(handler)
+
+
+def prepare_cluster_check(client: "LockdClient") -> None:
+    """Imports what `warn_if_cluster_changed()` needs, because lockd may be upgraded during a wait for a lock."""
+    if _state_file(client.endpoints):
+        import_module("lockd.private_files")
 
 
 def warn_if_cluster_changed(client: "LockdClient") -> None:

@@ -9,16 +9,23 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Literal, Self
 
-from lockd.cli.run.child import NOTIFYING, Child, is_readable
+from lockd.supervision.child import NOTIFYING, Child
+from lockd.supervision.kernel import is_readable
+from lockd.supervision.witness import STOPPING
 
 Recipients = Literal["all", "command", "none"]
 
 _TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _FORWARDED = (*_TERMINATING, *NOTIFYING)
+_KEYBOARD = (signal.SIGINT, signal.SIGQUIT)
 _STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
 UNSTOPPED_S = 0.1
 """If this process gets no SIGCONT within this time after it signalled itself to stop, it was never stopped."""
+
+
+class Terminated(KeyboardInterrupt):
+    """SIGTERM or SIGHUP has ended the wait for the lock."""
 
 
 class Signals:
@@ -31,8 +38,10 @@ class Signals:
     def __init__(self, child: Child, recipients: Recipients = "all") -> None:
         self.ended_by = 0
         """The terminating signal that arrived after the command had exited, or 0 if there was none."""
-        self.interrupted_by = 0
-        """The terminating signal that the command was sent while it ran, or 0 if there was none."""
+        self.stopped_by = 0
+        """The first signal that told the work to stop, whoever delivered it, or 0 if there was none."""
+        self.got_sigint = self.got_ctrl_c = False
+        """These say whether this process or the command's group got SIGINT, and whether it came from the terminal."""
         self.is_over = False
         """This is true once the command and the background processes that keep the lock have all exited."""
         self.pending_stop = 0
@@ -40,6 +49,7 @@ class Signals:
         self._child = child
         self._recipients = recipients
         self._ignored = {each for each in _FORWARDED if signal.getsignal(each) is signal.SIG_IGN}
+        self._received: set[int] = set()
         self._was_continued = False
         self._previous_handlers: dict[int, Any] = {}
         self._writing = threading.Lock()
@@ -127,8 +137,6 @@ class Signals:
         """Sends a signal to the command and, by default, to its group. A terminating one also reaches other groups."""
         if self._child.code is not None and self._terminates(number):
             self.ended_by = number
-        elif self._terminates(number):
-            self.interrupted_by = number
         if not self.is_over:
             forward = self._child.signal_all if number in (*_TERMINATING, signal.SIGKILL) else self._child.signal
             if self._recipients != "all" and number != signal.SIGKILL:
@@ -137,11 +145,35 @@ class Signals:
             if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
 
+    def note_sightings(self) -> None:
+        """Handles the signals that went straight to the command's process group.
+
+        Without `lockd run`, the command would share its group with the calling script. So the terminal's signals are
+        passed on to that group, or the script would go on after Ctrl-C.
+        """
+        for number, is_from_command, is_from_outside in self._child.take_sightings():
+            is_typed = number in _KEYBOARD and self._child.has_terminal and not is_from_outside
+            if number in self._ignored or (is_from_command and not is_typed):
+                continue
+            self.stopped_by = self.stopped_by or number
+            if is_typed and number not in self._received:
+                self.got_ctrl_c |= number == signal.SIGINT
+                handler = signal.signal(number, signal.SIG_IGN)
+                os.kill(0, number)
+                signal.signal(number, handler)
+            self.got_sigint |= number == signal.SIGINT
+
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if not self._child.is_started:
             if self._terminates(number):
-                raise KeyboardInterrupt
-        elif self._recipients != "none":
+                raise KeyboardInterrupt if number == signal.SIGINT else Terminated
+            return
+        if number in STOPPING and number not in self._ignored:
+            self._received.add(number)
+            self.stopped_by = self.stopped_by or number
+            self.got_sigint |= number == signal.SIGINT
+            self.got_ctrl_c |= number == signal.SIGINT and self._child.is_in_foreground()
+        if self._recipients != "none":
             self.send(number)
         elif self._child.code is not None and self._terminates(number):
             self.ended_by = number

@@ -110,6 +110,9 @@ def _run_command(process: Process, run: Run) -> None:
     result = subprocesses.run(process.command, event, environment, run.pause, run.lease_remaining)
     output = {"exit_status": result.status, "stdout": result.stdout, "stderr": result.stderr}
     run.remember(under_way=False, output=output)
+    if result.leftovers:
+        left = mask_passwords(", ".join(result.leftovers[:3]))
+        run.report(f"{process.name} left {left} running, which was killed. It should wait for its work", "WARN")
     if result.status:
         last_line = (result.stderr.strip() or result.stdout.strip()).rpartition("\n")[2]
         how = f"signal {-result.status}" if result.status < 0 else f"exit status {result.status}"

@@ -71,8 +71,12 @@ class JobLocks:
         return {name for held in self._holds[1:] for name in held.needed}
 
     def lease_remaining(self) -> float:
-        """Returns the seconds until the session may expire, by the local clock. Any thread may call this."""
-        return self._session.remaining()
+        """Returns the seconds until someone else may get one of the locks, by the local clock. Any thread may call it.
+
+        That is when the session may expire or, if a lock is being broken, when lockd stops waiting for the job.
+        """
+        to_stop = (held.lock._holding.time_to_stop() for held in self._holds.copy())
+        return min([self._session.remaining(), *(left for left in to_stop if left is not None)])
 
     def acquire_job_lock(self, name: str) -> int:
         """Tries to acquire the job's own lock, which must be the first one. Raises LocksLost.

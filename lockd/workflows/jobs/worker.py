@@ -88,6 +88,9 @@ class Worker:
         """
         with self._mutex:
             tokens = {number: token for number, (_, token) in self._runs.items()}
+            runs = [run for run, _ in self._runs.values()]
+        for run in runs:
+            run.interrupt()  # a run that has lost one lock may be waiting for another
         for number, was_deleted in claims.jobs_to_stop(self._database, tokens).items() if tokens else ():
             self._halt(number, Halt.DELETED if was_deleted else Halt.LOST, interrupts=True)
 

@@ -189,8 +189,6 @@ class Engine:
         if link.wants_ping:
             link.wants_ping, link.ping_key = False, next(self.links.keys)
             request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest(brief=link.is_ping_brief))
-            if link.state is LinkState.OPENING:
-                request.client = self._requests.client
         outbox, size, operations = link.outbox, 0, request.operations
         requests: RequestIds | None = self._requests
         for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
@@ -206,6 +204,8 @@ class Engine:
                 break
         if not operations:
             return None
+        if not link.client:  # The node sends notices only to a client that has named itself.
+            link.client = request.client = self._requests.client
         self._alarm = min(self._alarm, time + PING_AFTER_S)  # the earliest timer that an attempt can start
         return request
 
@@ -469,6 +469,8 @@ class Engine:
             moved = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client moved to this node")
             self._requeue(self.links.take_long_waits(link, time), moved, time)
         if self.links.on_status(link, status, time):
+            if link.is_stream and link.client != self._requests.client:  # The ping preceded the first request id.
+                self.links.ask_status(link, time)
             if self.leases and not self._operations:  # No call will show that the link works.
                 self._on_link_works(link, time)
             self._conclude_if_due(time)

@@ -304,6 +304,7 @@ class Link:
         self.probes: dict[int, str] = {}  # the endpoints of those that have not named a leader, by key
         self.is_under_review = False  # the pending ping asks for the members (placement.py)
         self.leaderless = 0
+        self.client = b""  # the client's part of its request ids, once it has been sent on this stream
         self.is_stalled = False  # the node has said that it cannot send notices (listening.py)
         self.leader_address = ""  # set if this node reported itself as the leader
 

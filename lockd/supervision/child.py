@@ -1,9 +1,9 @@
-"""Manages the child process of `lockd run`, and the processes that it starts in turn.
+"""Manages the process of a supervised command, and the processes that it starts in turn.
 
 The child is forked first, while this process has one thread and has not loaded gRPC. It waits on a pipe until the lock
 is held, and then executes the command. It has its own process group, so that the whole group can be killed. It also
-gets the terminal, if there is one, and job control is relayed in both directions. On Linux, a watchdog process stands
-between this process and the child (see `watchdog.py`).
+gets the terminal, if there is one, and job control is relayed in both directions. A watchdog process stands between
+this process and the child (see `watchdog.py`).
 
 The *tracked* processes are the command and its descendants, in any process group, except daemons. A daemon is a process
 that has started its own session, or a descendant of one. On Linux this process is a subreaper, so it also tracks
@@ -15,19 +15,21 @@ the command is stopped.
 """
 
 import contextlib
+import math
 import os
-import select
 import signal
 import stat
 import struct
-import sys
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterator, Mapping, Set
 from typing import NoReturn
 
-from lockd.cli.run import watchdog
-from lockd.cli.run.inherited import restore_locale
-from lockd.cli.run.processes import Process, attached, descendants, group_of
 from lockd.escape import escaped
+from lockd.supervision import kernel, processes
+from lockd.supervision.inherited import restore_locale
+from lockd.supervision.kernel import is_readable, try_signal
+from lockd.supervision.processes import Process, attached, descendants, group_of
+from lockd.supervision.watchdog import Report, Watchdog
+from lockd.supervision.witness import Sighting, Witness
 
 CANNOT_RUN = 126
 NOT_FOUND = 127
@@ -41,8 +43,11 @@ NOTIFYING: tuple[int, ...] = (
 )
 """These signals are forwarded to a running command, and have no effect before it has started."""
 
+POLL_S = 1.0
+"""A supervisor sleeps at most this long, because timers pause while the machine is suspended but leases do not."""
+
+_POLL_MIN_S = 0.01
 _START_WAIT_S = 1.0
-_IS_LINUX = sys.platform == "linux"
 _ENVIRONMENT_MAX = 1 << 20
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
 """Python ignores these signals. The command must not inherit that, so their default action is restored."""
@@ -51,39 +56,76 @@ _IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE)
 class Child:
     """A forked process that executes a command once `start()` is called."""
 
-    def __init__(self, command: list[str]) -> None:
+    def __init__(
+        self,
+        command: list[str],
+        *,
+        streams: tuple[int, int, int] | None = None,
+        has_witness: bool = False,
+        ends_daemons: bool = False,
+    ) -> None:
+        """Forks the process. `streams` replaces its stdin, stdout and stderr.
+
+        With `has_witness`, or on a terminal, the signals to its process group are recorded. With `ends_daemons`,
+        daemons are tracked like other processes.
+        """
         # Some parents leave SIGCHLD ignored, which would discard the exit code.
-        ignores_children = signal.signal(signal.SIGCHLD, signal.SIG_DFL) is signal.SIG_IGN
+        ignores_children = signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN
+        if ignores_children:
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._foreign_groups = {os.getpgrp()} | {process.group for process in _own_descendants()}
         """These process groups are not the command's: our own, and those that a shell started before it exec'd us.
         """
-        if _IS_LINUX:
-            watchdog.become_subreaper()
+        kernel.become_subreaper()
         self._terminal = next((fd for fd in (0, 1, 2) if os.isatty(fd)), None)
         # In a pipeline, another process such as a pager may need the terminal too.
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
-        self._read_fd, self._write_fd = os.pipe()
+        read_fd, self._write_fd = os.pipe()
         self._started_fd, closed_at_exec = os.pipe()
 
         def run_child(parent: int) -> NoReturn:
             os.close(self._write_fd)
             if ignores_children:
                 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-            _run_child(command, self._read_fd, parent)
+            for number, fd in enumerate(streams or ()):
+                os.dup2(fd, number)
+            _run_child(command, read_fd, closed_at_exec, parent)
 
-        self._watchdog = watchdog.Watchdog(run_child) if watchdog.is_supported() else None
-        self.pid = self._watchdog.command_pid if self._watchdog else _fork(run_child)
-        os.close(self._read_fd)
+        self._watchdog = Watchdog(run_child, ends_daemons=ends_daemons)
+        self.pid = self._watchdog.command_pid
+        os.close(read_fd)
         os.close(closed_at_exec)
-        self.is_started = False
-        self.is_stopped = False
-        self.code: int | None = None
+        self._witness = Witness(self.pid) if has_witness or _has_terminal() else None
+        self._sightings: list[Sighting] = []
+        self.is_started = self.is_stopped = False
+        self.status: int | None = None
+        """The command's exit status, which is -N if signal N killed it, or None until it has exited."""
+        self.start_error = ""
+        """After `close()`, this says why the command could not be executed, if it could not."""
+        self.background_failure: tuple[int, int] | None = None
+        """The process ID and the exit status of the first tracked process that failed after the command had exited."""
+        self.is_terminated = self.is_killed = False
+        """These say whether the work was sent SIGTERM or SIGKILL because of its deadline, here or by the watchdog."""
+        self.may_kill = True
+        """This is false if the work belongs to another user, so that SIGKILL was denied."""
+        self.has_lost_watchdog = False
+        self._is_finished = self._is_closed = False
+        self._ends_daemons = ends_daemons
         self._stopped_outside: list[int] = []
         self._sessions = {os.getsid(0)}
         """Processes in these sessions are tracked. Those in any other session count as daemons."""
 
+    @property
+    def code(self) -> int | None:
+        """The command's exit code as a shell reports it, or None until it has exited."""
+        return None if self.status is None else exit_code(self.status)
+
     def start(self, environment: Mapping[str, str]) -> None:
-        """Lets the child execute the command, with `environment` added to the inherited variables."""
+        """Lets the child execute the command, with `environment` added to the inherited variables.
+
+        Call `enforce()` first, so that the command never runs without a deadline.
+        """
+        self.take_sightings()  # They did not reach the command.
         self.is_started = True
         if self._wants_terminal:
             self._give_terminal()
@@ -92,19 +134,56 @@ class Child:
         with contextlib.suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
             pipe.write(text + _packed(""))
         is_readable(self._started_fd, _START_WAIT_S)  # Until then, it would ignore the signal of --when-wanted.
+
+    def enforce(self, time_left: Callable[[], float], grace: float) -> float:
+        """Sends SIGTERM once `grace` seconds are left, and SIGKILL once none are. Returns how soon to call it again.
+
+        `time_left` returns the seconds until someone else may get the lock. If this is not called again in time, the
+        watchdog sends the signals. If the watchdog has died, the work is killed at once.
+        """
+        now = kernel.clock()  # It is read first, so that a pause only makes the watchdog's deadline earlier.
+        left = 0.0 if self.is_killed or self.has_lost_watchdog else time_left()
+        if left <= 0:
+            self.is_killed, self.may_kill = True, self.end(signal.SIGKILL)
+            return POLL_S
+        is_due = left <= grace and not self.is_terminated
+        self._watchdog.set_deadlines(math.inf if is_due or self.is_terminated else now + left - grace / 2, now + left)
+        if is_due:
+            self.is_terminated = True
+            self.end(signal.SIGTERM)
+            self.end(signal.SIGCONT)
+        # The watchdog must learn of a renewal well before the old deadline.
+        return min(POLL_S, max(_POLL_MIN_S, left / 2), left if self.is_terminated else left - grace)
+
+    def close(self) -> None:
+        """Ends the supervision, and lets whatever the command has left behind keep running.
+
+        A child that was never started exits without executing the command. It is safe to call this twice.
+        """
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self._dismiss_witness()
+        if not self.is_started:
+            os.close(self._write_fd)
+        for _ in self._reported_changes(self._watchdog.dismiss()):
+            pass  # Only a failure of background work still matters.
+        if self.status is None:  # It died with the watchdog, or exits now that its pipe is closed.
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(self.pid, 0)
+        os.set_blocking(self._started_fd, False)
+        self.start_error = kernel.read_available(self._started_fd).decode(errors="replace")
         os.close(self._started_fd)
 
-    def abandon(self) -> None:
-        """Makes the child exit without executing the command, and reaps it."""
-        os.close(self._started_fd)
-        os.close(self._write_fd)
-        with contextlib.suppress(ChildProcessError):
-            os.waitpid(self._watchdog.pid if self._watchdog else self.pid, 0)
+    def take_sightings(self) -> list[Sighting]:
+        """Returns the stopping signals that others have sent to the command's group. `close()` adds the last ones."""
+        found, self._sightings = self._sightings, []
+        return found + (self._witness.sightings() if self._witness else [])
 
-    def stop_guarding(self) -> None:
-        """Lets the processes that the command has left behind keep running after this process has exited."""
-        if self._watchdog:
-            self._watchdog.dismiss()
+    def _dismiss_witness(self) -> None:
+        if self._witness:
+            self._sightings += self._witness.dismiss()
+            self._witness = None
 
     def signal(self, number: int) -> bool:
         """Sends a signal to the command's process group or, once the command has exited, to the tracked processes.
@@ -112,20 +191,20 @@ class Child:
         It returns false if permission is denied, which happens if the command has switched to another user.
         """
         if self.code is not None:  # The group may be gone, and its ID may have been reused.
-            return False not in [_try_signal(os.kill, process.pid, number) for process in self.tracked()]
-        return _try_signal(os.killpg, self.pid, number)
+            return False not in [try_signal(os.kill, process.pid, number) for process in self.tracked()]
+        return try_signal(os.killpg, self.pid, number)
 
     def signal_command(self, number: int) -> bool:
         """Sends a signal to the command alone or, once it has exited, to the processes that it has left behind."""
-        return _try_signal(os.kill, self.pid, number) if self.code is None else self.signal(number)
+        return try_signal(os.kill, self.pid, number) if self.code is None else self.signal(number)
 
     def signal_all(self, number: int) -> bool:
         """Works like `signal()`, but also reaches tracked processes that have left the group, as `timeout` does."""
         allowed = self.signal(number)
-        if self.code is None and _IS_LINUX:
+        if self.code is None and kernel.IS_LINUX:
             for process in self.tracked():
                 if process.group != self.pid:
-                    _try_signal(os.kill, process.pid, number)
+                    try_signal(os.kill, process.pid, number)
         return allowed
 
     def end(self, number: int) -> bool:
@@ -139,8 +218,8 @@ class Child:
 
     def tracked(self) -> list[Process]:
         """Returns the tracked processes that are still alive, including the command itself."""
-        found = [process for process in self._descendants() if process.session in self._sessions]
-        if found or (_IS_LINUX and not _has_children()):
+        found = [process for process in self._descendants() if self._ends_daemons or process.session in self._sessions]
+        if found or self._is_finished:
             return found
         return [group_of(self.pid)] if self._has_hidden() else []
 
@@ -155,25 +234,27 @@ class Child:
         exit code.
         """
         was_stopped = False
-        while changed := self._next_change():
-            pid, status = changed
+        for pid, status in self._changes():
             if os.WIFSTOPPED(status):
                 if pid == self.pid or self.code is not None:
                     self.is_stopped = True
                     was_stopped |= self._was_stopped(os.WSTOPSIG(status))
             elif pid == self.pid:
-                ended = os.waitstatus_to_exitcode(status)
-                self.code = ended if ended >= 0 else BY_SIGNAL - ended
+                self.status = os.waitstatus_to_exitcode(status)
                 self.take_terminal()
                 self._wants_terminal = False  # Its background processes may still ask for it.
         return was_stopped
 
     def stop(self) -> None:
-        """Stops the command and its descendants with SIGSTOP, which they cannot ignore, and takes the terminal back."""
+        """Stops the command and its descendants with SIGSTOP, which they cannot ignore, and takes the terminal back.
+
+        Until the next `enforce()`, the watchdog sends only SIGKILL, because SIGTERM would have to resume them.
+        """
+        self._watchdog.spare_sigterm()
         outside = (process for process in self._attached() if process.group != self.pid)
         self._stopped_outside = [process.pid for process in outside if not process.is_stopped]
         for pid in self._stopped_outside:
-            _try_signal(os.kill, pid, signal.SIGSTOP)
+            try_signal(os.kill, pid, signal.SIGSTOP)
         self.signal(signal.SIGSTOP)
         self.take_terminal()
 
@@ -182,7 +263,7 @@ class Child:
         if self._wants_terminal:
             self._give_terminal()
         for pid in self._stopped_outside:
-            _try_signal(os.kill, pid, signal.SIGCONT)
+            try_signal(os.kill, pid, signal.SIGCONT)
         self._continue()
 
     def lend_terminal(self) -> bool:
@@ -199,23 +280,43 @@ class Child:
         self.is_stopped = False
         self.signal(signal.SIGCONT)
 
-    def _next_change(self) -> tuple[int, int] | None:
-        """Returns the process ID and wait status of a child that has exited or stopped, without blocking."""
-        while True:
-            if self._watchdog and (changed := self._watchdog.next_change()):
-                return changed
-            try:
-                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
-            except ChildProcessError:
-                if self.code is None:
-                    raise
-                return None
-            if not pid:
-                return None
-            if not self._watchdog or pid != self._watchdog.pid:
-                return pid, status
-            if not os.WIFSTOPPED(status):  # If the watchdog was killed, its children are now ours.
-                self._watchdog.pid = 0
+    def _changes(self) -> Iterator[tuple[int, int]]:
+        """Yields the process ID and wait status of each process that has exited or stopped, without blocking."""
+        watchdog, witness = self._watchdog, self._witness
+        yield from self._reported_changes(watchdog.reports())
+        with contextlib.suppress(ChildProcessError):
+            while (changed := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
+                pid, is_stopped = changed[0], os.WIFSTOPPED(changed[1])
+                if witness and pid == witness.pid:
+                    witness.pid = pid if is_stopped else 0
+                elif pid != watchdog.pid:
+                    yield changed
+                elif is_stopped:  # It must be able to cover for this process.
+                    os.kill(pid, signal.SIGCONT)
+                else:  # On Linux, its children are now ours.
+                    watchdog.pid = 0
+                    yield from self._reported_changes(watchdog.reports())
+                    self.has_lost_watchdog = not self._is_finished
+        if self.has_lost_watchdog and self.status is None and not kernel.IS_LINUX:
+            self.end(signal.SIGKILL)
+            yield self.pid, signal.SIGKILL  # Nobody is left to report the command's status.
+
+    def _reported_changes(self, reports: Iterator[tuple[int, int, int]]) -> Iterator[tuple[int, int]]:
+        """Yields the changes among the watchdog's reports, and records the others."""
+        for kind, pid, status in reports:
+            match kind:
+                case Report.CHANGED if not os.WIFSTOPPED(status) or processes.is_stopped(pid):  # It may have continued.
+                    yield pid, status
+                case Report.FAILED:
+                    self.background_failure = pid, os.waitstatus_to_exitcode(status)
+                case Report.TERMINATED:
+                    self.is_terminated = True
+                case Report.KILLED:
+                    self.is_killed = True
+                case Report.SESSION:
+                    self._sessions.add(pid)
+                case Report.FINISHED:
+                    self._is_finished = True
 
     def _attached(self) -> list[Process]:
         """Returns the tracked processes, plus those in new sessions whose parents are still running."""
@@ -226,17 +327,21 @@ class Child:
 
         That happens if there is no /proc, or if it hides the processes of other users.
         """
+        if self.status is not None:
+            self._dismiss_witness()  # It is a member too, and nothing else that we can list is left to witness.
         try:
             os.killpg(self.pid, 0)
         except PermissionError:
             return True
         except ProcessLookupError:
             return False
-        return not os.path.exists("/proc/self/stat")
+        return not processes.can_list()
 
     def _descendants(self) -> list[Process]:
-        found = _own_descendants(except_groups=self._foreign_groups)
-        return [process for process in found if not self._watchdog or process.pid != self._watchdog.pid]
+        if self._is_finished:  # This is the usual case, and saves a scan of /proc.
+            return []
+        helpers = self._watchdog.pid, self._witness.pid if self._witness else 0
+        return [each for each in _own_descendants(except_groups=self._foreign_groups) if each.pid not in helpers]
 
     # ---- the terminal
 
@@ -268,6 +373,14 @@ class Child:
         self._set_foreground(self.pid)
         return True
 
+    def is_in_foreground(self) -> bool:
+        """Returns whether this process has the terminal, and so gets the signals of Ctrl-C and the like."""
+        return self._foreground() == os.getpgrp()
+
+    @property
+    def has_terminal(self) -> bool:
+        return self._terminal is not None
+
     def _foreground(self) -> int | None:
         """Returns the terminal's foreground process group.
 
@@ -287,26 +400,14 @@ class Child:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def is_readable(fd: int, seconds: float) -> bool:
-    """Waits until a pipe has data or is closed. Unlike select(), it works if a thousand descriptors were inherited."""
-    poll = select.poll()
-    poll.register(fd, select.POLLIN)
-    return bool(poll.poll(max(0.0, seconds) * 1000))
-
-
-def _fork(run_child: Callable[[int], NoReturn]) -> int:
-    """Forks a child in its own process group, which calls `run_child` with our process ID. Returns the child's ID."""
-    parent, pid = os.getpid(), os.fork()
-    if pid == 0:
-        run_child(parent)
-    with contextlib.suppress(OSError):  # The child has already done this, or has exited.
-        os.setpgid(pid, pid)
-    return pid
+def exit_code(status: int) -> int:
+    """Converts an exit status, which is -N for signal N, to the code that a shell reports."""
+    return status if status >= 0 else BY_SIGNAL - status
 
 
 def _own_descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
     """Returns the living descendants of this process, including adopted orphans. Outside Linux, it returns none."""
-    return descendants(os.getpid(), except_groups=except_groups) if _IS_LINUX and _has_children() else []
+    return descendants(except_groups=except_groups) if kernel.IS_LINUX and _has_children() else []
 
 
 def _has_children() -> bool:
@@ -318,17 +419,6 @@ def _has_children() -> bool:
     return True
 
 
-def _try_signal(send: Callable[[int, int], None], to: int, number: int) -> bool:
-    """Sends a signal with `send`, and returns false only if permission is denied."""
-    try:
-        send(to, number)
-    except PermissionError:
-        return False
-    except ProcessLookupError:  # The process has exited.
-        pass
-    return True
-
-
 def _is_pipe(fd: int) -> bool:
     try:
         return stat.S_ISFIFO(os.fstat(fd).st_mode)
@@ -336,9 +426,16 @@ def _is_pipe(fd: int) -> bool:
         return False
 
 
+def _has_terminal() -> bool:
+    fd = _controlling_terminal()
+    if fd is not None:
+        os.close(fd)
+    return fd is not None
+
+
 def _controlling_terminal() -> int | None:
     try:
-        return os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY)
+        return os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK)
     except OSError:  # There is no controlling terminal.
         return None
 
@@ -360,7 +457,7 @@ def _unpacked(text: bytes) -> list[str]:
 # ---- in the child
 
 
-def _run_child(command: list[str], read_fd: int, parent: int) -> NoReturn:
+def _run_child(command: list[str], read_fd: int, error_fd: int, parent: int) -> NoReturn:
     """Runs in the forked child: waits for the environment on a pipe, and then executes the command."""
     try:
         # A batch scheduler signals every process of a job, including this one while it waits for the lock.
@@ -374,9 +471,13 @@ def _run_child(command: list[str], read_fd: int, parent: int) -> NoReturn:
         os.environ.update(zip(parts[:-1:2], parts[1:-1:2], strict=True))
         for number in muted:
             signal.signal(number, signal.SIG_DFL)
-        _exec(command)
+        os.execvp(command[0], command)  # noqa: S606  # Running the user's command is the purpose.
+    except FileNotFoundError as error:
+        _exit(f"{escaped(command[0])}: not found", NOT_FOUND, error, error_fd)
+    except OSError as error:
+        _exit(f"{escaped(command[0])}: {error.strerror or error}", CANNOT_RUN, error, error_fd)
     except BaseException as error:  # noqa: BLE001  # The parent's code must never run in the child.
-        _exit(escaped(repr(error)), CANNOT_RUN)
+        _exit(escaped(repr(error)), CANNOT_RUN, error, error_fd)
 
 
 def _detach(parent: int) -> None:
@@ -385,24 +486,14 @@ def _detach(parent: int) -> None:
         signal.signal(number, signal.SIG_DFL)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    if _IS_LINUX:  # If the parent dies, nothing would stop the command when the lock is lost.
-        watchdog.signal_when_parent_dies(signal.SIGKILL)
-        if os.getppid() != parent:
-            os._exit(CANNOT_RUN)
+    kernel.signal_when_parent_dies(signal.SIGKILL)
+    if os.getppid() != parent:
+        os._exit(CANNOT_RUN)
 
 
-def _exec(command: list[str]) -> NoReturn:
+def _exit(why: str, code: int, error: BaseException, error_fd: int) -> NoReturn:
     try:
-        os.execvp(command[0], command)  # noqa: S606  # Running the user's command is the purpose.
-    except FileNotFoundError:
-        why, code = "not found", NOT_FOUND
-    except OSError as error:
-        why, code = error.strerror or str(error), CANNOT_RUN
-    _exit(f"{escaped(command[0])}: {why}", code)
-
-
-def _exit(why: str, code: int) -> NoReturn:
-    try:
+        os.write(error_fd, (getattr(error, "strerror", "") or repr(error)).encode()[:1000])
         os.write(2, f"lockd: {why}\n".encode())
     finally:  # stderr may be closed, full or hung up
         os._exit(code)

@@ -21,6 +21,8 @@ class Process(NamedTuple):
     parent: int
     group: int
     session: int
+    proc_pid: int = 0
+    """The ID under which /proc shows the process, if that is not `pid`."""
 
     @property
     def is_stopped(self) -> bool:
@@ -31,7 +33,7 @@ class Process(NamedTuple):
         if self.pid < 0:
             return f"the process group {-self.pid}"
         try:
-            with open(f"/proc/{self.pid}/cmdline", "rb") as file:
+            with open(f"/proc/{self.proc_pid or self.pid}/cmdline", "rb") as file:
                 words = os.fsdecode(file.read(4096)).rstrip("\0").replace("\0", " ")
         except OSError:  # The process has exited.
             words = ""
@@ -45,8 +47,18 @@ def group_of(pid: int) -> Process:
     return Process(-pid, "", "", 0, pid, 0)
 
 
-def descendants(pid: int, *, except_groups: Set[int] = frozenset()) -> list[Process]:
-    """Returns the living descendants of a process, or none if there is no /proc.
+def can_list() -> bool:
+    """Returns whether there is a /proc that shows this process."""
+    return os.path.exists("/proc/self/stat")
+
+
+def in_session(session: int) -> list[Process]:
+    """Returns the living processes of a session, or none if there is no /proc."""
+    return [process for process in _all() if process.session == session and process.state not in _DEAD]
+
+
+def descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
+    """Returns the living descendants of this process, or none if there is no /proc.
 
     The processes in `except_groups` are skipped, together with their descendants.
     """
@@ -54,7 +66,7 @@ def descendants(pid: int, *, except_groups: Set[int] = frozenset()) -> list[Proc
     for process in _all():
         children[process.parent].append(process)
     found: list[Process] = []
-    parents = [pid]
+    parents = [os.getpid()]
     while parents:
         direct = [process for process in children.pop(parents.pop(), []) if process.group not in except_groups]
         parents += [process.pid for process in direct]
@@ -76,7 +88,10 @@ def attached(processes: Sequence[Process], sessions: Set[int]) -> list[Process]:
 
 
 def is_stopped(pid: int) -> bool:
-    process = _read(pid)
+    """Returns whether a process is stopped. Without /proc, it assumes so."""
+    if not can_list():
+        return True
+    process = next((each for each in _all() if each.pid == pid), None) if _depth() else _read(pid)
     return process is not None and process.is_stopped
 
 
@@ -87,11 +102,47 @@ def title_area() -> tuple[int, int]:
 
 
 def _all() -> Iterator[Process]:
+    if not can_list():
+        return iter(())
+    found = filter(None, (_read(int(name)) for name in os.listdir("/proc") if name.isdecimal()))
+    return _translated(list(found), depth) if (depth := _depth()) else found
+
+
+def _depth() -> int:
+    """Returns how many PID namespaces lie between this process and /proc, as after `unshare --pid`. Usually it is 0."""
+    return max(0, len(_namespace_ids("self").get("NSpid", ())) - 1)
+
+
+def _translated(processes: list[Process], depth: int) -> Iterator[Process]:
+    """Yields the processes of this PID namespace with the IDs that they have here, given those that /proc shows."""
+    ids = {process.pid: _namespace_ids(str(process.pid)) for process in processes}
+    ids = {pid: found for pid, found in ids.items() if len(found.get("NSpid", ())) > depth}
+    by_pid = {process.pid: process for process in processes}
+
+    def init_of(pid: int) -> int:
+        """Returns the outermost ancestor at our depth, which tells this namespace from its siblings."""
+        while by_pid[pid].parent in ids:
+            pid = by_pid[pid].parent
+        return pid
+
+    own = init_of(int(os.readlink("/proc/self")))
+    for pid, found in ids.items():
+        if init_of(pid) == own:
+            process, parent = by_pid[pid], ids.get(by_pid[pid].parent)
+            local, group, session = (found[field][depth] for field in ("NSpid", "NSpgid", "NSsid"))
+            yield Process(
+                local, process.name, process.state, parent["NSpid"][depth] if parent else 0, group, session, pid
+            )
+
+
+def _namespace_ids(process: str) -> dict[str, list[int]]:
+    """Returns a process's IDs in each PID namespace from that of /proc inwards, by the name of their `status` field."""
     try:
-        names = os.listdir("/proc")
+        with open(f"/proc/{process}/status", encoding="utf-8", errors="replace") as file:
+            fields = [line.split() for line in file if line.startswith(("NSpid:", "NSpgid:", "NSsid:"))]
     except OSError:
-        return
-    yield from filter(None, (_read(int(name)) for name in names if name.isdecimal()))
+        return {}
+    return {name.rstrip(":"): list(map(int, numbers)) for name, *numbers in fields}
 
 
 def _read(pid: int) -> Process | None:

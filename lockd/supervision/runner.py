@@ -1,0 +1,155 @@
+"""Supervises a command for a workflow service, and makes sure that neither it nor its descendants outlive the job.
+
+The service runs `main()` in a new process. It writes one line of JSON with `command`, `environment`, `input` and
+`deadline` to standard input, and then keeps sending further deadlines, one on each line. A deadline is the time on
+`kernel.clock()` at which someone else may get the job's locks. The command is killed by then, even if the service is
+paused. It is also terminated when the input ends, as it does if the service dies.
+
+The result is one line of JSON with `status`, the tails of `stdout` and `stderr`, and the `leftovers` that were killed.
+It has `error` instead if the command could not be started or supervised, or `interrupted` if it was not allowed to
+finish.
+"""
+
+import json
+import math
+import os
+import selectors
+import signal
+import sys
+from typing import Any
+
+from lockd.supervision import kernel
+from lockd.supervision.child import Child
+from lockd.supervision.kernel import clock
+from lockd.supervision.watchdog import TIDY_S
+from lockd.supervision.witness import STOPPING
+
+OUTPUT_MAX = 64 * 1024
+"""This many bytes are kept from the end of each output stream."""
+GRACE_S = 5.0
+"""The time between SIGTERM and SIGKILL, unless the deadline comes first."""
+TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.2
+"""Each signal is sent at least this long before the deadline."""
+
+_LEASE_ENDS = "the service was paused or could not reach lockd"
+
+
+def main() -> None:
+    request = json.loads(sys.stdin.buffer.readline())
+    for name, value in request["environment"].items():
+        if value is None:
+            os.environ.pop(name, None)
+    if request["deadline"] - clock() <= TERM_MARGIN_S:
+        json.dump({"interrupted": _LEASE_ENDS}, sys.stdout)
+    else:
+        json.dump(_Runner(request).run(), sys.stdout)
+
+
+class _Runner:
+    """Feeds one command, collects its output, and ends it when the service or the deadline says so."""
+
+    def __init__(self, request: dict[str, Any]) -> None:
+        self._environment = {name: value for name, value in request["environment"].items() if value is not None}
+        self._input: bytes = request["input"].encode()
+        self._deadline: float = request["deadline"]
+        self._partial_line = b""
+        self._stop_by = math.inf
+        self._interruption = ""
+        self._leftovers: list[str] = []
+        for number in (*STOPPING, signal.SIGUSR1, signal.SIGUSR2, signal.SIGCHLD):
+            signal.signal(number, self._on_signal)
+        (stdin, self._stdin), stdout, stderr = os.pipe(), os.pipe(), os.pipe()
+        streams = stdin, stdout[1], stderr[1]
+        self._child = Child(request["command"], streams=streams, has_witness=True, ends_daemons=True)
+        for fd in streams:
+            os.close(fd)
+        self._kept = {stdout[0]: b"", stderr[0]: b""}
+        self._selector = selectors.DefaultSelector()
+        self._wakeup, wake = os.pipe()
+        for fd in (wake, self._stdin, *self._kept):
+            os.set_blocking(fd, False)
+        signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+        for fd in (sys.stdin.fileno(), self._wakeup, *self._kept):
+            self._selector.register(fd, selectors.EVENT_READ)
+        self._selector.register(self._stdin, selectors.EVENT_WRITE)
+
+    def run(self) -> dict[str, Any]:
+        """Runs the command until all its processes have ended, and returns the result."""
+        child = self._child
+        child.enforce(self._time_left, TERM_MARGIN_S - KILL_MARGIN_S)
+        child.start(self._environment)
+        while child.code is None:
+            self._step()
+        if child.is_terminated or child.is_killed:
+            self._interruption = self._interruption or _LEASE_ENDS
+        tidy_until = clock() + TIDY_S
+        while tracked := child.tracked() or child.tracked():  # A process may fork and exit during a scan.
+            if clock() >= tidy_until and self._stop_by == math.inf:
+                self._leftovers = [process.described() for process in tracked]
+                self._stop()
+            self._step(longest=0.1)
+        child.close()
+        self._note_sightings()
+        return self._result()
+
+    def _result(self) -> dict[str, Any]:
+        if self._child.start_error:
+            return {"error": f"cannot be started: {self._child.start_error}"}
+        if self._child.has_lost_watchdog:
+            return {"error": "was killed from outside: its supervising process was killed"}
+        if self._interruption:  # Its exit status means nothing, because it may have handled SIGTERM by exiting with 0.
+            return {"interrupted": self._interruption}
+        tails = [(text + kernel.read_available(fd))[-OUTPUT_MAX:] for fd, text in self._kept.items()]
+        stdout, stderr = (tail.decode(errors="replace") for tail in tails)
+        return {"status": self._child.status, "stdout": stdout, "stderr": stderr, "leftovers": self._leftovers}
+
+    def _step(self, longest: float = math.inf) -> None:
+        """Enforces the deadline, and then waits for the next event and handles it."""
+        grace = TERM_MARGIN_S - KILL_MARGIN_S if self._stop_by == math.inf else math.inf
+        for key, _ in self._selector.select(min(longest, self._child.enforce(self._time_left, grace))):
+            if key.fd == self._stdin:
+                self._feed()
+            else:
+                self._read(key.fd)
+        self._child.poll()
+        self._note_sightings()
+
+    def _time_left(self) -> float:
+        return min(self._deadline - KILL_MARGIN_S, self._stop_by) - clock()
+
+    def _stop(self, why: str = "") -> None:
+        """Begins to end the work. `why` is empty if only what a finished command has left behind is ended."""
+        self._interruption = self._interruption or why
+        self._stop_by = min(self._stop_by, clock() + GRACE_S)
+
+    def _on_signal(self, number: int, _frame: object = None) -> None:
+        if number in STOPPING:
+            self._stop(f"it received {signal.Signals(number).name}")
+
+    def _note_sightings(self) -> None:
+        for sighting in self._child.take_sightings():
+            if not (sighting.is_from_command or self._child.is_terminated):
+                self._on_signal(sighting.number)
+
+    def _feed(self) -> None:
+        try:
+            self._input = self._input[os.write(self._stdin, self._input) :]
+        except BlockingIOError:
+            return
+        except BrokenPipeError:  # The command has closed its input.
+            self._input = b""
+        if not self._input:
+            self._selector.unregister(self._stdin)
+            os.close(self._stdin)
+
+    def _read(self, fd: int) -> None:
+        data = os.read(fd, OUTPUT_MAX)
+        if not data:
+            self._selector.unregister(fd)
+        if fd in self._kept:
+            self._kept[fd] = (self._kept[fd] + data)[-OUTPUT_MAX:]
+        elif fd == sys.stdin.fileno():
+            *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+            self._deadline = float(lines[-1]) if lines else self._deadline
+            if not data:
+                self._stop("its job was stopped")

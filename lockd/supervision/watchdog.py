@@ -1,0 +1,295 @@
+"""Kills a command, with everything that it started, if its supervisor dies or lets the lease's deadline pass.
+
+The watchdog is a process between the supervisor and the command. On Linux it is a subreaper, so all descendants of the
+command stay below it, whatever they do to their process group or environment. Elsewhere it knows only the command's
+process group. It has its own process group and title, so that `kill -9 %1` and `pkill -f lockd` do not reach it.
+
+It reads deadlines from one pipe and writes reports to another. Neither can block it, and it uses no other stream.
+"""
+
+import contextlib
+import math
+import os
+import signal
+import struct
+from collections.abc import Callable, Iterator
+from enum import IntEnum
+from functools import partial
+from typing import NoReturn
+
+from lockd.supervision import kernel
+from lockd.supervision.kernel import clock, try_signal
+from lockd.supervision.processes import attached, descendants
+
+TICK_S = 1.0 if kernel.IS_LINUX else 0.1
+"""The watchdog sleeps at most this long. Timers pause while the machine is suspended, and only Linux signals the death
+of a parent.
+"""
+TIDY_S = 0.3
+"""A process that a terminating signal ends this soon after the command is a helper that the command has killed."""
+
+_DEADLINES = struct.Struct("dd")
+"""The supervisor sends the times for SIGTERM and for SIGKILL, on `kernel.clock()`."""
+_DISMISSED = -math.inf
+"""This deadline tells the watchdog to exit without killing anything."""
+_REPORT = struct.Struct("iii")
+"""The watchdog sends a kind of report, a process ID and a wait status."""
+
+_RELAYED = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
+"""If the command sends one of these signals to its parent, the watchdog passes it on to the supervisor."""
+_WAKING = {signal.SIGCHLD, signal.SIGCONT, signal.SIGALRM}
+_TIDYING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL, signal.SIGPIPE)
+
+
+class Report(IntEnum):
+    """Lists what the watchdog tells the supervisor."""
+
+    CHANGED = 0
+    """The command has exited, or a process has stopped. The first report only announces the command's process ID."""
+    FAILED = 1
+    """A background process has failed after the command exited."""
+    TERMINATED = 2
+    """The watchdog has sent SIGTERM, because the supervisor did not."""
+    KILLED = 3
+    """The watchdog has sent SIGKILL, because the deadline has passed."""
+    SESSION = 4
+    """The watchdog has signalled the processes of this session, which therefore no longer count as daemons."""
+    FINISHED = 5
+    """No process is left, and the watchdog exits."""
+
+
+class Watchdog:
+    """Starts a watchdog process, and talks to it. The watchdog forks a child that calls `run_child`.
+
+    `run_child` takes the process ID of its parent. With `ends_daemons`, processes in other sessions are killed too.
+    `pid` is the watchdog's, or 0 once it has been reaped.
+    """
+
+    def __init__(self, run_child: Callable[[int], NoReturn], *, ends_daemons: bool) -> None:
+        (self._reports, reports), (deadlines, self._deadlines) = os.pipe(), os.pipe()
+        self._tripwire, self._sent = kernel.Tripwire(), (math.inf, math.inf)
+        parent = os.getpid()
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        self.pid = os.fork()
+        if self.pid == 0:
+            try:
+                command = _start(run_child, mask)
+                os.write(reports, _REPORT.pack(Report.CHANGED, command, 0))
+                kernel.become_helper(f"watchdog {parent}", {reports, deadlines, *self._tripwire.fds})
+                _Guard(parent, command, reports, deadlines, ends_daemons).run()
+            finally:  # The parent's code must never run in this process.
+                os._exit(0)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        os.close(reports)
+        os.close(deadlines)
+        first = os.read(self._reports, _REPORT.size)
+        if not first:
+            raise ChildProcessError("the process for the command could not be started")
+        self.command_pid: int = _REPORT.unpack(first)[1]
+        self._tripwire.arm(self.command_pid)
+        for fd in self._reports, self._deadlines:
+            os.set_blocking(fd, False)
+
+    def set_deadlines(self, terminate_at: float, kill_at: float) -> None:
+        """Tells the watchdog when to send SIGTERM and SIGKILL, unless it already knows. This never blocks."""
+        times = terminate_at, kill_at
+        if self.pid and not all(map(partial(math.isclose, rel_tol=0, abs_tol=0.005), times, self._sent)):
+            with contextlib.suppress(BlockingIOError, BrokenPipeError):
+                os.write(self._deadlines, _DEADLINES.pack(*times))
+                self._sent = times
+            os.kill(self.pid, signal.SIGCONT)
+
+    def spare_sigterm(self) -> None:
+        """Tells the watchdog to send only SIGKILL."""
+        self.set_deadlines(math.inf, self._sent[1])
+
+    def reports(self) -> Iterator[tuple[int, int, int]]:
+        """Returns the kind, the process ID and the wait status of each new report, without blocking."""
+        return _REPORT.iter_unpack(kernel.read_available(self._reports))
+
+    def dismiss(self) -> Iterator[tuple[int, int, int]]:
+        """Ends the watchdog, and returns its last reports, which cover every process that has exited so far.
+
+        Processes that are left below it keep running, except for the command itself.
+        """
+        self._tripwire.disarm()
+        number = signal.SIGCONT
+        try:
+            os.write(self._deadlines, _DEADLINES.pack(_DISMISSED, _DISMISSED))
+        except (BlockingIOError, BrokenPipeError):
+            number = signal.SIGKILL
+        if self.pid:
+            kernel.signal_until_exit(self.pid, number)
+        self.pid, reports = 0, self.reports()
+        os.close(self._reports)
+        os.close(self._deadlines)
+        return reports
+
+
+# ---- in the watchdog
+
+
+def _start(run_child: Callable[[int], NoReturn], mask: set[int | signal.Signals]) -> int:
+    """Forks the command's process in a group of its own, and returns its ID. `mask` is the signal mask that it gets."""
+    os.setpgid(0, 0)
+    kernel.become_subreaper()
+    kernel.signal_when_parent_dies(signal.SIGCONT)  # This signal also wakes a watchdog that has been stopped.
+    own, command = os.getpid(), os.fork()
+    if command == 0:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        run_child(own)
+    with contextlib.suppress(OSError):  # The child has already done this, or has exited.
+        os.setpgid(command, command)
+    return command
+
+
+class _Guard:
+    """The state of the watchdog process."""
+
+    def __init__(self, parent: int, command: int, reports: int, deadlines: int, ends_daemons: bool) -> None:
+        self._parent, self._command, self._ends_daemons = parent, command, ends_daemons
+        self._reports, self._deadlines = reports, deadlines
+        self._unsent: list[bytes] = []
+        self._terminate_at = self._kill_at = self._exited_at = math.inf
+        self._has_terminated = self._has_failure = self._has_news = False
+        self._sessions = {os.getsid(0)}
+
+    def run(self) -> None:
+        """Guards the command until no process is left or the parent has died."""
+        for fd in self._reports, self._deadlines:
+            os.set_blocking(fd, False)
+        for number in _WAKING:  # macOS discards a blocked signal whose action is to ignore it.
+            signal.signal(number, lambda _number, _frame: None)
+        while os.getppid() == self._parent:
+            now = clock()  # It is read first, so that a pause makes the deadlines newer and not older.
+            if data := kernel.read_available(self._deadlines):
+                self._terminate_at, self._kill_at = _DEADLINES.unpack(data[-_DEADLINES.size :])
+            is_finished = not self._reap() and (kernel.IS_LINUX or not self._group_exists())
+            if is_finished:
+                self._report(Report.FINISHED)
+            elif self._kill_at != _DISMISSED:
+                self._enforce(now)
+            if (self._flush() and is_finished) or self._kill_at == _DISMISSED:
+                return
+            self._sleep()
+        self._kill()
+
+    def _sleep(self) -> None:
+        due = min(self._terminate_at, self._kill_at)
+        signal.setitimer(signal.ITIMER_REAL, min(TICK_S, max(0.001, due - clock())))
+        number, sender = kernel.wait_for_signal(_WAKING | _RELAYED)
+        if number in _RELAYED and kernel.group_id(sender) == self._command:
+            try_signal(os.kill, self._parent, number)
+
+    def _enforce(self, now: float) -> None:
+        if now >= self._kill_at:
+            self._terminate_at = self._kill_at = math.inf
+            if self._kill():
+                self._report(Report.KILLED)
+        elif now >= self._terminate_at:
+            self._terminate_at = math.inf
+            if not self._has_terminated and self._terminate():
+                self._has_terminated = True
+                self._report(Report.TERMINATED)
+
+    def _terminate(self) -> bool:
+        """Sends SIGTERM to the work, and returns whether there was any."""
+        others = [pid for pid in self._survivors() if kernel.group_id(pid) != self._command]
+        has_group = self._group_exists()
+        for number in signal.SIGTERM, signal.SIGCONT:
+            self._signal_group(number)
+            for pid in others:
+                try_signal(os.kill, pid, number)
+        return has_group or bool(others)
+
+    def _kill(self) -> bool:
+        """Kills the work, and returns whether there was any."""
+        has_group, killed = self._group_exists(), set[int]()
+        self._signal_group(signal.SIGSTOP)  # It must not work on during the scan, but the scan needs it alive.
+        # Scan twice, because a process may fork and exit during a scan.
+        while pids := set(self._survivors()) - killed or set(self._survivors()) - killed:
+            killed |= pids
+            for pid in pids:
+                try_signal(os.kill, pid, signal.SIGKILL)
+        self._signal_group(signal.SIGKILL)
+        return has_group or bool(killed)
+
+    def _survivors(self) -> list[int]:
+        """Returns the processes that must not outlive the lock, which are all except detached daemons."""
+        found = descendants()
+        found = found if self._ends_daemons else attached(found, self._sessions)
+        for session in {process.session for process in found} - self._sessions:
+            self._sessions.add(session)
+            self._report(Report.SESSION, session)
+        return [process.pid for process in found]
+
+    def _group_exists(self) -> bool:
+        """Returns whether the command's process group has members. Once it has none, its ID may be reused."""
+        try:
+            if self._command:
+                os.killpg(self._command, 0)
+        except ProcessLookupError:
+            self._command = 0
+        except PermissionError:
+            pass
+        return self._command > 0
+
+    def _signal_group(self, number: int) -> None:
+        if self._command:
+            try_signal(os.killpg, self._command, number)
+
+    def _reap(self) -> bool:
+        """Reaps the children that have exited, reports on them, and returns whether any child is left."""
+        try:
+            while changed := _next_change():
+                pid, session, status = changed
+                self._has_news |= self._exited_at < math.inf  # The parent is waiting for the last process.
+                if os.WIFSTOPPED(status):
+                    self._report(Report.CHANGED, pid, status)
+                elif self._exited_at == math.inf and pid == self._command:
+                    self._exited_at = clock()
+                    self._report(Report.CHANGED, pid, status)
+                elif session in self._sessions and not self._has_failure and self._is_failure(status):
+                    self._has_failure = True
+                    self._report(Report.FAILED, pid, status)
+        except ChildProcessError:
+            return False
+        if self._exited_at < math.inf:
+            self._group_exists()
+        return True
+
+    def _is_failure(self, status: int) -> bool:
+        """Returns whether an orphan with this wait status is background work that the command left unfinished."""
+        code, age = os.waitstatus_to_exitcode(status), clock() - self._exited_at
+        is_helper = age < TIDY_S and (-code in _TIDYING or code - 128 in _TIDYING)
+        return code != 0 and age >= 0 and not is_helper
+
+    def _report(self, kind: Report, pid: int = 0, status: int = 0) -> None:
+        report = _REPORT.pack(kind, pid, status)
+        if report not in self._unsent:
+            self._unsent.append(report)
+        self._has_news = True
+
+    def _flush(self) -> bool:
+        """Sends the reports that fit into the pipe, wakes the parent, and returns whether all have been sent."""
+        with contextlib.suppress(BlockingIOError, BrokenPipeError):
+            while self._unsent:
+                os.write(self._reports, self._unsent[0])
+                del self._unsent[0]
+        if self._has_news:
+            self._has_news = False
+            try_signal(os.kill, self._parent, signal.SIGCHLD)
+        return not self._unsent
+
+
+def _next_change() -> tuple[int, int, int] | None:
+    """Returns the ID, the session and the wait status of a child that has exited or stopped, without blocking."""
+    if not kernel.IS_LINUX:  # The command is the only child.
+        pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
+        return (pid, 0, status) if pid else None
+    while child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT):
+        session = os.getsid(child.si_pid)  # This works only until it is reaped.
+        pid, status = os.waitpid(child.si_pid, os.WNOHANG | os.WUNTRACED)
+        if pid:
+            return pid, session, status
+    return None

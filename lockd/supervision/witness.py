@@ -1,0 +1,78 @@
+"""Reports the stopping signals that are sent to a command's process group, such as the SIGINT of Ctrl-C.
+
+The supervisor is not in that group, so it would not know that a command which then exits with 0 was told to stop. The
+witness is a member of the group that does nothing but wait for those signals.
+"""
+
+import contextlib
+import os
+import signal
+import struct
+from typing import NamedTuple
+
+from lockd.supervision import kernel
+
+STOPPING = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGXCPU})
+"""Work that gets one of these signals has been told to stop."""
+
+_DISMISS = signal.SIGPROF
+"""The supervisor ends the witness with this signal. Pending signals with lower numbers are received before it."""
+_SIGHTING = struct.Struct("i??")
+
+
+class Sighting(NamedTuple):
+    """Describes one signal that the group received."""
+
+    number: int
+    is_from_command: bool
+    """Whether the command's own process sent it, as a script does that ends its helpers with `kill 0`."""
+    is_from_outside: bool
+    """Whether a process in another group sent it. A terminal is not a process."""
+
+
+class Witness:
+    """Starts a witness in a process group, and reads its sightings. `pid` is 0 once it has been reaped."""
+
+    def __init__(self, group: int) -> None:
+        self._fd, write_fd = os.pipe()
+        parent = os.getpid()
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        self.pid = os.fork()
+        if self.pid == 0:
+            try:
+                _watch(parent, group, write_fd)
+            finally:  # The parent's code must never run in this process.
+                os._exit(0)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        with contextlib.suppress(OSError):  # The group is gone already.
+            os.setpgid(self.pid, group)
+        os.close(write_fd)
+        os.set_blocking(self._fd, False)
+
+    def sightings(self) -> list[Sighting]:
+        """Returns the new sightings, without blocking."""
+        return [Sighting(*fields) for fields in _SIGHTING.iter_unpack(kernel.read_available(self._fd))]
+
+    def dismiss(self) -> list[Sighting]:
+        """Ends the witness, and returns the last sightings, which include every signal that was sent before."""
+        if self.pid:
+            kernel.signal_until_exit(self.pid, _DISMISS)
+        self.pid, found = 0, self.sightings()
+        os.close(self._fd)
+        return found
+
+
+def _watch(parent: int, group: int, write_fd: int) -> None:
+    kernel.signal_when_parent_dies(signal.SIGKILL)
+    kernel.become_helper(f"witness {parent}", {write_fd})
+    os.set_blocking(write_fd, False)
+    while os.getppid() == parent:
+        number, sender = kernel.wait_for_signal({*STOPPING, _DISMISS})
+        if number == _DISMISS:
+            if sender in (parent, 0):
+                return
+        elif sender != parent:
+            is_from_outside = kernel.group_id(sender) not in (None, group)
+            with contextlib.suppress(BlockingIOError):  # Thousands of sightings are waiting to be read.
+                os.write(write_fd, _SIGHTING.pack(number, sender == group, is_from_outside))
+            os.kill(parent, signal.SIGCHLD)
