@@ -72,3 +72,74 @@ def modes_still_work(wire: Wire, found: dict[str, Any]) -> None:
     assert wire.ask("Convert", token=tokens["converted"], wants=[pb.Want(name="modes/index", mode=pb.SHARED)]).acquired
     assert ("reader", []) in holders("modes/index")
     assert wire.ask("CheckToken", name="stored/ticket", token=tokens["ticket"]).is_current
+
+
+def holds_stay_in_use(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored holds in use are not tickets, and that agents span sessions, if the release had both."""
+    if not (tokens := found.get("in_use")):
+        return
+    assert not wire.ask("TakeOver", token=tokens["right"], ttl_ms=rich.HOURS_MS).acquired
+    closing_the_cycle = wire.ask("Lock", name="in use/left", agent="right", global_agent=True, wait_ms=-1)
+    assert closing_the_cycle.outcome == pb.DEADLOCK
+
+    assert wire.ask("Unlock", token=tokens["right"]).released
+    (successor,) = wire.ask("Get", name="in use/right").holders
+    assert successor.agent == "left"
+    assert not wire.ask("TakeOver", token=successor.token, ttl_ms=rich.HOURS_MS).acquired
+    assert wire.ask("TakeOver", token=successor.token, ttl_ms=rich.HOURS_MS, by_holder=True).acquired
+
+
+def runs_go_on(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored run records, held runs and periodic jobs still take effect, if the release had them."""
+    if tokens := found.get("runs"):
+        _records_decide_what_runs(wire, tokens)
+        _held_run_can_succeed(wire, tokens)
+        _periodic_jobs_go_on(wire, tokens)
+
+
+def _start_run(wire: Wire, name: str, key: str, **fields: Any) -> Any:
+    return wire.ask("Lock", name=name, mode=pb.ONCE, key=key, **fields)
+
+
+def _records_decide_what_runs(wire: Wire, tokens: dict[str, int]) -> None:
+    done = _start_run(wire, "runs/index", rich.DONE_KEY)
+    assert (done.outcome, done.run.token, done.run.attempts, done.run.owner) == (pb.DONE, tokens["done"], 2, "ann")
+    refused = _start_run(wire, "runs/index", "broken", max_attempts=2)
+    assert (refused.outcome, refused.run.token) == (pb.ATTEMPTS_EXHAUSTED, tokens["failed"])
+    assert wire.ask("ForgetRun", name="runs/index", key=rich.DONE_KEY).forgotten
+    for key, attempt in (("broken", 3), ("forgotten", 1), (rich.DONE_KEY, 1)):
+        again = _start_run(wire, "runs/index", key)
+        assert (again.acquired, again.run.attempts) == (True, attempt), key
+        assert wire.ask("Unlock", token=again.token).released
+
+
+def _held_run_can_succeed(wire: Wire, tokens: dict[str, int]) -> None:
+    """Asserts that the success dismisses the waiter with the same key, and that the other waiter then gets the lock."""
+
+    def holders_and_waiters() -> tuple[list[tuple[str, int]], list[str]]:
+        lock = wire.ask("Get", name="runs/build")
+        return [(each.key, each.run_attempt) for each in lock.holders], [each.key for each in lock.waiters]
+
+    assert holders_and_waiters() == ([("v1", 2)], ["v1", "v2"])
+    assert not wire.ask("ForgetRun", name="runs/build", key="v1").forgotten
+    run = wire.ask("Unlock", token=tokens["held"], succeeded=True).run
+    assert (run.key, run.succeeded, run.attempts, run.token) == ("v1", True, 2, tokens["held"])
+    assert holders_and_waiters() == ([("v2", 1)], [])
+    assert _start_run(wire, "runs/build", "v1").outcome == pb.DONE
+
+
+def _periodic_jobs_go_on(wire: Wire, tokens: dict[str, int]) -> None:
+    def jobs() -> dict[str, tuple[int, int]]:
+        """Returns the fencing tokens of each job's last attempt and last success."""
+        listed = wire.ask("ListPeriodicJobs", prefix="runs/").jobs
+        return {job.name: (job.last_attempt.token, job.last_success.token) for job in listed}
+
+    held = tokens["job_held"]
+    assert jobs() == {"runs/backup": (tokens["job_failed"], tokens["job_done"]), "runs/report": (held, 0)}
+    for name in ("runs/backup", "runs/retired"):
+        assert _start_run(wire, name, "2026-03-28/1d", period_ms=rich.DAY_MS).outcome == pb.DONE
+    retry = _start_run(wire, "runs/backup", "2026-03-29/1d", period_ms=rich.DAY_MS)
+    assert retry.run.attempts == 2
+    for token in (retry.token, held):
+        assert wire.ask("Unlock", token=token, succeeded=True).run.succeeded
+    assert jobs() == {"runs/backup": (retry.token, retry.token), "runs/report": (held, held)}

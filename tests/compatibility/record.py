@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from tests.compatibility import data, interfaces, rules, workflows
-from tests.compatibility.released import RELEASES, ROOT, as_released, releases, unpack, unpack_code
+from tests.compatibility.released import NEWEST, RELEASES, as_released, unpack, unpack_code
 from tests.compatibility.running import KINDS, PROGRAMS, node, run
 
 
@@ -19,17 +19,12 @@ def copy_programs(commit: str) -> None:
     """Copies the programs of the latest recorded release for this one, unless it already has some."""
     if any(PROGRAMS.glob(f"{commit}_*")):
         return
-    newest = max(releases(), key=lambda each: int(git("log", "-1", "--format=%ct", each)))
-    for program in PROGRAMS.glob(f"{newest}_*"):
-        copy = PROGRAMS / program.name.replace(newest, commit)
+    for program in PROGRAMS.glob(f"{NEWEST}_*"):
+        copy = PROGRAMS / program.name.replace(NEWEST, commit)
         if program.is_dir():
             shutil.copytree(program, copy)
         else:
-            copy.write_text(program.read_text().replace(newest, commit))
-
-
-def git(*arguments: str) -> str:
-    return subprocess.run(["git", *arguments], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+            copy.write_text(program.read_text().replace(NEWEST, commit))
 
 
 def record_interfaces(commit: str, code: Path, folder: Path) -> None:

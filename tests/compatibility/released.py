@@ -15,6 +15,9 @@ RELEASES = Path(__file__).with_name("releases")
 
 CODE = ("lockd", "pyclient", "pyproject.toml")
 
+NEWEST = "fbe5396d"
+"""The commit of the latest recorded release."""
+
 SUPERSEDED = {"c82624f": "ba8620c"}
 """Maps a release to a later one with the same store format, machine version and protocols.
 

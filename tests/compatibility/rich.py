@@ -9,11 +9,13 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
+from lockd.machine.versions import HOLDERS, RUNS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
 
 HOURS_MS = 12 * 3_600_000
+DAY_MS = 24 * 3_600_000
 NOT_AFTER_MS = 240_000
 DELAY_MS = 60_000
 
@@ -21,6 +23,7 @@ URI = "https://example.org/Bücher/東京?from=a%20b&to=ж#§1"
 DELAYED = "after/a break"
 BY_NAME = "as the Go lockd does"
 FREE = "never locked"
+DONE_KEY = "sha256:9f86 für 東京"
 SECRET, REVOKED = ("lockd_" + 3 * word for word in ("a-stored-token", "a-revoked-token"))
 """The secrets of two access tokens that are created if the cluster uses tokens. The second is then revoked."""
 
@@ -106,8 +109,13 @@ def fill(wire: Wire) -> dict[str, Any]:
         if wire.metadata:
             ask("SetQuota", identity="stored", sessions=0)
 
-    modes = {"modes": _fill_modes(filling)} if knows(wire, "ListSizes") else {}
-    return modes | {
+    features = {"modes": _fill_modes(filling)} if knows(wire, "ListSizes") else {}
+    version = wire.ask("Status").version_in_force
+    if version >= HOLDERS:
+        features["in_use"] = _fill_holds_in_use(filling)
+    if version >= RUNS:
+        features["runs"] = _fill_runs(filling)
+    return features | {
         "open_sessions": [first, second],
         "repeated": [
             {"method": method, "request": as_json(request), "answer": plain(wire.ask(method, request))}
@@ -149,6 +157,57 @@ def _fill_modes(filling: Filling) -> dict[str, int]:
     wait("modes/db/a", session_id=session, agent="writer")
     wait("modes/files/", mode=pb.EXCLUSIVE_TREE, session_id=session, agent="mover")
     wait("modes/index", mode=pb.SHARED, session_id=session, agent="reader")
+    return tokens
+
+
+def _fill_holds_in_use(filling: Filling) -> dict[str, int]:
+    """Creates the state of machine version 7, and returns the fencing tokens of its holds.
+
+    The agent "left" holds a lock in one session and waits in another, for a lock that the agent "right" holds.
+    """
+    first, second = (filling.ask("OpenSession", ttl_ms=HOURS_MS, owner="agents").session_id for _ in range(2))
+    marks: dict[str, Any] = {"in_use": True, "global_agent": True}
+    tokens = {
+        "left": filling.lock("in use/left", session_id=first, agent="left", **marks),
+        "right": filling.lock("in use/right", ttl_ms=HOURS_MS, agent="right", **marks),
+    }
+    filling.wait("in use/right", session_id=second, agent="left", **marks)
+    return tokens
+
+
+def _fill_runs(filling: Filling) -> dict[str, int]:
+    """Creates the state of machine version 8, and returns the fencing tokens of the runs' last attempts."""
+    session = filling.ask("OpenSession", ttl_ms=HOURS_MS, owner="builders").session_id
+
+    def begin(name: str, key: str, **fields: Any) -> int:
+        answer = filling.ask("Lock", name=name, mode=pb.ONCE, key=key, owner="ann", in_use=True, **fields)
+        assert answer.acquired, answer
+        return int(answer.token)
+
+    def attempt(name: str, key: str, *, succeeds: bool, **fields: Any) -> int:
+        token = begin(name, key, ttl_ms=HOURS_MS, **fields)
+        assert filling.ask("Unlock", token=token, succeeded=succeeds).released
+        return token
+
+    for name, key in (("runs/index", DONE_KEY), ("runs/index", "broken"), ("runs/build", "v1")):
+        attempt(name, key, succeeds=False)
+    tokens = {
+        "done": attempt("runs/index", DONE_KEY, succeeds=True, keep_ms=90 * DAY_MS),
+        "failed": attempt("runs/index", "broken", succeeds=False),
+        "held": begin("runs/build", "v1", session_id=session, agent="builder"),
+        "job_done": attempt("runs/backup", "2026-03-28/1d", succeeds=True, period_ms=DAY_MS),
+        "job_failed": attempt("runs/backup", "2026-03-29/1d", succeeds=False, period_ms=DAY_MS),
+        "job_held": begin("runs/report", "2026-03-23/7d", ttl_ms=HOURS_MS, period_ms=7 * DAY_MS),
+    }
+    for key in ("v1", "v2"):  # The second waiter reserves a record, which is stored but not listed.
+        filling.wait("runs/build", mode=pb.ONCE, key=key, session_id=session, agent=f"waits for {key}")
+
+    attempt("runs/index", "forgotten", succeeds=True)
+    attempt("runs/retired", "2026-03-28/1d", succeeds=True, period_ms=DAY_MS)
+    assert filling.ask("ForgetRun", name="runs/index", key="forgotten").forgotten
+    assert filling.ask("ForgetRun", name="runs/retired", job=True).forgotten
+    assert filling.ask("Lock", name="runs/index", mode=pb.ONCE, key=DONE_KEY).outcome == pb.DONE
+    filling.ask("SetQuota", prefix="runs/", runs=20)
     return tokens
 
 

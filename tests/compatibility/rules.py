@@ -14,7 +14,7 @@ import struct
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
@@ -90,17 +90,19 @@ def write(file: Path) -> None:
 
 def _a_run(seed: int) -> Sequence[tuple[c.Entry, int]]:
     """Returns the random entries, with their terms, that the release's own tests feed to the machine and its model."""
-    from tests.machine.comparison import Comparison, small_bounds
+    from tests.machine import comparison
 
     entries: list[tuple[c.Entry, int]] = []
+    has_keys = seed % 3 == 0 and hasattr(comparison, "ComparisonWithRuns")
+    kind: Any = comparison.ComparisonWithRuns if has_keys else comparison.Comparison
 
-    class Noted(Comparison):
+    class Noted(kind):  # type: ignore[misc]  # The base class depends on the release.
         def apply(self, entry, append_term):
             entries.append((entry, append_term))
             return super().apply(entry, append_term)
 
     rng = random.Random(seed)
-    with small_bounds():
+    with comparison.small_bounds():
         noted = Noted(rng.choice)
         noted.begin()
         steps = STEPS + ["contend"] * 40 if seed % 2 and hasattr(noted, "contend") else STEPS
@@ -112,7 +114,9 @@ def _a_run(seed: int) -> Sequence[tuple[c.Entry, int]]:
 def _encoded(entry: c.Entry) -> bytes:
     if isinstance(entry, c.BeginEpoch):
         return codec.encode_begin(entry.epoch, VERSION)
-    return codec.encode_batch(entry.epoch, entry.stamp_ms, [codec.encode_command(each) for each in entry.commands])
+    commands = [codec.encode_command(each) for each in entry.commands]
+    wall_clock = [entry.wall_ms] if getattr(entry, "wall_ms", 0) else []  # Older releases do not take this argument.
+    return codec.encode_batch(entry.epoch, entry.stamp_ms, commands, *wall_clock)
 
 
 if __name__ == "__main__":

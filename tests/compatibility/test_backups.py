@@ -9,10 +9,12 @@ from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import BACKUPS, cluster_for, wire_to
 from tests.compatibility.data_checks import (
+    holds_stay_in_use,
     leases_go_on,
     modes_still_work,
     queues_move_on,
     requests_still_act_once,
+    runs_go_on,
     tokens_rise,
 )
 from tests.compatibility.wire import everything
@@ -39,6 +41,8 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
             tokens_rise(wire, found)
             queues_move_on(wire)
             modes_still_work(wire, found)
+            holds_stay_in_use(wire, found)
+            runs_go_on(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
             if "modes" in found:  # This access token is the ticket's heir.

@@ -1,5 +1,6 @@
 """Today's nodes find everything in the data directories that a release left."""
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -9,15 +10,17 @@ import pytest
 from lockd.machine import transaction
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility import rich, rules
-from tests.compatibility.data import KINDS, Kept, cluster_for, histories, wire_to
+from tests.compatibility.data import BACKUPS, KINDS, Kept, cluster_for, histories, wire_to
 from tests.compatibility.data_checks import (
+    holds_stay_in_use,
     leases_go_on,
     modes_still_work,
     queues_move_on,
     requests_still_act_once,
+    runs_go_on,
     tokens_rise,
 )
-from tests.compatibility.released import RELEASES, stored_releases
+from tests.compatibility.released import NEWEST, RELEASES, stored_releases
 from tests.compatibility.wire import Wire, everything
 
 pytestmark = pytest.mark.slow
@@ -44,6 +47,8 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
             tokens_rise(wire, found)
             queues_move_on(wire)
             modes_still_work(wire, found)
+            holds_stay_in_use(wire, found)
+            runs_go_on(wire, found)
             ids_are_not_used_again(wire, found)
         if "tokens" in found["state"]:
             with wire_to(cluster, leader, rich.SECRET) as wire:
@@ -69,6 +74,15 @@ def test_replaying_the_raft_log_of_an_earlier_release_gives_the_same_state_chang
     )
     monkeypatch.setattr(transaction, "RECORD_KEEP_MS", 299_999)
     assert rules.first_difference(log) is not None, "a changed rule is not seen"
+
+
+def test_recordings_of_the_newest_release_contain_every_optional_kind_of_state():
+    """The checks skip the state that a recording lacks, so they would pass if it had been left out by mistake."""
+    backup = json.loads((BACKUPS / f"{NEWEST}.json").read_text())
+    for found in (backup, *(Kept(NEWEST, kind).found() for kind in KINDS)):
+        assert found.keys() >= {"modes", "in_use", "runs"}
+        assert all(found["state"][listing] for listing in ("sizes", "quotas", "runs", "jobs"))
+        assert any(run.get("held") for run in found["state"]["runs"])
 
 
 def ids_are_not_used_again(wire: Wire, found: dict[str, Any]) -> None:

@@ -47,12 +47,15 @@ def test_queued_unique_task_keeps_duplicates_out_until_it_has_run(upgraded):
     task = export_task(cluster.nodes[1].endpoint, lambda *arguments: runs.append(arguments))
     with get_client(task.app) as client, task.app.connection_for_read() as connection:
         channel = connection.default_channel
+        channel.queue_declare(QUEUE)
+        channel._put(QUEUE, found["queued_task"])  # A sender that finds the queue empty would send the message again.
         (marker,) = client.list("celery/")
         assert marker.token == int(headers["lockd_ticket"])
         assert task.delay(*ARGUMENTS).id == headers["id"]
+        queued = channel.basic_get(QUEUE, no_ack=True)
         assert channel.basic_get(QUEUE, no_ack=True) is None
 
-        Request(channel.message_to_python(found["queued_task"]), app=task.app).execute()
+        Request(queued, app=task.app).execute()
         assert runs == [ARGUMENTS]
         assert task.AsyncResult(headers["id"]).successful()
         assert list(client.list("celery/")) == []

@@ -9,16 +9,16 @@ from lockd.machine.constants import VERSION
 from lockd.machine.versions import MEMBERS
 from tests.cli.command import run
 from tests.compatibility.data import Kept, cluster_for
-from tests.compatibility.released import as_released
+from tests.compatibility.released import NEWEST, as_released
 from tests.integration.checks import held_through
 from tests.integration.scenarios import take
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.load import LoadProcesses
-from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
+from tests.support.workloads import SHARED, STEADY_PROCESSES, steady, steady_interval_s
 
-COMMITS = ("aaf61ce", "ba60fd5")
-"""The releases to upgrade from: the first one, and the last without quotas. `make trial` covers the latest one."""
+COMMITS = ("aaf61ce", "ba60fd5", NEWEST)
+"""The releases to upgrade from: the first one, the last without quotas, and the newest. `make trial` covers another."""
 
 LOCKS_PER_SECOND = 60
 HELD = 100
@@ -68,13 +68,15 @@ class Upgrade:
 def test_rolling_upgrade_and_downgrade_under_load_keep_all_locks(
     commit: str, tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:
-    code, released = code_of(commit), {1, 2, 3}
+    code, released, kept = code_of(commit), {1, 2, 3}, Kept(commit, "three-nodes")
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
-        Kept(commit, "three-nodes").unpack(cluster)
+        kept.unpack(cluster)
         cluster.start()
         stored = held_through(cluster, cluster.wait_until_healthy())
         assert stored
         with cluster.client() as client:
+            if "quotas" in kept.found()["state"]:
+                assert client.remove_quota(prefix=SHARED)  # The stored holds use it up, and the load needs that prefix.
             held = take(client, [f"before/{number}" for number in range(HELD)])
         environments = cluster.client_environments(STEADY_PROCESSES)
         with LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_SECOND)) as load:

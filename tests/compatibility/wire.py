@@ -14,7 +14,7 @@ from lockd_client.proto import lockd_pb2 as pb
 
 CALL_S = 60.0
 
-PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness"}
+PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness", "overdue"}
 """The fields that depend on the time of the call, and are therefore left out of comparisons."""
 
 ADDED = {"arrival"}
@@ -101,6 +101,8 @@ def everything(wire: Wire, delayed: Iterable[str]) -> dict[str, Any]:
         found["sizes"] = sizes
     if knows(wire, "ListQuotas") and (quotas := [*map(plain, wire.ask("ListQuotas").quotas)]):
         found["quotas"] = quotas
+    if knows(wire, "ListRuns") and (runs := list(pages("ListRuns", "runs"))):
+        found |= {"runs": runs, "jobs": list(pages("ListPeriodicJobs", "jobs"))}
     return found
 
 
