@@ -84,7 +84,7 @@ def holds_stay_in_use(wire: Wire, found: dict[str, Any]) -> None:
 
     assert wire.ask("Unlock", token=tokens["right"]).released
     (successor,) = wire.ask("Get", name="in use/right").holders
-    assert successor.agent == "left"
+    assert (successor.agent, successor.in_use) == ("left", True)
     assert not wire.ask("TakeOver", token=successor.token, ttl_ms=rich.HOURS_MS).acquired
     assert wire.ask("TakeOver", token=successor.token, ttl_ms=rich.HOURS_MS, by_holder=True).acquired
 
