@@ -192,7 +192,8 @@ class Child:
         """
         if self.code is not None:  # The group may be gone, and its ID may have been reused.
             return False not in [try_signal(os.kill, process.pid, number) for process in self.tracked()]
-        return try_signal(os.killpg, self.pid, number)
+        try_signal(os.killpg, self.pid, number)
+        return try_signal(os.kill, self.pid, 0)  # The group's answer may be that of the witness alone.
 
     def signal_command(self, number: int) -> bool:
         """Sends a signal to the command alone or, once it has exited, to the processes that it has left behind."""

@@ -1,6 +1,7 @@
 """Starts and observes `lockd run` and its commands."""
 
 import os
+import signal
 import sys
 
 import psutil
@@ -18,6 +19,11 @@ ENDLESS = "while :; do sleep 0.05; done"
 
 RENEWS_OFTEN = f"from lockd_client._core import leases; leases.RENEWALS_PER_TTL = {LONG_TTL_S}; {MAIN}"
 """A program that runs `lockd`, and renews a lease of LONG_TTL_S every second."""
+
+
+def ended_by(number: int) -> int:
+    """Returns the `returncode` of a `lockd run` that a signal has ended. It dies of SIGINT, so that scripts stop too."""
+    return -number if number == signal.SIGINT else 128 + number
 
 
 def is_alive(pid: int) -> bool:

@@ -232,6 +232,8 @@ def test_break_prints_its_outcome_as_json(node: FakeNode) -> None:
         "released": True,
         "outcome": "RELEASED",
         "holders": [],
+        "confirmed": None,
+        "may_run_for": 0,
     }
 
 

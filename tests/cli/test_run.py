@@ -12,7 +12,7 @@ import pytest
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import NOWHERE, Process, Started, run
-from tests.cli.running import ENDLESS, is_alive, on_a_terminal, quoted, renewing_run, shell
+from tests.cli.running import ENDLESS, ended_by, is_alive, on_a_terminal, quoted, renewing_run, shell
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -144,7 +144,7 @@ def test_signals_are_forwarded_to_the_command_and_its_children(node: FakeNode, n
     with starts(node, f"sh -c 'echo; {ENDLESS}'; exit 3") as process:
         assert process.line() == "\n"  # before it runs, the inner shell is a copy of the outer one, and loses signals
         process.popen.send_signal(number)
-        assert process.popen.wait(TIMEOUT_S) == 128 + number
+        assert process.popen.wait(TIMEOUT_S) == ended_by(number)
         eventually(lambda: not node.holds)
 
 
@@ -162,7 +162,8 @@ def test_interrupted_wait_leaves_the_queue_and_skips_the_command(node: FakeNode,
             eventually(lambda: node.state.waiters)
             process.popen.send_signal(number)
             stdout, stderr = process.popen.communicate(timeout=TIMEOUT_S)
-            assert (process.popen.returncode, stdout, stderr.strip()) == (130, "", "lockd: interrupted")
+            code = -number if number == signal.SIGINT else 130
+            assert (process.popen.returncode, stdout, stderr.strip()) == (code, "", "lockd: interrupted")
         eventually(lambda: not node.state.waiters)
 
 
@@ -271,7 +272,7 @@ def test_ctrl_c_ends_the_command_under_lockd_run(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run(f"echo ready; {ENDLESS}")) as terminal:
         terminal.sees("ready")
         terminal.type("\x03")
-        assert terminal.ends_with() == 130
+        assert terminal.ends_with() == -signal.SIGINT
     eventually(lambda: not node.holds)
 
 

@@ -250,10 +250,10 @@ def test_invalid_executable_exits_126_without_a_usable_stderr(node: FakeNode, tm
 # ---- a signal between the grant and the command's beginning
 
 
-def ran_nothing(node: FakeNode, process: Started) -> None:
+def ran_nothing(node: FakeNode, process: Started, expected: int = 130) -> None:
     """Asserts that the command did not run, and that the lock was granted and released again."""
     code, stdout, stderr = process.end()
-    assert (code, stdout, stderr.strip()) == (130, "", "lockd: interrupted")
+    assert (code, stdout, stderr.strip()) == (expected, "", "lockd: interrupted")
     assert node.state.last_token
     eventually(lambda: not node.holds)
 
@@ -265,7 +265,7 @@ def test_signal_while_the_grant_is_in_flight_skips_the_command(node: FakeNode, n
     node.after.append(lambda _context: process_of_it.get().send_signal(number))
     with Started(node, *lockd_run("echo ran")) as process:
         process_of_it.put(process.popen)
-        ran_nothing(node, process)
+        ran_nothing(node, process, -number if number == signal.SIGINT else 130)
 
 
 SIGNALLED_AT = """

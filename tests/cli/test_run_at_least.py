@@ -9,7 +9,7 @@ import pytest
 from lockd.testing import InProcessLockd
 from lockd_client import Holder, LockdClient
 from tests.cli.command import Process
-from tests.cli.running import ENDLESS
+from tests.cli.running import ENDLESS, ended_by
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S
 
@@ -61,7 +61,7 @@ def test_run_with_a_minimum_hold_time_keeps_the_lock_if_the_job_is_interrupted(
     with runs(lockd_server, "--at-least", "50", "job", "--", "sh", "-c", f"echo; {ENDLESS}") as process:
         process.line()
         process.popen.send_signal(number)
-        assert process.end()[0] == 128 + number
+        assert process.end()[0] == ended_by(number)
     assert hold(lockd_client)
 
 

@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from tests.cli.command import Started
-from tests.cli.running import lockd_run, on_a_terminal, renewing_run, renews_from_now_on, run_of
+from tests.cli.running import ended_by, lockd_run, on_a_terminal, renewing_run, renews_from_now_on, run_of
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.processes import has_ended
@@ -111,7 +111,7 @@ def test_signal_to_lockd_run_ends_the_commands_background_processes(
     with Started(node, *lockd_run(f"({UNTIL_TOLD}) &")) as process:
         says_what_it_waits_for(process)
         process.popen.send_signal(number)
-        assert process.end() == (128 + number, "", "")
+        assert process.end() == (ended_by(number), "", "")
     assert not node.holds
 
 
@@ -119,7 +119,7 @@ def test_ctrl_c_ends_background_processes(node: FakeNode, end: Path) -> None:
     with on_a_terminal(node, "env", f"END={end}", *lockd_run(f"({UNTIL_TOLD}) &")) as terminal:
         terminal.sees("Ctrl-C stops")
         terminal.type("\x03")
-        assert terminal.ends_with() == 130
+        assert terminal.ends_with() == -signal.SIGINT
     assert not node.holds
 
 

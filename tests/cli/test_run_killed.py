@@ -64,5 +64,6 @@ def test_if_the_watchdog_is_killed_the_command_dies_and_the_lock_is_released(
 ) -> None:
     process = sh.start(f"exec lockd run a -- {WORK} command")
     os.kill(worker(sh, "command").ppid(), signal.SIGKILL)
-    assert finish(process) == (128 + signal.SIGKILL, "", "")
+    code, _, stderr = finish(process)
+    assert (code, stderr.endswith("the watchdog of sh was killed, so sh was killed too\n")) == (137, True)
     assert not lockd_client.is_locked("a")

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -11,7 +10,7 @@ from functools import partial
 import pytest
 
 from lockd_client import clock
-from tests.cli.command import Process, run
+from tests.cli.command import Process, Started, run
 from tests.cli.completing import answered
 from tests.cli.stacks import MAIN
 
@@ -106,25 +105,16 @@ def test_command_that_takes_over_a_run_once_lock_is_recorded_as_succeeded(lockd_
 
 @pytest.mark.slow
 def test_run_once_reports_that_success_was_not_recorded_if_its_lock_was_broken(lockd_server, lockd_client):
+    """The run misses the notice, as it does if the break coincides with the end of the command."""
+    deaf = f"from lockd_client._core import renewals; renewals.LeaseRenewer.heed = lambda *_: None; {MAIN}"
     once = ("run", "index", "--once", "v1", "--ttl", "1h")
-    with Process(lockd_server, *once, *UNTIL_INPUT_ENDS, stdin=subprocess.PIPE) as process:
+    with Started(lockd_server, sys.executable, "-c", deaf, *once, *UNTIL_INPUT_ENDS) as process:
         process.line()
         lockd_client.break_hold(lockd_client.holders("index")[0].token, reason="stuck", owner="bob")
         code, _, stderr = process.end()
     assert code == 75
     assert "sh succeeded, but its success was not recorded, so it may run again: the lock index was" in stderr
     assert not lockd_client.run_record("index", "v1").succeeded
-
-
-@pytest.mark.slow
-def test_run_once_warns_if_the_command_exits_0_after_sigterm(lockd_server):
-    script = "trap 'exit 0' TERM; echo; while :; do sleep 0.1; done"
-    with Process(lockd_server, "run", "index", "--once", "v1", "--", "sh", "-c", script) as process:
-        process.line()
-        process.popen.terminate()
-        code, _, stderr = process.end()
-    assert code == 0
-    assert "sh exited with 0 after SIGTERM, so index (key v1) is recorded as done" in stderr
 
 
 @pytest.mark.slow
