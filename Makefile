@@ -106,6 +106,10 @@ integration: $(STAMP)  ## crash, pause and restart real nodes, and print figures
 losses: $(STAMP)  ## check that 100 paused and 100 disconnected holders notice their loss in time; ARGS: --runs N
 	@$(BIN)/python -m tests.integration.losses $(ARGS)
 
+.PHONY: holders
+holders: $(STAMP)  ## check each kind of holder under each failure for overlap and false success; ARGS: --holder NAME --failure GLOB --seed N
+	@$(BIN)/python -m tests.holders.run $(ARGS)
+
 .PHONY: one-build
 one-build: $(STAMP)  ## check that 2,000 callers get one build while builders and the leader die; ARGS: --callers N
 	@$(BIN)/python -m tests.integration.one_build $(ARGS)
