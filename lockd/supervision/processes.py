@@ -3,6 +3,7 @@
 import os
 from collections import defaultdict
 from collections.abc import Iterator, Sequence, Set
+from functools import cache
 from typing import NamedTuple
 
 from lockd.escape import escaped
@@ -63,7 +64,7 @@ def descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
     The processes in `except_groups` are skipped, together with their descendants.
     """
     children = defaultdict(list)
-    for process in _all():
+    for process in _possible_descendants():
         children[process.parent].append(process)
     found: list[Process] = []
     parents = [os.getpid()]
@@ -104,8 +105,41 @@ def title_area() -> tuple[int, int]:
 def _all() -> Iterator[Process]:
     if not can_list():
         return iter(())
-    found = filter(None, (_read(int(name)) for name in os.listdir("/proc") if name.isdecimal()))
+    found = filter(None, map(_read, _pids()))
     return _translated(list(found), depth) if (depth := _depth()) else found
+
+
+def _pids() -> list[int]:
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+
+
+def _possible_descendants() -> Iterator[Process]:
+    """Returns all processes except those of unrelated sessions, which are most of the processes of a busy host.
+
+    A descendant is in our session or in one that a descendant has started. Asking for a process's session takes a
+    fraction of the time of reading its file, and this scan stands between a deadline and the kill.
+    """
+    if not can_list() or _depth():
+        return _all()
+    own, own_session, read = os.getpid(), os.getsid(0), cache(_read)
+
+    @cache
+    def may_be_related(session: int) -> bool:
+        if session == own_session:
+            return True
+        ancestor, seen = session, {0, own}  # Kernel threads are in session 0.
+        while ancestor not in seen and (process := read(ancestor)):
+            seen.add(ancestor)
+            ancestor = process.parent
+        return ancestor != 0  # A process that is gone or hidden rules nothing out.
+
+    def session_of(pid: int) -> int:
+        try:
+            return os.getsid(pid)
+        except OSError:
+            return own_session
+
+    return filter(None, (read(pid) for pid in _pids() if may_be_related(session_of(pid))))
 
 
 def _depth() -> int:
@@ -150,14 +184,16 @@ def _read(pid: int) -> Process | None:
     if not fields:
         return None
     state, parent, group, session = fields[:4]
+    if state == "Z" and int(fields[17]) > 1:  # Only its main thread has exited.
+        state = "R"
     return Process(pid, name, state, int(parent), int(group), int(session))
 
 
 def _stat(process: str) -> tuple[str, list[str]]:
     """Returns a process's name and the later fields of its `stat` file. There are no fields if it has exited."""
     try:
-        with open(f"/proc/{process}/stat", encoding="utf-8", errors="replace") as file:
-            text = file.read()
+        with open(f"/proc/{process}/stat", "rb", buffering=0) as file:
+            text = file.read(4096).decode(errors="replace")
     except OSError:
         return "", []
     name, _, rest = text.partition("(")[2].rpartition(")")

@@ -28,7 +28,7 @@ OUTPUT_MAX = 64 * 1024
 """This many bytes are kept from the end of each output stream."""
 GRACE_S = 5.0
 """The time between SIGTERM and SIGKILL, unless the deadline comes first."""
-TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.2
+TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.4
 """Each signal is sent at least this long before the deadline."""
 
 _LEASE_ENDS = "the service was paused or could not reach lockd"

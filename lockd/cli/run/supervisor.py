@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 CONFIRM_S = 0.5
 """If the lock is being broken, the command is killed at least this long before the cluster stops waiting for it."""
+MARGIN_DIVISOR, MARGIN_MAX_S = 20, 1.0
+"""SIGKILL comes this fraction of the TTL before the lease expires, because finding all processes takes time."""
 KILL_WAIT_S = 5.0
 """The supervisor waits this long for killed processes to disappear."""
 STOP_WAIT_S = 1.0
@@ -68,9 +70,9 @@ class Termination(NamedTuple):
 class Supervisor:
     """Watches a running command together with the lock that it runs under.
 
-    The command gets SIGTERM `grace` seconds before the lease expires. If someone breaks the lock, it gets SIGTERM at
-    once, and SIGKILL after `break_grace` seconds. With `waits_for_background`, the lock is also kept until the
-    command's background processes have exited, except daemons.
+    The command gets SIGKILL shortly before the lease expires, and SIGTERM `grace` seconds before that. If someone
+    breaks the lock, it gets SIGTERM at once, and SIGKILL after `break_grace` seconds. With `waits_for_background`, the
+    lock is also kept until the command's background processes have exited, except daemons.
     """
 
     child: Child
@@ -125,7 +127,7 @@ class Supervisor:
     def _time_left(self) -> float:
         """Returns the seconds until the command must be dead."""
         if (to_stop := self.lock._holding.time_to_stop()) is None:
-            return self.lock.remaining()
+            return self.lock.remaining() - min(MARGIN_MAX_S, self.lock._holding.wants.ttl / MARGIN_DIVISOR)
         return min(to_stop - CONFIRM_S, (self._break_ends or math.inf) - clock())
 
     def _note_termination(self) -> None:
@@ -285,7 +287,7 @@ class Supervisor:
                 self._report_stop()
             else:
                 self.signals.cancel_stop()
-        if self.lock.remaining() > 0:
+        if self._time_left() > 0:
             self.child.resume()
 
     def _report_stop(self) -> None:

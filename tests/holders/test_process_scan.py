@@ -1,0 +1,68 @@
+"""Tests the scan of /proc with which a supervisor finds its command's processes."""
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from unittest.mock import Mock, call
+
+import psutil
+import pytest
+
+from lockd.supervision import processes
+from tests.support.eventually import eventually
+
+pytestmark = pytest.mark.linux
+
+LEADER = "sleep 600 & echo $$ $!; wait"
+
+
+@pytest.fixture
+def start() -> Iterator[Callable[..., list[int]]]:
+    """Provides a function that runs a script and returns the IDs that it prints. Those are killed afterwards."""
+    scripts, named = [], []
+
+    def run(script: str, *arguments: str) -> list[int]:
+        scripts.append(process := subprocess.Popen(["sh", "-c", script, *arguments], stdout=subprocess.PIPE))
+        assert process.stdout
+        pids = [int(word) for word in process.stdout.readline().split()]
+        named.extend(map(psutil.Process, pids))
+        return pids
+
+    yield run
+    for process in named:
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+    for script in scripts:
+        with script:
+            script.kill()
+
+
+def found() -> set[int]:
+    return {process.pid for process in processes.descendants()}
+
+
+def test_scan_finds_the_members_of_a_session_that_was_started_in_another_session(start):
+    assert set(start('setsid --wait sh -c \'setsid --wait sh -c "$0"; :\' "$0"', LEADER)) <= found()
+
+
+def test_scan_does_not_read_the_members_of_unrelated_sessions(start, monkeypatch):
+    """The scan stands between the deadline and the kill, so the other processes of a busy host must not slow it."""
+    leader, member = start('setsid --fork sh -c "$0"', LEADER)
+    eventually(lambda: psutil.Process() not in psutil.Process(leader).parents())
+    monkeypatch.setattr(processes, "_stat", stat := Mock(wraps=processes._stat))
+    assert not {leader, member} & found()
+    assert call(str(leader)) in stat.call_args_list
+    assert call(str(member)) not in stat.call_args_list
+
+
+def test_process_whose_main_thread_has_exited_counts_as_alive_while_another_thread_runs(start):
+    program = """
+import ctypes, os, threading
+threading.Thread(target=threading.Event().wait).start()
+print(os.getpid(), flush=True)
+ctypes.CDLL(None).pthread_exit(None)
+"""
+    (pid,) = start('exec "$0" -c "$1"', sys.executable, program)
+    eventually(lambda: psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
+    assert pid in found()
