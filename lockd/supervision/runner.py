@@ -3,7 +3,7 @@
 The service runs `main()` in a new process. It writes one line of JSON with `command`, `environment`, `input` and
 `deadline` to standard input, and then keeps sending further deadlines, one on each line. A deadline is the time on
 `kernel.clock()` at which someone else may get the job's locks. The command is killed by then, even if the service is
-paused. It is also terminated when the input ends, as it does if the service dies.
+paused. It is also terminated on a stopping signal, and when the input ends, as it does if the service dies.
 
 The result is one line of JSON with `status`, the tails of `stdout` and `stderr`, and the `leftovers` that were killed.
 It has `error` instead if the command could not be started or supervised, or `interrupted` if it was not allowed to

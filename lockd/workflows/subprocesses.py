@@ -70,14 +70,10 @@ def run(
         )
         try:
             _send(process, json.dumps(request).encode() + b"\n")
-            wait = _POLL_MIN_S
             with _extending_deadline(process, deadline):
-                while process.poll() is None:
-                    process.send_signal(signal.SIGCONT)  # a stopped supervisor would hold the job up for ever
-                    pause(wait)
-                    wait = min(wait * 1.5, _POLL_MAX_S)
+                _wait(process, pause)
         finally:
-            _terminate(process)
+            _clean_up(process)
         result.seek(0)
         return _parse_result(result.read(), command[0])
 
@@ -111,15 +107,29 @@ def _send(process: "subprocess.Popen[bytes]", data: bytes) -> None:
         process.stdin.flush()
 
 
-def _terminate(process: "subprocess.Popen[bytes]") -> None:
+def _wait(process: "subprocess.Popen[bytes]", pause: Callable[[float], object]) -> None:
+    """Waits for the supervisor to exit. If `pause` raises, it first has the supervisor terminate the command.
+
+    The supervisor's input stays open meanwhile, because a break can still bring the deadline forward.
+    """
+    wait = _POLL_MIN_S
+    try:
+        while process.poll() is None:
+            process.send_signal(signal.SIGCONT)  # a stopped supervisor would hold the job up for ever
+            pause(wait)
+            wait = min(wait * 1.5, _POLL_MAX_S)
+    finally:
+        process.terminate()
+        process.send_signal(signal.SIGCONT)
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(runner.GRACE_S * 2)
+
+
+def _clean_up(process: "subprocess.Popen[bytes]") -> None:
     assert process.stdin
+    process.kill()
     with suppress(BrokenPipeError):
         process.stdin.close()
-    process.send_signal(signal.SIGCONT)
-    try:
-        process.wait(runner.GRACE_S * 2)
-    except subprocess.TimeoutExpired:
-        process.kill()
     if process.wait():
         _end_session(process.pid)
 

@@ -175,3 +175,23 @@ def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_report
     with pytest.raises(Failed, match="killed from outside"):
         run(f"timeout 1000 sleep 1000 & echo $! > {file}; wait", pause)
     assert not is_alive(int(file.read_text()))
+
+
+def test_job_subprocess_that_is_being_terminated_is_killed_when_its_lease_is_cut_short(tmp_path, monkeypatch):
+    """A break stops the job and shortens its lease. The grace period is endless, so only that can cause SIGKILL."""
+    patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['GRACE_S'] = 1e9; main()")
+    monkeypatch.setattr(subprocesses, "_SUPERVISOR", patient)
+    started, terminated, cut_short = tmp_path / "started", tmp_path / "terminated", []
+
+    def pause(_seconds: float) -> None:
+        eventually(started.exists)
+        raise Stopped
+
+    def lease_remaining() -> float:
+        cut_short.append(terminated.exists())
+        return 0.0 if cut_short[-1] else TIMEOUT_S
+
+    script = f"trap ': > {terminated}' TERM; : > {started}; {ENDLESS}"
+    with pytest.raises(Stopped):
+        subprocesses.run(["sh", "-c", script], "", {}, pause, lease_remaining)
+    assert cut_short[-1]
