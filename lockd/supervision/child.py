@@ -10,8 +10,8 @@ that has started its own session, or a descendant of one. On Linux this process 
 orphaned descendants. Elsewhere, only the command's process group is known.
 
 su, sudo and `setsid --wait` also run a program in its own session, and wait for it. Such a program cannot be
-distinguished from a daemon whose parent is still running. So both are killed when the lock is lost, and stopped when
-the command is stopped.
+distinguished from a daemon whose parent is still running. So both are killed when the lock is lost, stopped when
+the command is stopped, and tracked once the work has been told to stop.
 """
 
 import contextlib
@@ -168,9 +168,11 @@ class Child:
             os.close(self._write_fd)
         for _ in self._reported_changes(self._watchdog.dismiss()):
             pass  # Only a failure of background work still matters.
-        if self.status is None:  # It died with the watchdog, or exits now that its pipe is closed.
+        if self.status is None:  # The watchdog's exit may have stopped it before it saw its pipe close.
             with contextlib.suppress(ChildProcessError):
-                os.waitpid(self.pid, 0)
+                if not os.waitpid(self.pid, os.WNOHANG)[0]:
+                    os.kill(self.pid, signal.SIGKILL)
+                    os.waitpid(self.pid, 0)
         os.set_blocking(self._started_fd, False)
         self.start_error = kernel.read_available(self._started_fd).decode(errors="replace")
         os.close(self._started_fd)
@@ -200,22 +202,34 @@ class Child:
         return try_signal(os.kill, self.pid, number) if self.code is None else self.signal(number)
 
     def signal_all(self, number: int) -> bool:
-        """Works like `signal()`, but also reaches tracked processes that have left the group, as `timeout` does."""
-        allowed = self.signal(number)
-        if self.code is None and kernel.IS_LINUX:
-            for process in self.tracked():
-                if process.group != self.pid:
-                    try_signal(os.kill, process.pid, number)
-        return allowed
+        """Works like `signal()`, but also reaches other groups of the command's session, such as that of `timeout`."""
+        return self._signal_with(number, lambda process: process.session == os.getsid(0))
 
     def end(self, number: int) -> bool:
         """Sends a signal to everything that must not outlive the lock, and returns false if permission is denied.
 
-        Beyond `signal_all()`, this reaches processes in their own session whose parent is still running. From now on,
-        those are tracked and no longer count as daemons.
+        Beyond `signal_all()`, this reaches the processes that `track_sessions()` finds.
         """
-        self._sessions |= {process.session for process in self._attached()}
-        return self.signal_all(number)
+        self.track_sessions()
+        return self._signal_with(number, lambda _process: True)
+
+    def track_sessions(self) -> None:
+        """Tracks the processes in their own session whose parent is still running, as under su, from now on.
+
+        Call it before a signal ends those parents, because the processes would then count as daemons.
+        """
+        for session in {process.session for process in self._attached()} - self._sessions:
+            self._sessions.add(session)
+            self._watchdog.add_session(session)
+
+    def _signal_with(self, number: int, is_wanted: Callable[[Process], bool]) -> bool:
+        """Works like `signal()`, and also signals the tracked processes of other groups that `is_wanted` accepts."""
+        allowed = self.signal(number)
+        if self.code is None and kernel.IS_LINUX:
+            for process in self.tracked():
+                if process.group != self.pid and is_wanted(process):
+                    try_signal(os.kill, process.pid, number)
+        return allowed
 
     def tracked(self) -> list[Process]:
         """Returns the tracked processes that are still alive, including the command itself."""
@@ -487,7 +501,8 @@ def _detach(parent: int) -> None:
         signal.signal(number, signal.SIG_DFL)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    kernel.signal_when_parent_dies(signal.SIGKILL)
+    # The supervisor then kills it. If it died at once, its children in other sessions would look like daemons.
+    kernel.signal_when_parent_dies(signal.SIGSTOP)
     if os.getppid() != parent:
         os._exit(CANNOT_RUN)
 

@@ -28,8 +28,8 @@ of a parent.
 TIDY_S = 0.3
 """A process that a terminating signal ends this soon after the command is a helper that the command has killed."""
 
-_DEADLINES = struct.Struct("dd")
-"""The supervisor sends the times for SIGTERM and for SIGKILL, on `kernel.clock()`."""
+_ORDER = struct.Struct("ddi")
+"""The supervisor sends the times for SIGTERM and for SIGKILL on `kernel.clock()`, or else a session to kill too."""
 _DISMISSED = -math.inf
 """This deadline tells the watchdog to exit without killing anything."""
 _REPORT = struct.Struct("iii")
@@ -95,9 +95,15 @@ class Watchdog:
         times = terminate_at, kill_at
         if self.pid and not all(map(partial(math.isclose, rel_tol=0, abs_tol=0.005), times, self._sent)):
             with contextlib.suppress(BlockingIOError, BrokenPipeError):
-                os.write(self._deadlines, _DEADLINES.pack(*times))
+                os.write(self._deadlines, _ORDER.pack(*times, 0))
                 self._sent = times
             os.kill(self.pid, signal.SIGCONT)
+
+    def add_session(self, session: int) -> None:
+        """Tells the watchdog that the processes of this session are not daemons. This never blocks."""
+        if self.pid:
+            with contextlib.suppress(BlockingIOError, BrokenPipeError):
+                os.write(self._deadlines, _ORDER.pack(0, 0, session))
 
     def spare_sigterm(self) -> None:
         """Tells the watchdog to send only SIGKILL."""
@@ -110,12 +116,12 @@ class Watchdog:
     def dismiss(self) -> Iterator[tuple[int, int, int]]:
         """Ends the watchdog, and returns its last reports, which cover every process that has exited so far.
 
-        Processes that are left below it keep running, except for the command itself.
+        Processes that are left below it keep running, except that the command itself is stopped.
         """
         self._tripwire.disarm()
         number = signal.SIGCONT
         try:
-            os.write(self._deadlines, _DEADLINES.pack(_DISMISSED, _DISMISSED))
+            os.write(self._deadlines, _ORDER.pack(_DISMISSED, _DISMISSED, 0))
         except (BlockingIOError, BrokenPipeError):
             number = signal.SIGKILL
         if self.pid:
@@ -162,8 +168,7 @@ class _Guard:
             signal.signal(number, lambda _number, _frame: None)
         while os.getppid() == self._parent:
             now = clock()  # It is read first, so that a pause makes the deadlines newer and not older.
-            if data := kernel.read_available(self._deadlines):
-                self._terminate_at, self._kill_at = _DEADLINES.unpack(data[-_DEADLINES.size :])
+            self._read_orders()
             is_finished = not self._reap() and (kernel.IS_LINUX or not self._group_exists())
             if is_finished:
                 self._report(Report.FINISHED)
@@ -172,7 +177,15 @@ class _Guard:
             if (self._flush() and is_finished) or self._kill_at == _DISMISSED:
                 return
             self._sleep()
+        self._read_orders()
         self._kill()
+
+    def _read_orders(self) -> None:
+        for terminate_at, kill_at, session in _ORDER.iter_unpack(kernel.read_available(self._deadlines)):
+            if session:
+                self._sessions.add(session)
+            else:
+                self._terminate_at, self._kill_at = terminate_at, kill_at
 
     def _sleep(self) -> None:
         due = min(self._terminate_at, self._kill_at)
@@ -252,6 +265,8 @@ class _Guard:
                 elif session in self._sessions and not self._has_failure and self._is_failure(status):
                     self._has_failure = True
                     self._report(Report.FAILED, pid, status)
+                if _DISMISSED < min(self._terminate_at, self._kill_at) <= clock():
+                    break  # The work may leave orphans faster than they can be reaped.
         except ChildProcessError:
             return False
         if self._exited_at < math.inf:

@@ -16,7 +16,7 @@ STOPPING = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQU
 """Work that gets one of these signals has been told to stop."""
 
 _DISMISS = signal.SIGPROF
-"""The supervisor ends the witness with this signal. Pending signals with lower numbers are received before it."""
+"""This signal ends a witness that was taken out of the group. Pending signals with lower numbers arrive before it."""
 _SIGHTING = struct.Struct("i??")
 
 
@@ -56,6 +56,8 @@ class Witness:
     def dismiss(self) -> list[Sighting]:
         """Ends the witness, and returns the last sightings, which include every signal that was sent before."""
         if self.pid:
+            with contextlib.suppress(ProcessLookupError):  # It has been killed.
+                os.setpgid(self.pid, self.pid)
             kernel.signal_until_exit(self.pid, _DISMISS)
         self.pid, found = 0, self.sightings()
         os.close(self._fd)
@@ -69,7 +71,7 @@ def _watch(parent: int, group: int, write_fd: int) -> None:
     while os.getppid() == parent:
         number, sender = kernel.wait_for_signal({*STOPPING, _DISMISS})
         if number == _DISMISS:
-            if sender in (parent, 0):
+            if os.getpgrp() != group:
                 return
         elif sender != parent:
             is_from_outside = kernel.group_id(sender) not in (None, group)

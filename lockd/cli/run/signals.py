@@ -138,6 +138,7 @@ class Signals:
         if self._child.code is not None and self._terminates(number):
             self.ended_by = number
         if not self.is_over:
+            self._prepare_for(number)
             forward = self._child.signal_all if number in (*_TERMINATING, signal.SIGKILL) else self._child.signal
             if self._recipients != "all" and number != signal.SIGKILL:
                 forward = self._child.signal_command
@@ -156,6 +157,7 @@ class Signals:
             if number in self._ignored or (is_from_command and not is_typed):
                 continue
             self.stopped_by = self.stopped_by or number
+            self._prepare_for(number)
             if is_typed and number not in self._received:
                 self.got_ctrl_c |= number == signal.SIGINT
                 handler = signal.signal(number, signal.SIG_IGN)
@@ -175,8 +177,15 @@ class Signals:
             self.got_ctrl_c |= number == signal.SIGINT and self._child.is_in_foreground()
         if self._recipients != "none":
             self.send(number)
-        elif self._child.code is not None and self._terminates(number):
+            return
+        self._prepare_for(number)
+        if self._child.code is not None and self._terminates(number):
             self.ended_by = number
+
+    def _prepare_for(self, number: int) -> None:
+        """Keeps the lock for the work that runs under su and the like, if this signal may end su first."""
+        if number in STOPPING and number not in self._ignored and not self.is_over:
+            self._child.track_sessions()
 
     def _terminates(self, number: int) -> bool:
         """Returns whether a signal ends the run. One that was ignored at the start, as under nohup, does not.
