@@ -5,15 +5,19 @@ Each client has its own connection and renews one lock. Three nodes and all clie
 idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (110 s)
 failover  the locks that are kept when the leader is killed, and when the next leader is frozen (130 s)
 waiting   the CPU time of waiting clients beside idle ones, and the places that they keep when a node freezes (75 s)
+breaks    how long `lockd break` takes to stop a job beside idle clients, also after failovers (100 s)
 single    the throughput of single gRPC calls, beside etcd (30 s)
 """
 
 import argparse
 import contextlib
+import json
 import math
+import os
 import shutil
 import signal
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -26,15 +30,17 @@ import uvloop
 from bench.compare import rates
 from bench.etcd import Etcd
 from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm
-from bench.figures import load, machine, table
+from bench.figures import load, machine, table, with_range
 from bench.loops import in_rounds, own_names
 from bench.services import EtcdService, LockdSingleCalls
 from lockd.machine.constants import NODE_LEASE_MS
 from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 STARTS_PER_S = 100
 """At most this many clients start per second."""
 TASKS = (1, 16, 64)
+LOCKD = str(Path(sys.executable).with_name("lockd"))
 
 Options = argparse.Namespace
 
@@ -220,6 +226,57 @@ def waiting(folder: Path, options: Options) -> str:
         return table([f"{clients:,} clients, TTL {ttl_s} s", *kinds, "ratio"], rows)
 
 
+def timed_break(
+    cluster: Cluster, fault: Callable[[int], contextlib.AbstractContextManager[object]]
+) -> tuple[float, bool]:
+    """Breaks the lock of a job with a TTL of ten minutes, as soon as there is a leader again after a fault of its node.
+
+    It returns the time that `lockd break` took, and whether the job confirmed and was gone when the next one started.
+    """
+    leader = cluster.wait_until_healthy()
+    others = cluster.others(leader)
+
+    def start(nodes: list[int], *arguments: str) -> "subprocess.Popen[str]":
+        environment = {**os.environ, "LOCKD_ENDPOINTS": ",".join(cluster.endpoints(*nodes))}
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        return subprocess.Popen([LOCKD, *arguments], env=environment, text=True, **pipes)
+
+    with start(
+        [leader, *others], "run", "job", "--ttl", "10m", "--", "sh", "-c", "echo $LOCKD_FENCE $$; exec sleep 600"
+    ) as job:
+        token, pid = job.stdout.readline().split()
+        with (
+            start(others, "run", "job", "--", "sh", "-c", f"! kill -0 {pid}") as successor,
+            cluster.client(*others) as client,
+        ):
+            eventually(lambda: client.get("job").waiters)
+            with fault(leader):
+                eventually(lambda: client.is_locked("job"))
+                began = time.monotonic()
+                answer = start(
+                    others, "break", "job", "--token", token, "--reason", "bench", "-y", "-o", "json"
+                ).communicate()[0]
+                return time.monotonic() - began, json.loads(answer)["confirmed"] and successor.wait() == 0
+
+
+def breaks(folder: Path, options: Options) -> str:
+    clients, ttl_s = options.clients or 2000, options.ttl
+    with (
+        running(folder / "lockd") as cluster,
+        running_farm(Plan(lockd_holder, cluster.endpoints(), clients, ttl_s, start_s(clients, ttl_s))) as farm,
+    ):
+        faults = {"healthy": contextlib.nullcontext, "killed": lambda id: killed(cluster, id), "frozen": cluster.paused}
+        rows = []
+        for title, fault in faults.items():
+            time.sleep(ttl_s / 3)
+            seconds, stopped = zip(*(timed_break(cluster, fault) for _ in range(options.rounds)), strict=True)
+            kept = clients - farm.conditions()["lost"]
+            rows.append([title, with_range(seconds, 2), f"{sum(stopped)} of {options.rounds}", str(kept)])
+    return table(
+        ["the job's node, the leader, is", "seconds", "stopped first", f"of {clients:,} idle locks, kept"], rows
+    )
+
+
 def single(folder: Path, options: Options) -> str:
     tasks = [count for count in TASKS if count <= (options.clients or count)]
     with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
@@ -227,7 +284,7 @@ def single(folder: Path, options: Options) -> str:
         return rates(uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names)), services, tasks)
 
 
-PARTS = {"idle": idle, "failover": failover, "waiting": waiting, "single": single}
+PARTS = {"idle": idle, "failover": failover, "waiting": waiting, "breaks": breaks, "single": single}
 
 
 def main() -> int:
@@ -235,7 +292,7 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
     )
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
-    parser.add_argument("--clients", type=int, help="default: 2000 for idle, 4000 for failover, 1000 for waiting")
+    parser.add_argument("--clients", type=int, help="default: 4000 for failover, 1000 for waiting, otherwise 2000")
     parser.add_argument("--client-cores", type=float, help="limit the CPU of all clients during the failovers")
     parser.add_argument("--ttl", type=int, default=30, help="in seconds; default: 30")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
@@ -244,7 +301,7 @@ def main() -> int:
     if options.rounds < 1 or options.ttl < 2 or (options.clients is not None and options.clients < 1):
         parser.error("at least 1 round, 1 client and a TTL of 2 seconds")
     parts = options.part or list(PARTS)
-    if set(parts) - {"failover", "waiting"} and shutil.which("etcd") is None:
+    if set(parts) - {"failover", "waiting", "breaks"} and shutil.which("etcd") is None:
         parser.error("etcd is not installed; Debian has it in etcd-server")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     for part in parts:

@@ -57,6 +57,14 @@ def unblock(engine: Engine, reaches: Reaches) -> None:
         engine.due(now())
 
 
+def repeat_polls(engine: Engine) -> None:
+    """Makes the calls that wait for a holder to stop ask again, because no time would pass to end their pause."""
+    if polls := [operation for operation in engine.unfinished if operation.is_polling and operation.not_before > now()]:
+        for operation in polls:
+            operation.not_before = 0.0
+        engine.due(now())
+
+
 def waits_in_queue(link: Link) -> bool:
     return any(operation.is_parked for operation in link.in_flight.values())
 

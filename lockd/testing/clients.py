@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from lockd.testing.client_state import Activity, Reaches, activities, next_due, unblock, waits_in_queue
+from lockd.testing.client_state import Activity, Reaches, activities, next_due, repeat_polls, unblock, waits_in_queue
 from lockd.testing.manual_clock import ManualClock
 from lockd_client import now
 from lockd_client._async import transport as aio_transport
@@ -176,6 +176,7 @@ class Clients:
     def _unblock(self, driver: Driver) -> None:
         with driver.locked_engine() as engine:
             unblock(engine, self._reaches)
+            repeat_polls(engine)
 
     def _ping(self, everyone: bool, driver: Driver) -> None:
         with driver.locked_engine() as engine:

@@ -22,7 +22,7 @@ RENEWS_OFTEN = f"from lockd_client._core import leases; leases.RENEWALS_PER_TTL 
 
 
 def ended_by(number: int) -> int:
-    """Returns the `returncode` of a `lockd run` that a signal has ended. It dies of SIGINT, so that scripts stop too."""
+    """Returns the `returncode` of a `lockd run` after a signal. It dies of SIGINT, so that scripts stop too."""
     return -number if number == signal.SIGINT else 128 + number
 
 

@@ -44,7 +44,7 @@ class Listening:
         if link is None:
             links.ensure_link((), time)
             if links.current is not None:
-                links.current.slack = min(PAUSE_MAX_S, time - self._since)
+                links.current.slack = PAUSE_MAX_S  # A node is slow while thousands of clients arrive.
                 return
         elif not links.move_on(link, time):
             return

@@ -439,7 +439,9 @@ class LockState(LeaseOwner):
                 raise NotOwned(self._names())  # another thread released it first
             token, items = self.token, self._items
             was_lost = self._has_ended or lease.has_expired(now())
-            is_deferred = was_lost or self.replacement is not None
+            # The release of a hold that is being broken confirms the stop, and the process may exit right after it.
+            is_awaited = was_lost and engine.leases.taken.get(token, 0.0) > now()
+            is_deferred = (was_lost and not is_awaited) or self.replacement is not None
             if is_deferred and not lease.is_inherited:
                 if lease.has_expired(now()):  # if only the hold has ended, its session lives on
                     engine.leases.lose(lease, now())
@@ -447,9 +449,9 @@ class LockState(LeaseOwner):
             self.count -= 1
             if not self.count:
                 self._forget(engine)
-        if was_lost:
-            raise LockLost(self._names(items))
         if is_deferred:
+            if was_lost:
+                raise LockLost(self._names(items))
             return
         try:
             answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
@@ -457,8 +459,10 @@ class LockState(LeaseOwner):
             # If the call may have taken effect, reuse its id. A new id could release a second acquisition.
             request = error.request if isinstance(error, OutcomeUnknown) else None
             self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
+            if was_lost:
+                raise LockLost(self._names(items)) from error
             raise
-        if not answer.released:
+        if was_lost or not answer.released:
             with self.driver.locked_engine():
                 if self.token == token:
                     self._mark_ended(lease)

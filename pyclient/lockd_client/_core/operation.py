@@ -63,6 +63,7 @@ class Operation:
     """
 
     is_patient = False  # it is retried until its caller's wait ends
+    is_polling = False  # it is repeated until a holder has stopped
     interrupted = 0.0  # when it last stopped being parked
 
     def __init__(self, call: Call[Any], done: "Callable[[Operation], None]", time: float, timeout: float) -> None:
@@ -182,7 +183,7 @@ class Operation:
         if self.link is not None:
             self.link.in_flight.pop(self.key, None)
         self.detach(time)
-        self.attempt_log.in_doubt = True
+        self.is_polling = self.attempt_log.in_doubt = True
         when = time + min(POLL_MAX_S, max(POLL_MIN_S, (time - self.began) / 10))
         self.deadline = self.last = when + self.timeout
         return when

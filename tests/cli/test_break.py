@@ -1,0 +1,135 @@
+"""Tests that `lockd break` and `lockd unlock` stop a running holder before its lock passes on."""
+
+import json
+import re
+from contextlib import closing
+
+import pytest
+
+from tests.cli.running import ENDLESS, is_alive
+from tests.cli.shell import Shell, finish
+from tests.support.cluster import running
+from tests.support.eventually import eventually
+from tests.support.examples import DOCS
+
+BREAK = "lockd break a --reason stuck --owner bob --yes"
+NEXT = "lockd run a -- sh -c 'kill -0 {pid} 2>&- && echo overlap || echo alone'"
+
+
+def hold(sh, options="", script=f"trap '' TERM; echo $LOCKD_FENCE $$; {ENDLESS}"):
+    """Starts a job with a TTL of ten minutes, and returns its process, its token and the ID of its command."""
+    (sh.folder / "job").write_text(script)
+    job = sh.start(f"exec lockd run a --ttl 10m {options} -- sh job")
+    return job, *map(int, job.stdout.readline().split())
+
+
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [
+        (BREAK, ""),
+        pytest.param("lockd unlock a", "", marks=pytest.mark.slow),
+        pytest.param(BREAK, "--close", marks=pytest.mark.slow),
+        pytest.param(BREAK, "--at-least 1h", marks=pytest.mark.slow),
+    ],
+)
+def test_next_holder_starts_only_after_the_command_of_a_broken_lock_is_gone(sh, lockd_server, command, options):
+    job, token, pid = hold(sh, options)
+    successor = sh.start(NEXT.format(pid=pid))
+    lockd_server.until_waiting("a")
+    code, stdout, stderr = sh.run(f"{command} --token {token} -o json")
+    assert (code, json.loads(stdout)["confirmed"]) == (0, True)
+    assert stderr.endswith("The holder of a confirmed that it has stopped.\n")
+    assert finish(successor)[:2] == (0, "alone\n")
+    code, _, stderr = finish(job)
+    assert (code, "the lock a was broken by " in stderr) == (75, True)
+
+
+@pytest.mark.slow
+def test_command_of_a_broken_lock_may_tidy_up_for_its_grace_period_and_is_not_recorded(sh, lockd_client):
+    script = f"trap 'sleep 1.5; touch tidy; exit 0' TERM; echo $LOCKD_FENCE $$; {ENDLESS}"
+    job, token, _ = hold(sh, "--once v1 --grace 1m", script)
+    assert lockd_client.break_hold(token, reason="stuck", stop_within=600).confirmed
+    assert (sh.folder / "tidy").exists()
+    assert (finish(job)[0], lockd_client.run_record("a", "v1").succeeded) == (75, False)
+
+
+@pytest.mark.slow
+def test_break_now_does_not_wait_and_says_until_when_the_holder_may_go_on(sh):
+    job, token, pid = hold(sh)
+    code, _, stderr = sh.run(f"{BREAK} --token {token} --now")
+    assert code == 0
+    assert re.search(
+        r"did not confirm that it has stopped\. It may go on working until \d\d:\d\d:\d\d, for 10m", stderr
+    )
+    assert (finish(job)[0], is_alive(pid)) == (75, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("option", "seconds", "message"),
+    [("", 10, "It may go on working until"), ("--wait-for-expiry", 600, "but its lease has ended")],
+)
+def test_break_of_an_unreachable_holder_says_that_it_did_not_confirm(
+    sh, lockd_server, lockd_client, option, seconds, message
+):
+    lock = lockd_client.lock("a", ttl=600)
+    lock.acquire()
+    lockd_server.partition(lockd_client)
+    breaking = sh.start(f"{BREAK} --token {lock.token} {option}")
+    eventually(lambda: lockd_server.holders("a")[0].stopping)
+    assert "told to stop 0s ago by bob (stuck)" in sh.run("lockd explain a")[1]
+    lockd_server.advance(seconds + 1)
+    code, _, stderr = finish(breaking)
+    assert (code, "did not confirm" in stderr, message in stderr) == (0, True, True)
+
+
+def test_break_refuses_now_together_with_wait_for_expiry(sh):
+    code, _, stderr = sh.run(f"{BREAK} --token 1 --now --wait-for-expiry")
+    assert (code, "cannot be combined" in stderr) == (64, True)
+
+
+DOCKER = f"""#!/bin/sh
+case $1 in
+run) echo $LOCKD_FENCE; {ENDLESS};;
+rm) echo "$@" > removed;;
+esac
+"""
+"""This stands in for the Docker client."""
+
+
+@pytest.fixture
+def docker(sh):
+    (sh.folder / "bin/docker").write_text(DOCKER)
+    (sh.folder / "bin/docker").chmod(0o755)
+
+
+@pytest.mark.slow
+def test_run_of_docker_neither_confirms_a_break_nor_claims_to_have_killed_the_work(sh, docker, lockd_server):
+    job = sh.start("exec lockd run a --ttl 10m -- docker run image")
+    breaking = sh.start(f"{BREAK} --token {int(job.stdout.readline())}")
+    code, _, stderr = finish(job)
+    assert (code, stderr.endswith("The work that it started elsewhere may still be running\n")) == (75, True)
+    lockd_server.advance(11)
+    assert "did not confirm" in finish(breaking)[2]
+
+
+@pytest.mark.slow
+def test_container_wrapper_of_the_manual_removes_its_container_before_the_break_is_confirmed(sh, docker, lockd_client):
+    section = (DOCS / "lockd-run.md").read_text().partition("## Work that runs elsewhere")[2]
+    wrapper, line = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    (sh.folder / "in-container").write_text(wrapper)
+    (sh.folder / "in-container").chmod(0o755)
+    token = int(sh.start(line).stdout.readline())
+    assert lockd_client.break_hold(token, reason="stuck", stop_within=10).confirmed
+    assert (sh.folder / "removed").read_text() == f"rm --force job-{token}\n"
+
+
+@pytest.mark.slow
+def test_holder_confirms_a_break_after_its_node_has_died(tmp_path):
+    with running(tmp_path) as cluster:
+        leader = cluster.wait_until_healthy()
+        with closing(Shell(tmp_path, ",".join(cluster.endpoints(leader, *cluster.others(leader))))) as sh:
+            job, token, pid = hold(sh)
+            cluster.kill(leader)
+            assert json.loads(sh.run(f"{BREAK} --token {token} --wait-for-expiry -o json")[1])["confirmed"]
+            assert (is_alive(pid), finish(job)[0]) == (False, 75)

@@ -1,0 +1,212 @@
+"""Tests that `lockd run` records only finished work, and that Ctrl-C stops the script that called it."""
+
+import os
+import signal
+
+import psutil
+import pytest
+
+from lockd.supervision.witness import STOPPING
+from tests.cli.command import FOLDERS
+from tests.cli.running import ENDLESS, on_a_terminal
+from tests.cli.shell import finish
+from tests.support.eventually import eventually
+
+TIDY = f"ulimit -c 0; trap 'exit 0' TERM INT HUP QUIT XCPU USR1; echo $$; {ENDLESS}"
+"""This command prints its process ID, and exits with 0 when it is told to stop."""
+ONCE = "lockd run index --once v1"
+
+
+def start(sh, script, line=f"exec {ONCE}"):
+    """Runs a script under `lockd run`, and returns that process and the first line of its output."""
+    (sh.folder / "job").write_text(script)
+    process = sh.start(f"{line} -- sh job")
+    return process, process.stdout.readline()
+
+
+def is_done(client):
+    return client.run_record("index", "v1").succeeded
+
+
+SLOW_STOPS = [each if each == signal.SIGTERM else pytest.param(each, marks=pytest.mark.slow) for each in STOPPING]
+
+
+@pytest.mark.parametrize("number", SLOW_STOPS, ids=lambda number: number.name)
+@pytest.mark.parametrize("target", ["lockd run", "the command's group"])
+def test_command_that_exits_0_after_a_stopping_signal_is_not_recorded(sh, lockd_client, number, target):
+    process, pid = start(sh, TIDY)
+    os.kill(process.pid if target == "lockd run" else -int(pid), number)
+    code, _, stderr = finish(process)
+    assert code == (-number if number == signal.SIGINT else 128 + number)
+    assert f"sh exited with 0 after {number.name}, so index (key v1) is not recorded as done" in stderr
+    assert not is_done(lockd_client)
+
+
+@pytest.mark.slow
+def test_command_that_exits_0_after_the_signal_of_when_asked_is_not_recorded(sh, lockd_client):
+    process, _ = start(sh, TIDY, f"exec {ONCE} --when-asked USR1")
+    lockd_client.ask("index", reason="deploy")
+    assert finish(process)[0] == 128 + signal.SIGUSR1
+    assert not is_done(lockd_client)
+
+
+@pytest.mark.slow
+def test_trust_exit_code_records_a_command_that_exits_0_after_sigterm(sh, lockd_client):
+    process, _ = start(sh, TIDY, f"exec {ONCE} --trust-exit-code")
+    process.terminate()
+    assert finish(process)[0] == 0
+    assert is_done(lockd_client)
+
+
+@pytest.mark.slow
+def test_run_without_a_record_keeps_exit_code_0_after_sigterm(sh):
+    process, _ = start(sh, TIDY, "exec lockd run index")
+    process.terminate()
+    assert finish(process)[0] == 0
+
+
+@pytest.mark.slow
+def test_sighup_under_nohup_does_not_keep_a_run_from_being_recorded(sh, lockd_client):
+    process, pid = start(sh, "echo $$; await end", f"exec nohup {ONCE}")
+    for target in process.pid, -int(pid):
+        os.kill(target, signal.SIGHUP)
+    (sh.folder / "end").touch()
+    assert finish(process)[0] == 0
+    assert is_done(lockd_client)
+
+
+@pytest.mark.slow
+def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(sh, lockd_client):
+    with lockd_client.lock("index"):
+        process = sh.start(f"exec {ONCE} -- true")
+        eventually(lambda: lockd_client.get("index").waiters)
+        for each in process.pid, *(child.pid for child in psutil.Process(process.pid).children(recursive=True)):
+            os.kill(each, signal.SIGXCPU)
+    assert finish(process)[0] == 0
+    assert is_done(lockd_client)
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(("end", "code"), [("exit 3", 3), pytest.param("kill -9 $$", 137, marks=pytest.mark.slow)])
+def test_run_whose_background_process_fails_is_not_recorded(sh, lockd_client, end, code):
+    process, _ = start(sh, f"sh -c 'await end; {end}' & echo")
+    assert "is held until" in process.stderr.readline()
+    (sh.folder / "end").touch()
+    assert finish(process)[0] == code
+    assert not is_done(lockd_client)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "script",
+    [
+        "sleep 600 & trap 'kill $!' EXIT",
+        "sleep 600 & trap 'exit 0' TERM; trap 'kill 0' EXIT",
+        "setsid --fork sh -c 'sleep 0.2; exit 1'; sleep 0.5 &",
+    ],
+    ids=["kill $!", "kill 0", "a daemon fails"],
+)
+def test_run_is_recorded_although_a_helper_of_its_script_fails(sh, lockd_client, script):
+    process, _ = start(sh, f"{script}\nsleep 0.1; echo")
+    assert finish(process)[0] == 0
+    assert is_done(lockd_client)
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_run_waits_for_background_work_in_a_pid_namespace_with_a_foreign_proc(sh, lockd_client):
+    unshare = "unshare --map-root-user --pid --fork"
+    if sh.run(f"{unshare} true")[0]:
+        pytest.skip("this user cannot create namespaces")
+    process, _ = start(sh, "(await end; touch finished) & echo", f"exec {unshare} {ONCE}")
+    assert "is held until" in process.stderr.readline()
+    (sh.folder / "end").touch()
+    assert finish(process)[0] == 0
+    assert (sh.folder / "finished").exists()
+    assert is_done(lockd_client)
+
+
+# ---- an upgrade during the run
+
+REFUSES_IMPORTS = """
+import os, sys
+
+class Replaced:
+    def find_spec(self, name, *_):
+        if os.path.exists("replaced") and name.partition(".")[0] not in sys.stdlib_module_names:
+            os.write(2, f"late import of {name}".encode())
+            raise ImportError(name)
+
+sys.meta_path.insert(0, Replaced())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("end", "code"), [("succeeds", 0), ("fails", 3), ("is broken", 75), ("is done", 0), ("times out", 1)]
+)
+def test_run_imports_nothing_after_its_wait_has_begun(sh, lockd_server, lockd_client, end, code):
+    """Several endpoints make it store the cluster's ID, which needs further modules."""
+    (sh.folder / "sitecustomize.py").write_text(REFUSES_IMPORTS)
+    endpoints = f"{lockd_server.endpoint},{lockd_server.endpoint.replace('127.0.0.1', 'localhost')}"
+    command = {"fails": "exit 3", "is broken": "echo; exec sleep 600"}.get(end, "true")
+    first = lockd_client.run_lock("index", key="v1", ttl=3600)
+    first.acquire()
+    variables = f"PYTHONPATH=.:{FOLDERS} LOCKD_ENDPOINTS={endpoints}"
+    process = sh.start(f"exec env {variables} {ONCE} --ttl 1h --wait 10m -- sh -c '{command}'")
+    lockd_server.until_waiting("index")
+    (sh.folder / "replaced").touch()
+    if end == "times out":
+        lockd_server.advance(601)
+    else:
+        first.release(succeeded=end == "is done")
+    if end == "is broken":
+        process.stdout.readline()
+        lockd_client.break_hold(lockd_client.holders("index")[0].token, reason="stuck", stop_within=10)
+    found, _, stderr = finish(process)
+    assert (found, "late import" in stderr) == (code, False), stderr
+
+
+# ---- Ctrl-C
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        f"lockd run a -- sh -c 'echo ready; {ENDLESS}'",
+        pytest.param(f"lockd run a -- sh -c 'trap \"exit 1\" INT; echo ready; {ENDLESS}'", marks=pytest.mark.slow),
+        pytest.param(f"lockd run a -- lockd run b -- sh -c 'echo ready; {ENDLESS}'", marks=pytest.mark.slow),
+        pytest.param(f"echo | lockd run a -- sh -c 'echo ready; {ENDLESS}'", marks=pytest.mark.slow),
+        pytest.param("lockd lock a --reason ready >/dev/null 2>&1; lockd run a -- true", marks=pytest.mark.slow),
+    ],
+    ids=["running", "handles it", "nested", "pipeline", "waiting"],
+)
+@pytest.mark.parametrize("shell", ["bash", pytest.param("sh", marks=pytest.mark.slow)])
+def test_ctrl_c_stops_the_script_that_called_lockd_run(sh, lockd_server, shell, step):
+    script = f"PATH={sh.folder}/bin:$PATH; {step}; touch {sh.folder}/next"
+    with on_a_terminal(lockd_server, shell, "-c", script) as terminal:
+        terminal.sees("ready")
+        terminal.type("\x03")
+        assert terminal.ends_with() == -signal.SIGINT
+    assert not (sh.folder / "next").exists()
+
+
+@pytest.mark.slow
+def test_script_goes_on_if_its_command_handles_ctrl_c_and_succeeds(sh, lockd_server):
+    step = f"{sh.folder}/bin/lockd run a -- sh -c 'trap \"exit 0\" INT; echo ready; {ENDLESS}'"
+    with on_a_terminal(lockd_server, "bash", "-c", f"{step}; exit 7") as terminal:
+        terminal.sees("ready")
+        terminal.type("\x03")
+        assert terminal.ends_with() == 7
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("inner", ["", "lockd run inner --"], ids=["directly", "below a nested run"])
+def test_command_that_exits_0_after_ctrl_c_is_not_recorded(sh, lockd_server, lockd_client, inner):
+    (sh.folder / "job").write_text(f"trap 'exit 0' INT; echo ready; {ENDLESS}")
+    script = f"PATH={sh.folder}/bin:$PATH; exec {ONCE} -- {inner} sh {sh.folder}/job"
+    with on_a_terminal(lockd_server, "sh", "-c", script) as terminal:
+        terminal.sees("ready")
+        terminal.type("\x03")
+        assert terminal.ends_with() == -signal.SIGINT
+    assert not is_done(lockd_client)

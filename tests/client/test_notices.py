@@ -1,0 +1,151 @@
+"""Tests how a client learns that a lock is being broken, and how it confirms that its work has stopped."""
+
+import asyncio
+import math
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from lockd_client import InvalidArgument, LockLost
+from tests.support.eventually import TIMEOUT_S, eventually
+
+TTL_S = 600
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor() as pool:
+        yield pool
+
+
+@pytest.fixture
+def break_hold(lockd_server, pool):
+    """Starts to break a hold from another client, and returns the future of the answer."""
+    operator = lockd_server.client()
+    yield lambda token, within=10: pool.submit(operator.break_hold, token, reason="stuck", stop_within=within)
+    operator.close()
+
+
+KINDS = {
+    "plain": lambda client: client.lock("a", ttl=TTL_S),
+    "without a ttl": lambda client: client.lock("a", ttl=0),
+    "re-entrant": lambda client: client.lock("a", ttl=TTL_S, reentrant=True),
+    "in a session": lambda client: client.lock("a", session=client.open_session(ttl=TTL_S)),
+    "set": lambda client: client.lock_all(["a", "b"], ttl=TTL_S),
+    "minimum hold": lambda client: client.lock("a", ttl=TTL_S, at_least=60),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_holder_that_is_told_to_stop_keeps_others_out_until_it_releases(lockd_client, break_hold, kind):
+    lock = KINDS[kind](lockd_client)
+    lock.acquire()
+    answer = break_hold(lock.token)
+    assert lock.lost.wait(TIMEOUT_S)
+    (holder,) = lockd_client.holders("a")
+    assert (holder.stopping.reason, answer.done()) == ("stuck", False)
+    with pytest.raises(LockLost):
+        lock.release()
+    assert not lockd_client.is_locked("a")
+    assert answer.result(TIMEOUT_S).confirmed is True
+
+
+async def test_asyncio_holder_that_is_told_to_stop_confirms_by_leaving_its_block(lockd_async_client, break_hold):
+    answers = []
+
+    async def work():
+        async with lockd_async_client.lock("a", ttl=TTL_S) as lock:
+            answers.append(break_hold(lock.token))
+            await asyncio.wait_for(lock.lost.wait(), TIMEOUT_S)
+
+    with pytest.raises(LockLost):
+        await work()
+    assert (await asyncio.wrap_future(answers[0])).confirmed is True
+
+
+def test_converted_lock_hears_of_a_stop_under_its_new_token(lockd_client, break_hold):
+    lock = lockd_client.lock("a", ttl=TTL_S)
+    lock.acquire()
+    lock.downgrade()
+    break_hold(lock.token)
+    assert lock.lost.wait(TIMEOUT_S)
+
+
+def test_stop_of_one_lock_leaves_the_rest_of_its_session_held(lockd_client, break_hold):
+    with lockd_client.open_session(ttl=TTL_S) as session:
+        broken, other = (lockd_client.lock(name, session=session) for name in "ab")
+        assert broken.acquire()
+        assert other.acquire()
+        break_hold(broken.token)
+        assert broken.lost.wait(TIMEOUT_S)
+        assert other.owned
+
+
+def test_run_that_was_told_to_stop_records_no_success(lockd_client, break_hold):
+    lock = lockd_client.run_lock("a", key="v1", ttl=TTL_S)
+    lock.acquire()
+    answer = break_hold(lock.token)
+    assert lock.lost.wait(TIMEOUT_S)
+    with pytest.raises(Exception, match="was lost first"):
+        lock.release(succeeded=True)
+    assert answer.result(TIMEOUT_S).confirmed is True
+    assert not lockd_client.run_record("a", "v1").succeeded
+
+
+def test_reentering_a_lock_that_is_being_broken_raises_lock_lost(lockd_client, break_hold):
+    outer = lockd_client.lock("a", ttl=TTL_S, reentrant=True)
+    outer.acquire()
+    break_hold(outer.token)
+    assert outer.lost.wait(TIMEOUT_S)
+    with pytest.raises(LockLost):
+        lockd_client.lock("a", ttl=TTL_S, reentrant=True).acquire()
+
+
+@pytest.mark.parametrize(("within", "waited", "may_run_for"), [(10, 10, TTL_S - 10), (math.inf, TTL_S, 0)])
+def test_break_of_an_unreachable_holder_reports_how_long_it_may_go_on(
+    lockd_server, lockd_client, break_hold, within, waited, may_run_for
+):
+    lock = lockd_client.lock("a", ttl=TTL_S)
+    lock.acquire()
+    lockd_server.partition(lockd_client)
+    answer = break_hold(lock.token, within)
+    eventually(lambda: lockd_server.holders("a")[0].stopping)
+    lockd_server.advance(waited - 1)
+    assert lockd_server.holders("a")
+    lockd_server.advance(1.1)
+    found = answer.result(TIMEOUT_S)
+    assert (found.released, found.confirmed) == (True, False)
+    assert found.may_run_for == pytest.approx(may_run_for, abs=1)
+
+
+def test_ticket_is_broken_at_once_even_with_stop_within(lockd_client, break_hold):
+    answer = break_hold(lockd_client.try_lock("a", ttl=TTL_S).token).result(TIMEOUT_S)
+    assert (answer.released, answer.confirmed) == (True, None)
+
+
+@pytest.mark.parametrize("kind", ["plain", "re-entrant"])
+@pytest.mark.parametrize("how", ["break_hold", "unlock"])
+def test_holder_notices_at_once_that_someone_else_has_ended_its_hold(lockd_server, lockd_client, kind, how):
+    lock = KINDS[kind](lockd_client)
+    lock.acquire()
+    assert getattr(lockd_server.client(), how)(lock.token, **({"reason": "x"} if how == "break_hold" else {}))
+    assert lock.lost.wait(TIMEOUT_S)
+
+
+def test_session_that_misses_a_notice_learns_of_the_break_from_its_next_renewal(
+    lockd_server, lockd_client, monkeypatch
+):
+    monkeypatch.setattr("lockd.server.services.stream._Stream.push", lambda *_: None)
+    lock = KINDS["in a session"](lockd_client)
+    lock.acquire()
+    lockd_server.client().break_hold(lock.token, reason="x")
+    lockd_server.advance(1)
+    assert lock.owned
+    lockd_server.advance(TTL_S / 3)
+    assert lock.lost.is_set()
+
+
+@pytest.mark.parametrize("within", [-1, 86_401, "soon"])
+def test_invalid_stop_within_is_refused_by_its_name(lockd_client, within):
+    with pytest.raises(InvalidArgument, match="stop_within"):
+        lockd_client.break_hold(1, reason="x", stop_within=within)
