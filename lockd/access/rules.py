@@ -323,7 +323,10 @@ def _audit_break(command: c.Release, outcome: object) -> AuditEntry | None:
         return AuditEntry("holder told to stop", True, fields) if outcome.is_new else None
     if isinstance(outcome, o.Confirmed | o.Unconfirmed):
         return AuditEntry("lock broken", True, fields | {"confirmed": isinstance(outcome, o.Confirmed)})
-    return AuditEntry("lock broken", isinstance(outcome, o.Released), fields) if command.force else None
+    if command.force:
+        return AuditEntry("lock broken", isinstance(outcome, o.Released), fields)
+    is_ordinary = isinstance(outcome, o.Released | o.NotHeld)  # nobody had to be told, so this is a plain release
+    return None if is_ordinary else AuditEntry("holder told to stop", False, fields)
 
 
 def _audit_create_credential(command: c.CreateCredential, outcome: object) -> AuditEntry:

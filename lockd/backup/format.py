@@ -130,6 +130,8 @@ def _version_of(row: t.Value | None) -> int:
     match row:
         case t.Hold(stop=t.Stop()) | t.Record(outcome="Stopping" | "Confirmed" | "Unconfirmed"):
             return STOPS
+        case t.Lease() if row.taken:
+            return STOPS
         case t.Run() | t.Job() | t.Record(run=t.Run()) | t.Record(outcome="RunForgotten"):
             return RUNS
         case t.Record(outcome="OverQuota", names=(_, _, "RUNS")):

@@ -244,12 +244,19 @@ def _is_released_by(hold: Hold, name: str) -> bool:
     )
 
 
-def _release_once(txn: Transaction, hold: Hold, *, reason: str = "", is_taken: bool = False) -> int:
-    """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count."""
-    if hold.count > 1:
+def _release_once(txn: Transaction, hold: Hold, key: Key, *, reason: str = "") -> int:
+    """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count.
+
+    `key` is the ID of the request that is being made or cancelled, which shows whether it comes from the holder. If
+    another client releases a hold that is stopping, the hold ends whatever its count. Otherwise the holder's inner
+    release would pass for its confirmation.
+    """
+    is_taken = stopping.is_from_another_client(key, hold)
+    if hold.count > 1 and not (hold.stop and is_taken):
         txn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
-    txn.end_hold(hold, EventKind.RELEASED, reason=reason, is_taken=is_taken)
+    is_confirmed = hold.stop is not None and stopping.is_from_holder(key, hold)
+    txn.end_hold(hold, EventKind.RELEASED, reason=reason, is_taken=is_taken, is_confirmed=is_confirmed)
     return 0
 
 
@@ -279,13 +286,8 @@ def release(txn: Transaction, command: Release) -> Outcome:
     elif command.succeeded and hold.once:
         return _release_succeeded(txn, command, hold)
     else:
-        count = _release_once(txn, hold, is_taken=_is_by_another_client(command, hold))
+        count = _release_once(txn, hold, command.request.key)
     return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
-
-
-def _is_by_another_client(command: Release, hold: Hold) -> bool:
-    """Returns whether the request IDs show that someone other than the holder releases a hold that is in use."""
-    return hold.in_use and hold.key.client not in (b"", command.request.key.client)
 
 
 def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcome:
@@ -294,7 +296,7 @@ def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcom
     if hold.session and state.leases[hold.session].ending:
         return record_outcome(txn, command.request, NotHeld())
     attempts.succeed(state, hold, txn.unix_ms)
-    if count := _release_once(txn, hold, reason="succeeded", is_taken=_is_by_another_client(command, hold)):
+    if count := _release_once(txn, hold, command.request.key, reason="succeeded"):
         txn.dirty[hold.wants[0]] = None  # a re-entered hold remains, but the waiters with its key are done
     released = Released(hold.token, count, state.runs[attempts.run_key(hold)])
     return record_run_outcome(txn, command.request, released, token=hold.token, count=count)
@@ -328,7 +330,7 @@ def cancel(txn: Transaction, command: Cancel) -> Outcome:
         return replay(txn, record)  # a Convert or TakeOver cannot be undone, and the old token is gone either way
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
         txn.expire_record(replace(record, outcome="Cancelled"))
-        _release_once(txn, hold, reason="cancelled")
+        _release_once(txn, hold, command.key, reason="cancelled")
     return Cancelled()
 
 
@@ -344,7 +346,7 @@ def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
         hold = state.holds.get(record.token)
         if hold and hold.call == command.ended and not hold.session:
             txn.expire_record(replace(record, outcome="Withdrawn"))
-            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn")
+            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True)  # it was never delivered
     return Passed()
 
 

@@ -3,11 +3,15 @@
 A Release with `stop_ms` marks a hold that is in use instead of ending it. The hold can no longer be renewed, converted
 or taken over, but it still blocks others. It ends when its holder releases it, which confirms that the work has
 stopped, or else at a deadline. The record of the Release lasts until then, so that a retry learns which it was.
+
+Only the request IDs can show that a release comes from the holder, because many processes share one identity. So a
+holder whose IDs name no client cannot confirm. Nor does closing a session confirm anything: an operator can close it,
+and a client closes a lost session without waiting for its work.
 """
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Release
+from lockd.machine.commands import Key, Release
 from lockd.machine.constants import STOP_WAIT_MS
 from lockd.machine.outcomes import Outcome, Stopping
 from lockd.machine.tables import Hold, Record, Stop
@@ -18,6 +22,16 @@ from lockd.machine.versions import STOPS
 def can_be_told(txn: Transaction, hold: Hold) -> bool:
     """Returns whether a client works under the hold, and would learn of a stop from a renewal or on its stream."""
     return txn.state.scalars.version >= STOPS and hold.in_use and bool(hold.lease or hold.key.client)
+
+
+def is_from_holder(key: Key, hold: Hold) -> bool:
+    """Returns whether a request ID certainly belongs to the client that has the hold."""
+    return key == hold.key or key.client == hold.key.client != b""
+
+
+def is_from_another_client(key: Key, hold: Hold) -> bool:
+    """Returns whether a hold is in use by a known client, and a request ID does not belong to that client."""
+    return hold.in_use and hold.key.client not in (b"", key.client)
 
 
 def tell_to_stop(txn: Transaction, command: Release, hold: Hold) -> Outcome:

@@ -76,7 +76,7 @@ class Transaction:
         self._ended: list[Ended] = []
         self._dequeued: list[Waiter] = []
         self.refused: list[Refused] = []
-        self._notices: tuple[Notice, ...] = ()
+        self._notices: list[Notice] = []
         self.dirty: dict[Want, None] = {}
         """The wants that have stopped blocking since grant_waiters() last ran. It rechecks overlapping waiters."""
         scalars = state.scalars
@@ -111,7 +111,7 @@ class Transaction:
             tuple(self._ended),
             tuple(self._dequeued),
             tuple(self.refused),
-            self._notices,
+            tuple(self._notices),
         )
 
     # -- answers, events, records
@@ -202,7 +202,7 @@ class Transaction:
         state = self.state
         if state.scalars.version < STOPS:
             return
-        self._notices += (Notice(hold, has_ended),)
+        self._notices.append(Notice(hold, has_ended))
         if hold.session and hold.token not in (session := state.leases[hold.session]).taken:
             state.put_lease(replace(session, taken=(*session.taken, hold.token)[-TAKEN_TOKENS_MAX:]))
 
@@ -215,19 +215,20 @@ class Transaction:
         by: Release | None = None,
         successor: Hold | None = None,
         is_taken: bool = False,
+        is_confirmed: bool = False,
     ) -> None:
         """Ends a hold and its own lease, unless a successor keeps that, and starts the expiry of its request records.
 
         If the hold expired or was broken, its lock delay begins. A hold whose holder was told to stop counts as broken,
-        however it ends. `is_taken` means that someone other than the holder ends it.
+        however it ends. `is_taken` means that someone other than the holder ends it, and `is_confirmed` that the
+        holder is known not to work under it any more.
         """
         state, stop = self.state, hold.stop
         if is_taken:
             self.notify_holder(hold, has_ended=True)
         if stop:
-            is_confirmed = kind is EventKind.RELEASED and not is_taken
+            outcome = Confirmed if is_confirmed else Unconfirmed
             for record in state.stop_records_of(hold):
-                outcome = Confirmed if is_confirmed else Unconfirmed
                 self.expire_record(replace(record, outcome=outcome.__name__, count=stop.lease_until_ms))
             kind, reason = EventKind.BROKEN, reason if by else stop.reason
         with_session = hold.session > 0 and state.leases[hold.session].ending
@@ -468,7 +469,10 @@ def granted(state: State, hold: Hold, waited_ms: int = 0) -> Granted:
     """Returns the outcome that reports a hold to the request that has it."""
     wants = hold.wants if hold.slots or hold.replaces else ()
     run = state.runs[attempts.run_key(hold)] if hold.once else None
-    return Granted(hold.token, state.remaining_ms(hold.lease), waited_ms, hold.count, wants, hold.slots, run)
+    remaining_ms = state.remaining_ms(hold.lease)
+    if hold.stop:  # the time to stop extends the lease, but is no time to work
+        remaining_ms = max(0, hold.stop.lease_until_ms - state.scalars.clock_ms)
+    return Granted(hold.token, remaining_ms, waited_ms, hold.count, wants, hold.slots, run)
 
 
 def holders(state: State, name: str, limit: int) -> list[Holder]:

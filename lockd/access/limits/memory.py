@@ -87,6 +87,8 @@ def _frees(command: c.Command, state: State) -> bool:
         case c.Release():
             tokens = (command.token,) if command.token else state.lock(command.name).holders
             holds = [state.holds[token] for token in tokens if token in state.holds]
+            if command.stop_ms and any(hold.stop for hold in holds):
+                return False  # it would only add a record, which lasts as long as the hold
             return any(command.force or hold.key.caller == command.request.key.caller for hold in holds)
         case c.Cancel():
             return command.key in state.records

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from lockd.access.validation import CLIENT_BYTES, invalid
 from lockd.machine.outcomes import Notice
-from lockd.machine.tables import Client
+from lockd.machine.tables import Client, Hold
 from lockd.raft.replica import Replica
 from lockd.server.services.stall import stall_of
 from lockd_client.proto import lockd_pb2 as pb
@@ -36,22 +36,26 @@ class Notices:
         self._replica = replica
         self._clients: dict[Listener, Client] = {}
         self._listeners: dict[Client, list[Listener]] = {}
-        self._missed: deque[tuple[Client, int, int]] = deque(maxlen=MISSED_MAX)
-        """The client, the fencing token and the session of each such notice."""
+        self._missed: dict[Client, dict[int, int]] = {}
+        """The fencing tokens of each client's holds that others have ended lately, with their sessions."""
+        self._missed_order: deque[tuple[Client, int]] = deque()
         self._warned: set[Listener] = set()
         """The streams that have been told of the present stall."""
         self._timer: asyncio.TimerHandle | None = None
 
     def listen(self, listener: Listener, identity: str, client: bytes) -> None:
-        """Starts to send a client's notices on a stream. Raises Refused if the client's ID is malformed."""
+        """Starts to send a client's notices on a stream. Raises Refused if the ID is malformed or has changed."""
         if len(client) != CLIENT_BYTES:
             raise invalid("client", f"has {len(client)} bytes; it must have {CLIENT_BYTES}")
-        self.forget(listener)
-        self._clients[listener] = identity, client
-        self._listeners.setdefault((identity, client), []).append(listener)
-        self._timer = self._timer or asyncio.get_running_loop().call_later(REVIEW_S, self._review)
         wanted, state = (identity, client), self._replica.state
-        if missed := [pb.Notice(token=token, session_id=id) for whose, token, id in self._missed if whose == wanted]:
+        if listener in self._clients:
+            if self._clients[listener] != wanted:
+                raise invalid("client", "differs from the one that this stream has already named")
+            return
+        self._clients[listener] = wanted
+        self._listeners.setdefault(wanted, []).append(listener)
+        self._timer = self._timer or asyncio.get_running_loop().call_later(REVIEW_S, self._review)
+        if missed := [pb.Notice(token=token, session_id=id) for token, id in self._missed.get(wanted, {}).items()]:
             listener.push(pb.StreamResponse(notices=missed))
         stopping = (state.holds[token] for token in state.stopping)
         self.deliver(Notice(hold, has_ended=False) for hold in stopping if hold.key.client == client)
@@ -76,10 +80,21 @@ class Notices:
             if (client := (hold.key.caller, hold.key.client)) in self._listeners:
                 messages[client].notices.add(token=hold.token, session_id=hold.session, stop_ms=self._stop_ms(notice))
             if notice.has_ended and hold.key.client:  # a stream that looks open may be dead
-                self._missed.append((client, hold.token, hold.session))
+                self._remember(client, hold)
         for client, message in messages.items():
             for listener in self._listeners[client]:
                 listener.push(message)
+
+    def _remember(self, client: Client, hold: Hold) -> None:
+        missed = self._missed.setdefault(client, {})
+        if hold.token not in missed:
+            missed[hold.token] = hold.session
+            self._missed_order.append((client, hold.token))
+        if len(self._missed_order) > MISSED_MAX:
+            oldest, token = self._missed_order.popleft()
+            del self._missed[oldest][token]
+            if not self._missed[oldest]:
+                del self._missed[oldest]
 
     def _stop_ms(self, notice: Notice) -> int:
         stop = notice.hold.stop
@@ -95,6 +110,6 @@ class Notices:
             state = self._replica.state
             self.deliver(Notice(state.holds[token], has_ended=False) for token in state.stopping)
             return
-        for listener in self._clients.keys() - self._warned:
+        for listener in [listener for listener in self._clients if listener not in self._warned]:
             self._warned.add(listener)
             listener.push(pb.StreamResponse(stalled=True))
