@@ -18,7 +18,7 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import RUNS
+from lockd.machine.versions import RUNS, STOPS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -36,6 +36,7 @@ LIMITS = Limits(
     mark_ranges=2,
     quotas=3,
     runs=1,
+    taken=2,
 )
 KEEP_MS, GRACE_MS = Model.record_keep_ms, Model.wait_grace_ms
 
@@ -131,6 +132,7 @@ PATCHED = [
     (transaction, "NAMES_PER_ENTRY", LIMITS.names),
     (transaction, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (transaction, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
+    (transaction, "TAKEN_TOKENS_MAX", LIMITS.taken),
     (expiry, "LEASES_PER_ENTRY", LIMITS.leases),
     (expiry, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (expiry, "RECORDS_PER_ENTRY", LIMITS.records),
@@ -178,6 +180,7 @@ class Comparison:
         expected = self.model.apply(entry, append_term, applied.answers if self.state.scalars.has_backlog else None)
         assert list(map(without_cycle, applied.answers)) == list(map(without_cycle, expected.answers))
         assert applied.events == expected.events
+        assert applied.notices == expected.notices
         self.look_at_cycles(applied.answers)
         for table, key, value in self.state.take_changes():
             if value is None:
@@ -557,6 +560,7 @@ class Comparison:
         pending += [waiter.until_ms for waiter in model.waiters if waiter.until_ms]
         pending += [-1] if model.scalars.has_backlog or model.scalars.resizing else []
         pending += [delay.until_ms for delay in model.delays.values()]
+        pending += [hold.stop.until_ms for hold in model.holds.values() if hold.stop and hold.stop.until_ms]
         assert self.state.next_deadline_ms() == min(pending, default=None)
         assert more_is_due(self.state) == (min(pending, default=model.now) < model.now)
 
@@ -606,6 +610,50 @@ class ComparisonWithRuns(Comparison):
                 return c.SetQuota(call=call, request=self.request(b"quota"), bounds=bounds, **whose)
         by_admin = self.pick([False, False, True])
         return c.ForgetRun(call=call, request=self.request(b"forget"), name=name, key=key, by_admin=by_admin)
+
+
+class ComparisonWithStops(ComparisonWithRuns):
+    """Marks most holds as in use, and tells their holders to stop. Some of them confirm that they have."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = pick([RUNS, STOPS, STOPS, STOPS])
+        self.kinds += ["stop"] * 12 + ["poll"] * 6 + ["confirm"] * 6 + ["reenter"] * 3 + ["renew", "keep", "close"]
+        self.crowd_kinds += ["stop", "stop", "confirm", "poll"]
+        self.stops: list[c.Release] = []
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = (ComparisonWithRuns if self.pick([False, False, True]) else Comparison).new_lock(self, call)
+        ask = self.locks[ask.request.key] = replace(ask, in_use=self.pick([True, True, True, False]))
+        return ask
+
+    def new_stop(self, call: c.CallId) -> c.Command:
+        in_use = [token for token, hold in self.model.holds.items() if hold.in_use]
+        ask = c.Release(
+            call=call,
+            request=self.request(b"stop"),
+            token=self.pick([*in_use * 2, self.some_token()]),
+            force=self.pick([False, True]),
+            stop_ms=self.pick([-1, -1, 5, 20, 1_000, KEEP_MS * 2]),
+            reason=self.pick(["stuck", "deploy"]),
+            owner="operator",
+            credential="t:2",
+        )
+        self.stops.append(ask)
+        return ask
+
+    def new_poll(self, call: c.CallId) -> c.Command:
+        """Repeats a recent request to stop a holder, or cancels it."""
+        if not self.stops:
+            return c.Barrier(call=call)
+        earlier: c.Release = self.pick(self.stops[-6:])
+        return replace(earlier, call=call) if self.pick(range(8)) else c.Cancel(call=call, key=earlier.request.key)
+
+    def new_confirm(self, call: c.CallId) -> c.Command:
+        """Releases a hold that is stopping, as the client that has it or as another one."""
+        token = self.pick([token for token, hold in self.model.holds.items() if hold.stop] or [99])
+        key = client_key(16 + self.calls, client=self.pick([1, 1, 2]))
+        return c.Release(call=call, request=c.Request(key, b"unlock", FOREVER), token=token)
 
 
 def without_cycle(answer: o.Answer) -> o.Answer:

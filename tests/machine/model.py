@@ -27,11 +27,11 @@ from tests.machine.model_rules import (
     numbers,
     slots_entry,
 )
-from tests.machine.model_runs import ModelRuns
 from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, run_of, same_lock
+from tests.machine.model_stops import ModelStops
 
 
-class Model(ModelRuns):
+class Model(ModelStops):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
@@ -51,7 +51,7 @@ class Model(ModelRuns):
         if not append_term == entry.epoch == self.scalars.epoch:
             return o.Applied(tuple(o.Answer(command.call, o.Refusal.STALE_EPOCH) for command in entry.commands))
         self.set(clock_ms=max(self.now, entry.stamp_ms))
-        self.answers, self.events = [], []
+        self.answers, self.events, self.notices = [], [], []
         self.names_left, self.waiters_left = (
             self.limits.names,
             self.limits.removals if self.is_v7 else self.limits.waiters,
@@ -63,7 +63,7 @@ class Model(ModelRuns):
             getattr(self, type(command).__name__)(command)
             self.serve()
         self.set(has_backlog=cut_short is not None)
-        return o.Applied(tuple(self.answers), tuple(self.events))
+        return o.Applied(tuple(self.answers), tuple(self.events), notices=tuple(self.notices))
 
     @property
     def is_v7(self) -> bool:
@@ -104,6 +104,7 @@ class Model(ModelRuns):
             self.tell(o.EventKind.DELAY_ENDED, None, (c.Want(delay.name, delay.mode),))
             if delay.slots:
                 self.amend_event(slots=(c.Slots(delay.name, len(delay.slots), held=delay.slots),))
+        self.end_due_stops()
         self.end_due_leases()
         old = sorted((record.until_ms, key) for key, record in self.records.items() if 0 < record.until_ms < self.now)
         for _, key in old[: self.limits.records]:
@@ -112,6 +113,14 @@ class Model(ModelRuns):
         for _, client in forgotten[: max(0, self.limits.records - len(old))]:
             del self.marks[client]
         self.expire_runs()
+
+    def end_due_stops(self) -> None:
+        for hold in self.overdue_stops():
+            if len(hold.wants) > self.names_left:
+                return
+            self.names_left -= len(hold.wants)
+            self.notify(hold, has_ended=True)
+            self.free(hold, o.EventKind.BROKEN)
 
     def due_leases(self) -> list[int]:
         late = [lease for lease in self.leases.values() if self.now > lease.deadline_ms and not lease.ending]
@@ -243,8 +252,14 @@ class Model(ModelRuns):
         )
         return id
 
-    def free(self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None) -> None:
+    def free(
+        self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None, *, is_idle: bool = False
+    ) -> None:
+        """Ends a hold. `is_idle` means that its holder is known not to work under it."""
         del self.holds[hold.token]
+        if hold.stop:
+            self.end_stop(hold.token, hold.stop, is_confirmed=is_idle)
+            what = o.EventKind.BROKEN
         if hold.once:
             self.end_attempt(hold, hold.once)
         if hold.lease and not hold.session:
@@ -257,10 +272,19 @@ class Model(ModelRuns):
                 delay = t.Delay(name, mode, self.now + hold.lock_delay_ms, numbers(hold, name))
                 self.delays[delay.key] = max(delay, self.delays.get(delay.key, delay), key=lambda each: each.until_ms)
         self.tell(what, hold, hold.wants, reason, by)
+        if (stop := hold.stop) and not by:
+            self.amend_event(
+                reason=stop.reason, by=stop.by, by_identity=stop.by_identity, by_credential=stop.by_credential
+            )
 
-    def let_go(self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None) -> int:
-        if hold.count == 1 or what is o.EventKind.BROKEN:
-            self.free(hold, what, reason, by)
+    def let_go(self, hold: t.Hold, key: c.Key, reason: str = "") -> int:
+        """Undoes one acquisition on behalf of the request with this key, and returns how many remain."""
+        is_holder = key.client == hold.key.client if hold.key.client else key == hold.key
+        is_stranger = hold.in_use and bool(hold.key.client) and not is_holder
+        if hold.count == 1 or (hold.stop and is_stranger):
+            if is_stranger:
+                self.notify(hold, has_ended=True)
+            self.free(hold, o.EventKind.RELEASED, reason, is_idle=is_holder)
             return 0
         self.holds[hold.token] = replace(hold, count=hold.count - 1)
         return hold.count - 1
@@ -473,11 +497,16 @@ class Model(ModelRuns):
             key=lambda hold: max(outermost_first(want) for want in hold.wants if on(ask.name)(want) or not ask.name),
             reverse=True,
         )
-        if meant and meant[0].once and ask.succeeded and not ask.force:
+        if meant and ask.stop_ms and self.can_stop(meant[0]):
+            return self.stop(ask, meant[0])
+        if meant and ask.force:
+            self.notify(meant[0], has_ended=True)
+            self.free(meant[0], o.EventKind.BROKEN, ask.reason, ask)
+            return self.settle(ask.request.key, "Released", token=meant[0].token)
+        if meant and meant[0].once and ask.succeeded:
             return self.release_succeeded(ask.request.key, meant[0])
         if meant:
-            how = (o.EventKind.BROKEN, ask.reason, ask) if ask.force else (o.EventKind.RELEASED, "", None)
-            count = self.let_go(meant[0], *how)
+            count = self.let_go(meant[0], ask.request.key)
             self.note(ask.request.key, "Released", token=meant[0].token, count=count)
             return o.Released(meant[0].token, count)
         of_token = self.holds.get(ask.token)
@@ -491,7 +520,7 @@ class Model(ModelRuns):
             return self.settle(key, "NotHeld")
         if not self.runs[run_of(hold)].succeeded:
             self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms)
-        count = self.let_go(hold, o.EventKind.RELEASED, "succeeded")
+        count = self.let_go(hold, key, "succeeded")
         return self.settle(key, "Released", token=hold.token, count=count, run=self.runs[run_of(hold)])
 
     def Cancel(self, ask: c.Cancel) -> None:
@@ -504,7 +533,7 @@ class Model(ModelRuns):
         if record is None or hold:
             self.note(ask.key, "Cancelled")
         if hold:
-            self.let_go(hold, o.EventKind.RELEASED, "cancelled")
+            self.let_go(hold, ask.key, "cancelled")
         for waiter in [waiter for waiter in self.waiters if waiter.key == ask.key]:
             self.leave(waiter, o.Cancelled, "cancelled")
         return self.answer(ask.call, o.Cancelled())
@@ -518,12 +547,12 @@ class Model(ModelRuns):
             is_its = record and record.outcome == "Granted" and record.token == hold.token
             if is_its and hold.call == ask.ended and not hold.session:
                 self.note(ask.key, "Withdrawn")
-                self.free(hold, o.EventKind.RELEASED, "withdrawn")
+                self.free(hold, o.EventKind.RELEASED, "withdrawn", is_idle=True)
         self.answer(ask.call, o.Passed())
 
     def Renew(self, ask: c.Renew) -> None:
         hold = self.holds.get(ask.token)
-        if hold is None or hold.key.caller != ask.caller:
+        if hold is None or hold.key.caller != ask.caller or hold.stop:
             return self.answer(ask.call, o.NotHeld())
         if hold.session or not hold.lease:
             return self.answer(ask.call, o.Refusal.IN_SESSION if hold.session else o.Refusal.NO_LEASE)
@@ -597,7 +626,7 @@ class Model(ModelRuns):
     def replaceable(self, ask: c.Convert | c.TakeOver) -> t.Hold | str:
         """Returns the hold that the command may replace, or the name of the outcome that refuses it."""
         old, caller = self.holds.get(ask.token), ask.request.key.caller
-        if old is None or (old.session and self.leases[old.session].ending):
+        if old is None or old.stop or (old.session and self.leases[old.session].ending):
             return "NotHeld"
         if caller != old.key.caller and not (isinstance(ask, c.TakeOver) and caller == old.heir != ""):
             return "NotHeld"
@@ -664,7 +693,7 @@ class Model(ModelRuns):
         if lease is None:
             return self.answer(ask.call, o.SessionEnded())
         self.leases[lease.id] = replace(lease, deadline_ms=max(lease.deadline_ms, self.now + lease.ttl_ms))
-        return self.answer(ask.call, o.Kept(self.remaining(lease.id)))
+        return self.answer(ask.call, o.Kept(self.remaining(lease.id), lease.taken))
 
     def CloseSession(self, ask: c.CloseSession) -> None:
         lease = self.leases.get(ask.session)

@@ -25,6 +25,7 @@ class Limits:
     mark_ranges: int
     quotas: int
     runs: int
+    taken: int
 
 
 def names_of(wants: tuple[c.Want, ...]) -> tuple[str, ...]:
@@ -105,6 +106,7 @@ class ModelState:
         self.jobs: dict[str, t.Job] = {}
         self.answers: list[o.Answer] = []
         self.events: list[o.Event] = []
+        self.notices: list[o.Notice] = []
 
     @property
     def now(self) -> int:
@@ -150,7 +152,7 @@ class ModelState:
 
     def note(self, key: c.Key, outcome: str, **fields: object) -> None:
         """Updates the request's record, and creates it if there is none."""
-        until_ms = 0 if outcome in ("Granted", "Queued") else self.now + self.record_keep_ms
+        until_ms = 0 if outcome in ("Granted", "Queued", "Stopping") else self.now + self.record_keep_ms
         record = self.records.get(key) or t.Record(key=key, asked=b"", outcome=outcome)
         self.records[key] = replace(record, outcome=outcome, until_ms=until_ms, **fields)
 
@@ -218,6 +220,12 @@ class ModelState:
                 return o.NotHeld(self.conflict(record.names).holders)
             case "Released":
                 return o.Released(record.token, record.count, record.run)
+            case "Stopping":
+                return o.Stopping(record.token)
+            case "Confirmed":
+                return o.Confirmed(record.token)
+            case "Unconfirmed":
+                return o.Unconfirmed(record.token, max(0, record.count - self.now) if record.count else -1)
             case "Done" if record.run:
                 return o.Done(record.run)
             case "AttemptsExhausted" if record.run:
@@ -238,7 +246,8 @@ class ModelState:
     def granted(self, hold: t.Hold, waited_ms: int = 0) -> o.Granted:
         wants = hold.wants if hold.slots or hold.replaces else ()
         run = self.runs.get(run_of(hold))
-        return o.Granted(hold.token, self.remaining(hold.lease), waited_ms, hold.count, wants, hold.slots, run)
+        remaining_ms = max(0, hold.stop.lease_until_ms - self.now) if hold.stop else self.remaining(hold.lease)
+        return o.Granted(hold.token, remaining_ms, waited_ms, hold.count, wants, hold.slots, run)
 
     def used(self, key: t.QuotaKey, bound: c.QuotaLimit) -> o.QuotaUsage:
         """Counts a quota's usage from scratch, over all holds and waiters."""
@@ -285,6 +294,8 @@ class ModelState:
                 slots=slots_entry(hold, want.name),
                 run_key=run_of(hold)[1],
                 run_attempt=hold.run_attempt,
+                in_use=hold.in_use,
+                stop=hold.stop,
                 **{field: getattr(hold, field) for field in HOLDER_AS_HOLD},
             )
             for hold, want in sorted(held, key=lambda pair: outermost_first(pair[1]))

@@ -32,6 +32,7 @@ from tests.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compar
 from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.mutants_of_rules import RULES
 from tests.simulation.mutants_of_runs import RUNS
+from tests.simulation.mutants_of_stops import STOPS
 
 Mutant = Callable[[], AbstractContextManager[None]]
 Mutants = Mapping[str, tuple[Mutant, int]]
@@ -311,6 +312,7 @@ MUTANTS: Mutants = {
     **MISTAKES,
     **MODES,
     **RUNS,
+    **STOPS,
 }
 
 HARMLESS: Mutants = {"delayed-begin-epoch": (_begin_epoch_is_delayed, 3)}

@@ -23,6 +23,7 @@ LIMITS = Limits(
     mark_ranges=constants.MARK_RANGES_MAX,
     quotas=constants.QUOTAS_MAX,
     runs=constants.RUNS_PER_ENTRY,
+    taken=constants.TAKEN_TOKENS_MAX,
 )
 
 
@@ -32,7 +33,7 @@ def tiny_limits(seed: int) -> AbstractContextManager[object]:
 
 
 class Reference:
-    """Applies the committed entries to the model, which must give the same answers and events."""
+    """Applies the committed entries to the model, which must give the same answers, events and notices."""
 
     def __init__(self) -> None:
         self._model = Model(LIMITS)
@@ -45,7 +46,11 @@ class Reference:
             entry = replace(entry, commands=tuple(each for each in entry.commands if each.call not in ignored))
         answers = [without_cycle(answer) for answer in applied.answers if answer.call not in ignored]
         expected = self._model.apply(entry, term, tuple(answers) if has_backlog else None)
-        for found, wanted in (answers, list(map(without_cycle, expected.answers))), (applied.events, expected.events):
+        for found, wanted in (
+            (answers, list(map(without_cycle, expected.answers))),
+            (applied.events, expected.events),
+            (applied.notices, expected.notices),
+        ):
             for one, other in zip([*found, None], [*wanted, None], strict=False):
                 if one != other:
                     return f"the model has {_short(other)} instead of {_short(one)}"

@@ -32,6 +32,7 @@ from tests.simulation.mutants import HARMLESS, MUTANTS, Mutants
 from tests.simulation.mutants_of_mistakes import MISTAKES
 from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.mutants_of_runs import RUNS
+from tests.simulation.mutants_of_stops import STOPS
 from tests.simulation.network import Network
 from tests.simulation.node import SimNode
 from tests.simulation.quota_operator import QuotaOperator
@@ -39,6 +40,7 @@ from tests.simulation.referee import Referee, Violation
 from tests.simulation.reference import Reference, tiny_limits
 from tests.simulation.runs_client import Ledger, RunsClient
 from tests.simulation.steering import STEERING
+from tests.simulation.stops_client import StopOperator, StopsClient
 from tests.simulation.world import Process, World
 
 SETTLE_S = 16.0
@@ -49,6 +51,8 @@ WITHOUT_MODES = 3
 """One of this many seeds uses only plain locks. The others also use slots, trees, conversions and hand-over,
 and half of them run records.
 """
+WITH_STOPS = 2 * WITHOUT_MODES
+"""In one of this many seeds, operators tell the holders of plain locks to stop."""
 
 WITHOUT_PRE_VOTE = IDENTITY - 1
 """The search for a fault of Raft uses this machine version, which clusters run until their last node is upgraded.
@@ -142,7 +146,8 @@ class Simulation:
         self.referee.founders = members
         self.clients: list[SimClient] = []
         self.dead: set[str] = set()
-        self.uses_modes = self.uses_runs = False
+        self.uses_modes = self.uses_runs = self.uses_stops = False
+        self.uses_model = True
         self._ledger = Ledger()
         self._tickets: list[int] = []
         self.calm = False
@@ -160,9 +165,12 @@ class Simulation:
         operators: list[SimClient] = [Operator(self.world, self.network, self.referee, self.dead)]
         if self.seed % WITH_QUOTAS == 0 or self.fault_mix.has_quotas:
             operators.append(QuotaOperator(self.world, self.network, self.referee))
-        if self.uses_modes:
+        if self.uses_model and (self.uses_modes or self.uses_stops):
             self.referee.reference = Reference()
+        if self.uses_modes:
             operators.append(SizeOperator(self.world, self.network, self.referee))
+        if self.uses_stops:
+            operators.append(StopOperator(self.world, self.network, self.referee))
         self.world.later(2.0, self._begin_faults)
         self.world.run(self.faults_s)
         self._end_faults()
@@ -176,7 +184,9 @@ class Simulation:
 
     def _new_client(self) -> None:
         parts = self.world, self.network, self.referee, f"client{len(self.clients) + 1}"
-        if self.uses_runs:
+        if self.uses_stops:
+            self.clients.append(StopsClient(*parts))
+        elif self.uses_runs:
             self.clients.append(RunsClient(*parts, self._tickets, self._ledger))
         else:
             self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else SimClient(*parts))
@@ -516,8 +526,12 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = 
     with mutated({**MUTANTS, **HARMLESS}, mutant, is_control=is_control):
         if mutant in MODES or mutant in RUNS:
             return run_simulation(Simulation, seed, nodes, uses_modes=True, uses_runs=mutant in RUNS)
+        if mutant in STOPS:  # the referee must notice these without the model's help
+            return run_simulation(Simulation, seed, nodes, uses_stops=True, uses_model=False)
         if mutant and mutant not in MISTAKES:
             return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
+        if not mutant and seed % WITH_STOPS == 0:
+            return run_simulation(SimulationWithMistakes, seed, nodes, uses_stops=True)
         workload = 0 if mutant else seed % WITHOUT_MODES
         return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=workload > 0, uses_runs=workload > 1)
 
@@ -540,10 +554,13 @@ def run_simulation(
     *,
     uses_modes: bool = False,
     uses_runs: bool = False,
+    uses_stops: bool = False,
+    uses_model: bool = True,
 ) -> Result:
     """Runs one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
     simulation.uses_modes, simulation.uses_runs = uses_modes, uses_runs
+    simulation.uses_stops, simulation.uses_model = uses_stops, uses_model
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
         node.priority_max, node.is_truce = simulation.fault_mix.priority_max, lambda: simulation.is_truce
