@@ -31,9 +31,8 @@ def test_console_can_acquire_find_and_release_a_lock(page: Page, client: LockdCl
     assert not client.IsLocked("deploy/shop")
 
 
-def test_lock_page_shows_the_holder_and_can_break_the_lock(page: Page, client: LockdClient) -> None:
-    held = client.lock("db/main", ttl=600, owner="ada@host1", reason="backup")
-    held.acquire()
+def test_lock_page_shows_the_holder_and_can_break_the_lock(page: Page, node: Nodes, client: LockdClient) -> None:
+    node.post("lock", name="db/main", ttlMs=600_000, owner="ada@host1", reason="backup")
     page.goto("/ui/lock?name=db%2Fmain")
     expect(page.get_by_text("ada@host1 has held this lock")).to_be_visible()
     page.get_by_role("button", name="Break…").click()

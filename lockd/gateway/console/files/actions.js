@@ -4,7 +4,8 @@ import { ask, requestId } from "./api.js";
 import { h, said } from "./dom.js";
 import { dialog, field, node, tell } from "./frame.js";
 import { nameOf } from "./modes.js";
-import { plural } from "./times.js";
+import { duration, plural } from "./times.js";
+import { STOP_MS, unlocker } from "./unlocking.js";
 
 const NAME = "lockd.name";
 
@@ -29,6 +30,12 @@ const WAITS = [
   ["do not wait", 0],
   ["wait up to 1 minute", MINUTE_MS],
   ["wait up to 10 minutes", 10 * MINUTE_MS],
+];
+
+const STOPS = [
+  [`wait up to ${duration(STOP_MS.usual)} for it to stop`, STOP_MS.usual],
+  ["wait until its lease has ended", STOP_MS.wholeLease],
+  ["break the lock at once", STOP_MS.atOnce],
 ];
 
 const choice = (name, options) =>
@@ -87,26 +94,30 @@ export function release(holder, done) {
     {},
     said(holder.owner || "Someone"),
     holder.tree ? " holds every name that begins with this prefix." : " holds this lock.",
-    " Release it only if the protected work has finished. The next waiter gets it immediately.",
+    holder.inUse
+      ? ` It is told to stop, and the next waiter gets the lock when it has, or after ${duration(STOP_MS.usual)}.`
+      : " Release it only if the protected work has finished. The next waiter gets it immediately.",
   );
-  dialog(["Release ", nameOf(holder), "?"], text, "Release", async () => {
-    const answer = await ask("POST", "unlock", { body: { token: holder.token, name: holder.tree ? "" : holder.name } });
-    report(answer, holder, "was released");
-    done();
-  });
+  const unlock = unlocker(holder, "released", done);
+  dialog(["Release ", nameOf(holder), "?"], text, "Release", () => unlock({ stopMs: STOP_MS.usual, owner: myName() }));
 }
 
 /** Opens the dialog that breaks a lock whose owner has crashed or hangs. */
 export function breakHold(holder, done) {
   const others = plural(holder.names - 1, "other lock", "other locks");
   const more = holder.names > 1 ? ` The holder also loses ${others} acquired with this one.` : "";
+  const effect = holder.inUse
+    ? " is told to stop, and the next waiter gets the lock as soon as it has."
+    : " loses the lock immediately, but may still be running. Make sure that it has stopped first.";
+  const unlock = unlocker(holder, "broken", done);
   const fields = [
-    h(
-      "p",
-      {},
-      said(holder.owner || "Someone"),
-      ` loses the lock immediately, but may still be running. Make sure that it has stopped first.${more}`,
-    ),
+    h("p", {}, said(holder.owner || "Someone"), effect, more),
+    holder.inUse &&
+      field(
+        "If the holder is still working",
+        choice("stopMs", STOPS),
+        "If it loses the lock before it has stopped, its work may overlap the next holder's.",
+      ),
     field("Reason", h("input", { name: "reason", required: true, maxlength: 512 }), "Recorded with your name."),
     nameField(),
   ];
@@ -116,9 +127,7 @@ export function breakHold(holder, done) {
     "Break the lock",
     async (given) => {
       localStorage.setItem(NAME, given.owner);
-      const body = { token: holder.token, name: holder.tree ? "" : holder.name, force: true, ...given };
-      report(await ask("POST", "unlock", { body }), holder, "was broken");
-      done();
+      await unlock({ ...given, force: true, stopMs: Number(given.stopMs ?? STOP_MS.usual) });
     },
     "danger",
   );
@@ -134,7 +143,7 @@ export function askFor(holder, done) {
   dialog(["Ask for ", nameOf(holder)], fields, "Ask", async (given) => {
     localStorage.setItem(NAME, given.owner);
     const { outcome, asked } = await ask("POST", "ask", { body: { token: holder.token, ...given } });
-    if (outcome !== "ASKED") report({}, holder);
+    if (outcome !== "ASKED") tell([nameOf(holder), " was already released. Nothing was changed."], "failed");
     else if (asked.by === given.owner && asked.reason === given.reason) tell("The holder has been asked.");
     else tell(["The holder was already asked by ", said(asked.by || "someone"), ". That request stands."], "failed");
     done();
@@ -159,9 +168,4 @@ export function setSize(name, size, done) {
     tell([said(given.name), size ? ` now has ${plural(size, "slot", "slots")}.` : " no longer has a size."]);
     done();
   });
-}
-
-function report(answer, holder, what) {
-  if (answer.released) tell([nameOf(holder), ` ${what}.`]);
-  else tell([nameOf(holder), " was already released. Nothing was changed."], "failed");
 }

@@ -21,7 +21,7 @@ export const isBound = () => node.prefixes.length > 0;
 /** Returns whether the user may administer the cluster itself. */
 export const isOperator = () => may("ADMIN") && !isBound();
 
-/** Shows a notice, which screen readers announce too. */
+/** Shows a notice, which screen readers announce too. One of the kind "waiting" or "failed" stays until replaced. */
 export function tell(text, kind = "done") {
   const notices = byId("notices");
   const close = () => notice.remove();

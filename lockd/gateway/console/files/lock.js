@@ -225,12 +225,20 @@ const thawSteps = (holder) => [
 function releaseSteps(holder, readAtMs) {
   const it = () =>
     holder.tree ? ["the tree lock on ", nameOf(holder)] : holder.name === name ? "it" : lockLink(holder.name);
+  if (holder.stopping) {
+    return [
+      ["Wait: ", who(holder), " was told to stop ", askedText(holder.stopping), "."],
+      ["Or make sure that it has stopped, and break ", it(), " at once."],
+    ];
+  }
   return [
     askStep(holder, ["release ", it()]),
     Number(holder.ttlMs)
       ? ["Or wait: ", it(), ` expires in ${duration(leftOf(holder, readAtMs))} unless its holder renews it.`]
       : "This lock never expires, so waiting will not help if its holder has crashed.",
-    ["Or make sure that the holder has stopped, and break ", it(), "."],
+    holder.inUse
+      ? ["Or break ", it(), ", which tells the holder to stop."]
+      : ["Or make sure that the holder has stopped, and break ", it(), "."],
   ];
 }
 
@@ -264,10 +272,9 @@ function holderCard(holder, { readAtMs, isRoot }) {
       {},
       said(holder.owner || "an unnamed owner"),
       holder.asked && [" ", h("span", { class: "badge waits" }, "asked to release")],
+      holder.stopping && [" ", h("span", { class: "badge bad" }, "told to stop")],
     ),
-    Number(holder.ttlMs)
-      ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs))
-      : h("p", { class: "ending" }, "Never expires"),
+    ending(holder, readAtMs),
     h(
       "dl",
       {},
@@ -279,6 +286,7 @@ function holderCard(holder, { readAtMs, isRoot }) {
         ["Prefix", holder.tree && lockLink(holder.tree)],
         ["Slot numbers", slotRanges(holder.heldSlots)],
         ["Asked", holder.asked && askedText(holder.asked)],
+        ["Told to stop", holder.stopping && askedText(holder.stopping)],
         ["Fencing token", holder.token],
         ["Identity", holder.identity && said(holder.identity)],
         [
@@ -295,7 +303,10 @@ function holderCard(holder, { readAtMs, isRoot }) {
   );
 }
 
-function ending(left, ttl) {
+function ending(holder, readAtMs) {
+  const [left, ttl] = [leftOf(holder, readAtMs), Number(holder.ttlMs)];
+  if (holder.stopping) return h("p", { class: "ending" }, "Ends when its holder has stopped, or its time is over");
+  if (!ttl) return h("p", { class: "ending" }, "Never expires");
   const value = Math.max(0, Math.min(left, ttl));
   const text = left > 0 ? `Expires in ${duration(left)} unless renewed` : "Expires now unless renewed";
   return h("p", { class: "ending" }, h("meter", { min: 0, max: ttl, value, "aria-hidden": "true" }), text);

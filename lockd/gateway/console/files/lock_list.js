@@ -76,11 +76,12 @@ function lockRow(row) {
   const { name, holder, holdersCount } = row;
   const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
   const asked = holder?.asked && [" ", h("span", { class: "badge waits" }, "asked")];
+  const stopping = holder?.stopping && [" ", h("span", { class: "badge bad" }, "told to stop")];
   return h(
     "tr",
     { key: name },
     h("th", { scope: "row" }, lockLink(name)),
-    cell("Held by", holder ? [said(holder.owner || "someone"), others, asked] : "no one"),
+    cell("Held by", holder ? [said(holder.owner || "someone"), others, stopping || asked] : "no one"),
     cell("Reason", holder?.reason ? said(holder.reason) : null),
     heldFor(holder),
     cell("Mode", mode(row)),

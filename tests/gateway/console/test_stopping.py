@@ -1,0 +1,102 @@
+"""Tests how the console stops a holder before it releases or breaks its lock."""
+
+import base64
+import re
+from itertools import count
+from typing import Any
+
+import pytest
+from playwright.sync_api import Browser, Page, Route, expect
+
+from lockd_client import LockdClient
+from tests.gateway.console.browsing import PHONE, Nodes, check, looking, row
+
+pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
+
+CLIENT = base64.b64encode(b"w" * 16).decode()
+SEQUENCES = count(1)
+
+
+def as_worker(node: Nodes, path: str, **fields: Any) -> Any:
+    return node.post(path, request={"client": CLIENT, "sequence": next(SEQUENCES), "notAfterMs": 2**52}, **fields)
+
+
+@pytest.fixture
+def token(node: Nodes) -> str:
+    """Acquires the lock `job` for a worker that does nothing unless the test acts for it."""
+    return str(as_worker(node, "lock", name="job", owner="worker", ttlMs=600_000, inUse=True)["token"])
+
+
+def submit_break(page: Page, how: str = "") -> None:
+    page.get_by_role("button", name="Break…").click()
+    if how:
+        page.get_by_label("If the holder is still working").select_option(label=how)
+    page.get_by_label("Reason").fill("it hangs")
+    page.get_by_label("Your name").fill("ann")
+    page.get_by_role("button", name="Break the lock").click()
+
+
+def test_break_waits_for_the_holder_and_reports_its_confirmation(
+    chromium: Browser, node: Nodes, client: LockdClient, token: str
+) -> None:
+    with looking(chromium, node.url(), viewport=PHONE) as page:
+        page.goto("/ui/lock?name=job")
+        submit_break(page, "wait until its lease has ended")
+        notice = page.locator("#notices")
+        expect(notice).to_contain_text("worker has been told to stop using job. Waiting for it until its lease has")
+        expect(page.locator("#holders .badge")).to_have_text("told to stop")
+        expect(page.get_by_role("region", name="Summary")).to_contain_text("ago by ann (it hangs)")
+        check(page)
+        other = page.context.new_page()
+        other.goto("/ui/locks?prefix=job")
+        expect(row(other, "job")).to_contain_text("told to stop")
+        other.close()
+        assert client.IsLocked("job")
+        as_worker(node, "unlock", token=token)
+        expect(notice).to_contain_text("job was broken. worker confirmed that it has stopped.")
+        expect(page.get_by_text("This lock is free.")).to_be_visible()
+
+
+@pytest.mark.parametrize("button", ["Release", "Break"])
+def test_silent_holder_gets_ten_seconds_and_one_request_id_despite_errors(
+    page: Page, node: Nodes, token: str, button: str
+) -> None:
+    bodies: list[Any] = []
+
+    def lose_an_answer(route: Route) -> None:
+        bodies.append(route.request.post_data_json)
+        if len(bodies) == 2:
+            node.post("unlock", token=token, force=True)  # This saves waiting for the deadline.
+            route.abort()
+        else:
+            route.continue_()
+
+    page.route("**/v1/unlock", lose_an_answer)
+    page.goto("/ui/lock?name=job")
+    if button == "Break":
+        submit_break(page)
+    else:
+        page.get_by_role("button", name="Release…", exact=True).click()
+        page.get_by_role("button", name="Release", exact=True).click()
+    warning = re.compile(r"worker did not confirm that it has stopped\. It may go on working until .+, for \d+\smin")
+    expect(page.locator("#notices")).to_contain_text(warning)
+    assert bodies == [bodies[0]] * 3
+    assert (bodies[0]["stopMs"], bodies[0].get("force", False)) == (10_000, button == "Break")
+
+
+@pytest.mark.usefixtures("token")
+def test_break_at_once_warns_that_the_holder_may_go_on(page: Page) -> None:
+    page.goto("/ui/lock?name=job")
+    with page.expect_response("**/v1/unlock") as response:
+        submit_break(page, "break the lock at once")
+    assert response.value.json()["outcome"] == "RELEASED"
+    expect(page.locator("#notices")).to_contain_text("It may go on working until")
+
+
+@pytest.mark.usefixtures("token")
+def test_stop_whose_outcome_cannot_be_learned_is_reported_as_unknown(page: Page) -> None:
+    page.goto("/ui/lock?name=job")
+    submit_break(page, "wait until its lease has ended")
+    expect(page.locator("#notices")).to_contain_text("Waiting")
+    page.route("**/v1/unlock", lambda route: route.fulfill(status=403, json={"title": "Permission denied"}))
+    expect(page.locator("#notices")).to_contain_text("it is unknown whether it has. Permission denied")
