@@ -16,6 +16,7 @@ from tests.machine.driver import (
     lock,
     open_session,
     request,
+    stop,
     unlock,
     unlock_by_name,
 )
@@ -54,6 +55,14 @@ def test_releases_and_cancels_are_admitted_above_the_memory_limit(machine: Machi
     memory = MemoryLimit(1)
     for command in (unlock(1), unlock_by_name("b"), break_lock(1, caller="ops"), cancel(waits)):
         assert not is_refused(memory, command, machine)
+
+
+def test_only_the_first_stop_of_a_holder_is_admitted_above_the_memory_limit(machine: Machine) -> None:
+    token = machine.hold("in use", ttl_ms=1_000, in_use=True)
+    assert not is_refused(MemoryLimit(1), stop(token), machine)
+    machine.run(stop(token))
+    assert is_refused(MemoryLimit(1), stop(token), machine)
+    assert not is_refused(MemoryLimit(1), break_lock(token), machine)
 
 
 def test_unlock_of_a_lock_the_caller_does_not_hold_is_refused_only_far_above_the_memory_limit(machine: Machine) -> None:

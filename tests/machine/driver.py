@@ -130,6 +130,12 @@ def break_lock(token: int, *, reason: str = "", by: str = "", caller: str = "ann
     return c.Release(call=call(), token=token, force=True, reason=reason, **who)
 
 
+def stop(token: int, stop_ms: int = 10_000, **how: Any) -> c.Release:
+    """Builds an admin's Release that tells a holder to stop."""
+    how = {"request": request(free_key(caller="ops")), "force": True, **how}
+    return c.Release(call=call(), token=token, stop_ms=stop_ms, **how)
+
+
 def renew(token: int, ttl_ms: int, *, caller: str = "ann") -> c.Renew:
     return c.Renew(call=call(), caller=caller, token=token, ttl_ms=ttl_ms)
 

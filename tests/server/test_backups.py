@@ -13,9 +13,9 @@ from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken
 from lockd.machine.state import State
 from lockd.machine.transaction import holders
-from lockd.machine.versions import MODES, RUNS
+from lockd.machine.versions import MODES, RUNS, STOPS
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.codec import MODES_MARKER, STATE, decode_records
+from lockd.raft.codec import MODES_MARKER, STATE, STOPS_MARKER, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, CI, READER, bearer, hashed
@@ -90,6 +90,23 @@ async def test_a_restored_cluster_keeps_run_records_and_periodic_jobs():
     records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert (state.runs, state.jobs) == (original.runs, original.jobs)
+
+
+@pytest.mark.parametrize("stop_ms", [0, 600_000], ids=["broken", "stopping"])
+async def test_a_restored_cluster_still_tells_a_session_that_its_hold_was_taken(stop_ms: int):
+    async with running() as node:
+        session = await node.open_session()
+        grant = await node.lock("a", session_id=session, in_use=True)
+        assert (await taken(node)).header.machine < STOPS
+        await node.unlock(token=grant.token, force=True, stop_ms=stop_ms)
+        backup, original = await taken(node), node.replica.state
+    assert backup.header.machine == STOPS
+    rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
+    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    assert STOPS_MARKER[0] in records
+    state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
+    assert state.leases[session].taken == (grant.token,)
+    assert (state.holds, state.stop_deadlines.first) == (original.holds, original.stop_deadlines.first)
 
 
 async def test_backup_progress_runs_from_zero_to_the_record_total():
