@@ -153,11 +153,17 @@ async def test_closed_stream_leaves_no_listener_or_timer():
         assert (found._clients, found._listeners, found._timer) == ({}, {}, None)
 
 
-@pytest.mark.parametrize(("client", "problem"), [(b"short", "has 5 bytes; it must have 16"), (OTHER, "differs")])
-async def test_malformed_or_changed_client_ends_the_stream(client: bytes, problem: str):
+async def test_stream_gets_the_notices_of_the_client_that_it_named_last():
+    async with running() as node, listening(node, OTHER) as one, listening(node, WORKER) as two:
+        assert await received(one, WORKER) == await received(two, OTHER) == []
+        await node.unlock(token=(token := await work(node)), force=True)
+        assert (await received(one), await received(two)) == ([pb.Notice(token=token)], [])
+
+
+async def test_malformed_client_ends_the_stream():
     async with running() as node, listening(node) as stream:
-        await stream.call.write(pb.StreamRequest(client=client))
-        with pytest.raises(Refusal, match=f"INVALID_ARGUMENT.*client.*{problem}"):
+        await stream.call.write(pb.StreamRequest(client=b"short"))
+        with pytest.raises(Refusal, match=r"INVALID_ARGUMENT.*client.*has 5 bytes; it must have 16"):
             await stream.read()
 
 

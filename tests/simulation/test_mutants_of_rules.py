@@ -24,6 +24,10 @@ FIRST_SEEDS = {
     "success-in-two-steps": 2,
     "waiters-ignore-success": 2,
     "backlog-ignores-success": 9,
+    "stop-ends-early": 1,
+    "stopping-hold-renewed": 6,
+    "any-release-confirms": 1,
+    "closed-session-confirms": 2,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

@@ -44,14 +44,13 @@ class Notices:
         self._timer: asyncio.TimerHandle | None = None
 
     def listen(self, listener: Listener, identity: str, client: bytes) -> None:
-        """Starts to send a client's notices on a stream. Raises Refused if the ID is malformed or has changed."""
+        """Starts to send a client's notices on a stream. Raises Refused if the client's ID is malformed."""
         if len(client) != CLIENT_BYTES:
             raise invalid("client", f"has {len(client)} bytes; it must have {CLIENT_BYTES}")
         wanted, state = (identity, client), self._replica.state
-        if listener in self._clients:
-            if self._clients[listener] != wanted:
-                raise invalid("client", "differs from the one that this stream has already named")
+        if self._clients.get(listener) == wanted:
             return
+        self.forget(listener)
         self._clients[listener] = wanted
         self._listeners.setdefault(wanted, []).append(listener)
         self._timer = self._timer or asyncio.get_running_loop().call_later(REVIEW_S, self._review)

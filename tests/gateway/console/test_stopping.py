@@ -43,7 +43,7 @@ def test_break_waits_for_the_holder_and_reports_its_confirmation(
         page.goto("/ui/lock?name=job")
         submit_break(page, "wait until its lease has ended")
         notice = page.locator("#notices")
-        expect(notice).to_contain_text("worker has been told to stop using job. Waiting for it until its lease has")
+        expect(notice).to_contain_text("worker has been told to stop using job. Waiting until its lease has ended")
         expect(page.locator("#holders .badge")).to_have_text("told to stop")
         expect(page.get_by_role("region", name="Summary")).to_contain_text("ago by ann (it hangs)")
         check(page)

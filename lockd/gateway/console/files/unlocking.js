@@ -33,8 +33,8 @@ const who = (holder) => said(holder.owner || "The holder");
 
 /** Repeats a request until its holder has stopped or its time is over, and reports that. */
 async function follow(holder, verb, body) {
-  const until = body.stopMs > 0 ? `for up to ${duration(body.stopMs)}` : "until its lease has ended";
-  const text = [who(holder), " has been told to stop using ", nameOf(holder), `. Waiting for it ${until}…`];
+  const until = body.stopMs > 0 ? `up to ${duration(body.stopMs)}` : "until its lease has ended";
+  const text = [who(holder), " has been told to stop using ", nameOf(holder), `. Waiting ${until}…`];
   tell(text, "waiting");
   for (let pauseMs = POLL_MIN_MS; ; pauseMs = Math.min(2 * pauseMs, POLL_MAX_MS)) {
     await new Promise((resolve) => setTimeout(resolve, pauseMs));
