@@ -88,6 +88,9 @@ ANSWERS = (
     o.Cancelled(),
     o.Lost(token=7),
     o.Released(token=7, count=1),
+    o.Stopping(token=7),
+    o.Confirmed(token=7),
+    o.Unconfirmed(token=7, may_run_ms=-1),
     o.NotHeld(),
     o.Renewed(5),
     o.Opened(5, 6, 7),
@@ -141,8 +144,8 @@ def test_every_response_outcome_can_be_encoded(outcome):
 
 def test_every_outcome_in_the_protobuf_enum_is_produced_by_some_server_response():
     said = {METHODS["Lock"].encode(answer, 0)["outcome"] for answer in ANSWERS[:8]}
-    said |= {METHODS["Unlock"].encode(answer, 0)["outcome"] for answer in ANSWERS[8:10]}
-    said |= {METHODS["Renew"].encode(ANSWERS[10], 0)["outcome"]}
+    said |= {METHODS["Unlock"].encode(answer, 0)["outcome"] for answer in ANSWERS[8:13]}
+    said |= {METHODS["Renew"].encode(ANSWERS[13], 0)["outcome"]}
     said |= {METHODS["Convert"].encode(answer, 0)["outcome"] for answer in ANSWERS[-5:-1]}
     said |= {METHODS["Ask"].encode(ANSWERS[-1], 0)["outcome"]}
     assert said == set(pb.Outcome.values()) - {pb.OUTCOME_UNSPECIFIED}
