@@ -44,7 +44,8 @@ def next_due(engine: Engine, reaches: Reaches) -> float:
     if engine.is_closed:
         return math.inf
     if engine.links.all and all(reaches(link.endpoint) for link in engine.links.all):
-        return min([engine.leases.next_due(), *(operation.due() for operation in engine.unfinished)])
+        polls = [each.not_before for each in engine.unfinished if each.is_polling and each.not_before > now()]
+        return min([engine.leases.next_due(), *polls, *(operation.due() for operation in engine.unfinished)])
     return engine.alarm
 
 

@@ -6,6 +6,7 @@ The locks are released when the session is closed, or TTL_S seconds after the wo
 import threading
 import time
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 
 import structlog
@@ -167,6 +168,10 @@ class JobLocks:
             if self._is_closed:
                 return
             self._is_closed = True
+        for held in self._holds.copy():
+            if held.lock._holding.time_to_stop():  # only a release confirms that a job whose lock is broken has stopped
+                with suppress(LockdError):
+                    self._client.unlock(held.lock.token)
         try:
             self._session.close()
         except LockdError as error:
