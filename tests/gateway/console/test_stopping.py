@@ -100,3 +100,16 @@ def test_stop_whose_outcome_cannot_be_learned_is_reported_as_unknown(page: Page)
     expect(page.locator("#notices")).to_contain_text("Waiting")
     page.route("**/v1/unlock", lambda route: route.fulfill(status=403, json={"title": "Permission denied"}))
     expect(page.locator("#notices")).to_contain_text("it is unknown whether it has. Permission denied")
+
+
+def test_closing_a_session_stops_its_working_holders_first(page: Page, node: Nodes, client: LockdClient) -> None:
+    session = as_worker(node, "sessions", owner="busy", ttlMs=600_000)["sessionId"]
+    token = as_worker(node, "lock", name="job", sessionId=session, inUse=True)["token"]
+    page.goto("/ui/sessions?owner=busy")
+    page.get_by_role("button", name="Close…").click()
+    with page.expect_response("**/v1/unlock"):
+        page.get_by_role("button", name="Close the session").click()
+    assert client.holders("job")[0].stopping
+    as_worker(node, "unlock", token=token)
+    expect(page.locator("#notices")).to_contain_text("The session of busy was closed.")
+    expect(page.locator("#notices")).not_to_contain_text("did not confirm")

@@ -3,9 +3,10 @@
 import { ask } from "./api.js";
 import { byId, cell, h, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
-import { button, dialog, live, may, tell } from "./frame.js";
+import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
 import { clock, duration, plural } from "./times.js";
+import { STOP_MS, stopSession } from "./unlocking.js";
 
 const ROWS = 100;
 
@@ -54,15 +55,18 @@ function line(session, readAtMs) {
 
 function close(session) {
   const [locks, requests] = [plural(session.holds, "lock", "locks"), plural(session.waiters, "request", "requests")];
-  const text = `This releases ${locks} immediately and removes ${requests} from the queues.`;
-  const more = " First make sure that the program has stopped.";
+  const text = `This releases ${locks} and removes ${requests} from the queues.`;
+  const more = ` Work under those locks is told to stop first, which can take ${duration(STOP_MS.usual)}.`;
   dialog(
     ["Close the session of ", said(session.owner || "someone"), "?"],
     h("p", {}, text, more),
     "Close the session",
     async () => {
+      const unconfirmed = await stopSession(session.sessionId, node.identity);
       await ask("DELETE", `sessions/${session.sessionId}`);
-      tell(["The session of ", said(session.owner || "someone"), " was closed."]);
+      const closed = ["The session of ", said(session.owner || "someone"), " was closed."];
+      if (unconfirmed) tell([closed, " It did not confirm that its work has stopped, so that may go on."], "failed");
+      else tell(closed);
       reload();
     },
     "danger",

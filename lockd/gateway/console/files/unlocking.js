@@ -29,6 +29,29 @@ export function unlocker(holder, verb, done) {
   };
 }
 
+/** Tells the working holders in a session to stop, and waits for their holds to end. Returns how many did not confirm. */
+export async function stopSession(sessionId, owner) {
+  const bodies = new Map();
+  let after = "";
+  do {
+    const { rows, next } = await ask("GET", "search", { query: { sessionId, after, limit: 1000 } });
+    for (const { holder } of rows.filter((row) => row.holder?.inUse && row.holder.sessionId === sessionId)) {
+      bodies.set(holder.token, { token: holder.token, stopMs: STOP_MS.usual, owner, request: requestId() });
+    }
+    after = next;
+  } while (after);
+  let unconfirmed = 0;
+  while (bodies.size) {
+    for (const [token, body] of bodies) {
+      const answer = await ask("POST", "unlock", { body });
+      if (answer.outcome !== "STOPPING") bodies.delete(token);
+      if (answer.released && !answer.confirmed) unconfirmed += 1;
+    }
+    if (bodies.size) await new Promise((resolve) => setTimeout(resolve, 2 * POLL_MIN_MS));
+  }
+  return unconfirmed;
+}
+
 const who = (holder) => said(holder.owner || "The holder");
 
 /** Repeats a request until its holder has stopped or its time is over, and reports that. */
