@@ -44,7 +44,8 @@ def next_due(engine: Engine, reaches: Reaches) -> float:
     if engine.is_closed:
         return math.inf
     if engine.links.all and all(reaches(link.endpoint) for link in engine.links.all):
-        return min([engine.leases.next_due(), *(operation.due() for operation in engine.unfinished)])
+        polls = [each.not_before for each in engine.unfinished if each.is_polling and each.not_before > now()]
+        return min([engine.leases.next_due(), *polls, *(operation.due() for operation in engine.unfinished)])
     return engine.alarm
 
 
@@ -54,6 +55,14 @@ def unblock(engine: Engine, reaches: Reaches) -> None:
     is_backing_off = engine.links.current is None and route.not_before > now()
     if is_backing_off and reaches(route.endpoint) and any(not operation.key for operation in engine.unfinished):
         route.reset_backoff()
+        engine.due(now())
+
+
+def repeat_polls(engine: Engine) -> None:
+    """Makes the calls that wait for a holder to stop ask again, because no time would pass to end their pause."""
+    if polls := [operation for operation in engine.unfinished if operation.is_polling and operation.not_before > now()]:
+        for operation in polls:
+            operation.not_before = 0.0
         engine.due(now())
 
 
