@@ -20,7 +20,7 @@ LEADER = "sleep 600 & echo $$ $!; wait"
 @pytest.fixture
 def start() -> Iterator[Callable[..., list[int]]]:
     """Provides a function that runs a script and returns the IDs that it prints. Those are killed afterwards."""
-    scripts, named = [], []
+    scripts, named = [], list[psutil.Process]()
 
     def run(script: str, *arguments: str) -> list[int]:
         scripts.append(process := subprocess.Popen(["sh", "-c", script, *arguments], stdout=subprocess.PIPE))

@@ -4,10 +4,12 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
+from unittest.mock import Mock
 
 import psutil
 import pytest
 
+from lockd.cli.run.supervisor import MARGIN_MAX_S, Supervisor
 from lockd.supervision import watchdog
 from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually
@@ -93,3 +95,12 @@ def test_watchdog_stops_reaping_an_endless_stream_of_orphans_at_its_deadline(mon
     guard._kill_at = 0.0
     assert guard._reap()
     assert list(orphans)
+
+
+def test_deadline_of_the_command_leaves_time_to_find_its_processes_before_the_lease_expires(lockd_client):
+    with lockd_client.lock("a", ttl=3600) as lock:
+        child, remaining = Mock(), lock.remaining()
+        Supervisor(child, lock, "sh", 10.0, 1.0, Mock(), True, Mock(), Mock()).start({})
+        time_left, grace = child.enforce.call_args.args
+        assert time_left() <= remaining - MARGIN_MAX_S
+        assert grace == 10.0

@@ -21,7 +21,7 @@ wait = threading.Event().wait
 SLEEPERS = "sleep 1000 & setsid sleep 1000 & echo $! > {}; "
 
 
-def run(script: str, pause=wait, **environment: str) -> subprocesses.CommandResult:
+def run(script: str, pause=wait, **environment: str | None) -> subprocesses.CommandResult:
     return subprocesses.run(["sh", "-c", script], '{"type": "new"}', environment, pause, lambda: TIMEOUT_S)
 
 
@@ -133,13 +133,13 @@ def test_job_subprocess_that_ends_its_own_helpers_with_kill_0_succeeds():
 @pytest.mark.parametrize("target", ["supervisor", "group"])
 def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_is_retried(tmp_path, number, target):
     """systemd signals the command together with its service, which may not have halted the job yet."""
-    file, sent = tmp_path / "pid", []
+    file, sent = tmp_path / "pid", list[int]()
 
     def pause(seconds: float) -> None:
         if not sent and file.exists() and file.read_text():
             command = psutil.Process(int(file.read_text()))
             sent.append(number)
-            os.kill(command.parent().ppid() if target == "supervisor" else -command.pid, number)
+            os.kill(command.parents()[1].pid if target == "supervisor" else -command.pid, number)
         wait(seconds)
 
     with pytest.raises(TryAgain, match=f"was stopped, because it received {number.name}"):
@@ -160,7 +160,7 @@ def test_variable_whose_value_is_none_is_removed_from_a_job_subprocess(monkeypat
 @pytest.mark.linux
 @pytest.mark.parametrize("victims", [["supervisor"], ["supervisor", "watchdog"]], ids=" and ".join)
 def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_reported(tmp_path, victims):
-    file, killed = tmp_path / "pid", []
+    file, killed = tmp_path / "pid", list[psutil.Process]()
 
     def pause(seconds: float) -> None:
         if not killed and file.exists() and file.read_text():
