@@ -226,9 +226,10 @@ def waiting(folder: Path, options: Options) -> str:
         return table([f"{clients:,} clients, TTL {ttl_s} s", *kinds, "ratio"], rows)
 
 
-def timed_break(
-    cluster: Cluster, fault: Callable[[int], contextlib.AbstractContextManager[object]]
-) -> tuple[float, bool]:
+Fault = Callable[[int], contextlib.AbstractContextManager[object]]
+
+
+def timed_break(cluster: Cluster, fault: Fault) -> tuple[float, bool]:
     """Breaks the lock of a job with a TTL of ten minutes, as soon as there is a leader again after a fault of its node.
 
     It returns the time that `lockd break` took, and whether the job confirmed and was gone when the next one started.
@@ -238,12 +239,13 @@ def timed_break(
 
     def start(nodes: list[int], *arguments: str) -> "subprocess.Popen[str]":
         environment = {**os.environ, "LOCKD_ENDPOINTS": ",".join(cluster.endpoints(*nodes))}
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-        return subprocess.Popen([LOCKD, *arguments], env=environment, text=True, **pipes)
+        command = [LOCKD, *arguments]
+        return subprocess.Popen(command, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
 
     with start(
         [leader, *others], "run", "job", "--ttl", "10m", "--", "sh", "-c", "echo $LOCKD_FENCE $$; exec sleep 600"
     ) as job:
+        assert job.stdout is not None
         token, pid = job.stdout.readline().split()
         with (
             start(others, "run", "job", "--", "sh", "-c", f"! kill -0 {pid}") as successor,
@@ -265,7 +267,11 @@ def breaks(folder: Path, options: Options) -> str:
         running(folder / "lockd") as cluster,
         running_farm(Plan(lockd_holder, cluster.endpoints(), clients, ttl_s, start_s(clients, ttl_s))) as farm,
     ):
-        faults = {"healthy": contextlib.nullcontext, "killed": lambda id: killed(cluster, id), "frozen": cluster.paused}
+        faults: dict[str, Fault] = {
+            "healthy": contextlib.nullcontext,
+            "killed": lambda id: killed(cluster, id),
+            "frozen": cluster.paused,
+        }
         rows = []
         for title, fault in faults.items():
             time.sleep(ttl_s / 3)

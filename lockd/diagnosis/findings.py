@@ -13,13 +13,12 @@ from lockd.diagnosis.health import (
     pending_version,
     reported_problems,
     several_clusters,
-    shorten_grpc_error,
     waiting_nodes,
     why_no_leader,
 )
 from lockd.escape import escaped
 from lockd.machine.versions import HOLDERS
-from lockd.wording import counted, duration, shell_command, shell_word
+from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Status

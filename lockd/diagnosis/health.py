@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from lockd.escape import escaped
 from lockd.machine.versions import ON_DEMAND
 from lockd.wording import counted, duration, no_quorum, nodes_up, shell_word
-from lockd.wording import shorten_grpc_error as shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import LockdError, Problem, Status

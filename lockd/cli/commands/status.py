@@ -30,10 +30,10 @@ from lockd.diagnosis.health import (
     pending_upgrade,
     reported_problems,
     several_clusters,
-    shorten_grpc_error,
     why_no_leader,
 )
 from lockd.escape import escaped
+from lockd.wording import shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Status

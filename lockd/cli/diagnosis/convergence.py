@@ -3,8 +3,9 @@
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import command_line
-from lockd.diagnosis.health import StatusResult, reported_problems, several_clusters, shorten_grpc_error, waiting_nodes
+from lockd.diagnosis.health import StatusResult, reported_problems, several_clusters, waiting_nodes
 from lockd.escape import escaped
+from lockd.wording import shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Status

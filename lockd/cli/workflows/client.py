@@ -15,8 +15,8 @@ from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT
 from lockd.cli.output.hints import see
 from lockd.cli.workflows.services import Access
-from lockd.diagnosis.health import shorten_grpc_error
 from lockd.escape import escaped
+from lockd.wording import shorten_grpc_error
 from lockd.workflows.passwords import has_password
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import os
 from typing import Any
 
 from lockd.access.errors import Reason, Refused
-from lockd.diagnosis.health import shorten_grpc_error
+from lockd.wording import shorten_grpc_error
 from lockd.workflows.settings import LockdSettings
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
