@@ -20,13 +20,19 @@ def holding(*endpoints: str) -> tuple[Bench, Lease]:
     return bench, lease
 
 
+def announced_client(bench: Bench) -> bytes:
+    message = bench.engine.take_outbox(bench.link, bench.time)
+    assert message is not None
+    return message.client
+
+
 def test_client_names_itself_once_on_a_stream_with_its_first_request_id():
     bench = Bench()
     bench.lock()
-    link = bench.open()
-    assert bench.engine.take_outbox(link, bench.time).client == bytes(16)
+    bench.open()
+    assert announced_client(bench) == bytes(16)
     bench.lock()
-    assert not bench.engine.take_outbox(link, bench.time).client
+    assert not announced_client(bench)
 
 
 def test_idle_holder_connects_to_another_node_within_a_second_and_names_itself():
@@ -35,7 +41,7 @@ def test_idle_holder_connects_to_another_node_within_a_second_and_names_itself()
     assert bench.engine.alarm <= bench.time + FIRST_PAUSE_S
     bench.pass_time(FIRST_PAUSE_S)
     assert bench.link.endpoint == "b:1"
-    assert bench.engine.take_outbox(bench.link, bench.time).client == bytes(16)
+    assert announced_client(bench) == bytes(16)
 
 
 def test_client_without_locks_does_not_reconnect():
