@@ -28,27 +28,33 @@ TIMEOUT_ERRORS = (1969, 3024, "interrupted")  # the timeout errors of MariaDB, M
 
 
 def problems(
-    address: Address, checks: Collection[Datacheck], groups: Collection[str], check: Callable[[], None] = lambda: None
+    address: Address,
+    checks: Collection[Datacheck],
+    groups: Collection[str],
+    check: Callable[[], None] = lambda: None,
+    lease_remaining: Callable[[], float] = lambda: subprocesses.KEEPALIVE_TIMEOUT_S,
 ) -> list[str]:
     """Runs the datachecks that apply to `groups`, and returns a description of each one that fails.
 
-    `check` is called around each query and while a command runs, and may raise to stop the work. Raises TryAgain,
-    or Failed if the database cannot be read at all.
+    `check` is called around each query and while a command runs, and may raise to stop the work. A command is killed
+    before `lease_remaining` reaches 0. Raises TryAgain, or Failed if the database cannot be read at all.
     """
     found = []
     for datacheck in checks:
         if not datacheck.applies_to(groups):
             continue
         check()
-        if problem := _problem(address, datacheck, check):
+        if datacheck.command:
+            problem = _check_command(address, datacheck, check, lease_remaining)
+        else:
+            problem = _check_query(address, datacheck, check)
+        if problem:
             found.append(f"{datacheck.name} expects that {datacheck.expects}: {problem}")
     return found
 
 
-def _problem(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
-    """Runs one datacheck and describes its failure. Returns an empty string if it passes."""
-    if datacheck.command:
-        return _check_command(address, datacheck, check)
+def _check_query(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
+    """Runs a datacheck's query and describes its failure. Returns an empty string if it passes."""
     end = math.inf
     with interrupting(lambda: time.monotonic() > end), connected(address) as connection:
         _restrict(connection, datacheck.seconds)
@@ -127,7 +133,9 @@ def _amount(value: Any) -> float | None:
         return None
 
 
-def _check_command(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
+def _check_command(
+    address: Address, datacheck: Datacheck, check: Callable[[], None], lease_remaining: Callable[[], float]
+) -> str:
     """Runs a datacheck's command. Returns "" if it exits with 0, and otherwise its output as the reason."""
     end = time.monotonic() + datacheck.seconds
 
@@ -142,7 +150,7 @@ def _check_command(address: Address, datacheck: Datacheck, check: Callable[[], N
         program = os.path.join(datacheck.folder, program)
     environment = {"DATABASE": address.name, "DATABASE_URI": address.safe_uri}
     try:
-        result = subprocesses.run([program, *arguments], address.uri + "\n", environment, pause)
+        result = subprocesses.run([program, *arguments], address.uri + "\n", environment, pause, lease_remaining)
     except TimeoutError:
         return f"{datacheck.command[0]} did not finish within {datacheck.seconds:g} s"
     if result.status == 0:

@@ -16,6 +16,7 @@ from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import datachecks
 from lockd.workflows.handover.steps.drop_superseded import would_drop
 from lockd.workflows.steps import Failed, Run, Stopped, TryAgain
+from lockd.workflows.subprocesses import KEEPALIVE_TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +105,7 @@ class _TransientRun:
     def unlock(self, *names: str) -> None: ...
 
     def lease_remaining(self) -> float:
-        return 0.0  # A dry run holds no locks.
+        return KEEPALIVE_TIMEOUT_S  # A dry run holds no locks that could expire.
 
     def is_halted(self) -> bool:
         return self._abort.is_set()

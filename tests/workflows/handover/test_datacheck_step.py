@@ -12,7 +12,7 @@ from lockd.cli import main
 from lockd.workflows.databases import Address, datacheck_file, datachecks
 from lockd.workflows.handover.names import TYPES
 from lockd.workflows.settings import BadSetting
-from lockd.workflows.steps import Failed
+from lockd.workflows.steps import Failed, TryAgain
 from tests.workflows.handover import samples
 from tests.workflows.handover.site import Killed, Site
 
@@ -73,6 +73,17 @@ def test_resumed_handover_repeats_interrupted_datachecks_of_a_changed_source(sit
         site.work(run)
     run.die()
     assert site.left() == set()
+
+
+def test_datacheck_command_is_killed_when_the_lease_runs_out(site, monkeypatch):
+    check = {"name": "Endless", "expects": "nothing", "command": ["sleep", "600"], "seconds": 600}
+    (site.folder / "checks.yml").write_text(json.dumps([check]))
+    site.values["dc_uri"] = str(site.folder / "checks.yml")
+    run = site.run(site.source(1))
+    monkeypatch.setattr(run, "lease_remaining", lambda: 0.0)
+    with pytest.raises(TryAgain, match="sleep was stopped"):
+        site.work(run)
+    run.die()
 
 
 # One consistent row for each table that the starter file reads. Every id is 1.

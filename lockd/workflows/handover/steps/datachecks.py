@@ -63,7 +63,7 @@ def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
         checks = [check for check in datachecks.read(settings.datachecks_file) if check.applies_to(groups)]
         if not checks:
             return f"No datacheck applies to databases of type {plan.name.type}"
-        if found := datachecks.problems(plan.source, checks, groups, run.check):
+        if found := datachecks.problems(plan.source, checks, groups, run.check, run.lease_remaining):
             raise Failed(f"datachecks found problems in {plan.source}: {'; '.join(found)}")
     else:
         return "No datachecks are set up (dc_uri)"
