@@ -5,6 +5,7 @@ idempotent, and use Run.recall() to find out what an earlier attempt has done.
 """
 
 from collections.abc import Callable, Collection, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
@@ -103,6 +104,10 @@ class Run(Protocol):
         A pause counts as progress, so the next transient error starts a new `outage_max` timeout.
         """
         ...
+
+
+current_run: ContextVar[Run | None] = ContextVar("run", default=None)
+"""The run whose step or rollback this thread is executing. Its lease limits every change to a database."""
 
 
 class Step(NamedTuple):

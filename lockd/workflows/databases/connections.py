@@ -1,12 +1,14 @@
 """Connects to, queries and drops databases.
 
 Errors are raised as TryAgain if they may be temporary, and as Failed otherwise. Their messages contain no passwords.
+
+A connection that a job opens with `write` makes no change after the job's lease has expired.
 """
 
 import os
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -18,8 +20,9 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.interruption import current_scope, shut_down
-from lockd.workflows.steps import Failed, TryAgain
+from lockd.workflows.databases.interruption import current_scope, interrupting, shut_down
+from lockd.workflows.databases.watchdog import Watchdog
+from lockd.workflows.steps import Failed, TryAgain, current_run
 
 CONNECT_S = 10
 BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite file.
@@ -58,6 +61,20 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
     """
 
     _default_context: ClassVar[Any] = None
+    watchdog: Watchdog | None = None
+
+    def query(self, sql: str | bytes, unbuffered: bool = False) -> Any:
+        if self.watchdog:
+            _check_lease()
+        return super().query(sql, unbuffered)
+
+    def close(self) -> None:
+        watchdog, self.watchdog = self.watchdog, None
+        try:
+            super().close()
+        finally:
+            if watchdog:
+                watchdog.close()
 
     def _create_ssl_ctx(self, options: Any) -> Any:
         if options:
@@ -149,10 +166,24 @@ def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
         creator=lambda: raw_connection(address, write=write),
         poolclass=NullPool,
     )
-    with translating_errors(address), engine.begin() as connection:
-        if address.engine == "sqlite":  # An explicit BEGIN gives all reads one snapshot.
-            connection.exec_driver_sql("BEGIN IMMEDIATE" if write else "BEGIN")
+    run = current_run.get() if write else None
+    with (
+        interrupting(run.is_halted) if run else nullcontext(),
+        translating_errors(address),
+        engine.begin() as connection,
+    ):
+        if address.engine == "sqlite":  # Reads get one snapshot, and a write does all its waiting here, not at COMMIT.
+            connection.exec_driver_sql("BEGIN EXCLUSIVE" if write else "BEGIN")
         yield connection
+        if write:
+            _check_lease()
+
+
+def _check_lease() -> None:
+    """Raises TryAgain if this thread runs a job whose locks may have expired."""
+    run = current_run.get()
+    if run and run.lease_remaining() <= 0:
+        raise TryAgain("the job's locks were not renewed in time")
 
 
 def raw_connection(address: Address, *, write: bool = False, is_interruptible: bool = True, **options: Any) -> Any:
@@ -188,6 +219,13 @@ def raw_connection(address: Address, *, write: bool = False, is_interruptible: b
     if scope:
         scope.interrupts[connection] = partial(connection.interrupt, address.location)
     connection.connect()
+    if write and (run := current_run.get()):
+        connect = partial(raw_connection, address.location, is_interruptible=False)
+        try:
+            connection.watchdog = Watchdog(connection, connect, run.lease_remaining)
+        except BaseException:
+            connection.close()
+            raise
     return connection
 
 

@@ -70,16 +70,16 @@ STEP_NAMES = tuple(_STEPS)
 
 def build_workflow(settings: Settings) -> Workflow:
     steps = tuple(Step(name, partial(_run_step, act, settings)) for name, act in _STEPS.items())
-    return Workflow(KIND, steps, rollback=partial(_roll_back, settings))
+    return Workflow(KIND, steps, rollback=lambda run, _reason: _run_step(_roll_back, settings, run))
 
 
 def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:
-    """Runs a step, and interrupts whichever statement it is waiting for if the handover is cancelled."""
+    """Runs a step, and interrupts whichever statement it is waiting for if the run is halted."""
     with interrupting(run.is_halted):
         action(settings, run)
 
 
-def _roll_back(settings: Settings, run: Run, _reason: str) -> None:
+def _roll_back(settings: Settings, run: Run) -> None:
     """Rolls a handover back. Its target gets its former content back, unless the metadata have already been loaded."""
     plan = Plan.of(settings, run.spec)
     keep_if_loaded(settings, run, plan)

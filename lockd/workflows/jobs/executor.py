@@ -12,7 +12,7 @@ from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_loca
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED
 from lockd.workflows.jobs.store import now_ms
 from lockd.workflows.jobs.values import Job, Level, State
-from lockd.workflows.steps import Failed, Run, Stopped, Workflow
+from lockd.workflows.steps import Failed, Run, Stopped, Workflow, current_run
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -27,12 +27,15 @@ def finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outag
     """
     if job.damage:
         return _set_aside(run, job, job.damage)
+    previous = current_run.set(run)
     try:
         return _finish(run, job, failure, workflow, outage_max)
     except Stopped:
         raise
     except Exception as error:  # noqa: BLE001 - raised while recording an outcome, not by a step
         return _set_aside(run, job, f"its progress could not be recorded: {error_location(error)}")
+    finally:
+        current_run.reset(previous)
 
 
 def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:

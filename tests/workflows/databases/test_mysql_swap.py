@@ -234,7 +234,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
 
             def counting(statement: Any, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
                 nonlocal count
-                if not statement.startswith("SELECT"):
+                if not statement.startswith(("SELECT", "SHOW", "SET", "USE")):
                     if count == after:
                         raise Killed
                     count += 1

@@ -42,7 +42,7 @@ class Version(NamedTuple):
 
 @contextmanager
 def open_session(server: Address, **options: Any) -> Iterator[Execute]:
-    """Opens a connection. The options are passed to PyMySQL.
+    """Opens a connection. The options are passed to raw_connection().
 
     Driver errors, including those inside the `with` block, are raised as TryAgain or Failed.
     """
@@ -60,13 +60,13 @@ def open_session(server: Address, **options: Any) -> Iterator[Execute]:
 
 
 @contextmanager
-def copy_session(server: Address) -> Iterator[Execute]:
+def copy_session(server: Address, *, write: bool = False) -> Iterator[Execute]:
     """Opens a connection with COPY_SETTINGS, on which text passes unconverted in both directions.
 
     Every value in a result is a string or None. Bytes that are not UTF-8, which a definition may contain, appear as
-    surrogate escapes and so survive a round trip.
+    surrogate escapes and so survive a round trip. With `write`, the connection ends before the lease of its job.
     """
-    with open_session(server, use_unicode=False, conv=encoders) as execute_bytes:
+    with open_session(server, write=write, use_unicode=False, conv=encoders) as execute_bytes:
 
         def execute(statement: str | bytes, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
             if isinstance(statement, str) and not values:

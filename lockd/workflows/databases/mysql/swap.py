@@ -12,6 +12,8 @@ the same statement, and so its location shows which content the target has. The 
     before        the objects of the former content
     made          instead of `before`, if the target did not exist
     pending       the target's objects may be missing, so the next operation creates them first
+
+Each operation makes all its changes on one connection, which the server ends before the job's lease can expire.
 """
 
 import hashlib
@@ -52,7 +54,7 @@ from lockd.workflows.databases.mysql.tables import table_names
 from lockd.workflows.steps import Failed, TryAgain
 
 NOTES = "_lockd_copy"
-IDLE_S = 300  # The server ends a swap whose worker is paused or cut off for this long.
+IDLE_S = 300  # The server ends an idle swap after this long, if the end of its lease has not ended it.
 SWAP_LOCK_S = 90
 IN_USE_S = 30  # A swap waits this long for programs that are using the target's tables.
 OWNER_LENGTH = 8
@@ -123,7 +125,7 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
         if _is_noted(execute, beside.old):
             _note(execute, beside.old, pending=b"1")
             _swap(execute, target, beside.old, beside.new, "after", check)
-        elif "pending" in (noted := _noted(execute, beside.new)) and _has_objects(target, noted.get("before")):
+        elif "pending" in (noted := _noted(execute, beside.new)) and _has_objects(execute, target, noted.get("before")):
             # Creating them again would wait for the same programs that have held up the swap.
             _remove_note(execute, beside.new, "pending")
         check()
@@ -136,13 +138,13 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
 
 def mark_unverified(copy: Address) -> None:
     """Keeps replace() from accepting this copy until mark_verified() is called."""
-    with open_session(copy.location) as execute:
+    with open_session(copy.location, write=True) as execute:
         _note(execute, copy.name, unverified=b"1")
 
 
 def mark_verified(copy: Address, collation: str, objects: Sequence[StoredObject]) -> None:
     """Allows this copy to replace its target, which will then get this default collation and these objects."""
-    with open_session(copy.location) as execute:
+    with open_session(copy.location, write=True) as execute:
         _note(execute, copy.name, after=_serialized(collation, objects))
         _remove_note(execute, copy.name, "unverified")
 
@@ -150,9 +152,13 @@ def mark_verified(copy: Address, collation: str, objects: Sequence[StoredObject]
 def former_objects(target: Address) -> Adoption:
     """Returns the objects of an existing database as restore() would create them again. Broken views are left out."""
     with copy_session(target) as execute:
-        objects = [item for item in read_objects(execute, target.name) if not item.is_broken]
-        readable = [item for item in objects if item.statement]
-        result = adopt(execute, Grants(execute), readable, target.name, Origin.TARGET)
+        return _former_objects(execute, target.name)
+
+
+def _former_objects(execute: Execute, database: str) -> Adoption:
+    objects = [item for item in _read_objects(execute, database) if not item.is_broken]
+    readable = [item for item in objects if item.statement]
+    result = adopt(execute, Grants(execute), readable, database, Origin.TARGET)
     result.problems += [f"its user may not read {item}" for item in objects if not item.statement]
     result.problems = [
         f"the target could not be restored after a failure, because {problem}: drop that object first"
@@ -161,34 +167,36 @@ def former_objects(target: Address) -> Adoption:
     return result
 
 
+def _read_objects(execute: Execute, database: str) -> list[StoredObject]:
+    """Selects a database for this session, and returns its objects."""
+    execute(f"USE {quoted(database)}")
+    return read_objects(execute, database)
+
+
 def _prepare(execute: Execute, target: Address, new: str) -> None:
     """Notes the objects that the target has and those that it will have. `pending` is written last."""
     if "after" not in _noted(execute, new):
-        _note(execute, new, after=_objects_of(changed(target, name=new)))
+        _note(execute, new, after=_objects_of(execute, changed(target, name=new)))
     if _exists(execute, target.name):
-        _note(execute, new, before=_objects_of(target))
+        _note(execute, new, before=_objects_of(execute, target))
     else:
         _note(execute, new, made=b"1")
     _note(execute, new, pending=b"1")
 
 
-def _objects_of(database: Address) -> bytes:
-    found = former_objects(database)
+def _objects_of(execute: Execute, database: Address) -> bytes:
+    found = _former_objects(execute, database.name)
     if found.problems:
         raise Failed(f"{database}: {listed(found.problems)}")
-    with open_session(database) as execute:
-        return _serialized(default_collation(execute), found.objects)
+    return _serialized(default_collation(execute), found.objects)
 
 
-def _has_objects(target: Address, note: bytes | None) -> bool:
+def _has_objects(execute: Execute, target: Address, note: bytes | None) -> bool:
     """Returns whether the target has exactly the objects of a note, and no broken views that a swap may have left."""
-    if note is None:
+    if note is None or any(item.is_broken for item in _read_objects(execute, target.name)):
         return False
-    with copy_session(target) as execute:
-        if any(item.is_broken for item in read_objects(execute, target.name)):
-            return False
-        found = former_objects(target)
-        return not found.problems and note == _serialized(default_collation(execute), found.objects)
+    found = _former_objects(execute, target.name)
+    return not found.problems and note == _serialized(default_collation(execute), found.objects)
 
 
 def _serialized(collation: str, objects: Sequence[StoredObject]) -> bytes:
@@ -239,7 +247,7 @@ def _complete(execute: Execute, target: Address, database: str, part: str) -> No
         return
     objects = _install(execute, target, noted[part])
     if part == "after" and objects:
-        _check_objects(target, objects)
+        _check_objects(execute, target, objects)
     _remove_note(execute, database, "pending")
 
 
@@ -247,20 +255,21 @@ def _install(execute: Execute, target: Address, note: bytes) -> list[StoredObjec
     """Replaces the target's objects with those of a note, and returns them if the note lists them."""
     drop_objects(execute, target.name)
     if not note.startswith(b"{"):  # Up to version 0.4.5, the note was an SQL script.
-        tools.run(target, note)
+        tools.run(target, b"SET SESSION lock_wait_timeout = 1;\n" + note)  # The client has no watchdog.
         return []
     content = json.loads(note)
     objects = [StoredObject(**fields) for fields in content["objects"]]
-    with copy_session(target) as in_target:
-        if problems := try_to_create(in_target, target, content["collation"], objects):
-            raise Failed(f"{target}: {listed(problems)}")
+    execute(f"USE {quoted(target.name)}")
+    problems = try_to_create(execute, target, content["collation"], objects)
+    _set_timeouts(execute)  # Creating an object resets the session's settings.
+    if problems:
+        raise Failed(f"{target}: {listed(problems)}")
     return objects
 
 
-def _check_objects(target: Address, expected: Sequence[StoredObject]) -> None:
+def _check_objects(execute: Execute, target: Address, expected: Sequence[StoredObject]) -> None:
     """Compares the target's objects with the expected ones, except for events, which may have run and expired."""
-    with copy_session(target) as execute:
-        found, collations = read_objects(execute, target.name), default_collations(execute)
+    found, collations = _read_objects(execute, target.name), default_collations(execute)
     expected, found = ([item for item in items if item.kind != "EVENT"] for items in (expected, found))
     if differences := list(object_differences(expected, found, collations, same_version=False)):
         raise Failed(f"{target}: {listed(differences)}")
@@ -268,7 +277,7 @@ def _check_objects(target: Address, expected: Sequence[StoredObject]) -> None:
 
 def _drop(execute: Execute, beside: WorkingNames) -> None:
     """Drops both databases. The notes go first, so that a half-dropped database is never taken for a complete one."""
-    query = "SELECT ID FROM information_schema.PROCESSLIST WHERE DB IN (%s, %s)"
+    query = "SELECT ID FROM information_schema.PROCESSLIST WHERE DB IN (%s, %s) AND ID <> CONNECTION_ID()"
     for (connection,) in execute(query, *beside):  # They belong to a worker that was killed or paused.
         with suppress(pymysql.err.Error):
             execute(f"KILL {int(connection)}")
@@ -294,7 +303,7 @@ def _noted(execute: Execute, database: str) -> dict[str, bytes]:
     if not _is_noted(execute, database):
         return {}
     rows = execute(f"SELECT part, script FROM {quoted(database)}.{NOTES}")  # noqa: S608 - a quoted name
-    return {str(part): bytes(script) for part, script in rows}
+    return {part: script.encode(errors="surrogateescape") for part, script in rows}
 
 
 def _is_noted(execute: Execute, database: str) -> bool:
@@ -320,10 +329,14 @@ def in_innodb(name: str) -> str:
 
 @contextmanager
 def _swap_session(target: Address) -> Iterator[Execute]:
-    """Opens the only session that may swap this target. A worker that is paused for too long loses it."""
+    """Opens the only session that may swap this target."""
     lock = "lockd-copy-" + hashlib.sha256(target.name.lower().encode()).hexdigest()[:40]
-    with open_session(target.location) as execute:
-        execute(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}, foreign_key_checks = 0")
-        if execute("SELECT GET_LOCK(%s, %s)", lock, SWAP_LOCK_S)[0][0] != 1:
+    with copy_session(target.location, write=True) as execute:
+        _set_timeouts(execute)
+        if first_column(execute, "SELECT GET_LOCK(%s, %s)", lock, SWAP_LOCK_S) != ["1"]:
             raise TryAgain(f"{target}: another copy is being swapped in")
         yield execute
+
+
+def _set_timeouts(execute: Execute) -> None:
+    execute(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}")

@@ -50,10 +50,13 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
         raise TryAgain(f"{target}: there is no copy to swap in")
     with translating_errors(target):
         _checkpoint(changed(target, path=new))
+        if os.path.exists(path):
+            _checkpoint(target)
+    check()  # A checkpoint may have waited for another program.
+    with translating_errors(target):
         remove(old)
         remove(none)
         if os.path.exists(path):
-            _checkpoint(target)
             os.link(path, old)
         else:
             open(none, "xb").close()
@@ -78,10 +81,12 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
     path = os.path.realpath(target.path)
     new, old, none = _beside(target, owner)
     if is_swapped_in(target, owner):
+        if has_former := os.path.exists(old):
+            with translating_errors(target):
+                _checkpoint(target)
         check()
         with translating_errors(target):
-            if os.path.exists(old):
-                _checkpoint(target)
+            if has_former:
                 os.replace(old, path)
             else:
                 remove_database(path)

@@ -1,0 +1,294 @@
+"""Tests that no statement changes a shared database after the lease of its job has expired."""
+
+import itertools
+import random
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace as changed
+
+import pytest
+
+from lockd.workflows import databases
+from lockd.workflows.databases import connections, metadata, watchdog
+from lockd.workflows.databases.mysql.connection import open_session
+from lockd.workflows.databases.sqlite import swap as sqlite_swap
+from lockd.workflows.event import ehive
+from lockd.workflows.steps import Stopped, TryAgain, current_run
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
+from tests.support.proxy import Proxy
+from tests.workflows.databases.making import make_empty
+from tests.workflows.databases.rich import create, described, rows
+from tests.workflows.event.hives import Hive
+from tests.workflows.handover import samples
+
+TOKEN = "token-a"
+SERVERS = ["mariadb", "mysql57", "mysql8"]
+EACH = 8  # A run pauses at every eighth statement, because each pause takes two seconds.
+CHANGES = (b"CREATE", b"DROP", b"RENAME", b"ALTER", b"REPLACE", b"DELETE", b"LOCK")
+TABLES = "CREATE TABLE gene (id INT) ENGINE=InnoDB; INSERT INTO gene VALUES ({0});"
+OBJECTS = (
+    TABLES
+    + """
+SET sql_mode = '';
+CREATE VIEW genes AS SELECT id + {0} AS id FROM gene;
+CREATE TRIGGER added BEFORE INSERT ON gene FOR EACH ROW SET NEW.id = {0};
+CREATE PROCEDURE tidy() SELECT {0};
+CREATE EVENT nightly ON SCHEDULE EVERY 1 WEEK DISABLE DO SELECT {0};
+"""
+)
+
+
+class Job:
+    """Runs a function in a thread, with the lease that the test gives it."""
+
+    def __init__(self, pool):
+        self._pool = pool
+        self.remaining = 600.0
+        self.halted = False
+        self.is_awake = threading.Event()
+        self.is_awake.set()
+        self._renewed = threading.Event()
+
+    def start(self, action, *arguments):
+        def run():
+            previous = current_run.set(self)
+            try:
+                return action(*arguments)
+            finally:
+                current_run.reset(previous)
+
+        return self._pool.submit(run)
+
+    def lease_remaining(self):
+        assert self.is_awake.wait(TIMEOUT_S)
+        remaining = self.remaining
+        if remaining < 600:
+            self._renewed.set()
+        return remaining
+
+    def is_halted(self):
+        return self.halted
+
+    def pause(self):
+        """Makes the lease short, and then stops every thread that reads it, so the job tells the server nothing."""
+        self._renewed.clear()
+        self.remaining = watchdog.MARGIN_S + 1
+        assert self._renewed.wait(TIMEOUT_S)
+        self.is_awake.clear()
+
+    def resume(self, remaining=0.0):
+        self.remaining = remaining
+        self.is_awake.set()
+
+
+@pytest.fixture
+def job():
+    with ThreadPoolExecutor() as pool:
+        job = Job(pool)
+        yield job
+        job.resume()
+
+
+def waiting(server):
+    """Returns the statements that are waiting for another session."""
+    query = "SELECT INFO FROM information_schema.PROCESSLIST WHERE STATE LIKE 'Waiting for %%lock'"
+    with open_session(server.location) as execute:
+        return [statement for (statement,) in execute(query + " OR INFO LIKE %s", "SELECT job.%FOR UPDATE")]
+
+
+def pause_until_the_server_gives_up(job, server):
+    eventually(lambda: waiting(server))
+    job.pause()
+    eventually(lambda: not waiting(server))
+
+
+@contextmanager
+def reading(database, table="gene"):
+    with open_session(database) as reader:
+        reader("BEGIN")
+        reader(f"SELECT * FROM {table}")
+        yield
+
+
+@pytest.fixture(autouse=True)
+def without_timeout(monkeypatch):
+    monkeypatch.setattr("lockd.workflows.databases.mysql.swap.IN_USE_S", 3000)
+
+
+def ready_to_swap(server, new_name, script=TABLES):
+    source, target = (create(server.with_name(new_name()), script.format(number)) for number in (2, 1))
+    databases.copy(source, target, TOKEN)
+    return target
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+@pytest.mark.parametrize("action", ["replace", "restore", "drop"])
+def test_server_ends_the_waiting_statement_of_a_paused_job(request, kind, action, new_name, job):
+    target = ready_to_swap(request.getfixturevalue(kind), new_name)
+    if action == "restore":
+        databases.replace(target, TOKEN)
+    with reading(target):
+        result = job.start(getattr(databases, action), target, *([] if action == "drop" else [TOKEN]))
+        pause_until_the_server_gives_up(job, target)
+    job.resume()
+    assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+    assert rows(target, "SELECT id FROM gene") == [(2 if action == "restore" else 1,)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", SERVERS)
+@pytest.mark.parametrize("action", [databases.replace, databases.restore, databases.finalize])
+def test_target_does_not_change_after_a_pause_at_any_statement(request, kind, action, new_name, job, monkeypatch):
+    server, query = request.getfixturevalue(kind), connections._MySQLConnection.query
+    source, target = (create(server.with_name(new_name()), OBJECTS.format(number)) for number in (2, 1))
+    former, left, blocker = described(target), 0, ExitStack()
+
+    def query_behind_a_backup(connection, statement, *options):
+        nonlocal left
+        text = statement if isinstance(statement, bytes) else statement.encode()
+        if current_run.get() and text.startswith(CHANGES):
+            left -= 1
+            if left == -1:
+                blocker.enter_context(open_session(server))("FLUSH TABLES WITH READ LOCK")
+        return query(connection, statement, *options)
+
+    monkeypatch.setattr(connections._MySQLConnection, "query", query_behind_a_backup)
+    for number in itertools.count(random.randrange(4 if action is databases.finalize else EACH), EACH):
+        databases.copy(source, target, TOKEN)
+        if action is not databases.replace:
+            databases.replace(target, TOKEN)
+        left = number
+        job.resume(600.0)
+        with blocker:
+            result = job.start(action, target, TOKEN)
+            eventually(lambda: result.done() or (left < 0 and waiting(server)))  # noqa: B023 - called at once
+            if result.done():
+                result.result()
+                break
+            pause_until_the_server_gives_up(job, server)
+            seen = described(target)
+        job.resume()
+        assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+        assert described(target) == seen
+        action(target, TOKEN)
+        assert described(target) == (former if action is databases.restore else described(source))
+        databases.restore(target, TOKEN)
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+def test_swap_waits_for_a_reader_as_long_as_its_lease_is_renewed(request, kind, new_name, job, monkeypatch):
+    target = ready_to_swap(request.getfixturevalue(kind), new_name)
+    with reading(target):
+        result = job.start(databases.replace, target, TOKEN)
+        eventually(lambda: waiting(target))
+        sleep_in_real_time(3 * watchdog.RENEWAL_INTERVAL_S)
+        assert not result.done()
+    result.result(TIMEOUT_S)
+    assert rows(target, "SELECT id FROM gene") == [(2,)]
+    eventually(lambda: len(rows(target, "SHOW PROCESSLIST")) == 1 + (kind == "mysql8"))  # MySQL 8 lists its scheduler.
+
+
+def test_server_ends_the_statement_of_a_job_that_cannot_renew_its_lease(mariadb, new_name, job):
+    target = ready_to_swap(mariadb, new_name)
+    with reading(target):
+        result = job.start(databases.replace, target, TOKEN)
+        eventually(lambda: waiting(target))
+        job.pause()
+        job.resume(watchdog.MARGIN_S)
+        assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+        assert not waiting(target)
+
+
+def test_no_statement_is_left_waiting_when_a_job_that_was_cut_off_raises(mariadb, new_name, job, monkeypatch):
+    monkeypatch.setattr(watchdog, "READ_TIMEOUT_S", 2)
+    monkeypatch.setattr(connections, "INTERRUPT_TIMEOUT_S", 1)
+    database = create(mariadb.with_name(new_name()), TABLES.format(1))
+    with Proxy(mariadb.port) as proxy, reading(database):
+        result = job.start(databases.drop, changed(database, port=proxy.port))
+        eventually(lambda: waiting(database))
+        job.pause()
+        with proxy.blocked():
+            job.halted = True
+            job.resume(watchdog.MARGIN_S + 1)
+            assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+            eventually(lambda: not waiting(database))
+    assert databases.tables(database) == ["gene"]
+
+
+def test_statement_is_ended_if_someone_kills_the_connection_that_watches_it(mariadb, new_name, job):
+    target = ready_to_swap(mariadb, new_name)
+    with reading(target), open_session(mariadb) as admin:
+        result = job.start(databases.replace, target, TOKEN)
+        eventually(lambda: waiting(target))
+        [(killer,)] = admin("SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'User lock'")
+        admin(f"KILL {killer}")
+        assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+        assert not waiting(target)
+
+
+def test_metadata_are_not_recorded_after_the_lease(mariadb, new_name, job, tmp_path):
+    store, database = make_empty(mariadb.with_name(new_name())), samples.sqlite(tmp_path / f"{samples.CORE}.db")
+    metadata.load(store, database, token="first", release=100)
+    with open_session(store) as other:
+        other("LOCK TABLES lockd_loads READ")
+        result = job.start(lambda: metadata.load(store, database, token="second", release=100))
+        pause_until_the_server_gives_up(job, store)
+    job.resume()
+    assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+    assert rows(store, "SELECT token FROM lockd_loads") == [("first",)]
+
+
+@pytest.mark.parametrize("reason", ["paused", "halted"])
+def test_ehive_job_is_not_started_after_its_run_has_ended(mariadb, new_name, job, reason):
+    hive = Hive(make_empty(mariadb.with_name(new_name())))
+    [id] = ehive.add(hive.address, [("dump_dna", {})])
+    with open_session(hive.address) as other:
+        other("BEGIN")
+        other("SELECT * FROM job LOCK IN SHARE MODE")
+        result = job.start(ehive.start, hive.address, id)
+        if reason == "paused":
+            pause_until_the_server_gives_up(job, mariadb)
+            job.resume()
+        else:
+            eventually(lambda: waiting(mariadb))
+            job.halted = True
+        assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+        assert not waiting(mariadb)
+    assert hive.jobs() == {id: "SEMAPHORED"}
+
+
+def test_sqlite_transaction_is_not_committed_after_the_lease(job, tmp_path):
+    database = samples.sqlite(tmp_path / "a.db", genes=3)
+
+    def delete():
+        with databases.connected(database, write=True) as connection:
+            connection.exec_driver_sql("DELETE FROM gene")
+
+    with closing(sqlite3.connect(database.path)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT * FROM gene").fetchall()
+        result = job.start(delete)
+        sleep_in_real_time(0.2)
+        job.remaining = 0.0
+    assert isinstance(result.exception(TIMEOUT_S), TryAgain)
+    assert samples.genes(database) == 3
+
+
+@pytest.mark.parametrize("action", [databases.replace, databases.restore])
+def test_sqlite_swap_changes_no_file_if_its_lock_is_lost_while_it_waits(action, tmp_path, monkeypatch):
+    source, target = samples.sqlite(tmp_path / "a.db", genes=2), samples.sqlite(tmp_path / "b.db", genes=1)
+    databases.copy(source, target, TOKEN)
+    if action is databases.restore:
+        databases.replace(target, TOKEN)
+    before, waited = (samples.genes(target), sorted(tmp_path.iterdir())), []
+    monkeypatch.setattr(sqlite_swap, "_checkpoint", waited.append)
+
+    def check():
+        if target in waited:
+            raise Stopped
+
+    with pytest.raises(Stopped):
+        action(target, TOKEN, check)
+    assert (samples.genes(target), sorted(tmp_path.iterdir())) == before
