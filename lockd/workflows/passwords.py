@@ -23,6 +23,7 @@ _BEFORE_SERVER = re.compile(rf"@(?={_HOST}(?:[/?]|:\d))")
 _WORD = re.compile(r"\S*")
 _QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
 _SECRET_KEY = re.compile(rf"(?:{_NAME}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
+_SECRET_VARIABLE = re.compile(r"(?:password|passwd|_pwd|_pw|(?:^|_|db)pass|^lockd_token)\d*$", re.IGNORECASE)
 _QUOTED = r"""(?:"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*')"""
 _ASSIGNMENTS = [
     re.compile(pattern, re.IGNORECASE)
@@ -55,6 +56,15 @@ def mask_passwords(value: Any) -> Any:
 def has_password(value: Any) -> bool:
     """Returns True if mask_passwords() would mask something in a string or in JSON-like data."""
     return bool(mask_passwords(value) != value)
+
+
+def secret_variables(environment: Mapping[str, str]) -> list[str]:
+    """Returns the names of the environment variables that hold a password, or lockd's access token."""
+    return [
+        name
+        for name, value in environment.items()
+        if _SECRET_VARIABLE.search(name) or (name != "PATH" and has_password(value))
+    ]
 
 
 def encode_credentials(url: str) -> str:

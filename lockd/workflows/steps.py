@@ -60,12 +60,22 @@ class Run(Protocol):
         """Stores how many parts of the job are complete. Call it before the report that announces the progress."""
         ...
 
-    def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None:
+    def lock(
+        self,
+        *,
+        exclusive: Collection[str] = (),
+        shared: Collection[str] = (),
+        identities: Mapping[str, str] | None = None,
+    ) -> None:
         """Acquires all of these locks at once. While it waits, the job shows which owners it is waiting for.
 
         The locks are held until unlock() or the end of the job. They do not survive a crash, so each step must request
         all the locks that it needs; those that the run already holds are kept. A shared lock that is now needed
         exclusively is released first, so another owner may hold it in between.
+
+        `identities` maps some of the names to a second lock each, which is held in the same mode until the name is
+        unlocked. Unrelated names may have one identity, so these locks must never cause a deadlock. A run therefore
+        acquires them last, and gives all of them up for as long as it has to wait in this method.
 
         Raises Stopped, or Failed if waiting would cause a deadlock.
         """

@@ -26,7 +26,7 @@ from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
-from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command
+from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command, drop_unreadable_option
 from lockd.cli.workflows.options import listen_options, run, server_options
 from lockd.cli.workflows.services import HANDOVER, Access
 from lockd.escape import escaped
@@ -96,6 +96,7 @@ def worker_command(**given: Any) -> None:
 @click.option("-p", "--password", is_flag=True, help="Prompt for the password of URI, or read it from a pipe.")
 @follow_option
 @click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
+@drop_unreadable_option
 @output_option
 @service_options(HANDOVER, SUBMIT_TIMEOUT_S)
 def submit_command(
@@ -106,6 +107,7 @@ def submit_command(
     password: bool,
     follow: bool,
     dry_run: bool,
+    drop_unreadable: bool,
     output: str,
     access: Access,
 ) -> None:
@@ -128,7 +130,8 @@ def submit_command(
         refuse_password(name, each, _USE_THE_PROMPT)
     if password:
         uri = _with_password(uri)
-    fields = {"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment, "token": new_request_id()}
+    fields: dict[str, Any] = {"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment}
+    fields |= {"token": new_request_id(), "drop_unreadable": drop_unreadable}
     if dry_run:
         _dry_run(fields, output, access)
         return
@@ -144,7 +147,7 @@ def submit_command(
         _follow(service, found.token, output)
 
 
-def _dry_run(fields: dict[str, str], output: str, access: Access) -> None:
+def _dry_run(fields: dict[str, Any], output: str, access: Access) -> None:
     if not is_given("timeout"):
         access = replace(access, timeout=DRY_RUN_TIMEOUT_S)
     with connected(access) as service:

@@ -29,6 +29,12 @@ SUBMIT_TIMEOUT_S = 120.0
 _NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")
 """The UUID namespace of the handover IDs that are derived from a file's lines."""
 
+drop_unreadable_option = click.option(
+    "--drop-unreadable",
+    is_flag=True,
+    help="Let the target lose views, routines, triggers and events that the source's user may not read.",
+)
+
 
 class Line(NamedTuple):
     """One handover of a bulk file, with the number of the line on which it starts."""
@@ -51,9 +57,10 @@ class Line(NamedTuple):
 @click.argument("file", type=click.Path(path_type=Path, allow_dash=True), metavar="FILE")
 @click.option("--contact", type=TEXT, default="", metavar="EMAIL", help="Contact for lines that have none.")
 @click.option("--comment", type=TEXT, default="", help="Comment for lines that have none.")
+@drop_unreadable_option
 @output_option
 @service_options(HANDOVER, SUBMIT_TIMEOUT_S)
-def bulk_command(file: Path, contact: str, comment: str, output: str, access: Access) -> None:
+def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, output: str, access: Access) -> None:
     """Hand over the databases listed in FILE, one per line. With - as FILE, read stdin.
 
     Each line has a URI, which may include a password, and optionally a comment after a space, tab, comma or semicolon.
@@ -75,7 +82,7 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
     with connected(access) as service:
         for line in lines:
             try:
-                found, is_new = _submit(service, line)
+                found, is_new = _submit(service, line, drop_unreadable)
             except exits.Failure as error:
                 if error.code == exits.NOPERM and "prefixes" in error.message:  # The refusal affects only this line.
                     code = exits.NOPERM
@@ -93,7 +100,7 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
         exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
 
 
-def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
+def _submit(service: Connection, line: Line, drop_unreadable: bool) -> tuple[Any, bool]:
     """Submits a line, and returns its handover and whether that is new.
 
     If the earlier attempts failed or were cancelled, it submits the line under the ID of the next attempt.
@@ -101,7 +108,7 @@ def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
     from lockd_client.proto import handover_pb2 as pb
 
     for attempt in itertools.count(1):
-        found = service.call("Submit", token=line.token(attempt), **line.fields)
+        found = service.call("Submit", token=line.token(attempt), drop_unreadable=drop_unreadable, **line.fields)
         if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
             break
     return found.handover, not found.existed

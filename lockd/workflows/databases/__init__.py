@@ -2,6 +2,8 @@
 
 address           parses database URIs
 connections       connects to, queries and drops databases
+identity          tells whether different addresses lead to one database
+watchdog          ends a statement before the lease of its job expires
 preflight         checks that a copy can be made
 swap              copies a database and swaps the copy in for its target
 mysql/, sqlite/   implement copying and swapping for each engine

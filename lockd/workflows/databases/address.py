@@ -120,7 +120,7 @@ class Address:
 
     @property
     def resource(self) -> str:
-        """The name of the database's lock, which is the same for all spellings of its URI.
+        """The name of the lock on the database's address, which is the same for all spellings of its URI.
 
         Host names are not resolved, but all loopback addresses count as localhost. Symbolic links in a path are
         followed.

@@ -29,7 +29,6 @@ BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite fi
 INTERRUPTIBLE_BUSY_S = 5.0  # Nothing can interrupt that wait, so a job waits less, and then retries its step.
 INTERRUPT_TIMEOUT_S = 3
 INSTRUCTIONS_PER_CHECK = 100_000  # SQLite asks this often whether it should stop.
-SERVER_IDENTITY = "SELECT @@hostname, @@port, @@datadir, @@server_id"
 SQLITE_JOURNALS = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
 
 _EXPLANATIONS = {  # These explain the error codes whose own messages are unclear.

@@ -15,6 +15,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, translate_error
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
 from lockd.workflows.databases.interruption import interrupting
+from lockd.workflows.passwords import secret_variables
 from lockd.workflows.steps import TryAgain
 from lockd_client._config.strict_yaml import as_number
 
@@ -136,7 +137,10 @@ def _amount(value: Any) -> float | None:
 def _check_command(
     address: Address, datacheck: Datacheck, check: Callable[[], None], lease_remaining: Callable[[], float]
 ) -> str:
-    """Runs a datacheck's command. Returns "" if it exits with 0, and otherwise its output as the reason."""
+    """Runs a datacheck's command. Returns "" if it exits with 0, and otherwise its output as the reason.
+
+    The command gets the database's password on standard input, and none of those in the service's environment.
+    """
     end = time.monotonic() + datacheck.seconds
 
     def pause(seconds: float) -> None:
@@ -148,7 +152,8 @@ def _check_command(
     program, *arguments = datacheck.command
     if "/" in program:
         program = os.path.join(datacheck.folder, program)
-    environment = {"DATABASE": address.name, "DATABASE_URI": address.safe_uri}
+    environment: dict[str, str | None] = dict.fromkeys(secret_variables(os.environ))
+    environment |= {"DATABASE": address.name, "DATABASE_URI": address.safe_uri}
     try:
         result = subprocesses.run([program, *arguments], address.uri + "\n", environment, pause, lease_remaining)
     except TimeoutError:

@@ -155,6 +155,18 @@ def would_supersede(store: Address, target: Address, source: Address, release: i
         return [row.name for row in _related(connection, target, release, species)]
 
 
+def place_since(store: Address, name: str, token: str) -> str | None:
+    """Returns a server or folder that has got a database of this name since the handover `token` was recorded.
+
+    Raises Failed or TryAgain.
+    """
+    own = select(_LOADS.c.load_id).where(_LOADS.c.token == token).scalar_subquery()
+    query = select(_LOADS.c.place).where(_LOADS.c.name == name, _LOADS.c.load_id > own, _LOADS.c.dropped.is_(None))
+    with connected(store) as connection:
+        place: str | None = connection.scalar(query)
+    return place
+
+
 def is_as_recorded(store: Address, database: Address) -> bool:
     """Returns True if a database still holds the genomes of its latest handover. Raises Failed, TryAgain."""
     found = _read(database, database.name)[0]

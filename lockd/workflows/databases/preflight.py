@@ -9,11 +9,13 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.mysql import preflight, rehearsal, swap
+from lockd.workflows.databases.mysql import omissions, preflight, rehearsal, swap
 from lockd.workflows.databases.sqlite import copy
 from lockd.workflows.steps import Failed
 
 DEFAULT_THREADS = 4
+
+_OR_DROP = ". To drop them instead, submit the database with --drop-unreadable (the field drop_unreadable)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,10 +56,12 @@ def check_copy(
     check: Callable[[], None] = lambda: None,
     *,
     rehearse: bool = True,
+    drop_unreadable: bool = False,
 ) -> Preflight:
     """Runs all checks for a copy of `source` to `target`, and returns every problem that they find.
 
     If the other checks pass, the schema of a MySQL or MariaDB database is rehearsed. `check` may raise to stop that.
+    With `drop_unreadable`, the loss of objects that the source's user may not read is a warning instead of a problem.
 
     Raises TryAgain if a server does not answer, and Failed if it refuses the login or the source is unreadable.
     """
@@ -69,9 +73,21 @@ def check_copy(
     scratch = swap.scratch(target, "0" * swap.OWNER_LENGTH)
     found = preflight.inspect(source, target, scratch, options.definer, needs_client=not options.is_external)
     tables = found.schema.tables.values()
-    rehearse = rehearse and not found.problems
-    problems = rehearsal.rehearse(target, found.schema, found.objects, Heartbeat(check)) if rehearse else found.problems
-    return Preflight(problems, found.warnings, len(tables), sum(table.size for table in tables), rehearse)
+    problems, warnings = list(found.problems), list(found.warnings)
+    if losses := omissions.losses(source, target):
+        if drop_unreadable:
+            warnings.append(f"As drop_unreadable allows, {losses}")
+        else:
+            problems.insert(0, losses + _OR_DROP)
+    if rehearse := rehearse and not problems:
+        problems = rehearsal.rehearse(target, found.schema, found.objects, Heartbeat(check))
+    return Preflight(problems, warnings, len(tables), sum(table.size for table in tables), rehearse)
+
+
+def check_losses(source: Address, target: Address) -> None:
+    """Raises Failed if a swap would now remove an object that the source's user may not read. Raises TryAgain."""
+    if source.engine == "mysql" and (losses := omissions.losses(source, target)):
+        Preflight([losses + _OR_DROP]).raise_for_problems(source, target)
 
 
 def pairing_problem(source: Address, target: Address) -> str:

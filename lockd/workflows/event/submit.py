@@ -20,6 +20,7 @@ from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.values import KIND
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
 from lockd.workflows.jobs.values import Rejected
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
 
 _MAIL: Final = re.compile(r"[^\s@,;<>]{1,64}@[^\s@,;<>]{1,255}")
@@ -74,7 +75,7 @@ def jobs_of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iter
     for process in processes:
         with suppress(UnknownJob):
             found.append(jobs.get(KIND, _task(id, process)))
-    if any(job.spec.get("event") != event for job in found):
+    if not all(_is_of(event, job) for job in found):
         raise IdConflict(f"a different event already has the id {id}")
     return tuple(found)
 
@@ -85,7 +86,7 @@ def jobs_of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple
     Raises IdConflict if they belong to a different event.
     """
     found = jobs.list(kind=KIND, labels={"request": request}).jobs[::-1]
-    if any(job.spec.get("event") != event for job in found):
+    if not all(_is_of(event, job) for job in found):
         raise IdConflict(f"a different event already has the id {request}")
     return found
 
@@ -101,6 +102,11 @@ def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
     if process is None or process.hive is None or process.hive.resource != spec["hive"]:
         raise Failed(f"job {spec['job']} is in {spec['hive']}, which the process lookup file no longer names")
     return process.hive
+
+
+def _is_of(event: Mapping[str, Any], job: Job) -> bool:
+    """Returns whether a job was created for this event. Its passwords may have been erased since."""
+    return job.spec.get("event") in (event, mask_passwords(event))
 
 
 def _task(id: str, process: Process) -> str:

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from lockd.workflows.databases import Address, exists, tables
 from lockd.workflows.databases.connections import SQLITE_JOURNALS
+from lockd.workflows.databases.identity import is_same_database
 from lockd.workflows.handover.errors import Forbidden
-from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import Failed

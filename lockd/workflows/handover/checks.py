@@ -37,6 +37,14 @@ def fields_of(given: Mapping[str, Any]) -> dict[str, str]:
     return fields
 
 
+def drops_unreadable(given: Mapping[str, Any]) -> bool:
+    """Returns the value of a request's optional field drop_unreadable. Raises Rejected."""
+    value = given.get("drop_unreadable")
+    if not isinstance(value, bool | None):
+        raise Rejected("drop_unreadable", "must be true or false")
+    return bool(value)
+
+
 def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> dict[str, Any]:
     """Returns the spec of the job for a request. No database is opened before it has been authorized.
 
@@ -75,6 +83,7 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
         "db_division": _division(settings, source, target, name, prefixes),
         "GRCh37": grch37,
         **({"prefixes": list(prefixes)} if prefixes else {}),
+        **({"drop_unreadable": True} if drops_unreadable(given) else {}),
     }
     if dispatch := Plan.of(settings, spec).dispatch:
         check_prefixes(prefixes, "dispatch_targets", dispatch)

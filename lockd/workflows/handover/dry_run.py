@@ -48,7 +48,9 @@ def _forecast(settings: Settings, run: Run) -> Forecast:
     for target in plan.targets:
         try:
             check_access(settings, plan, target)
-            found = check_copy(plan.source, target, settings.copy_options, run.check)
+            found = check_copy(
+                plan.source, target, settings.copy_options, run.check, drop_unreadable=plan.drop_unreadable
+            )
         except (Failed, TryAgain) as error:
             problems.append(str(error))
         else:
@@ -98,7 +100,13 @@ class _TransientRun:
 
     def progress(self, complete: int, total: int) -> None: ...
 
-    def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None: ...
+    def lock(
+        self,
+        *,
+        exclusive: Collection[str] = (),
+        shared: Collection[str] = (),
+        identities: Mapping[str, str] | None = None,
+    ) -> None: ...
 
     def take_slots(self, names: Collection[str], size: int) -> None: ...
 

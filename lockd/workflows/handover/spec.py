@@ -24,6 +24,8 @@ class Plan:
     dispatch: Address | None
     prefixes: tuple[str, ...] = ()
     """The prefixes of the submitter's lockd token, if it has any."""
+    drop_unreadable: bool = False
+    """Whether a target may lose the views, routines, triggers and events that the source's user may not read."""
 
     @classmethod
     def of(cls, settings: Settings, spec: Mapping[str, Any]) -> "Plan":
@@ -38,7 +40,8 @@ class Plan:
         )
         if dispatch and dispatch.resource in (source.resource, target.resource):
             dispatch = None  # that database is already the source or the target
-        return cls(source, target, name, has_metadata, dispatch, tuple(spec.get("prefixes", ())))
+        prefixes, drop_unreadable = tuple(spec.get("prefixes", ())), spec.get("drop_unreadable", False)
+        return cls(source, target, name, has_metadata, dispatch, prefixes, drop_unreadable)
 
     @property
     def total(self) -> int:

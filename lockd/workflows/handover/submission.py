@@ -12,13 +12,14 @@ from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import requested_target
 from lockd.workflows.jobs import Job, Submission
+from lockd.workflows.passwords import mask_passwords
 
 
 def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> Submission:
     """Validates a request and returns the job to submit. This connects to the databases, so it may take a while.
 
-    `given` has src_uri, contact and comment, and optionally tgt_uri and `token`, the handover ID. `prefixes` are those
-    of the caller's access token. Raises Rejected.
+    `given` has src_uri, contact and comment, and optionally tgt_uri, drop_unreadable and `token`, the handover ID.
+    `prefixes` are those of the caller's access token. Raises Rejected.
     """
     fields = fields_of(given)
     spec = build_spec(settings, given, prefixes)
@@ -33,14 +34,17 @@ def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] 
 
 
 def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
-    """Returns True if a request is a repeat of the one that created this job. Passwords are not compared.
+    """Returns True if a request is a repeat of the one that created this job.
 
-    No database is opened, since the source may be gone by now. Raises Rejected.
+    Passwords and drop_unreadable are not compared. No database is opened, since the source may be gone by now. Raises
+    Rejected.
     """
     fields = fields_of(given)
     if job.labels.get("request") == _fingerprint(fields):
         return True
-    if job.damage or any(job.spec[name] != fields[name] for name in ("contact", "comment")):
+    if job.damage or any(
+        mask_passwords(job.spec[name]) != mask_passwords(fields[name]) for name in ("contact", "comment")
+    ):
         return False
     plan, source = Plan.of(settings, job.spec), Address.parse(fields["src_uri"])
     if source.safe_uri != plan.source.safe_uri:

@@ -6,9 +6,9 @@ from contextlib import suppress
 from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases.identity import is_same_database
 from lockd.workflows.handover.access import check_not_own
 from lockd.workflows.handover.errors import rejecting
-from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import TryAgain

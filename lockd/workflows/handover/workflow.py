@@ -7,6 +7,7 @@ from functools import partial
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.checks import check_access
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.announce import send_events
@@ -25,9 +26,13 @@ def _check(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
+    lock_databases(run, shared=[plan.source])
     for target in plan.targets:
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
-            check_copy(plan.source, target, settings.copy_options, run.check).raise_for_problems(plan.source, target)
+            found = check_copy(
+                plan.source, target, settings.copy_options, run.check, drop_unreadable=plan.drop_unreadable
+            )
+            found.raise_for_problems(plan.source, target)
     check_data(settings, run)
 
 

@@ -6,6 +6,7 @@ store, claims     how the API and the workers, respectively, change jobs
 pool, worker      find jobs and take ownership of them
 executor          runs the steps of one job, retries them, and rolls back after a failure
 context, locks    the Run that steps receive, and the locks that it holds
+erasure           removes the passwords of the jobs that cannot be retried
 broker            wakes workers on other machines through RabbitMQ
 """
 

@@ -70,6 +70,7 @@ class JobRun:
         self._ignored: set[Halt] = set()
         self._halted = threading.Condition()
         self._wanted: dict[str, bool] = {}  # the locks that the run is waiting for, each with whether it is shared
+        self._identities: dict[str, tuple[str, bool]] = {}  # maps a name to its identity, and whether that is shared
         self._wants_slots = False  # whether those locks are semaphores
         self._owners: tuple[str, ...] = ()  # the owners that block those locks, as last stored with the job
         self._refreshing = threading.Lock()  # during a wait, another thread writes to the job too
@@ -106,8 +107,27 @@ class JobRun:
     def progress(self, complete: int, total: int) -> None:
         self.write({"progress_complete": complete, "progress_total": total})
 
-    def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None:
-        self._acquire(dict.fromkeys(shared, True) | dict.fromkeys(exclusive, False))
+    def lock(
+        self,
+        *,
+        exclusive: Collection[str] = (),
+        shared: Collection[str] = (),
+        identities: Mapping[str, str] | None = None,
+    ) -> None:
+        names = dict.fromkeys(shared, True) | dict.fromkeys(exclusive, False)
+        self._acquire(names)
+        before = self._identity_locks()
+        for name, identity in (identities or {}).items():
+            was_shared = self._identities.get(name, (identity, True))[1]
+            self._identities[name] = identity, names[name] and was_shared
+        self._release(before.keys() - self._identity_locks().keys())
+        if self._identities:
+            self._acquire(self._identity_locks())
+
+    def _identity_locks(self) -> dict[str, bool]:
+        """Maps the identity of each locked name to whether all names that have it are shared."""
+        exclusive = {identity for identity, is_shared in self._identities.values() if not is_shared}
+        return {identity: identity not in exclusive for identity, _ in self._identities.values()}
 
     def take_slots(self, names: Collection[str], size: int) -> None:
         self._acquire(dict.fromkeys(names, False), slots=size)
@@ -120,6 +140,9 @@ class JobRun:
             if not wanted:
                 return
             if not self._locks.acquire(wanted, blocking=False, slots=slots):
+                if self._identities and not slots:  # whoever holds a slot never waits, so slots cause no deadlock
+                    self._locks.release(self._identity_locks())
+                    wanted = self._locks.keep(names)
                 self._wait_for(wanted, slots)
         except LocksLost as error:
             self.check()
@@ -129,6 +152,11 @@ class JobRun:
         self.check()
 
     def unlock(self, *names: str) -> None:
+        before = self._identity_locks()
+        self._identities = {name: each for name, each in self._identities.items() if name not in names}
+        self._release([*before.keys() - self._identity_locks().keys(), *names])
+
+    def _release(self, names: Collection[str]) -> None:
         try:
             self._locks.release(names)
         except LocksLost as error:

@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,7 @@ DRIVERS = {
 
 TIMEOUT_S = 30  # the timeout for SQLite's write lock, and for connecting to a server
 CONNECTIONS_MAX = 20
+REWRITE_WAIT_S = 1  # other writers queue behind a rewrite that waits for a reader, such as a backup
 
 # A server whose host has died sends nothing, so without these timeouts a worker would wait for hours.
 _POSTGRESQL = {"connect_timeout": TIMEOUT_S, "keepalives_idle": TIMEOUT_S, "tcp_user_timeout": TIMEOUT_S * 1000}
@@ -78,6 +79,31 @@ class Database:
         """Yields a connection in a transaction, which is durable once the `with` block ends. Raises DatabaseDown."""
         with _translating_errors(self.safe_uri), self._engine.begin() as connection:
             yield connection
+
+    def rewrite_jobs(self) -> None:
+        """Rebuilds the table of jobs, so that its file keeps no earlier version of a row. Raises DatabaseDown."""
+        if self._is_sqlite:
+            self._rewrite_sqlite()
+            return
+        with _translating_errors(self.safe_uri), self._engine.connect() as connection:
+            connection.execution_options(isolation_level="AUTOCOMMIT").detach()  # its timeout must not reach the pool
+            if connection.dialect.name == "postgresql":
+                connection.exec_driver_sql(f"SET lock_timeout = '{REWRITE_WAIT_S}s'")
+                connection.exec_driver_sql(f"VACUUM FULL {tables.jobs.name}")
+                return
+            connection.exec_driver_sql(f"SET SESSION lock_wait_timeout = {REWRITE_WAIT_S}")
+            for *_, level, message in connection.exec_driver_sql(f"OPTIMIZE TABLE {tables.jobs.name}"):
+                if level.lower() == "error":
+                    raise DatabaseDown(f"the job database {self.safe_uri} cannot be rewritten: {message}")
+
+    def _rewrite_sqlite(self) -> None:
+        try:
+            with closing(sqlite3.connect(str(self._engine.url.database), timeout=REWRITE_WAIT_S)) as connection:
+                _empty_log(connection)  # behind a long reader, each VACUUM would add the whole file to the log
+                connection.execute("VACUUM")
+                _empty_log(connection)
+        except sqlite3.Error as error:
+            raise DatabaseDown(f"the job database {self.safe_uri} cannot be rewritten: {error}") from error
 
     def close(self) -> None:
         self._engine.dispose()
@@ -155,6 +181,12 @@ def _translating_errors(safe_uri: str) -> Iterator[None]:
 
 def _reason(error: Exception) -> str:
     return str(mask_passwords(" ".join(str(getattr(error, "orig", None) or error).split())))
+
+
+def _empty_log(connection: sqlite3.Connection) -> None:
+    is_busy, *_ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+    if is_busy:
+        raise sqlite3.OperationalError("another program is using it")
 
 
 def _prepare_sqlite(connection: sqlite3.Connection, _record: object) -> None:

@@ -11,11 +11,12 @@ from typing import Any, NamedTuple
 from sqlalchemy import Connection, Select, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from lockd.workflows.jobs import tables, trace
+from lockd.workflows.jobs import erasure, tables, trace
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
+from lockd.workflows.passwords import mask_passwords
 
 PAGE_MAX = 1000
 REPORTS_MAX = 1000  # the most reports that one call of Jobs.reports() returns
@@ -221,6 +222,8 @@ def _locked(connection: Connection, kind: str, id: str) -> Any:
 
 def update_job(connection: Connection, number: int, **values: Any) -> None:
     connection.execute(update(_jobs).where(_jobs.c.number == number).values(**values, **change_columns()))
+    if values.get("ended_ms"):
+        erasure.erase_if_final(connection, number)
 
 
 def _validate(submission: Submission) -> Submission:
@@ -241,7 +244,7 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
         query = select(*COLUMNS).where(_jobs.c.kind == kind, _jobs.c.id == each.id)
         present = connection.execute(query).one_or_none()
         if present is not None:
-            if job_of(present).spec != each.spec:
+            if job_of(present).spec not in (each.spec, mask_passwords(each.spec)):  # passwords may have been erased
                 raise IdConflict(f"a different job already has the id {each.id}")
             continue
         now = now_ms()
@@ -287,9 +290,8 @@ def remove(connection: Connection, number: int) -> None:
     mails = connection.execute(select(_deliveries.c.id, _deliveries.c.content).where(is_mail))
     if unsent := [id for id, content in mails if content.get("job") == number]:
         connection.execute(delete(_deliveries).where(_deliveries.c.id.in_(unsent)))
-    connection.execute(delete(_labels).where(_labels.c.job == number))
     connection.execute(delete(_reports).where(_reports.c.job == number))
-    connection.execute(delete(_jobs).where(_jobs.c.number == number))
+    erasure.remove_row(connection, number)
 
 
 def add_report(connection: Connection, number: int, level: Level, message: str) -> None:

@@ -224,7 +224,7 @@ class HandoverService:
             return False
 
 
-def _fields(message: pb.SubmitRequest) -> dict[str, str]:
+def _fields(message: pb.SubmitRequest) -> dict[str, Any]:
     return {field.name: value for field, value in message.ListFields()}
 
 

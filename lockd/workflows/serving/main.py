@@ -24,6 +24,7 @@ from lockd.metrics.calls import CallMetrics
 from lockd.workflows import event, handover, settings
 from lockd.workflows.databases import BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown, Jobs, WrongDatabase
+from lockd.workflows.jobs.erasure import Eraser
 from lockd.workflows.reports import Reports
 from lockd.workflows.serving import listen_settings, rest_events, rest_handovers
 from lockd.workflows.serving.callers import Callers, NoAuth, TokenAuth
@@ -191,6 +192,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     reports = Reports(components.jobs.database, components.common)
+    eraser = Eraser(components.jobs.database)
     workers = workers_of_service(components.jobs, components.workflow, components.common, reports)
     api = JobApi(components.jobs)
     callers = TokenAuth(components.common.lockd) if listen.requires_tokens else NoAuth()
@@ -203,6 +205,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     server = Server(components.make(api, callers, health, reject), listen, callers, health, components.common.lockd)
     await server.start()
     reports.start()
+    eraser.start()
     workers.start()
     log.info(
         "serving",
@@ -221,6 +224,6 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
         have_stopped, _ = await asyncio.gather(asyncio.to_thread(workers.stop), server.stop())
         if not have_stopped:
             log.warning("a step did not stop in time; its job will resume at the next start")
-        await asyncio.to_thread(reports.stop)
+        await asyncio.gather(asyncio.to_thread(reports.stop), asyncio.to_thread(eraser.stop))
         api.close()
         log.info("stopped")

@@ -52,7 +52,12 @@ TASKS = ("datacheck", "dbcopy", "metadata")
 ReportBadRequest = Callable[[Caller, Mapping[str, str], str], Awaitable[None]]
 """A callback that reports a request which cannot be parsed, given its readable fields and the reason."""
 
-_FIELDS = {name: field.name for field in pb.SubmitRequest.DESCRIPTOR.fields for name in (field.name, field.json_name)}
+_FIELDS = {
+    name: field.name
+    for field in pb.SubmitRequest.DESCRIPTOR.fields
+    if field.type == field.TYPE_STRING
+    for name in (field.name, field.json_name)
+}
 _ENDED = (pb.SUCCEEDED, pb.FAILED, pb.CANCELLED)
 
 _EXAMPLE = {
@@ -141,23 +146,29 @@ class Rest:
         try:
             body = request.json()
             _read_fields(body, fields)
-            dry_run = body.get("dry_run", body.get("dryRun"))
-            if not isinstance(dry_run, bool | None):
-                raise invalid("dry_run must be true or false")
+            dry_run, drops = _flag(body, "dry_run", "dryRun"), _flag(body, "drop_unreadable", "dropUnreadable")
         except Refused as refused:
             await self._report(request.caller, fields, str(refused))
             raise
+        message = pb.SubmitRequest(**fields, drop_unreadable=drops)
         if dry_run:
-            forecast = await request.invoke(SERVICE, "DryRun", pb.SubmitRequest(**fields))
+            forecast = await request.invoke(SERVICE, "DryRun", message)
             return JSONResponse(
                 MessageToDict(forecast, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
             )
-        found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", pb.SubmitRequest(**fields))
+        found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", message)
         return JSONResponse(found.handover.token)
 
 
 async def _ping(_request: CompatRequest) -> Response:
     return JSONResponse({"status": "ok"})
+
+
+def _flag(body: Mapping[str, Any], name: str, json_name: str) -> bool:
+    value = body.get(name, body.get(json_name))
+    if not isinstance(value, bool | None):
+        raise invalid(f"{name} must be true or false")
+    return bool(value)
 
 
 def _read_fields(body: Mapping[str, Any], fields: dict[str, str]) -> None:
@@ -296,7 +307,8 @@ def _compat_description() -> CompatApis:
         "HandoverRequest": {
             "type": "object",
             "required": ["src_uri", "contact", "comment"],
-            "properties": dict.fromkeys(("src_uri", "tgt_uri", "contact", "comment", "token"), _TEXT),
+            "properties": dict.fromkeys(("src_uri", "tgt_uri", "contact", "comment", "token"), _TEXT)
+            | {"drop_unreadable": {"type": "boolean"}},
         },
         "HandoverDetail": {"type": "object", "required": list(properties), "properties": properties},
     }

@@ -7,6 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace as changed
+from typing import cast
 
 import pytest
 
@@ -15,7 +16,7 @@ from lockd.workflows.databases import connections, metadata, watchdog
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.event import ehive
-from lockd.workflows.steps import Stopped, TryAgain, current_run
+from lockd.workflows.steps import Run, Stopped, TryAgain, current_run
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 from tests.support.proxy import Proxy
 from tests.workflows.databases.making import make_empty
@@ -53,7 +54,7 @@ class Job:
 
     def start(self, action, *arguments):
         def run():
-            previous = current_run.set(self)
+            previous = current_run.set(cast(Run, self))
             try:
                 return action(*arguments)
             finally:
@@ -282,7 +283,8 @@ def test_sqlite_swap_changes_no_file_if_its_lock_is_lost_while_it_waits(action, 
     databases.copy(source, target, TOKEN)
     if action is databases.restore:
         databases.replace(target, TOKEN)
-    before, waited = (samples.genes(target), sorted(tmp_path.iterdir())), []
+    before = samples.genes(target), sorted(tmp_path.iterdir())
+    waited: list[databases.Address] = []
     monkeypatch.setattr(sqlite_swap, "_checkpoint", waited.append)
 
     def check():

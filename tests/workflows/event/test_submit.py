@@ -236,3 +236,11 @@ def test_an_event_that_mariadb_cannot_store_is_refused(settings, lockd_client, m
         assert events.submit(EVENT | {"x": deepest})
         with pytest.raises(event.Rejected, match="event.x: is nested more than 29 levels deep"):
             events.submit(EVENT | {"x": [deepest]})
+
+
+def test_repeated_event_is_recognised_after_its_passwords_were_erased(events, jobs):
+    given = EVENT | {"type": "mixed", "event_id": "1", "database_uri": "mysql://ro:S3cret@build:3306/genes"}
+    first = events.submit(given, id="friday")
+    events.cancel("list", first[0].id)
+    assert "S3cret" not in str(jobs.get("event", first[0].task).spec)
+    assert [job.task for job in events.submit(given, id="friday")] == [job.task for job in first]

@@ -52,7 +52,14 @@ class SmallRun:
     def progress(self, complete: int, total: int) -> None:
         self.progressed.append((complete, total))
 
-    def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None:
+    def lock(
+        self,
+        *,
+        exclusive: Collection[str] = (),
+        shared: Collection[str] = (),
+        identities: Mapping[str, str] | None = None,
+    ) -> None:
+        """Takes the named locks only. test_identity.py covers the locks on identities, with the real engine."""
         for names, is_shared in ((exclusive, False), (shared, True)):
             for name in names:
                 if name not in self._locks:

@@ -86,6 +86,26 @@ def test_datacheck_command_is_killed_when_the_lease_runs_out(site, monkeypatch):
     run.die()
 
 
+def test_datacheck_command_inherits_no_password_from_the_service(site, monkeypatch):
+    secrets = {
+        "STAGING_URI": "mysql://rw:S3cret@staging:3306/",
+        "DISPATCH_TARGETS": "core=mysql://rw@web/,variation=mysql://rw:S3cret/@web:3306/",
+        "JOBS_URI": "postgresql://db/jobs?user=lockd&password=S3cret",
+        "BROKER_URI": "amqp://lockd:S3cret@rabbit",
+        **dict.fromkeys(("MYSQL_PWD", "PGPASSWORD", "DB_PASS", "ENSADMIN_PW", "LOCKD_TOKEN"), "S3cret"),
+    }
+    harmless = {"EVENT_URI": "http://events:2191/", "OLDPWD": "/srv", "PASSWORD_FILE": "/etc/check", "BYPASS": "1"}
+    for name, value in (secrets | harmless).items():
+        monkeypatch.setenv(name, value)
+    check = {"name": "Looks", "expects": "it ends", "command": ["sh", "-c", f"env > {site.folder}/seen"]}
+    (site.folder / "checks.yml").write_text(json.dumps([check]))
+    found = datachecks.read(site.folder / "checks.yml")
+    assert datachecks.problems(site.source(1), found, ["core"]) == []
+    seen = (site.folder / "seen").read_text()
+    assert "S3cret" not in seen
+    assert {f"{name}={value}" for name, value in harmless.items()} <= set(seen.splitlines())
+
+
 # One consistent row for each table that the starter file reads. Every id is 1.
 CORE_TABLES = {
     "analysis": "analysis_id",

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 import pymysql
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import SERVER_IDENTITY, exists, quoted
+from lockd.workflows.databases.connections import exists, quoted
 from lockd.workflows.databases.fingerprint import listed
-from lockd.workflows.databases.mysql import swap, tools
+from lockd.workflows.databases.identity import is_same_server
+from lockd.workflows.databases.mysql import omissions, swap, tools
 from lockd.workflows.databases.mysql.connection import (
     Execute,
     copy_session,
@@ -60,9 +61,9 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
     readable = [item for item in schema.objects if item.statement]
     with open_session(source) as execute:
         grants = Grants(execute)
-        collations, identity = default_collations(execute), _identity(execute)
+        collations = default_collations(execute)
         problems = list(_source_problems(source, schema, grants))
-        warnings = list(_omissions(execute, source, schema, grants))
+        warnings = list(omissions.warnings(execute, grants, source, schema.objects))
     if not schema.version.is_mariadb:
         problems += _label_problems(source, schema)
     if needs_client:
@@ -85,8 +86,8 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
         problems += former.problems
         problems += _binary_log_problems(execute, grants, former.objects)
         if source.name != target.name:
-            if origin is Origin.SAME_SERVER or _identity(execute) == identity:
-                problems += _writers_to_source(source, readable)
+            if (writers := list(_writers_to_source(source, readable))) and is_same_server(source, target):
+                problems += writers
             if tied := [str(item) for item in adoption.objects if any(references(item, source.name))]:
                 warnings.append(f"These name {source.name}, and will use it instead of {target.name}: {listed(tied)}")
         warnings += _privileges_to_run(grants, target, adoption.objects)
@@ -126,39 +127,6 @@ def _not_copyable(table: Table) -> str:
     if any(column.generated == "period" and column.type != "timestamp" for column in table.columns):
         return "its history refers to transaction ids of the source server"
     return ""
-
-
-def _omissions(execute: Execute, source: Address, schema: Schema, grants: Grants) -> Iterator[str]:
-    """Warns of objects that are left out because the source's user may not read them, or not even list them."""
-    unreadable = [item for item in schema.objects if not item.statement and not item.is_broken]
-    kinds = {item.kind for item in unreadable}
-    needed = grants.missing(source.name, ["TRIGGER", "EVENT"])
-    hidden = [f"{privilege.lower()}s" for privilege in needed]
-    if "VIEW" in kinds:
-        needed.append("SHOW VIEW")
-    advice = [grants.statement(needed, f"{quoted(source.name)}.*")] if needed else []
-    listing = ("EXECUTE", *_ROUTINE_PRIVILEGES)
-    grant = _grant_to_read_routines(execute, grants)
-    lists_routines = not grant or len(grants.missing(source.name, listing)) < len(listing)
-    if not lists_routines:
-        hidden.append("routines")
-    if grant and (not lists_routines or kinds - set(_OBJECT_PRIVILEGES)):
-        advice.append(grant)
-    left_out = [*map(str, unreadable), *([f"any {', '.join(hidden)}"] if hidden else [])]
-    if left_out:
-        yield (
-            f"Not copied, because the source's user may not read them: {listed(left_out)}."
-            f" To copy them, run {'; '.join(advice)}"
-        )
-
-
-def _grant_to_read_routines(execute: Execute, grants: Grants) -> str:
-    """Returns the statement that lets the user read routines that others define, or "" if it already can."""
-    version = version_of(execute)
-    if version.is_mariadb or version.series < (8, 0):
-        can_read = _succeeds(execute, "SELECT 1 FROM mysql.proc LIMIT 0")
-        return "" if can_read else grants.statement(["SELECT"], "mysql.proc")
-    return "" if grants.has_global("SELECT", "SHOW_ROUTINE") else grants.statement(["SHOW_ROUTINE"], "*.*")
 
 
 def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
@@ -213,7 +181,7 @@ def _definer_problems(
 ) -> Iterator[str]:
     foreign = [item for item in objects if item.definer != grants.account]
     has_routines = any(item.kind not in _OBJECT_PRIVILEGES for item in foreign)
-    if has_routines and (grant := _grant_to_read_routines(execute, grants)):
+    if has_routines and (grant := omissions.grant_to_read_routines(execute, grants)):
         yield f"the target's user may not read back the routines of other definers: run {grant}"
     if not any(item.definer == definer for item in foreign):
         return
@@ -233,10 +201,6 @@ def _definer_problems(
 
 def _has_foreign_key(table: Table) -> bool:
     return any(part.startswith("foreign key ") for part in table.parts)
-
-
-def _identity(execute: Execute) -> list[str]:
-    return [str(value) for value in execute(SERVER_IDENTITY)[0]]
 
 
 def _writers_to_source(source: Address, objects: Sequence[StoredObject]) -> Iterator[str]:
@@ -292,13 +256,3 @@ def _incoming_foreign_keys(execute: Execute, target: Address) -> list[str]:
 
 def _lost_keys(tables: Sequence[str]) -> list[str]:
     return [f"a foreign key of {table} refers to the target and would be lost: drop it first" for table in tables]
-
-
-def _succeeds(execute: Execute, statement: str, *values: object) -> bool:
-    try:
-        execute(statement, *values)
-    except pymysql.err.Error as error:
-        if error.args[0] >= 2000 and error.args[0] < 3000:  # The connection failed, not the statement.
-            raise
-        return False
-    return True

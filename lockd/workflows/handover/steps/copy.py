@@ -10,10 +10,11 @@ from typing import Any
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
-from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.databases.preflight import check_copy, check_losses
 from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.copy_slots import copy_slots
 from lockd.workflows.handover.ensembl_services import Service, clean_message, reset_jobs, run_remote_job
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.spec import Plan
@@ -31,7 +32,7 @@ TRIES = 3
 def copy_to_target(settings: Settings, run: Run) -> None:
     """Copies the content that passed the datachecks. If the source has changed since, they are run again first."""
     plan = Plan.of(settings, run.spec)
-    run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource])
+    lock_databases(run, exclusive=[plan.target], shared=[plan.source])
     is_checked = is_as_checked(run, plan)
     for attempt in range(1, TRIES + 1):
         if not is_checked:
@@ -57,7 +58,7 @@ def dispatch(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     if not plan.dispatch:
         return
-    run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
+    lock_databases(run, exclusive=[plan.dispatch], shared=[plan.source])
     if not is_as_checked(run, plan):
         raise _changed_before_dispatch(plan)
     try:
@@ -82,8 +83,11 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
     if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
         _discard(settings, run, key, source, target)
     if not databases.is_swapped_in(target, token):
+        may_drop = Plan.of(settings, run.spec).drop_unreadable
         # lockd's own copy needs no rehearsal, because it creates the whole schema before it copies a row.
-        found = check_copy(source, target, settings.copy_options, run.check, rehearse=bool(settings.copies))
+        found = check_copy(
+            source, target, settings.copy_options, run.check, rehearse=bool(settings.copies), drop_unreadable=may_drop
+        )
         found.raise_for_problems(source, target)
         for warning in found.warnings:
             run.report(warning, "WARN")
@@ -98,6 +102,8 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
                 databases.copy(
                     source, target, token, expected=expected, options=options, check=run.check, progress=progress
                 )
+        if not may_drop:  # The target may have gained objects during the copy.
+            check_losses(source, target)
     databases.replace(target, token, run.check)
 
 
@@ -121,7 +127,7 @@ def roll_back(
     """
     if not run.recall(_begun(key), False):
         return
-    run.lock(exclusive=[target.resource])
+    lock_databases(run, exclusive=[target])
     if settings.copies and run.recall(key):
         with suppress(Failed):  # The copy service's job cannot be stopped, so wait until it no longer writes.
             _run_copy_job(settings, run, key, source, target)

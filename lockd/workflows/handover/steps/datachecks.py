@@ -17,6 +17,7 @@ from lockd.workflows.handover.ensembl_services import (
     run_remote_job,
     shared_uri,
 )
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import state_of
 from lockd.workflows.handover.spec import Plan
@@ -44,6 +45,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
     """
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
+    lock_databases(run, shared=[plan.source])
     state = state_of(plan.source, run.check, settings.copy_options.threads)
     before = run.recall(CHECKING) or run.recall(CHECKED)
     outdated = reset_jobs(KEY) if before and before != state else {}  # that job saw other content

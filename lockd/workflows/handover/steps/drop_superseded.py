@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.handover.access import check_not_own, is_covered
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.steps import Failed, Run
@@ -24,7 +25,7 @@ def drop_superseded(settings: Settings, run: Run) -> None:
         if not (is_covered(plan.prefixes, old) and is_covered(run.recall(RETRY_PREFIXES, ()), old)):
             run.report("A superseded database was kept, because it is outside of the caller's prefixes", "WARN")
             continue
-        run.lock(exclusive=[old.resource])
+        lock_databases(run, exclusive=[old])
         if not databases.exists(old):
             metadata.forget(settings.metadata_store, old)
         elif reason := _reason_to_keep(settings, run, plan, old):
@@ -48,6 +49,8 @@ def would_drop(settings: Settings, plan: Plan) -> Sequence[Address]:
 def _reason_to_keep(settings: Settings, run: Run, plan: Plan, old: Address) -> str:
     if old.name not in metadata.superseded(settings.metadata_store, plan.target, token=run.job_id):
         return f"this service's records do not show that {plan.target.name} supersedes it"
+    if place := metadata.place_since(settings.metadata_store, old.name, run.job_id):
+        return f"a later handover has copied it to {place}, which may be another address of the same server or folder"
     if not databases.exists(plan.target):
         return f"{plan.target.name}, which supersedes it, no longer exists"
     return _content_problem(settings, old)

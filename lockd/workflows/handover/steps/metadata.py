@@ -22,6 +22,7 @@ from lockd.workflows.handover.ensembl_services import (
     run_remote_job,
     shared_uri,
 )
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
@@ -41,6 +42,7 @@ def load_metadata(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     if not run.recall(LOADED, False):
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
+        lock_databases(run, exclusive=[plan.target])  # The source need not be reachable for this step.
         if not databases.is_swapped_in(plan.target, run.job_id):
             _start_over(settings, run, plan, f"The lock on {plan.target} was lost in the meantime")
         elif not copy.is_verified(run, copy.COPY) and not run.recall(f"{KEY}_asked"):
@@ -76,7 +78,7 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
     """
     if not settings.metadata or not run.recall(KEY) or run.recall(LOADED, False):
         return
-    run.lock(exclusive=[plan.target.resource])
+    lock_databases(run, exclusive=[plan.target])
     if not databases.is_swapped_in(plan.target, run.job_id):
         return
     with suppress(Failed):  # then the target is rolled back

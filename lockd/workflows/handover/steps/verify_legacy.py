@@ -7,6 +7,7 @@ the target since, so the copy is compared with the source where it is instead of
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in
 from lockd.workflows.handover.spec import Plan
@@ -30,7 +31,7 @@ def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool)
             continue
         try:
             check_content(settings, run, plan)
-            run.lock(shared=[target.resource])
+            lock_databases(run, shared=[target])
             _compare_rows(settings, run, target)
         except Failed as error:
             raise Failed(
