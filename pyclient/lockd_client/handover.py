@@ -67,7 +67,9 @@ class HandoverClient:
         """Submit a database for handover, and return the handover ID, which Ensembl calls its token.
 
         `spec` must have `src_uri`, `contact` (an email address) and `comment`, and may have `tgt_uri` and `token`. If
-        you choose the `token`, repeating the call, as after NoAnswer, submits nothing twice.
+        you choose the `token`, repeating the call, as after NoAnswer, submits nothing twice. With
+        `"drop_unreadable": True`, the target may lose views, routines, triggers and events that the source's user may
+        not read.
 
         Raises InvalidArgument, with the reason, if the service rejects the request.
         """

@@ -95,6 +95,23 @@ def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None
     assert [path.stem for path in (site.folder / "staging").iterdir()] == [NEW]
 
 
+def test_drop_unreadable_reaches_the_job_from_every_interface(site: Site) -> None:
+    spec = site.spec()
+    (site.folder / "list.txt").write_text(spec["src_uri"])
+    tokens = [
+        site.client.submit_handover({**spec, "drop_unreadable": True}),
+        site.request("POST", "/v1/handovers", json={**spec, "dropUnreadable": True}).json()["handover"]["token"],
+        run(site.service, "submit", spec["src_uri"], *WHO, "--drop-unreadable").stdout.strip(),
+        run(site.service, "bulk", str(site.folder / "list.txt"), *WHO, "--drop-unreadable").stdout.split()[1],
+        site.client.submit_handover(spec),
+    ]
+    found = [site.reaches(token, State.SUCCEEDED).spec.get("drop_unreadable") for token in tokens]
+    assert found == [True, True, True, True, None]
+    refused = site.request("POST", "/jobs", json={**spec, "drop_unreadable": "yes"})
+    assert refused.status_code == 400
+    assert "drop_unreadable must be true or false" in refused.text
+
+
 def test_handover_without_enough_disk_space_fails_before_the_datachecks(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
