@@ -6,6 +6,7 @@ SQLite with secure_delete, so the Eraser then rewrites the table.
 Progress is kept in the table of labels, so it needs no change to the schema and earlier releases ignore it.
 """
 
+import re
 import threading
 import time
 from typing import Any
@@ -23,12 +24,13 @@ from lockd.workflows.passwords import mask_passwords
 POLL_S = 0.5
 SWEEP_S = 3600.0  # how often the jobs that workers of earlier releases have finished are erased
 STOP_S = 10.0
-BATCH = 200
+BATCH = 25  # jobs per transaction
 REST_FACTOR = 20  # rewriting blocks other writers, so the Eraser rests this many times as long as it took
 
 _LABEL = "engine.passwords"
 _MASKED = "masked"  # the job's row has no passwords
 _IN_FREE_SPACE = "in free space"  # the table has not been rewritten since; this label outlives a deleted job
+_MAY_HAVE_PASSWORD = re.compile("@|pass|pwd", re.IGNORECASE)  # This is much faster than masking a long fingerprint.
 _jobs, _labels = tables.jobs, tables.labels
 
 # A cancelled handover can be retried, but an event's job cannot.
@@ -127,6 +129,8 @@ def _masked_columns(row: Any) -> dict[str, Any]:
     changed = {}
     for column in ("spec", "memory"):
         text = getattr(row, column)
+        if not _MAY_HAVE_PASSWORD.search(text or ""):
+            continue
         stored = decoded(text, dict)
         if stored is None:  # A damaged column is masked as text, and so it stays damaged.
             masked = mask_passwords(stored := text)

@@ -242,7 +242,8 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
     new: set[str] = set()
     for each in submissions:
         query = select(*COLUMNS).where(_jobs.c.kind == kind, _jobs.c.id == each.id)
-        present = connection.execute(query).one_or_none()
+        # In MySQL, a transaction that only reads at first would deadlock with a rewrite of the table.
+        present = connection.execute(query.with_for_update()).one_or_none()
         if present is not None:
             if job_of(present).spec not in (each.spec, mask_passwords(each.spec)):  # passwords may have been erased
                 raise IdConflict(f"a different job already has the id {each.id}")
