@@ -7,6 +7,7 @@ from functools import partial
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.checks import check_access
+from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.announce import send_events
@@ -25,9 +26,13 @@ def _check(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
+    lock_databases(run, shared=[plan.source])
     for target in plan.targets:
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
-            check_copy(plan.source, target, settings.copy_options, run.check).raise_for_problems(plan.source, target)
+            found = check_copy(
+                plan.source, target, settings.copy_options, run.check, drop_unreadable=plan.drop_unreadable
+            )
+            found.raise_for_problems(plan.source, target)
     check_data(settings, run)
 
 
@@ -70,16 +75,16 @@ STEP_NAMES = tuple(_STEPS)
 
 def build_workflow(settings: Settings) -> Workflow:
     steps = tuple(Step(name, partial(_run_step, act, settings)) for name, act in _STEPS.items())
-    return Workflow(KIND, steps, rollback=partial(_roll_back, settings))
+    return Workflow(KIND, steps, rollback=lambda run, _reason: _run_step(_roll_back, settings, run))
 
 
 def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:
-    """Runs a step, and interrupts whichever statement it is waiting for if the handover is cancelled."""
+    """Runs a step, and interrupts whichever statement it is waiting for if the run is halted."""
     with interrupting(run.is_halted):
         action(settings, run)
 
 
-def _roll_back(settings: Settings, run: Run, _reason: str) -> None:
+def _roll_back(settings: Settings, run: Run) -> None:
     """Rolls a handover back. Its target gets its former content back, unless the metadata have already been loaded."""
     plan = Plan.of(settings, run.spec)
     keep_if_loaded(settings, run, plan)
