@@ -8,9 +8,8 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from lockd.workflows.databases.mysql.tokens import Token, column_clauses, end_of_group, outside_parentheses
+from lockd.workflows.databases.mysql.tokens import Token, column_clauses, end_of_group, literal_at, outside_parentheses
 
-_STRING_ESCAPES = {"0": "\0", "n": "\n", "r": "\r", "Z": "\x1a"}
 _INDEX_STARTS = ("PRIMARY", "UNIQUE", "FULLTEXT", "SPATIAL", "KEY")
 _OPTIONS = ("SRID", "REF_SYSTEM_ID", "PARSER", "ENCRYPTION", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE_ATTRIBUTE")
 _DISPLAY_WIDTH = re.compile(r"^(tinyint|smallint|mediumint|int|bigint|year)\(\d+\)(?!.*zerofill)")
@@ -70,10 +69,8 @@ def default_of(clause: Sequence[Token]) -> str:
         return ""
     if now := re.fullmatch(r"(?i)(?:current_timestamp|now)(\d?)", text):
         return f"CURRENT_TIMESTAMP({now[1] or 0})"
-    if [token.kind for token in value] == ["string"]:
-        return repr(re.sub(r"\\(.)|''", lambda found: _STRING_ESCAPES.get(found[1], found[0][1]), text[1:-1]))
-    if digits := re.fullmatch(r"(?i)0x((?:[0-9a-f]{2})*)|x'([0-9a-f]*)'", text):
-        return repr(bytes.fromhex(digits[1] or digits[2] or "").decode(errors="surrogateescape"))
+    if (literal := literal_at(value, 0)) and literal.end == value[-1].end:
+        return repr(literal.text)
     if re.fullmatch(r"-?[0-9][0-9.]*(?:e[-+]?[0-9]+)?|b'[01]*'", text):
         return repr(text)
     return "an expression"

@@ -10,15 +10,22 @@ from dataclasses import dataclass
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.fingerprint import CopyDiffers, Fingerprint, SourceChanged, content_difference, listed
+from lockd.workflows.databases.fingerprint import (
+    Content,
+    CopyDiffers,
+    Fingerprint,
+    SourceChanged,
+    content_difference,
+    listed,
+)
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.mysql import json_values, rehearsal, swap
-from lockd.workflows.databases.mysql.connection import copy_session, open_session, version_of
+from lockd.workflows.databases.mysql import json_values, partitions, rehearsal, swap
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, labelling_errors, open_session, version_of
 from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.databases.mysql.rows import RowCopier, content_of
 from lockd.workflows.databases.mysql.schema import Schema, contents, largest_first, read_schema
-from lockd.workflows.databases.mysql.tables import Table
+from lockd.workflows.databases.mysql.tables import Column, Table
 from lockd.workflows.steps import Failed
 
 DIAGNOSED_BYTES_MAX = 64 << 20
@@ -53,7 +60,7 @@ class Copy:
         self._refuse(rehearsal.try_objects(self.scratch, self.schema, self.objects, self.heartbeat))
 
     def verify(self) -> None:
-        """Compares each table's definition, row count and checksum, and then allows the copy to replace the target."""
+        """Compares each table's definition, rows and partitions, and then allows the copy to replace the target."""
         with self._watching_definitions():
             if differences := rehearsal.compare_tables(self.scratch, self.schema):
                 raise CopyDiffers(self.source, differences)
@@ -65,21 +72,58 @@ class Copy:
                     raise SourceChanged(self.source, f"the rows of table {name}")
             if wrong:
                 raise CopyDiffers(self.source, [self._describe(table, found[table.name].rows) for table in wrong])
+            if differences := [*self._misplaced_rows(), *self._virtual_differences()]:
+                raise CopyDiffers(self.source, differences)
         self.heartbeat.check()
         swap.mark_verified(self.scratch, self.schema.collation, self.objects)
 
     def _copy_rows(self) -> None:
         rows = {name: content.rows for name, content in self.expected.tables.items()}
         tables = [table for table in largest_first(self.schema.tables.values()) if rows[table.name]]
-        copier = RowCopier(self.source, self.schema.version, self.scratch)
+        copier = RowCopier(self.source, self.schema.version, self.scratch, rows)
 
         def share() -> float:
             done = sum(table.size * copier.rows_copied.get(table.name, 0) / rows[table.name] for table in tables)
             return done / max(sum(table.size for table in tables), 1)
 
+        groups = copier.groups(tables, self.threads)
         in_parallel(
-            self.scratch, copier.copy, tables, self.threads, self.heartbeat, share=share, interrupt=copier.interrupt
+            self.scratch, copier.copy, groups, self.threads, self.heartbeat, share=share, interrupt=copier.interrupt
         )
+
+    def _misplaced_rows(self) -> list[str]:
+        """Describes the copied tables that have a row in a partition where the server does not look for it."""
+
+        def check(execute: Execute, table: Table) -> str:
+            with labelling_errors(self.scratch, f"table {table.name}"):
+                complaint = partitions.misplaced_rows(execute, table.name)
+            return complaint and f"table {table.name} fails the check of its partitions: {complaint}"
+
+        tables = [table for table in largest_first(self.schema.tables.values()) if table.is_partitioned]
+        return sorted(filter(None, in_parallel(self.scratch, check, tables, self.threads, self.heartbeat)))
+
+    def _virtual_differences(self) -> Iterator[str]:
+        """Describes the virtual columns whose text has another meaning in the copy, between MariaDB and MySQL.
+
+        The two give a string in an expression different character sets, and the checksums leave virtual columns out.
+        """
+        columns = [
+            (table, column._replace(generated="stored"))
+            for table in largest_first(self.schema.tables.values())
+            for column in table.columns
+            if column.generated == "virtual" and column.has_text
+        ]
+        with open_session(self.scratch) as execute:
+            if version_of(execute).is_mariadb == self.schema.version.is_mariadb:
+                return
+
+        def read(execute: Execute, item: tuple[Table, Column]) -> Content:
+            return content_of(execute, item[0], item[1:])
+
+        old, new = (in_parallel(at, read, columns, self.threads, self.heartbeat) for at in (self.source, self.scratch))
+        for (table, column), expected, found in zip(columns, old, new, strict=True):
+            if expected != found:
+                yield f"table {table.name} has different values in the virtual column {column.name}"
 
     def _refuse(self, problems: Sequence[str]) -> None:
         if problems:

@@ -1,7 +1,7 @@
-"""Restores the values that SHOW CREATE TABLE prints inexactly.
+"""Finds the exact defaults and ENUM or SET labels of columns, which SHOW CREATE TABLE may print inexactly.
 
-It rounds the default of a FLOAT column to six digits. It also prints a question mark for each character beyond U+FFFF,
-such as an emoji, in the labels of an ENUM or SET, and on MariaDB in a default. The exact values are queried instead.
+It rounds the default of a FLOAT column to six digits. It also converts text to utf8mb3, which lacks emoji, and which
+has one code where some older character sets have two. The server is therefore asked for the bytes of such values.
 """
 
 import struct
@@ -9,15 +9,34 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import pymysql
-from pymysql.converters import escape_string
 
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.mysql import charsets
 from lockd.workflows.databases.mysql.connection import Execute
-from lockd.workflows.databases.mysql.tokens import Token, column_clauses, tokens
+from lockd.workflows.databases.mysql.tokens import (
+    Edit,
+    Literal,
+    Token,
+    column_clauses,
+    end_of_group,
+    literal_at,
+    literals_in,
+    outside_parentheses,
+    table_tokens,
+)
 from lockd.workflows.steps import Failed
 
+PROBE = "_lockd_label"
+
 _WIDE_CHARSETS = ("utf8mb4", "utf16", "utf32", "gb18030")
-_PROBE = "_lockd_label"
+_STRING_TYPES = ("CHAR", "VARCHAR", "BINARY", "VARBINARY", "ENUM", "SET")
+
+
+class Correction(NamedTuple):
+    """The portable literal for a value. If `was_exact`, the server has only spelled the same value differently."""
+
+    edit: Edit
+    was_exact: bool = False
 
 
 class Label(NamedTuple):
@@ -27,103 +46,129 @@ class Label(NamedTuple):
     printed: str
     number: int
     is_set: bool
+    charset: str
 
 
-def exact_statement(execute: Execute, table: str, statement: str, collations: Sequence[str], is_mariadb: bool) -> str:
-    """Returns the result of SHOW CREATE TABLE with exact values. `collations` are those of the columns, in order."""
-    corrections: list[tuple[int, int, str]] = []
-    for clause, collation in zip(column_clauses(tokens(statement)), collations, strict=False):
-        is_wide = collation.startswith(_WIDE_CHARSETS)
-        corrections += _default(execute, table, clause, is_wide, is_mariadb)
-        if is_wide and is_mariadb:
-            corrections += _labels(execute, table, clause)
-    for start, end, literal in sorted(corrections, reverse=True):
-        statement = statement[:start] + literal + statement[end:]
-    return statement
+class Reader(NamedTuple):
+    """Reads the exact values in the definition of one table."""
+
+    execute: Execute
+    table: str
+    is_mariadb: bool
+    is_copy: bool = False
+    """Whether the table is in a database of lockd's own, where it may create another."""
+
+    def corrections(self, statement: Sequence[Token], collations: Sequence[str]) -> Iterator[Correction]:
+        """Yields the corrections to the result of SHOW CREATE TABLE. `collations` are those of the columns."""
+        for clause, collation in zip(column_clauses(statement), collations, strict=False):
+            charset = charsets.charset_of(collation) or "binary"
+            for printed, label in _labels(clause, charset):
+                is_doubtful = _is_doubtful(printed, charset)
+                yield from self._corrected(printed, charset, self.label(label) if is_doubtful else None)
+            keyword = next((token for token in outside_parentheses(clause) if token.key == "DEFAULT"), None)
+            if keyword and clause[1].key == "FLOAT":
+                yield from self._float_default(clause, clause.index(keyword) + 1)
+            elif keyword and (printed_default := literal_at(clause, clause.index(keyword) + 1)):
+                yield from self._string_default(clause, printed_default, charset)
+
+    def label(self, label: Label) -> bytes | None:
+        """Returns the bytes of a label, or None if the user has no way to find out.
+
+        MySQL reveals a label only in a row. One is made in another table, or else looked for in the table itself.
+        """
+        name, column = quoted(self.table), quoted(label.column)
+        if self.is_mariadb:
+            variable = f"DECLARE label TYPE OF {name}.{column} DEFAULT {label.number}"
+            return bytes.fromhex(self.execute(f"BEGIN NOT ATOMIC {variable}; SELECT {_hex('label')}; END")[0][0])
+        for kind in ("TEMPORARY TABLE", "TABLE") if self.is_copy else ("TEMPORARY TABLE",):
+            try:
+                # The server may require a primary key.
+                select = f"SELECT 1 AS id, {column} AS label FROM {name} LIMIT 0"  # noqa: S608 - quoted names
+                self.execute(f"CREATE {kind} {PROBE} (PRIMARY KEY (id)) {select}")
+                try:
+                    self.execute(f"INSERT INTO {PROBE} VALUES (1, {label.number})")  # noqa: S608 - a number
+                    return bytes.fromhex(self.execute(f"SELECT {_hex('label')} FROM {PROBE}")[0][0])  # noqa: S608 - constants
+                finally:
+                    self.execute(f"DROP {kind} {PROBE}")
+            except pymysql.err.Error:  # If the connection was lost, the next statement raises that again.
+                continue
+        value, condition = column, f"= {label.number}"
+        if label.is_set:  # The label is the last one of those that a row has among the labels up to it.
+            position = f"BIT_COUNT(({column} + 0) & {label.number * 2 - 1})"
+            value = f"SUBSTRING_INDEX(SUBSTRING_INDEX({column}, ',', {position}), ',', -1)"
+            condition = f"& {label.number}"
+        rows = self.execute(f"SELECT {_hex(value)} FROM {name} WHERE {column} + 0 {condition} LIMIT 1")  # noqa: S608 - quoted names
+        return bytes.fromhex(rows[0][0]) if rows else None
+
+    def _string_default(self, clause: Sequence[Token], printed: Literal, charset: str) -> Iterator[Correction]:
+        # The default of a TEXT or BLOB column is an expression, which is printed as it is stored.
+        if clause[1].key in _STRING_TYPES:
+            column, data = quoted(clause[0].name), None
+            if _is_doubtful(printed, charset):
+                data = bytes.fromhex(self._evaluate(_hex(f"DEFAULT(t.{column})"), column))
+            yield from self._corrected(printed, charset, data)
+
+    def _corrected(self, printed: Literal, charset: str, data: bytes | None) -> Iterator[Correction]:
+        """Yields the correction for one value, if it needs one. `data` are its bytes, if they had to be queried."""
+        is_bytes = printed.is_hex or (charset == "binary" and not printed.data.isascii())
+        if data is None and not is_bytes:
+            return
+        literal = charsets.literal(self.execute, printed.data if data is None else data, charset)
+        was_exact = data is None or literal == charsets.string(printed.text) or (is_bytes and data == printed.data)
+        yield Correction(Edit(printed.start, printed.end, literal), was_exact)
+
+    def _float_default(self, clause: Sequence[Token], index: int) -> Iterator[Correction]:
+        first, column = clause[index], quoted(clause[0].name)
+        last = clause[index + 1] if first.key == "-" else first
+        if last.text.strip("'-")[:1].isdigit():
+            printed = float((first.key if last is not first else "") + last.text.strip("'"))
+            exact = float(self._evaluate(f"DEFAULT(t.{column}) * 1e0", column))
+            if struct.pack("f", printed) != struct.pack("f", exact):
+                yield Correction(Edit(first.start, last.end, f"'{exact:.9g}'"))
+
+    def _evaluate(self, expression: str, column: str) -> str:
+        """Evaluates an expression with DEFAULT() on the table `t`. That needs a row, which an empty table lacks."""
+        execute, name = self.execute, quoted(self.table)
+        rows = execute(f"SELECT {expression} FROM {name} AS t LIMIT 1")  # noqa: S608 - quoted names
+        if not rows and self.is_mariadb:
+            empty = f"(SELECT {column} FROM {name} LIMIT 0)"  # noqa: S608 - quoted names
+            rows = execute(f"SELECT {expression} FROM (SELECT 1) AS one LEFT JOIN {empty} t ON 1")  # noqa: S608 - quoted names
+        elif not rows:
+            rows = execute(f"SELECT {expression}, COUNT(*) FROM {name} AS t")  # noqa: S608 - quoted names
+        if rows[0][0] is None:  # MySQL 5.7 needs a real row for a NOT NULL column. A materialised subquery has one.
+            one_row = f"(SELECT e.{column} FROM (SELECT 1) AS one LEFT JOIN {name} AS e ON 1 LIMIT 1)"  # noqa: S608 - quoted names
+            rows = execute(f"SELECT {expression} FROM {one_row} AS t")  # noqa: S608 - quoted names
+        if rows[0][0] is None:
+            raise Failed(f"the server does not reveal the exact default of column {column} in table {name}")
+        return str(rows[0][0])
 
 
 def doubtful_labels(statement: str, collations: Sequence[str]) -> Iterator[Label]:
-    """Yields the ENUM and SET labels in which a question mark may stand for another character."""
-    for clause, collation in zip(column_clauses(tokens(statement)), collations, strict=False):
-        for index, label in enumerate(_label_tokens(clause) if collation.startswith(_WIDE_CHARSETS) else ()):
-            if "?" in label.text:
-                is_set = clause[1].key == "SET"
-                yield Label(clause[0].name, label.text, 1 << index if is_set else index + 1, is_set)
+    """Yields the ENUM and SET labels in which a question mark may stand for an emoji or a similar character."""
+    if "?" not in statement:
+        return
+    for clause, collation in zip(column_clauses(table_tokens(statement)), collations, strict=False):
+        if collation.startswith(_WIDE_CHARSETS):
+            yield from (label for _, label in _labels(clause, charsets.charset_of(collation)) if "?" in label.printed)
 
 
 def is_printed_exactly(execute: Execute, table: str, label: Label) -> bool | None:
-    """Returns whether MySQL prints a doubtful label exactly, or None if the user has no way to find out.
-
-    MySQL reveals a label only in a row. One is made in a temporary table, or else looked for in the table itself.
-    """
-    name, column = quoted(table), quoted(label.column)
-    select = f"SELECT CONVERT({column} USING utf8mb4) FROM"
-    try:
-        execute(f"CREATE TEMPORARY TABLE {_PROBE} SELECT {column} FROM {name} LIMIT 0")  # noqa: S608 - quoted names
-        try:
-            execute(f"INSERT INTO {_PROBE} ({column}) VALUES ({label.number})")  # noqa: S608 - quoted names
-            rows = execute(f"{select} {_PROBE}")
-        finally:
-            execute(f"DROP TEMPORARY TABLE {_PROBE}")
-    except pymysql.err.Error:  # If the connection was lost, the next statement raises that again.
-        rows = execute(f"{select} {name} WHERE {column} + 0 {'&' if label.is_set else '='} {label.number} LIMIT 1")
-    return not _is_beyond_bmp(rows[0][0]) if rows else None
+    """Returns whether a doubtful label of a MySQL table is exact, or None if the user has no way to find out."""
+    data = Reader(execute, table, is_mariadb=False).label(label)
+    return None if data is None else charsets.literal(execute, data, label.charset) == label.printed
 
 
-def _default(
-    execute: Execute, table: str, clause: Sequence[Token], is_wide: bool, is_mariadb: bool
-) -> Iterator[tuple[int, int, str]]:
-    """Yields the position and the exact literal of a column's default, if it was printed inexactly."""
-    keys = [token.key for token in clause]
-    if "DEFAULT" not in keys:
-        return
-    first, *rest = clause[keys.index("DEFAULT") + 1 :]
-    last = rest[0] if first.key == "-" else first
-    column = quoted(clause[0].name)
-
-    if keys[1] == "FLOAT" and last.text.strip("'-")[:1].isdigit():
-        printed = float((first.key if last is not first else "") + last.text.strip("'"))
-        exact = float(_evaluate(execute, f"DEFAULT(t.{column}) * 1e0", table, column, is_mariadb))
-        if struct.pack("f", printed) != struct.pack("f", exact):
-            yield first.start, last.end, f"'{exact:.9g}'"
-    elif is_wide and first.kind == "string" and "?" in first.text:
-        text = _evaluate(execute, f"CONVERT(DEFAULT(t.{column}) USING utf8mb4)", table, column, is_mariadb)
-        if _is_beyond_bmp(text):
-            yield first.start, first.end, f"'{escape_string(text)}'"
+def _labels(clause: Sequence[Token], charset: str) -> Iterator[tuple[Literal, Label]]:
+    if clause[1].key in ("ENUM", "SET"):
+        is_set = clause[1].key == "SET"
+        for index, printed in enumerate(literals_in(clause[2 : end_of_group(clause, 2)])):
+            number = 1 << index if is_set else index + 1
+            yield printed, Label(clause[0].name, charsets.string(printed.text), number, is_set, charset)
 
 
-def _evaluate(execute: Execute, expression: str, table: str, column: str, is_mariadb: bool) -> str:
-    """Evaluates an expression with DEFAULT() on the table `t`. That needs a row, so an empty table takes a detour."""
-    name = quoted(table)
-    rows = execute(f"SELECT {expression} FROM {name} AS t LIMIT 1")  # noqa: S608 - quoted names
-    if not rows and is_mariadb:
-        empty = f"(SELECT {column} FROM {name} LIMIT 0)"  # noqa: S608 - quoted names
-        rows = execute(f"SELECT {expression} FROM (SELECT 1) AS one LEFT JOIN {empty} t ON 1")  # noqa: S608 - quoted names
-    elif not rows:
-        rows = execute(f"SELECT {expression}, COUNT(*) FROM {name} AS t")  # noqa: S608 - quoted names
-    if rows[0][0] is None:  # MySQL 5.7 needs a real row for a NOT NULL column. A materialised subquery has one.
-        one_row = f"(SELECT e.{column} FROM (SELECT 1) AS one LEFT JOIN {name} AS e ON 1 LIMIT 1)"  # noqa: S608 - quoted names
-        rows = execute(f"SELECT {expression} FROM {one_row} AS t")  # noqa: S608 - quoted names
-    if rows[0][0] is None:
-        raise Failed(f"the server does not reveal the exact default of column {column} in table {name}")
-    return str(rows[0][0])
+def _is_doubtful(printed: Literal, charset: str) -> bool:
+    return not printed.is_hex and charsets.may_be_misprinted(printed.text, charset)
 
 
-def _labels(execute: Execute, table: str, clause: Sequence[Token]) -> Iterator[tuple[int, int, str]]:
-    """Yields the position and the exact literal of each ENUM or SET label that MariaDB printed inexactly."""
-    for index, label in enumerate(_label_tokens(clause)):
-        if "?" in label.text:
-            number = index + 1 if clause[1].key == "ENUM" else 1 << index
-            variable = f"DECLARE label TYPE OF {quoted(table)}.{quoted(clause[0].name)} DEFAULT {number}"
-            text = execute(f"BEGIN NOT ATOMIC {variable}; SELECT CONVERT(label USING utf8mb4); END")[0][0]
-            if _is_beyond_bmp(text):
-                yield label.start, label.end, f"'{escape_string(text)}'"
-
-
-def _label_tokens(clause: Sequence[Token]) -> list[Token]:
-    keys = [token.key for token in clause]
-    return [token for token in clause[3 : keys.index(")")] if token.key != ","] if keys[1] in ("ENUM", "SET") else []
-
-
-def _is_beyond_bmp(text: str) -> bool:
-    return any(ord(character) > 0xFFFF for character in text)
+def _hex(value: str) -> str:
+    return f"HEX(CAST({value} AS BINARY))"

@@ -37,6 +37,7 @@ def _properties(
         found: dict[str, object] = {
             "definer": (item.definer, item.security),
             "sql_mode": portable_mode(item.sql_mode, is_mariadb=False),
+            "character set": portable_name(item.charset),
             "collation": portable_name(item.collation),
             "time zone": item.time_zone,
         }
@@ -50,7 +51,7 @@ def _properties(
             found["definition"] = item.body, query if same_version else None
         elif item.kind == "TRIGGER":
             each = keys.index("EACH")  # The header ends with, for example, AFTER INSERT ON gene FOR EACH ROW.
-            occasion = keys[each - 5], keys[each - 4], words[each - 2].name
+            occasion = keys[each - 5], keys[each - 4], item.table or words[each - 2].name
             triggers[occasion] += 1
             code = each + (4 if keys[each + 2] in ("FOLLOWS", "PRECEDES") else 2)
             found |= {"definition": (occasion, _code(words[code:])), "firing order": triggers[occasion]}

@@ -14,8 +14,9 @@ import pymysql
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.mysql.connection import COPY_SETTINGS, Execute, first_column, noting_refusal, version_of
+from lockd.workflows.databases.mysql.program_text import Span, in_charset, program_tokens, utf8_spans
 from lockd.workflows.databases.mysql.tables import portable_name
-from lockd.workflows.databases.mysql.tokens import Token, tokens, with_insertions, without
+from lockd.workflows.databases.mysql.tokens import Edit, Token, after, edited
 
 _ACCESS_DENIED = (1044, 1142, 1143, 1227)
 _EXECUTE_DENIED = 1370
@@ -74,7 +75,19 @@ class StoredObject:
 
     @property
     def tokens(self) -> list[Token]:
-        return tokens(self.statement, self.sql_mode)
+        return program_tokens(self.statement, self.sql_mode, self.charset, self.utf8_spans)
+
+    @property
+    def table(self) -> str:
+        """The name of a trigger's table. It is empty for other objects."""
+        found = re.match(r"(?s)\w+ \w+ (.*?) \d+ ", self.body) if self.kind == "TRIGGER" else None
+        return found[1] if found else ""
+
+    @property
+    def utf8_spans(self) -> list[Span]:
+        """The parts of the statement that are in UTF-8, if the rest of it is not."""
+        names = [("DEFINER=", self.definer.rpartition("@")[0]), (f" {self.kind} ", self.name), (" ON ", self.table)]
+        return utf8_spans(self.statement, self.charset, names, self.body)
 
     def defined_by(self, account: str) -> Self:
         if account == self.definer:
@@ -113,8 +126,8 @@ class StoredObject:
             has_collation = "BINARY" in keys or words[index + 1].key in ("COLLATE", "BINARY")
             charset = token.text.strip("`'\"").lower()
             if is_charset and not has_collation and charset in collations:
-                additions.append((token, f"COLLATE {collations[charset]}"))
-        return replace(self, statement=with_insertions(self.statement, additions))
+                additions.append(after(token, f"COLLATE {collations[charset]}"))
+        return replace(self, statement=edited(self.statement, additions))
 
     def disabled(self) -> Self:
         """Returns this event in a form that never runs. Other objects are returned as they are."""
@@ -205,7 +218,8 @@ def _with_statement(execute: Execute, item: StoredObject, database: str) -> Stor
         sql_mode, statement, charset, collation, database_collation = row[1:6]
         item = replace(item, statement=statement or "", sql_mode=sql_mode, charset=charset, collation=collation)
         item = replace(item, database_collation=database_collation)
-    return replace(item, statement=without(item.statement, _own_qualifiers(item, database)))
+    cuts = [Edit(token.start, token.end, "") for token in _own_qualifiers(item, database)]
+    return replace(item, statement=edited(item.statement, cuts))
 
 
 def _view_columns(execute: Execute, view: str) -> Sequence[str]:
@@ -241,11 +255,12 @@ def end_of_signature(statement: str, words: Sequence[Token]) -> int:
 
 
 def _create(execute: Execute, item: StoredObject, default_collation: str, is_mariadb: bool) -> None:
+    statement = in_charset(execute, item.statement, item.charset, item.utf8_spans)
     _set_collation(execute, item.database_collation or default_collation)  # A stored program's variables inherit it.
     settings = "SET SESSION sql_mode = %s, time_zone = %s, collation_connection = %s, character_set_client = %s"
     execute(settings, portable_mode(item.sql_mode, is_mariadb), item.time_zone, item.collation, item.charset)
     try:
-        execute(item.statement)
+        execute(statement)
     finally:
         execute(f"{COPY_SETTINGS}, character_set_client = utf8mb4, character_set_connection = utf8mb4")
 

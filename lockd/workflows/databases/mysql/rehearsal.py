@@ -29,7 +29,7 @@ from lockd.workflows.databases.mysql.connection import (
 from lockd.workflows.databases.mysql.object_comparison import object_differences
 from lockd.workflows.databases.mysql.objects import StoredObject, drop_objects, read_objects, try_to_create
 from lockd.workflows.databases.mysql.schema import Schema
-from lockd.workflows.databases.mysql.tables import read_tables, table_differences
+from lockd.workflows.databases.mysql.tables import creating_statement, read_tables, table_differences
 
 LIFETIME_S = 6 * 3600
 """The server drops a temporary database after this long, even if it has not noticed that lockd's machine is gone."""
@@ -55,13 +55,14 @@ def try_tables(scratch: Address, schema: Schema, heartbeat: Heartbeat) -> list[s
     problems: list[str] = []
     created = {}
     with copy_session(scratch) as execute:
+        version = version_of(execute)
         with suppress(pymysql.err.Error):  # Before MySQL 8, not every version lets every user set it.
             execute("SET SESSION explicit_defaults_for_timestamp = 1")
         for table in schema.tables.values():
             with noting_refusal(scratch, f"table {table.name}", problems):
                 if table.is_versioned:  # Its history cannot be copied without this variable.
                     execute("SET SESSION system_versioning_insert_history = 1")
-                execute(table.explicit_statement)
+                execute(creating_statement(execute, table, schema.version, version))
                 created[table.name] = table
             heartbeat.beat()
     changes = compare_tables(scratch, replace(schema, tables=created))
@@ -71,7 +72,7 @@ def try_tables(scratch: Address, schema: Schema, heartbeat: Heartbeat) -> list[s
 def compare_tables(scratch: Address, schema: Schema) -> list[str]:
     """Describes how the table definitions in `scratch` differ from those of the source."""
     with copy_session(scratch) as execute:
-        tables = read_tables(execute)
+        tables = read_tables(execute, is_copy=True)
         tables.pop(swap.NOTES, None)
         return list(table_differences(schema.tables, tables, version_of(execute) == schema.version))
 

@@ -2,10 +2,11 @@
 
 Dump tools round FLOAT values to six digits and convert text to UTF-8, which loses characters of some older character
 sets. Here the source server formats each row as an exact SQL tuple instead. The command-line client streams these
-tuples, and Python only cuts the stream into INSERT statements, so it never handles a single row.
+tuples, and Python only cuts the stream into INSERT statements, so it never handles a single row. Starting a client
+takes longer than copying a small table, so those share one.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
@@ -16,8 +17,12 @@ from lockd.workflows.databases.mysql.tables import Column, Table
 from lockd.workflows.steps import Failed
 
 BATCH_BYTES = 1 << 20
+SMALL_ROWS = 1000
+"""A table is small if it has at most this many rows, and its data fit into one batch."""
+GROUP_TABLES = 100
 
 _END = b"\x1a\n"  # QUOTE() escapes the byte 0x1A, so this sequence occurs only at the end of a row.
+_NEXT_TABLE = b"\x1a;" + _END
 _TOO_LARGE = b"\x1a\x1a"
 _NUMBERS = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "decimal"})
 _CODED = frozenset({"bit", "enum", "set", "year"})  # Their text is ambiguous, but their number is not.
@@ -28,49 +33,63 @@ _PARSED = frozenset({"json", "inet4", "inet6", "uuid"})  # They are read from te
 
 
 class RowCopier:
-    """Copies tables from one source. Several threads may use it at once."""
+    """Copies tables from one source. `rows` are their expected row counts. Several threads may use it at once."""
 
-    def __init__(self, source: Address, version: Version, copy: Address) -> None:
+    def __init__(self, source: Address, version: Version, copy: Address, rows: Mapping[str, int]) -> None:
         self.rows_copied: dict[str, int] = {}
-        self._source, self._version, self._copy = source, version, copy
-        self._clients: dict[str, tools.Client] = {}
+        self._source, self._version, self._copy, self._rows = source, version, copy, rows
+        self._clients: set[tools.Client] = set()
 
-    def copy(self, execute: Execute, table: Table) -> None:
-        """Fills the empty table of the same name in the database that `execute` is connected to."""
-        name = quoted(table.name)
-        defers_indexes = table.engine in ("myisam", "aria") and table.kind != "SEQUENCE"
-        with labelling_errors(self._copy, f"table {table.name}"):
-            execute("SET SESSION character_set_connection = binary")  # String literals are stored without conversion.
-            if table.is_versioned:
+    def groups(self, tables: Sequence[Table], threads: int) -> list[Sequence[Table]]:
+        """Divides tables into groups for copy(): each large table alone, and then the small ones in equal shares."""
+        small = [table for table in tables if self._is_small(table)]
+        count = min(max(threads, len(small) // GROUP_TABLES), len(small))
+        return [*([table] for table in tables if not self._is_small(table)), *(small[n::count] for n in range(count))]
+
+    def copy(self, execute: Execute, group: Sequence[Table]) -> None:
+        """Fills the empty tables of the same names in the database that `execute` is connected to."""
+        first = group[0]
+        defers_indexes = first.engine in ("myisam", "aria") and not self._is_small(first)
+        with labelling_errors(self._copy, f"table {first.name}"):
+            if any(table.is_versioned for table in group):
                 execute("SET SESSION system_versioning_insert_history = 1")
             if defers_indexes:
-                execute(f"ALTER TABLE {name} DISABLE KEYS")
-            self._insert(execute, table)
+                execute(f"ALTER TABLE {quoted(first.name)} DISABLE KEYS")
+            self._stream(execute, group)
             if defers_indexes:  # The source query has ended by now, so it cannot time out during a long index build.
-                execute(f"ALTER TABLE {name} ENABLE KEYS")
+                execute(f"ALTER TABLE {quoted(first.name)} ENABLE KEYS")
 
     def interrupt(self) -> None:
         """Kills the running clients, which makes copy() raise."""
-        for client in list(self._clients.values()):
+        for client in self._clients.copy():
             client.kill()
 
-    def _insert(self, execute: Execute, table: Table) -> None:
-        columns = [column for column in table.columns if column.generated in ("", "period")]
-        values = ", ',', ".join(_literal(column, self._version) for column in columns) or "''"
-        # CONCAT() and QUOTE() return NULL if their result exceeds max_allowed_packet.
-        query = f"SELECT IFNULL(CONCAT('(', {values}, ')', X'1A'), X'{_TOO_LARGE.hex()}') FROM {_all_rows(table)}"  # noqa: S608 - quoted names
-        insert = f"INSERT INTO {quoted(table.name)} ({', '.join(quoted(c.name) for c in columns)}) VALUES ".encode()  # noqa: S608 - quoted names
-        capacity = int(execute("SELECT @@max_allowed_packet")[0][0]) - len(insert) - 2
-        with tools.querying(self._source, query) as client:
-            self._clients[table.name] = client
-            for batch in _batches(client.read, min(BATCH_BYTES, capacity)):
-                if _TOO_LARGE in batch or len(batch) > capacity:
-                    server = self._source if _TOO_LARGE in batch else self._copy
-                    raise Failed(f"table {table.name} has a row too large for max_allowed_packet on {server.location}")
-                execute(insert + batch[: -len(_END)].replace(_END, b","))
-                self.rows_copied[table.name] = self.rows_copied.get(table.name, 0) + batch.count(_END)
+    def _is_small(self, table: Table) -> bool:
+        return self._rows[table.name] <= SMALL_ROWS and table.size <= BATCH_BYTES
+
+    def _stream(self, execute: Execute, group: Sequence[Table]) -> None:
+        separator = f";\nSELECT X'{_NEXT_TABLE[:-1].hex()}';\n"  # The client adds the newline.
+        queries = separator.join(_select(table, self._version) for table in group)
+        inserts = [_insert(table) for table in group]
+        packet = int(execute("SELECT @@max_allowed_packet")[0][0]) - 2
+        index = 0
+        with tools.querying(self._source, queries) as client:
+            self._clients.add(client)
+            for batch in _batches(client.read, min(BATCH_BYTES, packet - max(map(len, inserts)))):
+                for number, rows in enumerate(batch.split(_NEXT_TABLE)):
+                    index += number > 0
+                    if rows:
+                        self._write(execute, group[index].name, inserts[index], rows, packet)
             client.finish()
-        del self._clients[table.name]
+        self._clients.remove(client)
+
+    def _write(self, execute: Execute, table: str, insert: bytes, rows: bytes, packet: int) -> None:
+        if _TOO_LARGE in rows or len(insert) + len(rows) > packet:
+            server = self._source if _TOO_LARGE in rows else self._copy
+            raise Failed(f"table {table} has a row too large for max_allowed_packet on {server.location}")
+        with labelling_errors(self._copy, f"table {table}"):
+            execute(insert + rows[: -len(_END)].replace(_END, b","))
+        self.rows_copied[table] = self.rows_copied.get(table, 0) + rows.count(_END)
 
 
 def content_of(execute: Execute, table: Table, columns: Sequence[Column] | None = None) -> Content:
@@ -93,6 +112,22 @@ def row_checksum(columns: Sequence[Column]) -> str:
     return f"IFNULL(CAST(CONV(LEFT(SHA2(CONCAT({row}), 256), 16), 16, 10) AS UNSIGNED), -1{'0' * 40})"
 
 
+def _select(table: Table, version: Version) -> str:
+    """Returns the query that formats each row of a table as a tuple for _insert()."""
+    values = ", ',', ".join(_literal(column, version) for column in _written(table)) or "''"
+    # CONCAT() and QUOTE() return NULL if their result exceeds max_allowed_packet.
+    return f"SELECT IFNULL(CONCAT('(', {values}, ')', X'1A'), X'{_TOO_LARGE.hex()}') FROM {_all_rows(table)}"  # noqa: S608 - quoted names
+
+
+def _insert(table: Table) -> bytes:
+    columns = ", ".join(quoted(column.name) for column in _written(table))
+    return f"INSERT INTO {quoted(table.name)} ({columns}) VALUES ".encode()  # noqa: S608 - quoted names
+
+
+def _written(table: Table) -> list[Column]:
+    return [column for column in table.columns if column.generated in ("", "period")]
+
+
 def _all_rows(table: Table) -> str:
     return quoted(table.name) + (" FOR SYSTEM_TIME ALL" if table.is_versioned else "")
 
@@ -109,8 +144,17 @@ def _literal(column: Column, version: Version) -> str:
         is_cut = not version.is_mariadb and version.series >= (5, 7)
         return f"QUOTE(CAST({name} * 1e0 AS JSON))" if is_cut else f"QUOTE({name} * 1e0)"
     if column.type in _PARSED:
-        return f"'CONVERT(', {_quoted_bytes(f'CONCAT({name})')}, ' USING utf8mb4)'"
-    return _quoted_bytes(name)
+        return f"'CONVERT(', {_binary_literal(f'CONCAT({name})')}, ' USING utf8mb4)'"
+    return _quoted_bytes(name) if column.type in _TIMES else _binary_literal(name)
+
+
+def _binary_literal(value: str) -> str:
+    """Returns an expression for a literal that is stored without conversion.
+
+    A connection with the character set `binary` would need no introducer, but MySQL parses the text in a table's
+    partition values and generated columns in the character set of the connection that opens the table.
+    """
+    return f"IF({value} IS NULL, '', '_binary'), {_quoted_bytes(value)}"
 
 
 def _encoded(column: Column) -> str:

@@ -8,16 +8,20 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.mysql import expressions, literals, partitions
+from lockd.workflows.databases.mysql.charsets import charset_of
 from lockd.workflows.databases.mysql.clauses import constraints_of, default_of, options_of, portable_type
-from lockd.workflows.databases.mysql.connection import Execute, first_column, version_of
-from lockd.workflows.databases.mysql.literals import exact_statement
+from lockd.workflows.databases.mysql.connection import Execute, Version, first_column, version_of
 from lockd.workflows.databases.mysql.tokens import (
+    Edit,
     Token,
+    after,
     column_clauses,
+    edited,
+    end_of_group,
+    literals_in,
     outside_parentheses,
-    tokens,
-    unwrapped,
-    with_insertions,
+    table_tokens,
 )
 
 MERGE_ENGINE = "mrg_myisam"
@@ -27,8 +31,9 @@ LOCAL_ENGINES = frozenset({"innodb", "myisam", "aria", "memory", "csv", "archive
 _COUNTER = re.compile(r"(?m)^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)")
 _RESPELLED = re.compile(
     r"('(?:[^'\\]|\\.)*'|`[^`]*`)"  # Strings and names are kept as they are.
-    r"| (?:CHARACTER SET|COLLATE) \w+|\b_[a-z0-9]+(?=\\?')| ON (?:DELETE|UPDATE) (?:RESTRICT|NO ACTION)| /\* .*? \*/"
+    r"| (?:CHARACTER SET|COLLATE) [\w`]+|\b_[a-z0-9]+(?=\\?')| ON (?:DELETE|UPDATE) (?:RESTRICT|NO ACTION)| /\* .*? \*/"
 )
+_TEXT = "the text in the expressions"
 _ATTRIBUTES = ("auto_increment", "on update", "virtual generated", "stored generated", "invisible")
 _SPATIAL_TYPE = re.compile("geom|point|linestring|polygon")
 
@@ -41,6 +46,8 @@ class Column(NamedTuple):
     is_nullable: bool = True
     collation: str = ""
     generated: str = ""
+    has_text: bool = False
+    """Whether one of its expressions contains a string that is more than printable ASCII."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +64,9 @@ class Table:
     statement: str
     """The CREATE TABLE statement. It is part of the fingerprints that jobs store, so its form must not change."""
     explicit_statement: str
-    """The statement that creates the copy. It adds the collations and SRIDs that the server does not print."""
+    """The statement with exact partition values, and with the collations and SRIDs that the server does not print."""
+    portable_statement: str
+    """The statement with each string spelled as on every other server. It is only meant for comparison."""
     columns: Sequence[Column]
     parts: Mapping[str, str]
     """A description of each column, index and constraint that reads the same on every server version."""
@@ -70,6 +79,10 @@ class Table:
     @property
     def is_versioned(self) -> bool:
         return self.kind == "SYSTEM VERSIONED"
+
+    @property
+    def is_partitioned(self) -> bool:
+        return "the partitions" in self.parts
 
     @property
     def definition(self) -> str:
@@ -88,44 +101,47 @@ def table_names(execute: Execute, database: str) -> list[str]:
     return sorted(first_column(execute, query, database))
 
 
-def read_tables(execute: Execute) -> dict[str, Table]:
-    """Returns the tables of the current database by name. `execute` must be a copy_session()."""
-    columns = _by_table(
-        execute,
-        "COLUMN_NAME, DATA_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA, COLUMN_TYPE, COLUMN_COMMENT",
-        "COLUMNS",
-        "ORDINAL_POSITION",
-    )
-    keys = _keys(execute)
-    is_mariadb = version_of(execute).is_mariadb
+def read_tables(execute: Execute, is_copy: bool = False) -> dict[str, Table]:
+    """Returns the tables of the current database by name. `execute` must be a copy_session().
+
+    `is_copy` says that the database is lockd's own, so that a table may be created in it for a moment.
+    """
+    version = version_of(execute)
+    fields = "COLUMN_NAME, DATA_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA, COLUMN_TYPE, COLUMN_COMMENT"
+    columns = _by_table(execute, fields, "COLUMNS", "ORDINAL_POSITION")
+    indexes = _indexes(execute)
     is_spatial = any(_SPATIAL_TYPE.search(row[1]) for rows in columns.values() for row in rows)
-    srids = _mariadb_srids(execute) if is_mariadb and is_spatial else {}
+    srids = _mariadb_srids(execute) if version.is_mariadb and is_spatial else {}
+    fields = "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT, CREATE_OPTIONS"
+    rows = _by_table(execute, fields, "TABLES", "TABLE_NAME")
+    is_partitioned = any("partitioned" in (row[-1] or "") for [row] in rows.values())
+    partitioning = partitions.read_partitions(execute) if is_partitioned else {}
     tables = {}
-    rows = _by_table(execute, "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT", "TABLES", "TABLE_NAME")
-    for name, [(kind, engine, collation, size, comment)] in rows.items():
-        if kind in ("VIEW", "TEMPORARY"):
-            continue
-        printed = execute(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
-        statement = exact_statement(execute, name, printed, [row[3] or "" for row in columns[name]], is_mariadb)
-        explicit = _explicit(statement, collation, columns[name], srids.get(name, {}))
-        engine, collation = (engine or "").lower(), portable_name(collation or "")
-        words = list(unwrapped(tokens(explicit)))
-        parts = {
-            "the table options": ", ".join([kind, engine, collation, f"comment {comment!r}", *options_of(words)]),
-            "the number of CHECK constraints": str(sum(token.key == "CHECK" for token in words)),
-            **keys[name],
-        }
-        for part, text in constraints_of(words):
-            parts[part] = f"{parts.get(part, '')} {text}".strip()
-        own = []
-        for position, (row, clause) in enumerate(zip(columns[name], column_clauses(words), strict=False), 1):
-            column, description = _column(row, clause)
-            own.append(column)
-            parts[f"column {column.name}"] = f"{description}, position {position}"
-        if kind == "SYSTEM VERSIONED" and not any(column.generated == "period" for column in own):
-            own += [Column(hidden, "timestamp", generated="period") for hidden in ("row_start", "row_end")]
-        tables[name] = Table(name, kind, engine, collation, int(size or 0), statement, explicit, own, parts)
+    for name, [(kind, engine, collation, size, comment, _)] in rows.items():
+        if kind not in ("VIEW", "TEMPORARY"):
+            listing = _Listing(
+                name,
+                kind,
+                (engine or "").lower(),
+                collation or "",
+                int(size or 0),
+                comment,
+                columns[name],
+                indexes[name],
+                partitioning.get(name, {}),
+                srids.get(name, {}),
+            )
+            tables[name] = _read_table(execute, listing, version, is_copy)
     return tables
+
+
+def creating_statement(execute: Execute, table: Table, source: Version, target: Version) -> str:
+    """Returns the statement that creates a table's copy on the server that `execute` is connected to."""
+    statement = table.explicit_statement
+    if _TEXT not in table.parts and statement == table.portable_statement:
+        return statement
+    words, charset = table_tokens(statement), charset_of(table.collation)
+    return edited(statement, expressions.text_for_target(execute, words, charset, source.is_mariadb, target.is_mariadb))
 
 
 def table_differences(source: Mapping[str, Table], copy: Mapping[str, Table], same_version: bool) -> Iterator[str]:
@@ -151,22 +167,77 @@ def portable_name(name: str) -> str:
     return re.sub(r"^utf8(?=_|$)", "utf8mb3", name)
 
 
-def _explicit(statement: str, collation: str, columns: Sequence[tuple[Any, ...]], srids: Mapping[str, str]) -> str:
+class _Listing(NamedTuple):
+    """What information_schema says about one table."""
+
+    name: str
+    kind: str
+    engine: str
+    collation: str
+    size: int
+    comment: str
+    columns: Sequence[tuple[Any, ...]]
+    indexes: Mapping[str, str]
+    partitions: partitions.Partitions
+    srids: Mapping[str, str]
+
+
+def _read_table(execute: Execute, listing: _Listing, version: Version, is_copy: bool) -> Table:
+    name, kind, engine, collation, size, *_ = listing
+    printed = execute(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
+    words = table_tokens(printed)
+    reader = literals.Reader(execute, name, version.is_mariadb, is_copy)
+    corrections = list(reader.corrections(words, [row[3] or "" for row in listing.columns]))
+    statement = edited(printed, (edit for edit, was_exact in corrections if not was_exact))
+    edits = [edit for edit, _ in corrections] + list(_omissions(words, listing))
+    if listing.partitions:
+        edits += partitions.exact_values(execute, words, listing.partitions, version)
+    explicit = edited(printed, edits)
+    portable = edited(printed, [*edits, *expressions.portable_text(execute, words, charset_of(collation))])
+    columns, parts = _described(words if portable == printed else table_tokens(portable), listing)
+    return Table(name, kind, engine, portable_name(collation), size, statement, explicit, portable, columns, parts)
+
+
+def _described(words: Sequence[Token], listing: _Listing) -> tuple[list[Column], dict[str, str]]:
+    """Returns the columns and the parts of a table, from the tokens of its portable statement."""
+    options = [listing.kind, listing.engine, portable_name(listing.collation), f"comment {listing.comment!r}"]
+    parts = {
+        "the table options": ", ".join([*options, *options_of(words)]),
+        "the number of CHECK constraints": str(sum(token.key == "CHECK" for token in words)),
+        **listing.indexes,
+        **dict(partitions.descriptions(words, listing.partitions)),
+    }
+    for part, text in constraints_of(words):
+        parts[part] = f"{parts.get(part, '')} {text}".strip()
+    clauses = list(column_clauses(words))
+    texts = [expressions.texts_of(clause) for clause in clauses]
+    if any(texts):  # Servers move checks between columns and the table, so these are not compared by clause.
+        parts[_TEXT] = ", ".join(map(repr, sorted(set().union(*texts))))
+    columns = []
+    for index, (row, clause) in enumerate(zip(listing.columns, clauses, strict=False)):
+        column, description = _column(row, clause)
+        columns.append(column._replace(has_text=bool(texts[index])))
+        parts[f"column {column.name}"] = f"{description}, position {index + 1}"
+    if listing.kind == "SYSTEM VERSIONED" and not any(column.generated == "period" for column in columns):
+        columns += [Column(hidden, "timestamp", generated="period") for hidden in ("row_start", "row_end")]
+    return columns, parts
+
+
+def _omissions(words: Sequence[Token], listing: _Listing) -> Iterator[Edit]:
     """Adds what SHOW CREATE TABLE omits. MySQL 5.7 omits default collations, which are different in MySQL 8."""
-    words = tokens(statement)
-    additions = list(_missing_collation(words, ("CHARSET", "="), collation))
-    for (name, _, _, own_collation, *_), clause in zip(columns, column_clauses(words), strict=False):
-        additions += _missing_collation(clause, ("CHARACTER", "SET"), own_collation)
-        if name in srids:
-            additions.append((clause[1], f"REF_SYSTEM_ID={srids[name]}"))
-    return with_insertions(statement, additions)
+    yield from _missing_collation(words, ("CHARSET", "="), listing.collation)
+    for (name, _, _, collation, *_), clause in zip(listing.columns, column_clauses(words), strict=False):
+        yield from _missing_collation(clause, ("CHARACTER", "SET"), collation)
+        if name in listing.srids:
+            yield after(clause[1], f"REF_SYSTEM_ID={listing.srids[name]}")
 
 
-def _missing_collation(clause: Sequence[Token], start: tuple[str, str], collation: str) -> Iterator[tuple[Token, str]]:
-    words = list(outside_parentheses(clause))
-    keys = [token.key for token in words]
-    if collation and "COLLATE" not in keys and start in pairwise(keys):
-        yield words[list(pairwise(keys)).index(start) + 2], f"COLLATE {quoted(collation)}"
+def _missing_collation(clause: Sequence[Token], start: tuple[str, str], collation: str) -> Iterator[Edit]:
+    if collation:
+        words = list(outside_parentheses(clause))
+        keys = [token.key for token in words]
+        if "COLLATE" not in keys and start in pairwise(keys):
+            yield after(words[list(pairwise(keys)).index(start) + 2], f"COLLATE {quoted(collation)}")
 
 
 def _mariadb_srids(execute: Execute) -> dict[str, dict[str, str]]:
@@ -182,7 +253,8 @@ def _mariadb_srids(execute: Execute) -> dict[str, dict[str, str]]:
 
 def _lines(table: Table) -> set[str]:
     """Returns the lines of a definition without what changes on a round trip, and is compared through `parts`."""
-    return {_RESPELLED.sub(r"\1", line).strip(" ,") for line in table.definition.split("\n")}
+    lines = _COUNTER.sub(r"\1", table.portable_statement).split("\n")
+    return {_RESPELLED.sub(r"\1", line).strip(" ,") for line in lines}
 
 
 def _by_table(execute: Execute, fields: str, view: str, order: str) -> defaultdict[str, list[tuple[Any, ...]]]:
@@ -196,8 +268,8 @@ def _by_table(execute: Execute, fields: str, view: str, order: str) -> defaultdi
     return grouped
 
 
-def _keys(execute: Execute) -> defaultdict[str, dict[str, str]]:
-    """Describes the indexes and partitions of each table."""
+def _indexes(execute: Execute) -> defaultdict[str, dict[str, str]]:
+    """Describes the indexes of each table."""
     parts: defaultdict[str, dict[str, str]] = defaultdict(dict)
 
     def add(table: str, part: str, text: str) -> None:
@@ -210,11 +282,6 @@ def _keys(execute: Execute) -> defaultdict[str, dict[str, str]]:
                 add(table, f"index {index}", kind if int(non_unique) else f"UNIQUE {kind}")
             length = f"({prefix})" if prefix and kind != "SPATIAL" else ""
             add(table, f"index {index}", f"{column}{length}{' DESC' if order == 'D' else ''}")
-    fields, order = "PARTITION_NAME, PARTITION_METHOD", "PARTITION_ORDINAL_POSITION"
-    for table, rows in _by_table(execute, fields, "PARTITIONS", order).items():
-        for partition, method in rows:
-            if partition:
-                add(table, "the partitions", f"{partition} by {method}")
     return parts
 
 
@@ -227,6 +294,9 @@ def _column(row: tuple[Any, ...], clause: Sequence[Token]) -> tuple[Column, str]
     if ("AS", "ROW") in pairwise(keys):
         generated = "period"
     default = "" if generated else default_of(clause)
+    if kind in ("enum", "set"):  # Unlike those in information_schema, these labels are exact.
+        labels = literals_in(clause[2 : end_of_group(clause, 2)])
+        full_type = f"{kind}({','.join(repr(label.text) for label in labels)})"
     description = [
         portable_type(full_type),
         "" if collation == "binary" else collation,  # MySQL 8 reports no collation for a binary ENUM or SET.

@@ -76,7 +76,7 @@ def run(database: Address, script: bytes) -> None:
 
 @contextmanager
 def querying(database: Address, query: str) -> Iterator[Client]:
-    """Starts a client that streams the result of a one-column query: each value verbatim, followed by a newline."""
+    """Starts a client that streams the results of one-column queries: each value verbatim, and then a newline."""
     script = f"{COPY_SETTINGS};\nSELECT CONNECTION_ID();\n{query};\n".encode()
     with _started(
         database, script, ("--quick", "--raw", "--unbuffered", "--skip-column-names", "--comments")
