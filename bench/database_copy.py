@@ -1,23 +1,24 @@
-"""Compares the CPU time of lockd's database copy with that of `mysqldump | mysql`, and measures its memory.
+"""Compares lockd's database copy with `mysqldump | mysql`, and measures its memory.
 
-Starts two MariaDB servers on loopback and fills one with tables like Ensembl's, most of them with FLOAT columns. The
-CPU times are those of both servers, the client programs and this process together. Stops what it started.
+Starts two MariaDB servers on loopback, and fills one with either a few large tables like Ensembl's or many small ones.
+The two ways of copying take turns, and ratios are taken within each round. The CPU times are those of both servers, the
+client programs and this process together. Stops what it started.
 """
 
 import argparse
 import os
-import statistics
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import psutil
 
-from bench.figures import load, table
-from lockd.workflows.databases import Address, drop, fingerprint_of, restore
+from bench.figures import load, table, with_range
+from lockd.workflows.databases import Address, drop, finalize, fingerprint_of, replace
 from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql.connection import first_column, open_session
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy
@@ -35,13 +36,18 @@ TABLES = (  # Each has a name, a definition, the values of its rows, and a row c
     ("protein_align_feature", f"{FEATURE} ENGINE=InnoDB", FEATURES, 1500),
     ("dna", "(id INT PRIMARY KEY, sequence LONGTEXT) ENGINE=MyISAM", "seq, REPEAT(MD5(seq), 1000)", 12),
 )
+SMALL_TABLE = """(id INT PRIMARY KEY AUTO_INCREMENT, name_{0} VARCHAR(40) NOT NULL DEFAULT '', score FLOAT, note TEXT,
+    KEY (name_{0})) ENGINE=InnoDB"""
+SMALL_ROWS = "seq, MD5(seq), RAND(1), REPEAT('x', seq) FROM seq_1_to_10"
 BASELINE = "mysqldump into mysql"
 CASES = {
     BASELINE: ("baseline",),
     "lockd, copy alone": ("copy",),
     "lockd, with verification": ("fingerprint", "copy", "verify"),
-    "lockd, with all checks of a handover": ("preflight", "fingerprint", "fingerprint", "preflight", "copy", "verify"),
+    "lockd, all steps of a handover": ("rehearsal", "fingerprint", "fingerprint", "checks", "copy", "verify", "swap"),
 }
+DURABLE = ("--skip-debug-no-sync", "--innodb-flush-log-at-trx-commit=1")
+"""These options restore the defaults of MariaDB. Syncing is a large part of the cost of creating a table."""
 
 
 class Meter:
@@ -69,20 +75,25 @@ class Meter:
 
 def start_server(stack: ExitStack) -> tuple[Address, psutil.Process]:
     port = free_port()
-    stack.enter_context(databases.mariadb(port))
+    stack.enter_context(databases.mariadb(port, *DURABLE))
     server = Address.of_location(f"mysql://root@127.0.0.1:{port}/")
     with open_session(server) as execute:
         return server, psutil.Process(int(Path(first_column(execute, "SELECT @@pid_file")[0]).read_text()))
 
 
-def fill(source: Address, megabytes: int) -> None:
-    with open_session(source.location) as execute:
-        execute(f"CREATE DATABASE {source.name} CHARACTER SET latin1")
-        execute(f"USE {source.name}")
+def fill_large(megabytes: int, source: Address) -> None:
+    with open_session(source) as execute:
         for name, definition, values, rows in TABLES:
             execute(f"CREATE TABLE {name} {definition}")
             execute(f"INSERT INTO {name} SELECT {values} FROM seq_1_to_{rows * megabytes}")
             execute(f"ANALYZE TABLE {name}")
+
+
+def fill_small(tables: int, definitions: int, source: Address) -> None:
+    with open_session(source) as execute:
+        for number in range(tables):
+            execute(f"CREATE TABLE sample_{number} {SMALL_TABLE.format(number % definitions)}")
+            execute(f"INSERT INTO sample_{number} SELECT {SMALL_ROWS}")
 
 
 def run_baseline(source: Address, target: Address, meter: Meter) -> None:
@@ -96,8 +107,10 @@ def run_baseline(source: Address, target: Address, meter: Meter) -> None:
 
 def run_lockd(source: Address, target: Address, threads: int, meter: Meter) -> None:
     options = CopyOptions(threads=threads)
-    with meter.phase("preflight"):
-        check_copy(source, target, options)
+    with meter.phase("rehearsal"):
+        check_copy(source, target, options).raise_for_problems(source, target)
+    with meter.phase("checks"):
+        check_copy(source, target, options, rehearse=False)
     with meter.phase("fingerprint"):
         expected = fingerprint_of(source, meter.sample_memory, threads)
     with meter.phase("copy"):
@@ -105,43 +118,62 @@ def run_lockd(source: Address, target: Address, threads: int, meter: Meter) -> N
         job.fill()
     with meter.phase("verify"):
         job.verify()
-    restore(target, "bench")
+    with meter.phase("swap"):
+        replace(target, "bench")
+        finalize(target, "bench")
+    drop(target)
 
 
-def measure(megabytes: int, threads: int, rounds: int) -> None:
+def measure(fillers: Sequence[Callable[[Address], None]], threads: int, rounds: int) -> None:
     with ExitStack() as stack:
         (first, first_process), (second, second_process) = start_server(stack), start_server(stack)
-        with open_session(first) as execute:
-            print(
-                f"{os.cpu_count()} cores, {first_column(execute, 'SELECT VERSION()')[0]}, {threads} threads, {load()}"
-            )
-        for size in (max(megabytes // 10, 1), megabytes):  # The smaller database shows whether the memory grows.
-            source, target = first.with_name("source"), second.with_name("target")
-            fill(source, size)
+        source, target = first.with_name("source"), second.with_name("target")
+        for fill in fillers:
+            with open_session(first) as execute:
+                version = first_column(execute, "SELECT VERSION()")[0]
+                execute(f"CREATE DATABASE {source.name} CHARACTER SET latin1")
+            fill(source)
             meter = Meter([first_process, second_process])
-            for _ in range(rounds):
-                run_baseline(source, target, meter)
-                run_lockd(source, target, threads, meter)
-            print(f"\n{check_copy(source, target).size / 1e6:.0f} MB of data, peak memory {meter.peak / 2**20:.0f} MiB")
-            print(table(["", "CPU (s)", "CPU ratio", "elapsed (s)"], results(meter)), flush=True)
+            runs = [partial(run_baseline, source, target, meter), partial(run_lockd, source, target, threads, meter)]
+            for number in range(rounds):
+                for run in reversed(runs) if number % 2 else runs:
+                    run()
+            found = check_copy(source, target, rehearse=False)
+            print(f"\n{os.cpu_count()} cores, {version}, {threads} threads, {rounds} rounds, {load()}")
+            print(f"{found.tables} tables, {found.size / 1e6:.0f} MB, peak memory {meter.peak / 2**20:.0f} MiB")
+            print(table(["", "CPU (s)", "CPU ratio", "elapsed (s)", "elapsed ratio"], results(meter)))
+            steps = (f"{name} {with_range(seconds, 1)}" for name, seconds in meter.elapsed.items())
+            print(f"elapsed seconds by step: {', '.join(steps)}", flush=True)
             drop(source)
 
 
 def results(meter: Meter) -> Iterator[list[str]]:
     for title, phases in CASES.items():
-        cpu, elapsed = (sum(statistics.median(of[phase]) for phase in phases) for of in (meter.cpu, meter.elapsed))
-        yield [title, f"{cpu:.1f}", f"{cpu / statistics.median(meter.cpu['baseline']):.2f}", f"{elapsed:.1f}"]
+        cells = [title]
+        for measured in (meter.cpu, meter.elapsed):
+            totals = [sum(times) for times in zip(*(measured[phase] for phase in phases), strict=True)]
+            ratios = [total / baseline for total, baseline in zip(totals, measured["baseline"], strict=True)]
+            cells += [with_range(totals, 1), with_range(ratios, 2)]
+        yield cells
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--megabytes", type=int, default=500, help="size of the database")
+    shape = parser.add_mutually_exclusive_group()
+    shape.add_argument("--megabytes", type=int, default=500, help="size of a database with three large tables")
+    shape.add_argument("--tables", type=int, help="copy this many tables of ten rows instead")
+    parser.add_argument("--definitions", type=int, help="how many of those tables differ; by default, all do")
     parser.add_argument("--threads", type=int, default=DEFAULT_THREADS, help="the setting copy_threads")
-    parser.add_argument("--rounds", type=int, default=1, help="how often each copy is made; medians are printed")
+    parser.add_argument("--rounds", type=int, default=1, help="how often each copy is made")
     options = parser.parse_args()
-    if min(options.megabytes, options.threads, options.rounds) < 1:
-        parser.error("each option must be at least 1")
-    measure(options.megabytes, options.threads, options.rounds)
+    for name, value in vars(options).items():
+        if value is not None and value < 1:
+            parser.error(f"--{name} must be at least 1")
+    if options.tables:
+        fillers = [partial(fill_small, options.tables, options.definitions or options.tables)]
+    else:  # The smaller database shows whether the memory grows.
+        fillers = [partial(fill_large, size) for size in (max(options.megabytes // 10, 1), options.megabytes)]
+    measure(fillers, options.threads, options.rounds)
 
 
 if __name__ == "__main__":

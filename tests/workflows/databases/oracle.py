@@ -13,11 +13,11 @@ _DESCRIPTIONS = {
     "TABLES": "TABLE_NAME, TABLE_COMMENT",
     "COLUMNS": "TABLE_NAME, COLUMN_NAME, COLUMN_COMMENT, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8')",
     "STATISTICS": "TABLE_NAME, INDEX_NAME, INDEX_COMMENT",
-    "PARTITIONS": "TABLE_NAME, PARTITION_NAME, PARTITION_COMMENT",
     "ROUTINES": "ROUTINE_NAME, ROUTINE_COMMENT",
     "TRIGGERS": "TRIGGER_NAME, EVENT_OBJECT_TABLE",
     "EVENTS": "EVENT_NAME, EVENT_COMMENT",
 }
+_PARTITIONS = "TABLE_NAME, PARTITION_NAME, PARTITION_COMMENT"
 _LABELS_MAX = 4
 
 
@@ -38,6 +38,7 @@ class Oracle:
         self._query("FLUSH TABLES")
         self._query("SET sql_mode = 'STRICT_ALL_TABLES'")
         found: dict[str, object] = {view: self._listed(view, fields) for view, fields in _DESCRIPTIONS.items()}
+        found["PARTITIONS"] = [row for row in self._listed("PARTITIONS", _PARTITIONS) if row[1]]
         for name, kind in self._listed("TABLES", "TABLE_NAME, TABLE_TYPE"):
             if kind == "VIEW":
                 found[f"view {name}"] = self._query(f"SELECT * FROM `{name}`")

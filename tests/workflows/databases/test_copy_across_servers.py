@@ -130,23 +130,11 @@ def test_database_copy_keeps_column_defaults_that_the_server_prints_inexactly(se
     assert dump(target) == dump(source)
 
 
-def test_emoji_enum_and_set_labels_are_copied_from_mariadb_and_refused_from_mysql8(mariadb, mysql8, new_name) -> None:
-    script = "CREATE TABLE t (e ENUM('?', 'a😀'), s SET('b', '😀')); INSERT INTO t VALUES (2, 3);"
-    source, target = create(mariadb.with_name(new_name()), script, PORTABLE), mariadb.with_name(new_name())
-    copy(source, target, TOKEN)
-    replace(target, TOKEN)
-    assert rows(target, "SELECT * FROM t") == [("a😀", "b,😀")]
-    source = create(mysql8.with_name(new_name()), script, PORTABLE)
-    with pytest.raises(Failed, match=r"'a\?' of column t\.e contains .*'\?' of column t\.s contains"):
-        copy(source, target, TOKEN)
-
-
 def test_question_mark_in_a_mysql_enum_blocks_a_copy_only_if_it_may_be_a_garbled_character(mysql8, new_name) -> None:
     script = """CREATE TABLE t (used ENUM('a', '?'), bits SET('a', 'b', '?'), unused ENUM('a', '?'),
         emoji ENUM('a', '😀')); INSERT INTO t VALUES (2, 5, 1, 1);"""
     source, target = create(mysql8.with_name(new_name()), script, PORTABLE), mysql8.with_name(new_name())
-    (problem,) = check_copy(source, target).problems
-    assert "of column t.emoji contains a character" in problem
+    assert check_copy(source, target).problems == []
     with open_session(source) as execute:
         execute("CREATE USER label_reader")
         execute(f"GRANT SELECT ON {source.name}.* TO label_reader")

@@ -8,6 +8,7 @@ import pytest
 
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.mysql import literals, tools
+from lockd.workflows.databases.mysql.tokens import edited, table_tokens
 from lockd.workflows.steps import Failed, TryAgain
 
 ADDRESS = Address("mysql", "genes", user="ann", password="hunter2", host="db.invalid", port=3306)
@@ -37,11 +38,17 @@ def test_missing_mysql_client_program_is_reported_with_the_package_to_install(mo
         tools.run(ADDRESS, b"SELECT 1")
 
 
+def corrected(execute, statement: str, collations: list[str], is_mariadb: bool) -> str:
+    corrections = literals.Reader(execute, "t", is_mariadb).corrections(table_tokens(statement), collations)
+    return edited(statement, [edit for edit, was_exact in corrections if not was_exact])
+
+
 def test_database_copy_restores_column_defaults_and_enum_values_that_mariadb_prints_inexactly():
     table = "CREATE TABLE `t` (`a` float DEFAULT {}, `b` float DEFAULT 0.5, `c` enum('why?',{}) DEFAULT {})"
-    execute = Mock(side_effect=[[(value,)] for value in (-1234567.0, 0.5, "it's 🧬", "why?", "it's 🧬")])
+    texts = [text.encode().hex() for text in ("why?", "it's 🧬", "it's 🧬")]
+    execute = Mock(side_effect=[[(value,)] for value in (-1234567.0, 0.5, *texts)])
     printed = table.format("-1234570", "'it''s ?'", "'it''s ?'")
-    exact = literals.exact_statement(execute, "t", printed, ["", "", WIDE], is_mariadb=True)
+    exact = corrected(execute, printed, ["", "", WIDE], is_mariadb=True)
     assert exact == table.format("'-1234567'", r"'it\'s 🧬'", r"'it\'s 🧬'")
 
 
@@ -49,10 +56,10 @@ def test_database_copy_restores_column_defaults_and_enum_values_that_mariadb_pri
 def test_mysql_copy_fails_if_the_server_does_not_reveal_a_columns_exact_default_value(is_mariadb):
     execute = Mock(side_effect=[[], [(None,)], [(None,)]])
     with pytest.raises(Failed, match="does not reveal the exact default of column `a` in table `t`"):
-        literals.exact_statement(execute, "t", "CREATE TABLE `t` (`a` float DEFAULT 1.5)", [""], is_mariadb)
+        corrected(execute, "CREATE TABLE `t` (`a` float DEFAULT 1.5)", [""], is_mariadb)
 
 
-@pytest.mark.parametrize(("rows", "is_exact"), [([("?",)], True), ([("🧬",)], False), ([], None)])
+@pytest.mark.parametrize(("rows", "is_exact"), [([("3F",)], True), ([("F09FA7AC",)], False), ([], None)])
 def test_mysql_set_column_value_is_verified_from_existing_rows_if_temporary_tables_are_denied(rows, is_exact):
     (label,) = literals.doubtful_labels("CREATE TABLE `t` (`a` set('x','y','?'))", [WIDE])
     execute = Mock(side_effect=[pymysql.err.OperationalError(1044, "Access denied"), rows])

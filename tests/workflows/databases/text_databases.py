@@ -59,7 +59,7 @@ class Builder:
     """Fills the current database with definitions that all of `servers` support. The first of those is the source."""
 
     def __init__(self, cursor: Cursor, seed: int, servers: Collection[str]) -> None:
-        self._cursor, self._random, self._servers = cursor, random.Random(seed), servers  # noqa: S311 - test data
+        self._cursor, self._random, self._servers = cursor, random.Random(seed), servers
         self._client = UTF8MB4
 
     def build(self) -> list[Keys]:
@@ -149,19 +149,23 @@ class Builder:
 
     def _programs(self) -> None:
         self._connect(self._random.choice([LATIN1, *CLIENT_CHARSETS]))
-        log, text = f"log{self._name()}", lambda: self._quoted(self._text(self._client))
-        wide = "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
-        label = self._quoted(self._name())
-        # If a character can end with a backslash, MySQL cannot open its own views, nor MySQL 8 a trigger with such a name.
+        # If a character can end with a backslash, MySQL cannot open its own views, nor MySQL 8 such a name's trigger.
         is_awkward = self._client.name in ("sjis", "cp932", "gbk", "big5")
-        trigger = "g" if is_awkward and "mysql8" in self._servers else f"g{self._name()}"
+        ending = "" if is_awkward and "mysql8" in self._servers else self._name()
+        log, trigger, wide = f"log{ending}", f"g{ending}", "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
+
+        def text() -> str:
+            return self._quoted(self._text(self._client))
+
         statements = [
             f"CREATE FUNCTION `f{self._name()}`() RETURNS TEXT {wide} NO SQL {self._comment()} RETURN {text()}",
-            f"CREATE FUNCTION `label{self._name()}`() RETURNS ENUM({label}) {wide} NO SQL RETURN 1",
-            f"CREATE PROCEDURE `p{self._name()}`() {self._comment()} SELECT HEX({text()}), COLLATION('')",
+            f"CREATE PROCEDURE `p{self._name()}`() {self._comment()} SELECT HEX({text()}), REPLACE(COLLATION(''), 'mb3', '')",
             f"CREATE TRIGGER `{trigger}` BEFORE INSERT ON `{log}` FOR EACH ROW SET NEW.entry = {text()}",
             f"CREATE EVENT `e{self._name()}` ON SCHEDULE AT '2037-01-01' {self._comment()} DO SELECT {text()}",
         ]
+        if len(set(self._servers)) == 1:  # Unless the client uses UTF-8, each server garbles this label in its own way.
+            label = self._quoted(self._name())
+            statements.append(f"CREATE FUNCTION label() RETURNS ENUM({label}) {wide} NO SQL RETURN 1")
         if not is_awkward or set(self._servers) == {"mariadb"}:
             statements.append(f"CREATE VIEW `v{self._name()}` AS SELECT {text()} AS `a{self._name()}`")
         self._run(f"CREATE TABLE `{log}` (id INT, k INT, entry TEXT {wide})")

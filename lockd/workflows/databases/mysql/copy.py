@@ -51,7 +51,7 @@ class Copy:
             with open_session(self.scratch.location) as execute:
                 execute(f"CREATE DATABASE {quoted(self.scratch.name)} COLLATE {quoted(self.schema.collation)}")
             swap.mark_unverified(self.scratch)
-            self._refuse(rehearsal.try_tables(self.scratch, self.schema, self.heartbeat))
+            self._refuse(rehearsal.try_tables(self.scratch, self.schema, self.threads, self.heartbeat))
             self.try_objects()
             self._copy_rows()
 

@@ -1,10 +1,11 @@
 """Carries the text in generated columns, checks, default expressions and functional indexes between servers.
 
 Each server gives such a string another character set. MySQL 8 prints the set before it, as in _latin1'...'. MariaDB
-uses the table's, and silently garbles a string that has such an introducer unless it is printable ASCII. MySQL 5.7
+uses the table's, and silently garbles a string that has such an introducer unless it is plain ASCII. MySQL 5.7
 keeps the bytes that the table's creator sent, and does not record what they mean.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -12,9 +13,11 @@ from lockd.workflows.databases.mysql import charsets
 from lockd.workflows.databases.mysql.connection import Execute
 from lockd.workflows.databases.mysql.tokens import Edit, Literal, Token, column_clauses, end_of_group, literal_at
 
+_PLAIN = re.compile(rb"[ -&(-\[\]-~]*")  # This is printable ASCII without the quote and the backslash.
+
 
 class _Text(NamedTuple):
-    """A string in an expression that is more than printable ASCII."""
+    """A string in an expression that is not plain."""
 
     literal: Literal
     is_alone: bool
@@ -53,7 +56,7 @@ def text_for_target(
 
 
 def texts_of(clause: Sequence[Token]) -> set[str]:
-    """Returns the strings in the expressions of a portable clause that are more than printable ASCII."""
+    """Returns the strings in the expressions of a portable clause that are not plain ASCII."""
     found = set()
     for index in range(_after_labels(clause), len(clause)):
         if clause[index].kind == "string" and (literal := literal_at(clause, index)) and not _is_plain(literal):
@@ -65,6 +68,8 @@ def texts_of(clause: Sequence[Token]) -> set[str]:
 
 def _texts(statement: Sequence[Token]) -> Iterator[_Text]:
     for clause in column_clauses(statement):
+        if not any(token.kind == "string" or token.key.startswith("0X") for token in clause):
+            continue
         depth, index = 0, _after_labels(clause)
         while index < len(clause):
             depth += (clause[index].key == "(") - (clause[index].key == ")")
@@ -97,7 +102,7 @@ def _after_labels(clause: Sequence[Token]) -> int:
 
 def _is_plain(literal: Literal) -> bool:
     is_wide = literal.charset in ("ucs2", "utf16", "utf16le", "utf32") and bool(literal.data)
-    return literal.data.isascii() and literal.text.isprintable() and not is_wide
+    return not is_wide and bool(_PLAIN.fullmatch(literal.data))
 
 
 def _implied_charset(literal: Literal, table_charset: str) -> str:

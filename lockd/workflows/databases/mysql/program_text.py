@@ -12,6 +12,7 @@ from lockd.workflows.databases.mysql import charsets
 from lockd.workflows.databases.mysql.connection import Execute
 from lockd.workflows.databases.mysql.tokens import Edit, Token, edited, literal_at, tokens
 
+_NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 _RETURN_TYPE = re.compile(r"\) RETURNS ((?:enum|set)\(.*)\n")
 _COMMENT = re.compile(r"(?:\n   |ABLE|SLAVE|REPLICA) COMMENT ('(?:[^'\\]|\\.|'')*+')")
 _SHIFT_JIS = re.compile(rb"[\x81-\x9f\xe0-\xfc][\x40-\x7e\x80-\xfc]")
@@ -42,9 +43,10 @@ def in_charset(execute: Execute, statement: str, charset: str, spans: Sequence[S
     """Returns a statement with these UTF-8 parts converted to its own character set, where it has their characters."""
 
     def edits() -> Iterator[Edit]:
-        for start, end in spans:
-            if (data := charsets.encoded(execute, statement[start:end], charset)) is not None:
-                yield Edit(start, end, data.decode(errors="surrogateescape"))
+        # ASCII is left alone, because a server may convert a backslash to a code that escapes nothing.
+        for found in (found for span in spans for found in _NOT_ASCII.finditer(statement, *span)):
+            if (data := charsets.encoded(execute, found[0], charset)) is not None:
+                yield Edit(found.start(), found.end(), data.decode(errors="surrogateescape"))
 
     return edited(statement, edits())
 

@@ -1,12 +1,13 @@
 """Creates a source's empty tables and its stored objects on the target server, and compares them with the originals.
 
 The server thereby reports whatever it lacks or forbids, and the comparison finds whatever it would silently change.
-Every copy starts this way. A rehearsal does the same in a temporary database, before the datachecks.
+Every copy starts this way. A rehearsal does the same in a temporary database, before the datachecks, but with only one
+of the tables that differ in nothing but their names.
 """
 
 import re
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 
@@ -28,43 +29,60 @@ from lockd.workflows.databases.mysql.connection import (
 )
 from lockd.workflows.databases.mysql.object_comparison import object_differences
 from lockd.workflows.databases.mysql.objects import StoredObject, drop_objects, read_objects, try_to_create
+from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.databases.mysql.schema import Schema
-from lockd.workflows.databases.mysql.tables import creating_statement, read_tables, table_differences
+from lockd.workflows.databases.mysql.tables import (
+    MERGE_ENGINE,
+    Table,
+    creating_statement,
+    read_tables,
+    table_differences,
+)
+from lockd.workflows.databases.mysql.tokens import table_tokens
 
 LIFETIME_S = 6 * 3600
 """The server drops a temporary database after this long, even if it has not noticed that lockd's machine is gone."""
 
 _TEMPORARY = re.compile(rf".*_lockd_([0-9a-f]{{{swap.OWNER_LENGTH}}})_try")
+_ORDINARY_NAME = re.compile(r"[a-z0-9_]+")
 _LOCK = "lockd-rehearsal-"
 
 
-def rehearse(target: Address, schema: Schema, objects: Sequence[StoredObject], heartbeat: Heartbeat) -> list[str]:
+def rehearse(
+    target: Address, schema: Schema, objects: Sequence[StoredObject], heartbeat: Heartbeat, threads: int = 4
+) -> list[str]:
     """Tries out all definitions beside the target, and returns the problems. It needs no lock in lockd."""
+    schema = replace(schema, tables=_representatives(schema, objects))
     problems: list[str] = []
     with (
         copy_session(target.location) as execute,
         noting_refusal(target, "the database", problems),
         _temporary_database(execute, target, schema.collation) as scratch,
     ):
-        problems += try_tables(scratch, schema, heartbeat) or try_objects(scratch, schema, objects, heartbeat)
+        problems += try_tables(scratch, schema, threads, heartbeat) or try_objects(scratch, schema, objects, heartbeat)
+        in_parallel(scratch, _drop_tables, _independent_groups(schema.tables.values()), threads, heartbeat)
     return problems
 
 
-def try_tables(scratch: Address, schema: Schema, heartbeat: Heartbeat) -> list[str]:
+def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartbeat) -> list[str]:
     """Creates the empty tables, and describes those that the server refuses or changes."""
-    problems: list[str] = []
-    created = {}
     with copy_session(scratch) as execute:
         version = version_of(execute)
-        with suppress(pymysql.err.Error):  # Before MySQL 8, not every version lets every user set it.
-            execute("SET SESSION explicit_defaults_for_timestamp = 1")
-        for table in schema.tables.values():
-            with noting_refusal(scratch, f"table {table.name}", problems):
+    refusals: dict[str, list[str]] = {name: [] for name in schema.tables}
+
+    def create(execute: Execute, group: Sequence[Table]) -> None:
+        if not version.is_mariadb and version.series < (8, 0):
+            with suppress(pymysql.err.Error):  # Not every release lets every user set it.
+                execute("SET SESSION explicit_defaults_for_timestamp = 1")
+        for table in group:
+            with noting_refusal(scratch, f"table {table.name}", refusals[table.name]):
                 if table.is_versioned:  # Its history cannot be copied without this variable.
                     execute("SET SESSION system_versioning_insert_history = 1")
                 execute(creating_statement(execute, table, schema.version, version))
-                created[table.name] = table
-            heartbeat.beat()
+
+    in_parallel(scratch, create, _independent_groups(schema.tables.values()), threads, heartbeat)
+    problems = [problem for found in refusals.values() for problem in found]
+    created = {name: table for name, table in schema.tables.items() if not refusals[name]}
     changes = compare_tables(scratch, replace(schema, tables=created))
     return problems + [f"the target server would change the schema: {change}" for change in changes]
 
@@ -92,6 +110,38 @@ def try_objects(scratch: Address, schema: Schema, objects: Sequence[StoredObject
         same_version = version_of(execute) == schema.version
         changes = object_differences(harmless, found, default_collations(execute), same_version)
     return problems or [f"the target server would change the schema: {change}" for change in changes]
+
+
+def _representatives(schema: Schema, objects: Sequence[StoredObject]) -> dict[str, Table]:
+    """Returns the tables without those that repeat another's definition, unless their names could matter."""
+    mentions = [item.tokens for item in objects]
+    mentions += [table_tokens(table.statement) for table in schema.tables.values() if _refers_to_others(table)]
+    special = {token.name.lower() for words in mentions for token in words}
+    special |= {name.lower() for name in schema.tables if not _ORDINARY_NAME.fullmatch(name)}
+    first: dict[str, str] = {}
+    return {
+        name: table
+        for name, table in schema.tables.items()
+        if name.lower() in special or first.setdefault(table.shape, name) == name
+    }
+
+
+def _independent_groups(tables: Iterable[Table]) -> list[list[Table]]:
+    """Divides tables into groups that can be created at once. Those that lock other tables could deadlock."""
+    related: list[Table] = []
+    others = []
+    for table in tables:
+        (related if _refers_to_others(table) else others).append(table)
+    return [*([related] if related else []), *([table] for table in others)]
+
+
+def _refers_to_others(table: Table) -> bool:
+    return table.engine == MERGE_ENGINE or any(part.startswith("foreign key ") for part in table.parts)
+
+
+def _drop_tables(execute: Execute, group: Sequence[Table]) -> None:
+    """Drops tables, which several connections do faster than DROP DATABASE."""
+    execute(f"DROP TABLE IF EXISTS {', '.join(quoted(table.name) for table in group)}")
 
 
 @contextmanager

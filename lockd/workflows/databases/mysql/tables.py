@@ -47,7 +47,7 @@ class Column(NamedTuple):
     collation: str = ""
     generated: str = ""
     has_text: bool = False
-    """Whether one of its expressions contains a string that is more than printable ASCII."""
+    """Whether one of its expressions contains a string that is not plain ASCII."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +88,11 @@ class Table:
     def definition(self) -> str:
         """The statement without its AUTO_INCREMENT counter, which a restart or a failed INSERT can move."""
         return _COUNTER.sub(r"\1", self.statement)
+
+    @property
+    def shape(self) -> str:
+        """The explicit statement without the table's name and its AUTO_INCREMENT counter."""
+        return _COUNTER.sub(r"\1", self.explicit_statement).replace(quoted(self.name), "", 1)
 
     @property
     def counter(self) -> int:
@@ -228,6 +233,9 @@ def _omissions(words: Sequence[Token], listing: _Listing) -> Iterator[Edit]:
     yield from _missing_collation(words, ("CHARSET", "="), listing.collation)
     for (name, _, _, collation, *_), clause in zip(listing.columns, column_clauses(words), strict=False):
         yield from _missing_collation(clause, ("CHARACTER", "SET"), collation)
+        for keyword, token in pairwise(clause if clause[1].key in ("ENUM", "SET") else ()):
+            if (keyword.key, token.key) == ("COLLATE", "BINARY"):  # MySQL 5.7 reads this name only in quotes.
+                yield Edit(token.start, token.end, quoted(token.text))
         if name in listing.srids:
             yield after(clause[1], f"REF_SYSTEM_ID={listing.srids[name]}")
 
