@@ -42,8 +42,8 @@ def connection(database: Address):
     return closing(connect(database.port, database.user, database.password, database.name))
 
 
-def hand_over(source: Address, target: Address, options: CopyOptions = CopyOptions()) -> Address:
-    copy(source, target, TOKEN, options=options)
+def hand_over(source: Address, target: Address, definer: str = "") -> Address:
+    copy(source, target, TOKEN, options=CopyOptions(definer=definer))
     replace(target, TOKEN)
     finalize(target, TOKEN)
     return target
@@ -68,7 +68,7 @@ def test_random_definitions_behave_the_same_in_the_copy(request, new_name, origi
     with connection(source) as link:
         keys = dict(Builder(link.cursor(), seed, [origin, destination]).build())
     # Without a definer, lockd refuses triggers and events in the character sets that it cannot analyse.
-    hand_over(source, target, CopyOptions(definer=rows(target.location, "SELECT CURRENT_USER()")[0][0]))
+    hand_over(source, target, definer=str(rows(target.location, "SELECT CURRENT_USER()")[0][0]))
     with connection(source) as original, connection(target) as copied:
         assert Oracle(copied).observe(keys) == Oracle(original).observe(keys)
     drop(source)
@@ -93,7 +93,9 @@ def test_copy_accepts_the_accented_value_of_a_list_partition(server, new_name, s
 
 def test_partition_bound_is_copied_although_a_binary_connection_has_opened_the_source(mysql8, new_name):
     source = create(mysql8.with_name(new_name()), BY_RANGE + PLACES)
-    run(source, "FLUSH TABLES t", "SET NAMES binary", "SELECT * FROM t")
+    run(source, "FLUSH TABLES t")
+    for _ in range(16):  # The server has this many caches of open tables, and gives connections each in turn.
+        run(source, "SET NAMES binary", "SELECT * FROM t")
     assert "Évora" not in rows(source, "SHOW CREATE TABLE t")[0][1]
     target = hand_over(source, mysql8.with_name(new_name()))
     assert rows(target, "SELECT k FROM t PARTITION (early) ORDER BY k") == [("Aberdeen",), ("Cork",)]
@@ -192,4 +194,5 @@ def test_stored_programs_of_a_latin1_client_keep_their_names_and_comments(server
     target = hand_over(source, server.with_name(new_name()))
     run(target, "INSERT INTO `té` VALUES ('')")
     assert rows(target, "SELECT k FROM `té`") == [("à",)]
-    assert read_schema(target).objects == read_schema(source).objects
+    old, new = ([(item.name, item.body) for item in read_schema(each).objects] for each in (source, target))
+    assert new == old

@@ -154,12 +154,14 @@ class Builder:
         ending = "" if is_awkward and "mysql8" in self._servers else self._name()
         log, trigger, wide = f"log{ending}", f"g{ending}", "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 
+        collation = "REPLACE(COLLATION(''), 'mb3', '')"
+
         def text() -> str:
             return self._quoted(self._text(self._client))
 
         statements = [
             f"CREATE FUNCTION `f{self._name()}`() RETURNS TEXT {wide} NO SQL {self._comment()} RETURN {text()}",
-            f"CREATE PROCEDURE `p{self._name()}`() {self._comment()} SELECT HEX({text()}), REPLACE(COLLATION(''), 'mb3', '')",
+            f"CREATE PROCEDURE `p{self._name()}`() {self._comment()} SELECT HEX({text()}), {collation}",
             f"CREATE TRIGGER `{trigger}` BEFORE INSERT ON `{log}` FOR EACH ROW SET NEW.entry = {text()}",
             f"CREATE EVENT `e{self._name()}` ON SCHEDULE AT '2037-01-01' {self._comment()} DO SELECT {text()}",
         ]

@@ -8,7 +8,14 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from lockd.workflows.databases.mysql.tokens import Token, column_clauses, end_of_group, literal_at, outside_parentheses
+from lockd.workflows.databases.mysql.tokens import (
+    Literal,
+    Token,
+    column_clauses,
+    end_of_group,
+    literal_at,
+    outside_parentheses,
+)
 
 _INDEX_STARTS = ("PRIMARY", "UNIQUE", "FULLTEXT", "SPATIAL", "KEY")
 _OPTIONS = ("SRID", "REF_SYSTEM_ID", "PARSER", "ENCRYPTION", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE_ATTRIBUTE")
@@ -53,7 +60,12 @@ def _foreign_key(clause: Sequence[Token]) -> str:
     return columns + re.sub(r" ON \w+ (?:RESTRICT|NO ACTION)", "", rules)
 
 
-def default_of(clause: Sequence[Token]) -> str:
+def described(literal: Literal, is_text: bool) -> str:
+    """Describes a value. In a portable statement, a text column's value is hexadecimal only if no text equals it."""
+    return f"0x{literal.data.hex().upper()}" if literal.is_hex and is_text else repr(literal.text)
+
+
+def default_of(clause: Sequence[Token], is_text: bool) -> str:
     """Describes a column's default. Servers differ in whether they quote numbers, and put literals in parentheses."""
     keyword = next((token for token in outside_parentheses(clause) if token.key == "DEFAULT"), None)
     if keyword is None:
@@ -70,7 +82,7 @@ def default_of(clause: Sequence[Token]) -> str:
     if now := re.fullmatch(r"(?i)(?:current_timestamp|now)(\d?)", text):
         return f"CURRENT_TIMESTAMP({now[1] or 0})"
     if (literal := literal_at(value, 0)) and literal.end == value[-1].end:
-        return repr(literal.text)
+        return described(literal, is_text and value[0].start == keyword.end + 1)
     if re.fullmatch(r"-?[0-9][0-9.]*(?:e[-+]?[0-9]+)?|b'[01]*'", text):
         return repr(text)
     return "an expression"

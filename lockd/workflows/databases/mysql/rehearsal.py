@@ -7,7 +7,7 @@ of the tables that differ in nothing but their names.
 
 import re
 import secrets
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 
@@ -60,7 +60,7 @@ def rehearse(
         _temporary_database(execute, target, schema.collation) as scratch,
     ):
         problems += try_tables(scratch, schema, threads, heartbeat) or try_objects(scratch, schema, objects, heartbeat)
-        in_parallel(scratch, _drop_tables, _independent_groups(schema.tables.values()), threads, heartbeat)
+        in_parallel(scratch, _drop_tables, _independent_groups(schema), threads, heartbeat)
     return problems
 
 
@@ -80,7 +80,7 @@ def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartb
                     execute("SET SESSION system_versioning_insert_history = 1")
                 execute(creating_statement(execute, table, schema.version, version))
 
-    in_parallel(scratch, create, _independent_groups(schema.tables.values()), threads, heartbeat)
+    in_parallel(scratch, create, _independent_groups(schema), threads, heartbeat)
     problems = [problem for found in refusals.values() for problem in found]
     created = {name: table for name, table in schema.tables.items() if not refusals[name]}
     changes = compare_tables(scratch, replace(schema, tables=created))
@@ -114,9 +114,7 @@ def try_objects(scratch: Address, schema: Schema, objects: Sequence[StoredObject
 
 def _representatives(schema: Schema, objects: Sequence[StoredObject]) -> dict[str, Table]:
     """Returns the tables without those that repeat another's definition, unless their names could matter."""
-    mentions = [item.tokens for item in objects]
-    mentions += [table_tokens(table.statement) for table in schema.tables.values() if _refers_to_others(table)]
-    special = {token.name.lower() for words in mentions for token in words}
+    special = {token.name.lower() for item in objects for token in item.tokens} | _related(schema)
     special |= {name.lower() for name in schema.tables if not _ORDINARY_NAME.fullmatch(name)}
     first: dict[str, str] = {}
     return {
@@ -126,17 +124,22 @@ def _representatives(schema: Schema, objects: Sequence[StoredObject]) -> dict[st
     }
 
 
-def _independent_groups(tables: Iterable[Table]) -> list[list[Table]]:
-    """Divides tables into groups that can be created at once. Those that lock other tables could deadlock."""
-    related: list[Table] = []
-    others = []
-    for table in tables:
-        (related if _refers_to_others(table) else others).append(table)
-    return [*([related] if related else []), *([table] for table in others)]
+def _independent_groups(schema: Schema) -> list[list[Table]]:
+    """Divides tables into groups that can be created or dropped at once. Related tables could deadlock."""
+    related = _related(schema)
+    together = [table for name, table in schema.tables.items() if name.lower() in related]
+    others = [[table] for name, table in schema.tables.items() if name.lower() not in related]
+    return [together, *others] if together else others
 
 
-def _refers_to_others(table: Table) -> bool:
-    return table.engine == MERGE_ENGINE or any(part.startswith("foreign key ") for part in table.parts)
+def _related(schema: Schema) -> set[str]:
+    """Returns lower-case names that include those of all tables at either end of a foreign key or a MERGE."""
+    return {
+        token.name.lower()
+        for table in schema.tables.values()
+        if table.engine == MERGE_ENGINE or any(part.startswith("foreign key ") for part in table.parts)
+        for token in table_tokens(table.statement)
+    }
 
 
 def _drop_tables(execute: Execute, group: Sequence[Table]) -> None:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.mysql import expressions, literals, partitions
 from lockd.workflows.databases.mysql.charsets import charset_of
-from lockd.workflows.databases.mysql.clauses import constraints_of, default_of, options_of, portable_type
+from lockd.workflows.databases.mysql.clauses import constraints_of, default_of, described, options_of, portable_type
 from lockd.workflows.databases.mysql.connection import Execute, Version, first_column, version_of
 from lockd.workflows.databases.mysql.tokens import (
     Edit,
@@ -301,10 +301,11 @@ def _column(row: tuple[Any, ...], clause: Sequence[Token]) -> tuple[Column, str]
     generated = next((how for how in ("virtual", "stored") if f"{how} generated" in extra), "")
     if ("AS", "ROW") in pairwise(keys):
         generated = "period"
-    default = "" if generated else default_of(clause)
+    is_text = collation not in ("", "binary")
+    default = "" if generated else default_of(clause, is_text)
     if kind in ("enum", "set"):  # Unlike those in information_schema, these labels are exact.
         labels = literals_in(clause[2 : end_of_group(clause, 2)])
-        full_type = f"{kind}({','.join(repr(label.text) for label in labels)})"
+        full_type = f"{kind}({','.join(described(label, is_text) for label in labels)})"
     description = [
         portable_type(full_type),
         "" if collation == "binary" else collation,  # MySQL 8 reports no collation for a binary ENUM or SET.
