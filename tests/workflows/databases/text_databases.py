@@ -100,6 +100,9 @@ class Builder:
         if kind.endswith("CHAR"):
             definition, values = self._string_type(charset, kind), [self._value(charset)]
         else:
+            if charset is BINARY and set(self._servers) != {"mariadb"}:
+                # MySQL 5.7 cuts a label off at a NUL, and MySQL 8 refuses a SET whose labels are not UTF-8.
+                charset = charset._replace(odd_codes=(b"\xff",) if kind == "ENUM" else ())
             values = [self._value(charset, prefix=f"l{n}", is_label=True) for n in range(self._random.randint(1, 3))]
             definition = f"{kind}({', '.join(values)}) {self._collated(charset)}"
         nullable = self._random.choice(["NULL", "NOT NULL"])
@@ -200,7 +203,7 @@ class Builder:
         data = text.encode(charset.codec)
         if charset.odd_codes and has_odd_codes and self._chance(0.4):
             data += self._random.choice(charset.odd_codes)
-        elif self._chance(0.7) and (charset is not BINARY or self._client is UTF8MB4):
+        elif self._chance(0.7) and (charset.name != "binary" or self._client is UTF8MB4):
             with suppress(UnicodeEncodeError):
                 text.encode(self._client.codec)
                 if self._client.name != "utf8" or max(text) <= "\uffff":
@@ -224,7 +227,7 @@ class Builder:
         return "VARBINARY(20)" if charset is BINARY else f"{kind}(20) {self._collated(charset)}"
 
     def _collated(self, charset: Charset) -> str:
-        if charset is BINARY:
+        if charset.name == "binary":
             return "CHARACTER SET binary"
         return f"CHARACTER SET {charset.name} COLLATE {charset.name}_{self._random.choice(charset.collations)}"
 
