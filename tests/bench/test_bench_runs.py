@@ -103,8 +103,9 @@ def test_tree_lock_benchmark_prints_its_results_table():
 
 
 @pytest.mark.long_bench
-def test_database_copy_benchmark_prints_a_ratio_to_mysqldump():
-    table = rows(printed("database_copy", "--megabytes", "1"))
+@pytest.mark.parametrize("shape", [("--megabytes", "1"), ("--tables", "8", "--definitions", "2")])
+def test_database_copy_benchmark_prints_a_ratio_to_mysqldump(shape):
+    table = rows(printed("database_copy", *shape))
     assert table["mysqldump into mysql"][1] == "1.00"
     assert float(table["lockd, with verification"][1]) > 0
 

@@ -101,8 +101,9 @@ class Builder:
             definition, values = self._string_type(charset, kind), [self._value(charset)]
         else:
             if charset is BINARY and set(self._servers) != {"mariadb"}:
-                # MySQL 5.7 cuts a label off at a NUL, and MySQL 8 refuses a SET whose labels are not UTF-8.
-                charset = charset._replace(odd_codes=(b"\xff",) if kind == "ENUM" else ())
+                # MySQL 5.7 cuts a label off at a NUL, and MySQL 8 refuses a SET whose labels are not utf8mb3.
+                is_set = kind == "SET"
+                charset = charset._replace(letters="éя" if is_set else "é😀", odd_codes=() if is_set else (b"\xff",))
             values = [self._value(charset, prefix=f"l{n}", is_label=True) for n in range(self._random.randint(1, 3))]
             definition = f"{kind}({', '.join(values)}) {self._collated(charset)}"
         nullable = self._random.choice(["NULL", "NOT NULL"])
