@@ -113,6 +113,8 @@ class Copy:
             for column in table.columns
             if column.generated == "virtual" and column.has_text
         ]
+        if not columns:
+            return
         with open_session(self.scratch) as execute:
             if version_of(execute).is_mariadb == self.schema.version.is_mariadb:
                 return
