@@ -34,7 +34,7 @@ def seeded_copies():
 
 
 @pytest.fixture(params=SERVERS)
-def server(request) -> Address:
+def server(request):
     return request.getfixturevalue(request.param)
 
 
@@ -96,7 +96,7 @@ def test_partition_bound_is_copied_although_a_binary_connection_has_opened_the_s
     run(source, "FLUSH TABLES t")
     for _ in range(16):  # The server has this many caches of open tables, and gives connections each in turn.
         run(source, "SET NAMES binary", "SELECT * FROM t")
-    assert "Évora" not in rows(source, "SHOW CREATE TABLE t")[0][1]
+    assert "Évora" not in str(rows(source, "SHOW CREATE TABLE t"))
     target = hand_over(source, mysql8.with_name(new_name()))
     assert rows(target, "SELECT k FROM t PARTITION (early) ORDER BY k") == [("Aberdeen",), ("Cork",)]
 
@@ -115,7 +115,7 @@ def test_verification_catches_partitions_whose_files_were_exchanged(request, new
     script = BY_RANGE.replace(" PARTITION BY", " ENGINE=MyISAM PARTITION BY") + PLACES
     job = filled(create(server.with_name(new_name()), script), server.with_name(new_name()))
     run(job.scratch, "FLUSH TABLES t")
-    folder = os.path.join(rows(server, "SELECT @@datadir")[0][0], job.scratch.name)
+    folder = os.path.join(str(rows(server, "SELECT @@datadir")[0][0]), job.scratch.name)
     for ending in ("MYD", "MYI"):
         for old, new in (("early", "other"), ("late", "early"), ("other", "late")):
             os.rename(f"{folder}/t#P#{old}.{ending}", f"{folder}/t#P#{new}.{ending}")

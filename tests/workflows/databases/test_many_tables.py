@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from lockd.workflows.databases import copy, fingerprint_of, replace
-from lockd.workflows.databases.mysql import rehearsal, rows, tools
+from lockd.workflows.databases.mysql import rehearsal, rows, tables, tools
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.steps import Failed
 from tests.workflows.databases.rich import create
@@ -42,6 +42,6 @@ def test_rehearsal_skips_a_repeated_definition_unless_its_name_matters(mariadb, 
     script += """INSERT INTO b VALUES (7); CREATE VIEW v AS SELECT id FROM viewed;
         CREATE TABLE child (id INT, FOREIGN KEY (id) REFERENCES parent (id));"""
     source = create(mariadb.with_name(new_name()), script)
-    with patch.object(rehearsal, "creating_statement", wraps=rehearsal.creating_statement) as creating:
+    with patch.object(rehearsal, "creating_statement", wraps=tables.creating_statement) as creating:
         assert check_copy(source, mariadb.with_name(new_name())).problems == []
     assert {call.args[1].name for call in creating.call_args_list} == {*names, "child"} - {"b"}
