@@ -85,6 +85,7 @@ class Builder:
         clauses.append(f"KEY `i{self._name()}` (k) {self._comment()}")
         partitioning = self._partitioning(words)
         engine = "InnoDB" if partitioning and "mysql8" in self._servers else pick(["InnoDB", "MyISAM"])
+        engine = "InnoDB" if any(clause.startswith("KEY ((") for clause in clauses) else engine
         options = f"ENGINE={engine} {self._collated(default)} {self._comment()}"
         self._run(f"CREATE TABLE `{name}` ({', '.join(clauses)}) {options} {partitioning}")
         words = self._as_bytes(charset, words)
@@ -163,9 +164,14 @@ class Builder:
         def text() -> str:
             return self._quoted(self._text(self._client))
 
+        def comment() -> str:
+            """Returns a routine's comment. A server cannot load the routine if it misreads an escape in it."""
+            found = self._comment()
+            return found.replace("\\", "").replace("\n", "") if is_awkward else found
+
         statements = [
-            f"CREATE FUNCTION `f{self._name()}`() RETURNS TEXT {wide} NO SQL {self._comment()} RETURN {text()}",
-            f"CREATE PROCEDURE `p{self._name()}`() {self._comment()} SELECT HEX({text()}), {collation}",
+            f"CREATE FUNCTION `f{self._name()}`() RETURNS TEXT {wide} NO SQL {comment()} RETURN {text()}",
+            f"CREATE PROCEDURE `p{self._name()}`() {comment()} SELECT HEX({text()}), {collation}",
             f"CREATE TRIGGER `{trigger}` BEFORE INSERT ON `{log}` FOR EACH ROW SET NEW.entry = {text()}",
             f"CREATE EVENT `e{self._name()}` ON SCHEDULE AT '2037-01-01' {self._comment()} DO SELECT {text()}",
         ]
