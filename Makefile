@@ -127,8 +127,13 @@ frameworks: $(STAMP) $(VENV)/frameworks  ## run the framework guides, applicatio
 		tests/frameworks/test_celery_workers.py tests/frameworks/test_servers_and_pools.py $(ARGS)
 
 .PHONY: copies
-copies: $(STAMP) mysql57 mysql8  ## copy, verify and damage 300 random databases for each pair of MariaDB, MySQL 5.7 and MySQL 8
-	@COPY_EXAMPLES=300 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_copy_across_servers.py -k random $(ARGS)
+copies: $(STAMP) mysql57 mysql8  ## copy and verify random rows and definitions between MariaDB, MySQL 5.7 and MySQL 8
+	@COPY_EXAMPLES=300 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_copy_across_servers.py \
+		tests/workflows/databases/test_character_sets.py -k random $(ARGS)
+
+.PHONY: pauses
+pauses: $(STAMP) mysql57 mysql8  ## pause a job at each statement of a swap, a rollback and a drop, until its lease ends
+	@PAUSE_EVERY=1 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_leases.py -k any_statement $(ARGS)
 
 .PHONY: trial
 trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N --seed N
@@ -182,7 +187,7 @@ bench-reports: $(STAMP)  ## measure reports on a night of 3 million holds, about
 	@$(BIN)/python -m bench.reports $(ARGS)
 
 .PHONY: bench-copy
-bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump | mysql, about three minutes; ARGS: --megabytes
+bench-copy: $(STAMP)  ## compare a database copy with mysqldump | mysql, about three minutes; ARGS: --megabytes, or --tables 2000 --rounds 3
 	@$(BIN)/python -m bench.database_copy $(ARGS)
 
 .PHONY: lint

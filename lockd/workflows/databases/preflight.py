@@ -80,7 +80,7 @@ def check_copy(
         else:
             problems.insert(0, losses + _OR_DROP)
     if rehearse := rehearse and not problems:
-        problems = rehearsal.rehearse(target, found.schema, found.objects, Heartbeat(check))
+        problems = rehearsal.rehearse(target, found.schema, found.objects, Heartbeat(check), options.threads)
     return Preflight(problems, warnings, len(tables), sum(table.size for table in tables), rehearse)
 
 

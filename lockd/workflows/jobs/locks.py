@@ -15,7 +15,7 @@ from lockd.workflows.steps import TryAgain
 from lockd_client import LockdClient, Slots
 from lockd_client.errors import DeadlockError, LockdError, LockLost, NotOwned, SessionLost
 from lockd_client.locks import Lock, Session
-from lockd_client.values import Mode
+from lockd_client.values import Mode, State
 
 TTL_S = 8.0
 CHECK_INTERVAL_S = 2.0  # how often check() asks lockd whether the locks are still held
@@ -76,8 +76,14 @@ class JobLocks:
 
         That is when the session may expire or, if a lock is being broken, when lockd stops waiting for the job.
         """
-        to_stop = (held.lock._holding.time_to_stop() for held in self._holds.copy())
-        return min([self._session.remaining(), *(left for left in to_stop if left is not None)])
+        remaining = self._session.remaining()
+        for held in self._holds.copy():
+            is_lost = held.lock.state is State.LOST
+            if (to_stop := held.lock._holding.time_to_stop()) is not None:
+                remaining = min(remaining, to_stop)
+            elif is_lost:
+                return 0.0
+        return remaining
 
     def acquire_job_lock(self, name: str) -> int:
         """Tries to acquire the job's own lock, which must be the first one. Raises LocksLost.

@@ -1,6 +1,7 @@
 """Tests that no statement changes a shared database after the lease of its job has expired."""
 
 import itertools
+import os
 import random
 import sqlite3
 import threading
@@ -26,7 +27,7 @@ from tests.workflows.handover import samples
 
 TOKEN = "token-a"
 SERVERS = ["mariadb", "mysql57", "mysql8"]
-EACH = 8  # A run pauses at every eighth statement, because each pause takes two seconds.
+EACH = int(os.environ.get("PAUSE_EVERY", "8"))  # Each pause takes two seconds. `make pauses` tries every statement.
 CHANGES = (b"CREATE", b"DROP", b"RENAME", b"ALTER", b"REPLACE", b"DELETE", b"LOCK")
 TABLES = "CREATE TABLE gene (id INT) ENGINE=InnoDB; INSERT INTO gene VALUES ({0});"
 OBJECTS = (
@@ -156,7 +157,7 @@ def test_target_does_not_change_after_a_pause_at_any_statement(request, kind, ac
         return query(connection, statement, *options)
 
     monkeypatch.setattr(connections._MySQLConnection, "query", query_behind_a_backup)
-    for number in itertools.count(random.randrange(4 if action is databases.finalize else EACH), EACH):
+    for number in itertools.count(random.randrange(min(4, EACH) if action is databases.finalize else EACH), EACH):
         databases.copy(source, target, TOKEN)
         if action is not databases.replace:
             databases.replace(target, TOKEN)

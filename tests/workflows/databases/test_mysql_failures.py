@@ -59,9 +59,9 @@ def test_mysql_copy_fails_if_the_server_does_not_reveal_a_columns_exact_default_
         corrected(execute, "CREATE TABLE `t` (`a` float DEFAULT 1.5)", [""], is_mariadb)
 
 
-@pytest.mark.parametrize(("rows", "is_exact"), [([("3F",)], True), ([("F09FA7AC",)], False), ([], None)])
-def test_mysql_set_column_value_is_verified_from_existing_rows_if_temporary_tables_are_denied(rows, is_exact):
+@pytest.mark.parametrize(("rows", "data"), [([("3F",)], b"?"), ([("F09FA7AC",)], "🧬".encode()), ([], None)])
+def test_mysql_set_column_value_is_verified_from_existing_rows_if_temporary_tables_are_denied(rows, data):
     (label,) = literals.doubtful_labels("CREATE TABLE `t` (`a` set('x','y','?'))", [WIDE])
     execute = Mock(side_effect=[pymysql.err.OperationalError(1044, "Access denied"), rows])
-    assert literals.is_printed_exactly(execute, "t", label) is is_exact
+    assert literals.Reader(execute, "t", is_mariadb=False).label(label) == data
     assert "WHERE `a` + 0 & 4" in execute.call_args.args[0]

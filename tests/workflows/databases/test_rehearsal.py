@@ -20,7 +20,7 @@ from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql import rehearsal, schema
 
 source, target = map(Address.of, sys.argv[1:])
-rehearsal.rehearse(target, schema.read_schema(source), [], Heartbeat(lambda: input("paused\\n"), every=0))
+rehearsal.rehearse(target, schema.read_schema(source), [], Heartbeat(lambda: input("paused\\n"), every=0), 4)
 """
 
 

@@ -127,6 +127,13 @@ def test_job_retrying_a_failed_lock_request_detects_that_a_lock_it_held_was_forc
         take(job_locks, a=False)
 
 
+def test_job_has_no_lease_left_once_one_of_its_locks_was_broken(job_locks: JobLocks, client: LockdClient) -> None:
+    assert take(job_locks, a=False)
+    assert job_locks.lease_remaining() > 0
+    client.break_hold(client.holders("a")[0].token, reason="stuck")
+    eventually(lambda: job_locks.lease_remaining() == 0)
+
+
 def test_job_is_told_to_retry_if_its_own_earlier_request_got_the_lock_without_its_knowledge(
     job_locks: JobLocks, deaf: Deaf, client: LockdClient
 ) -> None:

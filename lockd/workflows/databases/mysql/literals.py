@@ -152,10 +152,9 @@ def doubtful_labels(statement: str, collations: Sequence[str]) -> Iterator[Label
             yield from (label for _, label in _labels(clause, charsets.charset_of(collation)) if "?" in label.printed)
 
 
-def is_printed_exactly(execute: Execute, table: str, label: Label) -> bool | None:
-    """Returns whether a doubtful label of a MySQL table is exact, or None if the user has no way to find out."""
-    data = Reader(execute, table, is_mariadb=False).label(label)
-    return None if data is None else charsets.literal(execute, data, label.charset) == label.printed
+def is_readable(execute: Execute, table: str, label: Label) -> bool:
+    """Returns whether the user has a way to read the exact bytes of a doubtful label of a MySQL table."""
+    return Reader(execute, table, is_mariadb=False).label(label) is not None
 
 
 def _labels(clause: Sequence[Token], charset: str) -> Iterator[tuple[Literal, Label]]:

@@ -28,7 +28,7 @@ from lockd.workflows.databases.mysql.definers import (
     known_accounts,
 )
 from lockd.workflows.databases.mysql.grants import Grants
-from lockd.workflows.databases.mysql.literals import doubtful_labels, is_printed_exactly
+from lockd.workflows.databases.mysql.literals import doubtful_labels, is_readable
 from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.mysql.reach import references, with_callers
 from lockd.workflows.databases.mysql.schema import Schema, read_schema
@@ -130,7 +130,7 @@ def _not_copyable(table: Table) -> str:
 
 
 def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
-    """Finds the ENUM and SET labels that MySQL prints inexactly, and which would therefore change in the copy."""
+    """Finds the ENUM and SET labels that MySQL may print inexactly, and whose bytes the user may not read."""
     doubtful = [
         (table.name, label)
         for table in schema.tables.values()
@@ -141,12 +141,9 @@ def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
     with copy_session(source) as execute:
         for table, label in doubtful:
             what = f"the label {label.printed} of column {table}.{label.column}"
-            is_exact = is_printed_exactly(execute, table, label)
-            if is_exact is None:
+            if not is_readable(execute, table, label):
                 grant = Grants(execute).statement(["CREATE TEMPORARY TABLES"], f"{quoted(source.name)}.*")
                 yield f"{what} may contain a character that MySQL prints as ?: to let lockd check it, run {grant}"
-            elif not is_exact:
-                yield f"{what} contains a character, such as an emoji, that MySQL prints as ?: rename the label"
 
 
 def _client_problems(source: Address) -> Iterator[str]:

@@ -49,7 +49,7 @@ _LOCK = "lockd-rehearsal-"
 
 
 def rehearse(
-    target: Address, schema: Schema, objects: Sequence[StoredObject], heartbeat: Heartbeat, threads: int = 4
+    target: Address, schema: Schema, objects: Sequence[StoredObject], heartbeat: Heartbeat, threads: int
 ) -> list[str]:
     """Tries out all definitions beside the target, and returns the problems. It needs no lock in lockd."""
     schema = replace(schema, tables=_representatives(schema, objects))
