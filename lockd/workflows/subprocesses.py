@@ -115,7 +115,7 @@ def _wait(process: "subprocess.Popen[bytes]", pause: Callable[[float], object]) 
     wait = _POLL_MIN_S
     try:
         while process.poll() is None:
-            process.send_signal(signal.SIGCONT)  # a stopped supervisor would hold the job up for ever
+            process.send_signal(signal.SIGCONT)  # a stopped supervisor would block the job forever
             pause(wait)
             wait = min(wait * 1.5, _POLL_MAX_S)
     finally:
