@@ -314,7 +314,7 @@ def test_threads_that_start_together_in_a_forked_child_get_distinct_caller_ids(n
 
 
 WITHOUT_HOOKS = """
-    import asyncio, ctypes, os, time, psutil
+    import asyncio, ctypes, os, sys, time, psutil
     from lockd_client import AsyncLockdClient, ForkError, LockdClient
 
     def is_quiet():
@@ -324,6 +324,7 @@ WITHOUT_HOOKS = """
         return all(each.status() == "sleeping" and each.num_ctx_switches() == was for each, was in zip(others, before))
 
     def in_child(function, fork=ctypes.PyDLL(None).fork):
+        sys.setswitchinterval(1000)  # A thread that wakes after the check must not ask the child to hand over the GIL.
         while psutil.LINUX and not is_quiet():  # The child would hang if another thread were waiting for the GIL.
             pass
         if (child := fork()) == 0:
