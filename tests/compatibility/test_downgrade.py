@@ -60,7 +60,8 @@ def test_quotas_cannot_be_used_together_with_a_node_version_that_predates_them(
         node = cluster.nodes[1]
         assert node.process is not None
         assert node.process.wait(TIMEOUT_S) > 0
-        assert "upgrade this node: it does not know quotas" in node.log.read_text()
+        # The node names the first record that it does not know, which is the marker of the newer machine version.
+        assert "upgrade this node: it does not know machine version" in node.log.read_text()
         fleet.change(1, to_released=False)
         cluster.wait_until_healthy()
         with cluster.client(1, timeout=TIMEOUT_S) as client:
