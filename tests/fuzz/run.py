@@ -92,7 +92,7 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
         sentinel.close()
         for memory in memories:
             check_memory(memory, findings)
-        check_end(cluster, [1, 2], findings)
+        check_end(cluster, [1, 2], findings, peers.LIAR)
         return f"{summary}; {describe_sentinel(sentinel)}, {sentinel.retries} asked again; {memories[0]}"
 
 

@@ -215,9 +215,12 @@ class Memory:
         return f"RSS {sizes[0]} first, {sizes[-1]} last, {max(sizes)} most MiB; {self.descriptors_most} descriptors"
 
 
-def check_log(cluster: Cluster, id: int, findings: Findings) -> None:
+def check_log(cluster: Cluster, id: int, findings: Findings, liar: int | None = None) -> None:
+    """Reports the errors in a node's log. A problem with the node `liar` is a correct diagnosis, and no finding."""
     plain_lines, reported = 0, set()
     for line in cluster.nodes[id].log_lines():
+        if liar and "problem" in line and line.get("node") == liar:
+            continue
         text = json.dumps(line)
         is_fault = line.get("level") in ("error", "critical") or any(fault in text for fault in FAULTS)
         if is_fault and line["event"] not in reported:
@@ -232,7 +235,7 @@ def _first_plain_line(cluster: Cluster, id: int) -> str:
     return next(str(line["event"]) for line in cluster.nodes[id].log_lines() if len(line) == 1)
 
 
-def check_end(cluster: Cluster, ids: Sequence[int], findings: Findings) -> None:
+def check_end(cluster: Cluster, ids: Sequence[int], findings: Findings, liar: int | None = None) -> None:
     """Stops these nodes gracefully, and checks their exit codes and their logs."""
     for id in ids:
         if not cluster.nodes[id].is_running:
@@ -241,4 +244,4 @@ def check_end(cluster: Cluster, ids: Sequence[int], findings: Findings) -> None:
     if any(codes):
         findings.add(f"the nodes stopped with {codes}")
     for id in ids:
-        check_log(cluster, id, findings)
+        check_log(cluster, id, findings, liar)
