@@ -44,5 +44,18 @@ def serving(
         eventually(is_ready)
         yield process
     finally:
-        process.send_signal(ended_by)
-        process.wait(TIMEOUT_S)
+        _stop(process, ended_by)
+
+
+def _stop(process: "subprocess.Popen[bytes]", number: signal.Signals) -> None:
+    """Repeats the signal until the server exits. uWSGI, for one, ignores it until it has started its last worker."""
+    try:
+        for _ in range(round(TIMEOUT_S)):
+            process.send_signal(number)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(1)
+                return
+        raise AssertionError(f"{process.args!r} is still running after {number.name}")
+    finally:
+        process.kill()
+        process.wait()
