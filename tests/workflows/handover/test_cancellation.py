@@ -68,10 +68,10 @@ def test_cancel_ends_a_copy_that_waits_for_the_source(mysql57, new_name, cancel_
     source, copy = create(mysql57.with_name(new_name()), GENES), RowCopier.copy
     with open_session(source) as writer:
 
-        def copy_while_locked(copier, execute, table):
-            if table.name == "gene":
+        def copy_while_locked(copier, execute, group):
+            if genes := [table for table in group if table.name == "gene"]:
                 writer("LOCK TABLES gene WRITE")
-                copy(copier, execute, table)
+                copy(copier, execute, genes)
 
         monkeypatch.setattr(RowCopier, "copy", copy_while_locked)
         cancel_during("SELECT IFNULL", source, mysql57.with_name(new_name()))
