@@ -161,6 +161,27 @@ def test_emoji_labels_are_copied_by_users_who_may_not_create_temporary_tables(se
     assert rows(hand_over(reader, writer), "SELECT * FROM t") == [("a😀", "b,😀,c")]
 
 
+def test_label_whose_bytes_the_user_cannot_read_is_copied_with_a_warning(mysql8, new_name):
+    script = "CREATE TABLE t (e ENUM('a', '≒', '∵') CHARSET cp932); INSERT INTO t VALUES (2);"
+    source, name = create(mysql8.with_name(new_name()), script, PORTABLE), new_name()
+    run(mysql8, f"CREATE USER {name}", f"GRANT SELECT ON {source.name}.* TO {name}")
+    assert check_copy(source, mysql8.with_name(name)).warnings == []
+
+    checked = check_copy(changed(source, user=name, password=""), mysql8.with_name(name))
+    assert checked.problems == []
+    [warning] = [text for text in checked.warnings if "exact bytes" in text]
+    assert "of the unused label '∵' of column t.e (without CREATE TEMPORARY TABLES)." in warning
+
+
+@pytest.mark.parametrize(("value", "warnings"), [("a-z", 1), ("az", 0)])
+def test_armscii8_partition_value_gets_a_warning_only_if_it_has_punctuation(mariadb, new_name, value, warnings):
+    script = f"""CREATE TABLE t (k VARCHAR(9) CHARSET armscii8)
+        PARTITION BY LIST COLUMNS (k) (PARTITION p VALUES IN ('{value}'));"""
+    checked = check_copy(create(mariadb.with_name(new_name()), script), mariadb.with_name(new_name()))
+    assert checked.problems == []
+    assert sum("the partition values of table t" in text for text in checked.warnings) == warnings
+
+
 def test_text_in_mysql8_expressions_keeps_its_meaning_on_mariadb(mysql8, mariadb, new_name):
     script = """CREATE TABLE t (k VARCHAR(9) CHECK (k <> 'é'), g VARCHAR(20) AS (CONCAT(k, 'l''été')),
         size INT AS (LENGTH('é')), d TEXT CHARSET utf8mb4 COLLATE utf8mb4_bin DEFAULT ('日'));"""

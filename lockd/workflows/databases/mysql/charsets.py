@@ -14,7 +14,7 @@ from lockd.workflows.databases.mysql.connection import Execute
 UTF8 = frozenset({"utf8", "utf8mb3", "utf8mb4"})
 
 _LOSSLESS = frozenset({"", "latin1", "utf8", "utf8mb3"})
-_AMBIGUOUS = frozenset({"armscii8", "big5", "cp932", "eucjpms", "sjis", "tis620", "ujis"})
+AMBIGUOUS = frozenset({"armscii8", "big5", "cp932", "eucjpms", "sjis", "tis620", "ujis"})
 """These have several codes for some characters. In sjis, for example, both 0x5C and 0x815F are a backslash."""
 
 
@@ -27,7 +27,7 @@ def may_be_misprinted(printed: str, charset: str) -> bool:
 
     A server prints definitions in utf8mb3, with a question mark or a NUL for each character that utf8mb3 lacks.
     """
-    if charset in _AMBIGUOUS:
+    if charset in AMBIGUOUS:
         return not re.fullmatch(r"[0-9A-Za-z_ ]*", printed)
     return charset not in _LOSSLESS and ("?" in printed or ("\0" in printed and charset != "binary"))
 

@@ -152,6 +152,16 @@ def doubtful_labels(statement: str, collations: Sequence[str]) -> Iterator[Label
             yield from (label for _, label in _labels(clause, charsets.charset_of(collation)) if "?" in label.printed)
 
 
+def ambiguous_labels(statement: str, collations: Sequence[str]) -> Iterator[Label]:
+    """Yields the ENUM and SET labels that may have a character for which their character set has several codes."""
+    names = [charsets.charset_of(collation) for collation in collations]
+    if charsets.AMBIGUOUS.isdisjoint(names):
+        return
+    for clause, charset in zip(column_clauses(table_tokens(statement)), names, strict=False):
+        if charset in charsets.AMBIGUOUS:
+            yield from (label for printed, label in _labels(clause, charset) if _is_doubtful(printed, charset))
+
+
 def is_readable(execute: Execute, table: str, label: Label) -> bool:
     """Returns whether the user has a way to read the exact bytes of a doubtful label of a MySQL table."""
     return Reader(execute, table, is_mariadb=False).label(label) is not None

@@ -55,6 +55,17 @@ def descriptions(statement: Sequence[Token], partitions: Partitions) -> Iterator
         yield f"partition {name}", "".join(token.text for token in values[1:-1])
 
 
+def has_hidden_codes(statement: str, collations: Sequence[str]) -> bool:
+    """Returns whether a partition value may have one of the punctuation marks that armscii8 has twice.
+
+    No server reveals which of the two codes it has stored.
+    """
+    if "armscii8" not in map(charsets.charset_of, collations):
+        return False
+    texts = (value.text for _, values in _values(tokens(statement)) for value in literals_in(values))
+    return any(mark in text for text in texts for mark in "()'.,-")
+
+
 def misplaced_rows(execute: Execute, table: str) -> str:
     """Has the server check that each row of a copied table is in its partition. Returns its complaint, or ""."""
     # Renaming makes the server parse the definition again, as it will after the swap. It would otherwise check the rows

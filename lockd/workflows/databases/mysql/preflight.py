@@ -10,7 +10,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists, quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.identity import is_same_server
-from lockd.workflows.databases.mysql import omissions, swap, tools
+from lockd.workflows.databases.mysql import omissions, partitions, swap, tools
 from lockd.workflows.databases.mysql.connection import (
     Execute,
     copy_session,
@@ -28,7 +28,7 @@ from lockd.workflows.databases.mysql.definers import (
     known_accounts,
 )
 from lockd.workflows.databases.mysql.grants import Grants
-from lockd.workflows.databases.mysql.literals import doubtful_labels, is_readable
+from lockd.workflows.databases.mysql.literals import ambiguous_labels, doubtful_labels, is_readable
 from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.mysql.reach import references, with_callers
 from lockd.workflows.databases.mysql.schema import Schema, read_schema
@@ -66,6 +66,11 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
         warnings = list(omissions.warnings(execute, grants, source, schema.objects))
     if not schema.version.is_mariadb:
         problems += _label_problems(source, schema)
+    if hidden := list(_values_with_hidden_codes(source, schema)):
+        warnings.append(
+            f"The server does not reveal the exact bytes of {listed(hidden)}."
+            " If their character set has two codes for one of their characters, the copy gets the usual one"
+        )
     if needs_client:
         problems += _client_problems(source)
     with copy_session(target.location) as execute:
@@ -144,6 +149,23 @@ def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
             if not is_readable(execute, table, label):
                 grant = Grants(execute).statement(["CREATE TEMPORARY TABLES"], f"{quoted(source.name)}.*")
                 yield f"{what} may contain a character that MySQL prints as ?: to let lockd check it, run {grant}"
+
+
+def _values_with_hidden_codes(source: Address, schema: Schema) -> Iterator[str]:
+    """Describes the values in definitions whose text is known, but not which codes stand for that text."""
+    labels = []
+    for table in schema.tables.values():
+        collations = [column.collation for column in table.columns]
+        if table.is_partitioned and partitions.has_hidden_codes(table.statement, collations):
+            yield f"the partition values of table {table.name}"
+        if not schema.version.is_mariadb:
+            labels += [(table.name, label) for label in ambiguous_labels(table.statement, collations)]
+    if labels:
+        with copy_session(source) as execute:
+            for name, label in labels:
+                if not is_readable(execute, name, label):
+                    column = f"{name}.{label.column}"
+                    yield f"the unused label {label.printed} of column {column} (without CREATE TEMPORARY TABLES)"
 
 
 def _client_problems(source: Address) -> Iterator[str]:
