@@ -4,7 +4,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -52,7 +52,11 @@ def processes(end: Path) -> tuple[psutil.Process, psutil.Process]:
 
 def is_stopped(process: psutil.Process) -> bool:
     """Returns whether a process or a child of it is stopped. A shell may be in the middle of starting a program."""
-    return psutil.STATUS_STOPPED in [each.status() for each in (process, *process.children())]
+    for each in (process, *process.children()):
+        with suppress(psutil.NoSuchProcess):
+            if each.status() == psutil.STATUS_STOPPED:
+                return True
+    return False
 
 
 @contextmanager
@@ -172,6 +176,24 @@ def test_command_is_not_resumed_if_the_lock_was_lost_while_suspended(node: FakeN
         sleep_in_real_time(2.0)  # the ttl
         terminal.type('fg; echo "co"de $?\n')
         terminal.sees("the lock a was lost; sh was killed")
+        terminal.sees("code 75")
+        assert went_on.read_text() == before
+
+
+@pytest.mark.slow
+def test_command_is_not_resumed_if_the_lock_was_broken_while_suspended(lockd_server, lockd_client, end, tmp_path):
+    went_on = tmp_path / "went_on"
+    run = lockd_run(until(end, f"echo >> {went_on};"), "--ttl", "10m")
+    with in_background_then_foreground(lockd_server, quoted(run), end) as terminal:
+        command, _ = processes(end)
+        eventually(went_on.exists)
+        terminal.type(CTRL_Z)
+        terminal.sees("Stopped")
+        eventually(lambda: is_stopped(command))
+        before = went_on.read_text()
+        lockd_client.break_hold(lockd_server.holders("a")[0].token, reason="stuck")
+        sleep_in_real_time(0.1)  # The command's own sleep is over, so it would write at once.
+        terminal.type('fg; echo "co"de $?\n')
         terminal.sees("code 75")
         assert went_on.read_text() == before
 

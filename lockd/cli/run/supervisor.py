@@ -280,13 +280,18 @@ class Supervisor:
     def _stop(self, number: int, *, whole_job: bool) -> None:
         """Stops the command and then this process, and returns when this process is continued.
 
-        The lock is not renewed in the meantime. If it has expired by then, the command is not resumed.
+        The lock is not renewed in the meantime. If it has expired or was broken by then, the command is not resumed.
         """
+        from lockd_client import LockdError
+
         with self.signals.stopping(number, whole_job=whole_job):
-            if self._stop_command():
+            if was_stopped := self._stop_command():
                 self._report_stop()
             else:
                 self.signals.cancel_stop()
+        if was_stopped and self._time_left() > 0:
+            with contextlib.suppress(LockdError):
+                self.lock.locked()  # The notice of a break arrives before this answer.
         if self._time_left() > 0:
             self.child.resume()
 
