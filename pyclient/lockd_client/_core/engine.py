@@ -104,7 +104,7 @@ class Engine:
         """Starts a call. `done` is called once, with the engine locked, when `operation.result` has been set."""
         timeout = self.timeout if call.timeout is None else call.timeout
         operation = Operation(call, done, time, timeout)
-        if call.patience is not None and call.patience.is_active and self._has_reached_node:
+        if call.patience is not None and (self._has_reached_node or not call.patience.needs_contact):
             operation.extend_if_patient()
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()

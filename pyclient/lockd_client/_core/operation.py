@@ -131,7 +131,8 @@ class Operation:
         patience = self.call.patience
         if patience is not None and patience.is_active and patience.end > self.began:
             self.is_patient = True
-            self.deadline = self.last = max(self.last, patience.end)
+            self.last = max(self.last, patience.end)
+            self.deadline = min(self.last, patience.queued_by)
 
     def limit_renewal_attempt(self, time: float) -> None:
         """Sets the time limit of a renewal's next attempt, so that there is time for another one."""
@@ -166,7 +167,7 @@ class Operation:
         self.park()
         self.reconnects = 0
         if self.call.patience is not None:
-            self.call.patience.is_active = True
+            self.call.patience.on_queued()
             self.extend_if_patient()
 
     def detach(self, time: float) -> None:
