@@ -5,10 +5,8 @@ reset. That would lose any lock that the client holds on its own cluster, such a
 Such a client gets a second transport for the duration of the test instead.
 """
 
-import copy
 import logging
 import os
-import random
 import sys
 import traceback
 from collections.abc import Callable, Mapping
@@ -16,12 +14,10 @@ from contextlib import ExitStack
 from typing import Any
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient, now
-from lockd_client._async.transport import AioTransport
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, Settings, resolve
 from lockd_client._core import registry
 from lockd_client._core.copies import portable_arguments
-from lockd_client._core.engine import Engine
 from lockd_client._sync.transport import Transport
 
 Client = LockdClient | AsyncLockdClient
@@ -32,9 +28,6 @@ LINGER_S = 1.0
 DJANGO = "lockd_client.django.clients"
 SHARING_MODULES = ("lockd_client.celery.clients", "lockd_client._core.copies")
 """Like DJANGO, these modules create a client on first use and keep it for the life of the process."""
-
-CONNECTION = ("_transport", "_endpoints", "_credentials", "_sessions", "_issued", "_arguments")
-"""These attributes tie a client to a cluster."""
 
 _log = logging.getLogger("lockd.testing")
 
@@ -69,7 +62,7 @@ class Capture:
         client._sessions.close()
         if transport is not None:
             transport.linger(LINGER_S)
-        credentials, arguments = copy.copy(client._credentials), client._arguments
+        credentials, arguments = client._credentials, client._arguments
         with client._transport.locked_engine() as engine:
             clusters = engine.clusters
             tokens = [token for token, time in client._issued._times.items() if time >= engine._replaced_at]
@@ -93,8 +86,8 @@ class Capture:
         lender = kind(endpoints=self._settings.endpoints, timeout=client._timeout)
         self._undo.callback(_configure, lender, ClientArguments(), self._settings)
         for each in _copies(client):
-            self._undo.callback(vars(each).update, {name: vars(each)[name] for name in CONNECTION})
-            vars(each).update({name: vars(lender)[name] for name in CONNECTION})
+            self._undo.callback(_set_connection, each, _connection_of(each))
+            _set_connection(each, _connection_of(lender))
 
     def _settings_for(self, client: Client, given: ClientArguments, settings: Settings) -> Settings:
         """Returns the settings for a client that is created during the test."""
@@ -119,6 +112,23 @@ class Capture:
         for client in _open_clients():
             if all(map(self._is_ours, client.endpoints)):
                 _reset(client, client._credentials, client._arguments)
+
+
+def _connection_of(client: Client) -> tuple[Any, ...]:
+    """Returns the attributes that tie a client to a cluster."""
+    return (
+        client._transport,
+        client._sessions,
+        client._issued,
+        client._endpoints,
+        client._credentials,
+        client._arguments,
+    )
+
+
+def _set_connection(client: Client, connection: tuple[Any, ...]) -> None:
+    client._transport, client._sessions, client._issued = connection[:3]
+    client._endpoints, client._credentials, client._arguments = connection[3:]
 
 
 def _django_endpoints() -> object:
@@ -175,19 +185,7 @@ def _reset(client: Client, credentials: Credentials, arguments: dict[str, Any]) 
     """Points an open client at another cluster. Its locks are lost, and its calls raise ClientClosed."""
     if client._transport._engine.is_closed:
         return
-    endpoints, transport = arguments["endpoints"], _move_off_loop(client)
-    with client._transport.locked_engine() as engine:
-        engine._switch_cluster(now())
-        engine.close(now())
-        vars(client._credentials).update(vars(credentials))
-        links = engine.links
-        Engine.__init__(engine, endpoints, client._credentials, timeout=engine.timeout, rng=random.random)
-        # The transport has yet to close the old links, and a late response must not match a new call.
-        engine.links.actions, engine.links.keys = links.actions, links.keys
-        engine._switch_cluster(now())  # No earlier fencing token is sent to the new cluster.
-    if transport is not None:
-        transport.close_channels()
-    if isinstance(client._transport, AioTransport):
-        client._transport._endpoints = endpoints
+    endpoints = arguments["endpoints"]
+    client._transport.retarget(endpoints, credentials)
     for each in _copies(client):
-        each._endpoints, each._arguments = endpoints, arguments
+        each._endpoints, each._credentials, each._arguments = endpoints, credentials, arguments

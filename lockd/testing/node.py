@@ -16,6 +16,7 @@ from lockd.daemon.node import Node
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.testing.manual_clock import ManualClock, ManualClockLoop
 from lockd.testing.proxy import HOST, TcpProxy
+from lockd_client._runtime.finalizers import mark_essential_thread
 from lockd_client.clock import unix_time
 
 T = TypeVar("T")
@@ -176,6 +177,7 @@ class NodeThread:
     # ---- the thread
 
     def _run(self) -> None:
+        mark_essential_thread()
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(self._serve())
@@ -188,7 +190,7 @@ class NodeThread:
         main = TcpProxy(self._loop)
         await main.open()
         self._proxies.append(main)
-        with ThreadPoolExecutor(1, "lockd-testing-worker") as worker:
+        with ThreadPoolExecutor(1, "lockd-testing-worker", mark_essential_thread) as worker:
             config = _config(main.port)
             with _preserve_fd_limit():
                 self._node = Node(

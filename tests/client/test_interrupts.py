@@ -101,7 +101,7 @@ def test_reentrant_client_call_during_a_client_state_update_raises_instead_of_de
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a")
         assert lock.acquire()
-        uses: list[Callable[[], object]] = [lock.release, client.lock("b").acquire, lambda: client.is_locked("a")]
+        uses: list[Callable[[], object]] = [client.lock("b").acquire, lambda: client.is_locked("a")]
         for use in [*uses, lambda: next(client.watch())]:
             with (
                 client._transport.locked_engine(),

@@ -35,8 +35,11 @@ class Driver:
             self.before.pop()()
         yield self.engine
 
-    def schedule_callback(self, callback: Callable[[], object]) -> None:
+    def schedule_callback(self, callback: Callable[[], object], owner: object = None) -> None:
         callback()
+
+    def defer_if_finalizing(self, work: Callable[[], object]) -> bool:
+        return False
 
     @property
     def given_back(self) -> list[int]:

@@ -5,7 +5,6 @@ connection.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
 from functools import partial
@@ -19,12 +18,11 @@ from lockd_client._core.operation import Link, LinkState
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
+from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client.clock import grpc_timeout, now
 from lockd_client.proto import lockd_pb2
 
 T = TypeVar("T")
-
-_log = logging.getLogger("lockd_client")
 
 
 class _Stream:
@@ -75,6 +73,7 @@ class LoopConnections:
         self._connect_queue = queue_of(loop)
         self._unary: dict[int, Any] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._log = BackgroundLog()
         self._is_closed = False
 
     def perform(self, actions: list[Action], *, is_overloaded: bool = False) -> None:
@@ -103,7 +102,7 @@ class LoopConnections:
                     if call is not None:
                         call.cancel()
                 case Warn(message):
-                    _log.warning("%s", message)
+                    self._log.warning(message)
         if self.channels.has_changed:
             for channel in self.channels.take_idle():
                 self._start(channel.close())

@@ -20,6 +20,7 @@ import math
 import random
 import threading
 import weakref
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -71,9 +72,9 @@ class AioTransport:
         self._shutdown_generator: AsyncGenerator[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
-        self._callbacks_due: list[Callable[[], object]] = []
+        self._callbacks_due: deque[tuple[Callable[[], object], object]] = deque()  # each with its owner
         self.on_move: set[Callable[[], object]] = set()
-        """The callbacks to run in the background thread once the engine has moved. The engine's lock protects this."""
+        """The callbacks to run in a thread once the engine has moved. The engine's lock protects this."""
         self._pending_calls: PendingCalls = {}
         self._progress = any_loop.Event()  # set on every change during shutdown
 
@@ -168,12 +169,16 @@ class AioTransport:
         has_result = any(operation.result is not None for operation, _ in list(self._pending_calls.values()))
         return not (has_result or self._callbacks_due)
 
-    def schedule_callback(self, callback: Callable[[], object]) -> None:
-        """Schedules `callback` on the first loop, or in the background thread. The engine must be locked."""
+    def schedule_callback(self, callback: Callable[[], object], owner: object = None) -> None:
+        """Schedules `callback` on the first loop, or else in a thread. The engine must be locked."""
         if self.threads is None:
-            self._callbacks_due.append(callback)
+            self._callbacks_due.append((callback, owner))
         else:
-            self.threads.schedule_callback(callback)
+            self.threads.schedule_callback(callback, owner)
+
+    def defer_if_finalizing(self, work: Callable[[], object]) -> bool:
+        """Returns False, because a task that waits for a response blocks no thread."""
+        return False
 
     def on_loop(self, callback: Callable[..., object]) -> Callable[..., None]:
         """Wraps a user's callback so that it runs on the current loop, or on the latest one once that is closed."""
@@ -263,7 +268,7 @@ class AioTransport:
                 engine.resume(now())
                 engine.due(now())
                 while self._callbacks_due:
-                    threads.schedule_callback(self._callbacks_due.pop(0))
+                    threads.schedule_callback(*self._callbacks_due.popleft())
                 while self.on_move:
                     threads.schedule_callback(self.on_move.pop())
                 if self._connections is not None:
@@ -271,6 +276,16 @@ class AioTransport:
                         self._connections.loop.call_soon_threadsafe(self._connections.perform, last_actions)
             self._progress.set()
             return threads
+
+    def retarget(self, endpoints: Sequence[str], credentials: Credentials) -> None:
+        """Points the transport at another cluster. Its locks are lost, and its calls raise ClientClosed."""
+        with self._mutex:
+            threads = self.threads if self.loop is None else self.move_to_threads()
+            self._endpoints, self._credentials = endpoints, credentials
+            if threads is None:
+                self._engine.retarget(endpoints, credentials, now())
+        if threads is not None:
+            threads.retarget(endpoints, credentials)
 
     def in_child(self) -> None:
         """Marks the parent's leases as lost in a forked child, and forgets its loops and connections."""
@@ -326,9 +341,12 @@ class AioTransport:
                     engine.due(time)
 
     def _run_callbacks(self) -> None:
-        with self._mutex:
-            callbacks, self._callbacks_due = self._callbacks_due, []
-        for callback in callbacks:
+        """Takes the callbacks one at a time, so that the others survive if one raises SystemExit or is cancelled."""
+        for _ in range(len(self._callbacks_due)):
+            with self._mutex:
+                if not self._callbacks_due:  # The engine has moved, and taken them along.
+                    return
+                callback, _owner = self._callbacks_due.popleft()
             try:
                 callback()
             except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals
@@ -425,7 +443,7 @@ def _abandon_calls_of_closed_loops(pending: PendingCalls, engine: Engine) -> Non
 
 
 def _report(error: Exception) -> None:
-    asyncio.get_running_loop().call_exception_handler({"message": "an on_lost callback failed", "exception": error})
+    asyncio.get_running_loop().call_exception_handler({"message": "a callback of a lock failed", "exception": error})
 
 
 async def _read_in_threads(responses: Iterator[Any]) -> AsyncIterator[Any]:

@@ -67,10 +67,13 @@ class Engine:
         rng: Callable[[], float],
         random_bytes: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        self.timeout = timeout
-        self.links = Links(EndpointPicker(endpoints, rng), credentials)
-        self.leases = LeaseRenewer(self.submit)
-        self.survey = ClusterSurvey(Clusters(endpoints, timeout), self.submit, self._wake_at, self._warn)
+        self.timeout, self._rng, self._random_bytes = timeout, rng, random_bytes
+        self._begin(endpoints, credentials)
+
+    def _begin(self, endpoints: Sequence[str], credentials: Credentials) -> None:
+        self.links = Links(EndpointPicker(endpoints, self._rng), credentials)
+        self.leases = LeaseRenewer(self.submit, self._warn)
+        self.survey = ClusterSurvey(Clusters(endpoints, self.timeout), self.submit, self._wake_at, self._warn)
         self.hold_checks: set[Callable[[], None]] = set()  # Each reads whether a hold is wanted, for lockd.testing.
         self._lag, self._listening = LoopLag(), Listening()
         self._outage_reported = -math.inf
@@ -81,8 +84,7 @@ class Engine:
         self.is_paused = False
         self.last_release = -math.inf  # when an Unlock or Cancel last ended
         self.is_ending = False  # the transport is waiting to close the engine
-        self._random_bytes = random_bytes
-        self._requests = RequestIds(random_bytes)
+        self._requests = RequestIds(self._random_bytes)
         self._clock: tuple[int, float] | None = None  # the last cluster time, and when it was received
         self._operations: dict[Operation, None] = {}  # unfinished, oldest first
         self._queue: deque[Operation] = deque()  # waiting for a link, the cluster time or a backoff
@@ -285,7 +287,9 @@ class Engine:
         if time >= self._listening.due and not self.is_paused:
             self._listening.attempt(self.links, time, holds_locks=bool(self.leases))
         self._review_patient_calls(time)
-        self._alarm = self._next_due(time)
+        self._alarm = min([*self.links.due(), *(operation.due() for operation in self._operations)], default=math.inf)
+        if not self.is_paused:
+            self._wake_at(min(self.links.silence_due(), self._listening.due, self.links.backoff_end(self._queue, time)))
         if grace and self._alarm <= time:
             self._alarm = min([time + min(grace, RECHECK_S), *(operation.deadline for operation in self._operations)])
         self._wake_at(self.clusters.survey_ends())
@@ -333,6 +337,15 @@ class Engine:
             self._finish(operation, ClientClosed(), time)
         self._queue.clear()
         self.disconnect(time)
+
+    def retarget(self, endpoints: Sequence[str], credentials: Credentials, time: float) -> None:
+        """Starts afresh with another cluster, which gets no earlier token. Leases are lost, and calls fail."""
+        self._switch_cluster(time)
+        self.close(time)
+        old = self.links
+        self._begin(endpoints, credentials)
+        # The transport has yet to close the old links, and a late response must not match a new call.
+        self.links.actions, self.links.keys, self._replaced_at = old.actions, old.keys, time
 
     def reset_after_fork(self) -> None:
         """Marks the parent's leases as lost in a forked child, and forgets the parent's calls and links."""
@@ -558,18 +571,6 @@ class Engine:
         self._finish(operation, result, time)
         if request is not None:
             self._undo(request, time)
-
-    def _next_due(self, time: float) -> float:
-        found = math.inf if self.is_paused else min(self.links.silence_due(), self._listening.due)
-        found = min([found, *self.links.due()])
-        for operation in self._operations:
-            found = min(found, operation.due())
-        if self._queue and not self.is_paused:
-            pauses = [operation.not_before for operation in self._queue]
-            if self.links.current is None:
-                pauses.append(self.links.picker.not_before)
-            found = min(found, min((pause for pause in pauses if pause > time), default=math.inf))
-        return found
 
     def _on_timeout(self, operation: Operation, time: float) -> None:
         if operation.result is not None:

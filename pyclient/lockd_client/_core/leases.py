@@ -34,6 +34,8 @@ class Lease:
     """Whether a request that changes the hold's token may have taken effect. See `replacement.py`."""
     is_outrun = False
     """Whether the last renewal named a token that a conversion had just replaced."""
+    unreferenced: tuple[str, ...] = ()
+    """Describes the locks or the session whose objects were garbage-collected, until the renewer has warned of them."""
     _was_rejected = False  # A renewal was rejected while `is_replacing` was set.
     _renewed_token = 0  # The last renewal was for this token.
 
@@ -177,13 +179,23 @@ class Lease:
         for check in list(self._hold_checks.values()):
             check()
 
-    def abandon(self, ends: CleanupCalls) -> None:
+    def stop_renewing(self, what: str) -> None:
+        """Lets the lease expire, because the object that `what` describes was garbage-collected.
+
+        A finalizer calls this, so it must be safe in any thread and at any moment.
+        """
+        if self.renews and what:
+            self.unreferenced += (what,)
+        self.renews = False
+
+    def abandon(self, what: str, ends: CleanupCalls) -> None:
         """Schedules the release of a hold in this session whose lock object was garbage-collected.
 
         The calls that `ends` returns are made one TTL later, as if the hold had its own lease that is no longer
         renewed. A finalizer calls this, so it must be safe in any thread and at any moment, and must not read the
         clock.
         """
+        self.unreferenced += (what,)
         self._abandoned.append(ends)
 
     def release_abandoned(self, time: float) -> list[Call[Any]]:

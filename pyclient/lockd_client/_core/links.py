@@ -415,6 +415,13 @@ class Links:
         """Returns the link whose pending ping has this key, or None."""
         return next((link for link in self.all if key == link.ping_key), None)
 
+    def backoff_end(self, queue: Iterable[Operation], time: float) -> float:
+        """Returns when the next backoff that delays one of the queued calls ends, or infinity if there is none."""
+        pauses = [operation.not_before for operation in queue]
+        if pauses and self.current is None:
+            pauses.append(self.picker.not_before)
+        return min((pause for pause in pauses if pause > time), default=math.inf)
+
     def due(self) -> Iterable[float]:
         found = [link.due() for link in self.all]
         if found and self.credentials.has_files:

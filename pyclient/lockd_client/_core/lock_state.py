@@ -30,7 +30,7 @@ from lockd_client._core.patience import Patience
 from lockd_client._core.replacement import Replacement
 from lockd_client._core.retry import WITHDRAWN, Repeat
 from lockd_client._core.run_spec import RunSpec
-from lockd_client._core.session_state import Driver, LeaseOwner, SessionState, renew_if_short
+from lockd_client._core.session_state import Driver, LeaseOwner, OwnedDriver, SessionState, renew_if_short
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc import calls, methods, runs, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, rename, seconds, wrong_type
@@ -425,6 +425,8 @@ class LockState(LeaseOwner):
         Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
         lease, first_token = self.lease, self._first_token
+        if lease is not None and self.driver.defer_if_finalizing(lambda: self.roll_back(self.count - 1, first_token)):
+            return
         if self.replacement is not None:
             try:
                 yield from self._await_replacement()
@@ -485,10 +487,11 @@ class LockState(LeaseOwner):
             return
         if self.monitor is not None:
             self.monitor.is_abandoned = True
+        what = f"the lock {self._names()!r}"
         if not lease.session_id:
-            lease.renews = False
+            lease.stop_renewing(what)
         elif self._in_managed_session:
-            lease.abandon(self._release_calls)
+            lease.abandon(what, self._release_calls)
 
     def roll_back(self, count: int, token: int) -> bool:
         """Releases, in the background, an acquisition beyond `count` that the caller never learned of.
@@ -523,6 +526,7 @@ class LockState(LeaseOwner):
         with self.driver.locked_engine() as engine:
             if self.monitor is None:
                 self.monitor = create(engine, self._on_token_ended)
+                self.monitor.driver = OwnedDriver(self.driver, self)
                 self._follow()
             return self.monitor
 
@@ -653,6 +657,7 @@ class LockState(LeaseOwner):
         self._unwatch()
         self._clear()
         self.on_lease_state(lease, State.LOST)
+        self.driver.schedule_callback(_nothing, self)  # Freeing this object may run the finalizers of its callbacks.
         return unlocks
 
     def _forget(self, engine: Engine) -> None:
@@ -672,6 +677,10 @@ class LockState(LeaseOwner):
 
     def _names(self, items: Items | None = None) -> str:
         return ", ".join(pair_of(item)[0] for item in items or self.items)
+
+
+def _nothing() -> None:
+    """Does nothing. Scheduling it makes a callback thread the last one that refers to its owner."""
 
 
 def _should_retry(answer: LockAnswer, items: Items) -> bool:

@@ -1,6 +1,7 @@
 """Renews a client's leases on schedule, and reports those that are lost."""
 
 import math
+from collections import deque
 from collections.abc import Callable, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -20,6 +21,8 @@ CLEANUP_TIMEOUT_S = 300.0
 """The client keeps trying for this long to close a lost session or to release an abandoned hold."""
 TAKEN_MAX = 4096
 """The client remembers this many holds that were taken away, because a notice can overtake the grant."""
+WARNED_MAX = 256
+"""The client remembers this many locks that it has warned about, so that it warns only once for each."""
 
 
 class LeaseSchedule:
@@ -84,9 +87,10 @@ class LeaseSchedule:
 class LeaseRenewer(LeaseSchedule):
     """Renews the scheduled leases. `submit` starts a call, and takes a callback for its end."""
 
-    def __init__(self, submit: Submit) -> None:
+    def __init__(self, submit: Submit, warn: Callable[[str], None]) -> None:
         super().__init__()
-        self._submit = submit
+        self._submit, self._warn = submit, warn
+        self._warned: deque[str] = deque(maxlen=WARNED_MAX)
         self.taken: dict[int, float] = {}
         """The tokens of the holds that were taken away, each with the time when someone else may get the lock."""
 
@@ -119,6 +123,8 @@ class LeaseRenewer(LeaseSchedule):
     def process_due(self, time: float) -> None:
         """Renews, suspends or expires each lease that is due."""
         for lease in self.take_due(time):
+            if lease.unreferenced:
+                self._warn_of_unreferenced(lease)
             if lease.has_expired(time):
                 self.lose(lease, time)
                 continue
@@ -129,6 +135,17 @@ class LeaseRenewer(LeaseSchedule):
                 self._renew(lease, time)
             else:
                 self.keep(lease)
+
+    def _warn_of_unreferenced(self, lease: Lease) -> None:
+        """Warns at the first renewal that is left out, which is well before the protection ends."""
+        unreferenced, lease.unreferenced = lease.unreferenced, ()
+        for what in unreferenced:
+            if what not in self._warned:
+                self._warned.append(what)
+                self._warn(
+                    f"{what} will expire within {lease.ttl:g} s, because its object was garbage-collected while it was "
+                    "in use: keep a reference to the object, or use it in a with block"
+                )
 
     def _in_background(self, call: Call[Any], time: float) -> None:
         call.timeout = CLEANUP_TIMEOUT_S

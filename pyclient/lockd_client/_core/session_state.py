@@ -25,8 +25,27 @@ class Driver(Protocol):
     def locked_engine(self) -> AbstractContextManager[Engine]:
         """Returns a context manager that locks and yields the engine. The block must not wait or await."""
 
-    def schedule_callback(self, callback: Callable[[], object]) -> None:
-        """Schedules `callback` to run soon, after the engine has been unlocked."""
+    def schedule_callback(self, callback: Callable[[], object], owner: object = None) -> None:
+        """Schedules `callback` to run once the engine is unlocked, after the earlier callbacks of the same `owner`."""
+
+    def defer_if_finalizing(self, work: Callable[[], object]) -> bool:
+        """Schedules `work` and returns True if the caller is a finalizer that could not wait for a response."""
+
+
+class OwnedDriver:
+    """A driver whose callbacks all belong to one lock or session, so that they keep their order."""
+
+    def __init__(self, driver: Driver, owner: object) -> None:
+        self._driver, self._owner = driver, owner
+
+    def locked_engine(self) -> AbstractContextManager[Engine]:
+        return self._driver.locked_engine()
+
+    def schedule_callback(self, callback: Callable[[], object], owner: object = None) -> None:
+        self._driver.schedule_callback(callback, owner or self._owner)
+
+    def defer_if_finalizing(self, work: Callable[[], object]) -> bool:
+        return self._driver.defer_if_finalizing(work)
 
 
 class LeaseOwner:
@@ -51,7 +70,7 @@ class LeaseOwner:
         with self.driver.locked_engine():
             self._callbacks += (callback,)
             if self._was_lost:
-                self.driver.schedule_callback(callback)
+                self.driver.schedule_callback(callback, self)
 
     def on_state(self, callback: Callable[[State], object]) -> None:
         with self.driver.locked_engine():
@@ -71,10 +90,10 @@ class LeaseOwner:
         if lease.is_inherited:
             return
         for observer in self._observers:
-            self.driver.schedule_callback(partial(observer, state))
+            self.driver.schedule_callback(partial(observer, state), self)
         if state is State.LOST:
             for callback in self._callbacks:
-                self.driver.schedule_callback(callback)
+                self.driver.schedule_callback(callback, self)
 
 
 class SessionState(LeaseOwner):
@@ -138,23 +157,32 @@ class SessionState(LeaseOwner):
         Any thread may call this at any moment.
         """
         if self.lease is not None:
-            self.lease.renews = False
+            self.lease.stop_renewing("" if self.is_managed else "a session")
 
     def close(self) -> Flow[None]:
         if self.lease is None or self.is_closed:
             return
         self.is_closed = True
-        with self.driver.locked_engine() as engine:
-            engine.leases.forget(self.lease)
-            was_lost = self.lease.is_lost
-            self.lease.is_lost = True
-        if was_lost:
+        if self.driver.defer_if_finalizing(partial(self._close_in_background, self.lease)):
+            return
+        if not self._end_lease(self.lease):
             return
         try:
             yield calls.close_session(self.id).issued_at(self.lease.opened)
         except LockdError:
             self.in_background(calls.close_session(self.id).issued_at(self.lease.opened))
             raise
+
+    def _close_in_background(self, lease: Lease) -> None:
+        if self._end_lease(lease):
+            self.in_background(calls.close_session(self.id).issued_at(lease.opened))
+
+    def _end_lease(self, lease: Lease) -> bool:
+        """Stops renewing the session. Returns False if it was lost already."""
+        with self.driver.locked_engine() as engine:
+            engine.leases.forget(lease)
+            was_lost, lease.is_lost = lease.is_lost, True
+        return not was_lost
 
 
 class ManagedSessions:

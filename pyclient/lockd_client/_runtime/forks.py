@@ -19,7 +19,7 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
 from lockd_client._runtime import greenlets, process
-from lockd_client._runtime.signals import defer_signals
+from lockd_client._runtime.signals import defer_signals, end_fork_hook
 from lockd_client.clock import now
 from lockd_client.errors import ForkError
 
@@ -192,5 +192,6 @@ def join(member: Forkable, channel: object) -> None:
         _FORKS.unused.discard(member)
         if not _is_registered and hasattr(os, "register_at_fork"):
             os.register_at_fork(before=_FORKS.before, after_in_parent=_FORKS.in_parent)
+            os.register_at_fork(after_in_parent=end_fork_hook)
             _is_registered = True
             _kept.append(channel)

@@ -51,12 +51,38 @@ def lock_factory() -> Callable[[], WaitLock]:
 
 
 def callback_runner() -> Callable[[Callable[[], object]], object]:
-    """Returns a function that any thread can use to run a user's callback.
+    """Returns a function that any thread can use to run a callback that never blocks, such as setting an event.
 
     Under eventlet, the callback runs in a greenlet of the thread that called `callback_runner()`. Its exceptions go to
     `threading.excepthook`.
     """
-    return _call if _eventlet() is None else _dispatcher().submit
+    return call_and_report if _eventlet() is None else _dispatcher().submit
+
+
+def spawner(name: str) -> Callable[[Callable[[], object]], object]:
+    """Returns a function that any thread can use to start a daemon thread for the application's code.
+
+    Under eventlet, it starts a greenlet of the thread that called `spawner()`.
+    """
+    if _eventlet() is not None:
+        return _dispatcher().submit
+    return lambda target: threading.Thread(target=target, name=name, daemon=True).start()
+
+
+def call_and_report(callback: Callable[[], object]) -> None:
+    """Calls a function and passes its exception, if any, to `threading.excepthook`. This never raises."""
+    try:
+        callback()
+    except BaseException as error:  # noqa: BLE001  # even sys.exit() in a callback must not stop the later ones
+        _report(threading.excepthook, error)
+
+
+def _report(hook: Callable[[Any], object], error: BaseException) -> None:
+    try:
+        hook(threading.ExceptHookArgs((type(error), error, error.__traceback__, threading.current_thread())))
+    except BaseException as failure:  # noqa: BLE001  # the application's hook is faulty, so Python's own reports that
+        if hook is not threading.__excepthook__:
+            _report(threading.__excepthook__, failure)
 
 
 def run_blocking(function: Callable[[], T]) -> T:
@@ -128,14 +154,6 @@ def _eventlet() -> Any:
     return patcher if patcher is not None and patcher.is_monkey_patched("thread") else None
 
 
-def _call(callback: Callable[[], object]) -> None:
-    try:
-        callback()
-    except BaseException as error:  # noqa: BLE001  # even sys.exit() in a callback must not stop the renewals
-        thread = threading.current_thread()
-        threading.excepthook(threading.ExceptHookArgs((type(error), error, error.__traceback__, thread)))
-
-
 class _GreenLock:
     """A WaitLock for eventlet, on which a greenlet waits and which a native thread can release."""
 
@@ -177,7 +195,7 @@ class _Dispatcher:
             with suppress(BlockingIOError):
                 self._os.read(self._reading, 4096)
             while self._callbacks:
-                self._eventlet.spawn_n(_call, self._callbacks.popleft())
+                self._eventlet.spawn_n(call_and_report, self._callbacks.popleft())
 
 
 _dispatchers: Any = None  # thread-local
@@ -188,7 +206,7 @@ def _dispatcher() -> _Dispatcher:
     global _dispatchers
     if _dispatchers is None:
         _dispatchers = threads().local()
-    wakeup: _Dispatcher | None = getattr(_dispatchers, "bell", None)
+    wakeup: _Dispatcher | None = getattr(_dispatchers, "wakeup", None)
     if wakeup is None or wakeup.process != os.getpid():
         wakeup = _dispatchers.wakeup = _Dispatcher()
     return wakeup

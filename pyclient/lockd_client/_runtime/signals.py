@@ -4,8 +4,7 @@ Python can run a handler between any two instructions: halfway through a queue u
 before the caller knows. So the main thread defers handlers, and runs them only where it waits. Python has no way to
 block handlers, so they are temporarily replaced by one that records the signal.
 
-SIG_DFL, SIG_IGN and other threads are not affected. A C-level handler for a signal that also has a Python handler, such
-as one from `faulthandler.register()`, is lost.
+SIG_DFL, SIG_IGN and other threads are not affected. Each signal keeps its C-level handler and its flags.
 """
 
 import math
@@ -14,11 +13,11 @@ import signal
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, TypeVar
 
+from lockd_client._runtime import dispositions
 from lockd_client._runtime.greenlets import WaitLock
 
 try:  # the wrappers in `signal` look up each handler in an enum, which is ten times slower
@@ -29,6 +28,7 @@ except ImportError:
     from signal import signal as set_handler
 
 T = TypeVar("T")
+Handler = Callable[[int, FrameType | None], Any]
 
 POLL_S = 0.5
 """The longest delay of a signal handler while the main thread waits."""
@@ -50,7 +50,7 @@ class _SignalDeferral:
 
     def __init__(self) -> None:
         self._depth = 0
-        self._handlers: dict[int, Callable[[int, FrameType | None], Any]] = {}
+        self._handlers: dict[int, tuple[Handler, object]] = {}  # each with its signal's disposition
         self._pending: dict[int, FrameType | None] = {}
         self._raised: list[BaseException] = []
 
@@ -99,8 +99,9 @@ class _SignalDeferral:
             for number in _SIGNALS:
                 handler = getsignal(number)
                 if callable(handler) and handler != self._record:
-                    self._handlers[number] = handler
-                    set_handler(number, self._record)
+                    disposition = dispositions.save(number)
+                    self._handlers[number] = handler, disposition
+                    _replace(number, self._record, disposition)
         except ValueError:  # a subinterpreter, which gets no signals
             self._handlers.clear()
         except BaseException as error:  # noqa: BLE001  # raised by a signal handler
@@ -113,8 +114,8 @@ class _SignalDeferral:
         """
         while self._handlers:
             try:
-                for number, handler in list(self._handlers.items()):
-                    set_handler(number, handler)
+                for number, original in list(self._handlers.items()):
+                    _replace(number, *original)
                     self._handlers.pop(number, None)
             except BaseException as error:  # noqa: BLE001  # from a handler; the others must still be restored
                 self._raised.append(error)
@@ -132,34 +133,45 @@ class _SignalDeferral:
 
     def exit_and_resend(self) -> None:
         """Leaves the context without running handlers, for use in a fork hook. Pending signals are resent shortly
-        after.
+        after. The next hook must be `end_fork_hook`.
         """
         if threading.get_ident() != threading.main_thread().ident:
             return
         numbers, self._pending = list(self._pending), {}
         self.__exit__()
         if numbers:
-            threading.Thread(
-                target=_send_again, args=(numbers, sys._getframe(1)), name="lockd-signals", daemon=True
-            ).start()
+            _resend_after_hook.extend(numbers)
+            threading.Thread(target=_send_again, args=(numbers,), name="lockd-signals", daemon=True).start()
 
     def reset_after_fork(self) -> None:
         """Restores the handlers in a child that was forked by a thread other than the main one."""
-        for number, handler in self._handlers.items():
-            set_handler(number, handler)
+        for number, original in self._handlers.items():
+            _replace(number, *original)
         self.__init__()  # type: ignore[misc]  # resets all fields
 
     def _record(self, number: int, frame: FrameType | None) -> None:
         self._pending.setdefault(number, frame)
 
 
-def _send_again(numbers: list[int], hook: FrameType) -> None:
+def _replace(number: int, handler: Handler, disposition: object) -> None:
+    """Replaces a signal's Python handler, and undoes the side effects of that."""
+    set_handler(number, handler)
+    if getsignal(number) is handler:  # Otherwise the handler has just run, and installed another one.
+        dispositions.restore(number, disposition)
+
+
+def _send_again(numbers: list[int]) -> None:
     """Resends signals to the main thread once the fork hook has returned, which may take long on a busy machine."""
-    while any(frame is hook for top in sys._current_frames().values() for frame, _ in traceback.walk_stack(top)):
+    while _resend_after_hook:
         time.sleep(HOOK_S)
     time.sleep(HOOK_S)
     for number in numbers:
         signal.pthread_kill(threading.main_thread().ident or 0, number)
+
+
+def is_held_by_caller(mutex: threading.RLock) -> bool:
+    """Returns whether the calling thread holds the mutex."""
+    return bool(mutex._is_owned())  # type: ignore[attr-defined]  # threading.Condition uses it too
 
 
 def check_not_reentered(mutex: threading.RLock) -> None:
@@ -167,7 +179,7 @@ def check_not_reentered(mutex: threading.RLock) -> None:
 
     That happens if a finalizer or a signal handler calls the client in the middle of an update.
     """
-    if mutex._is_owned():  # type: ignore[attr-defined]  # threading.Condition uses it too
+    if is_held_by_caller(mutex):
         raise RuntimeError("a finalizer or a signal handler called the client while it was updating its state")
 
 
@@ -181,6 +193,10 @@ def _acquire(lock: WaitLock, timeout: float) -> bool:
         timeout -= POLL_S
     return lock.acquire(timeout=timeout)
 
+
+_resend_after_hook: list[int] = []
+end_fork_hook = _resend_after_hook.clear
+"""This fork hook lets the pending signals be resent. It is a built-in, so no handler can run inside it."""
 
 defer_signals = _SignalDeferral()
 if hasattr(os, "register_at_fork"):

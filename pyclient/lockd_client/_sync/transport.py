@@ -3,15 +3,17 @@
 Each caller blocks on its own lock. gRPC's writer thread sends all queued requests in one message. Responses are
 delivered from gRPC's deserializer callback, because iterating over them in another thread would cost one more thread
 switch per response. That callback must not call gRPC, so it leaves any follow-up work to the background thread. The
-background thread also handles renewals, deadlines and background calls, and runs `on_lost` callbacks.
+background thread also handles renewals, deadlines and background calls.
+
+None of these threads runs the application's code. Callbacks and logging handlers have threads of their own.
 """
 
 import atexit
-import logging
 import math
 import random
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -26,8 +28,11 @@ from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
 from lockd_client._runtime import forks, greenlets, process
+from lockd_client._runtime.background_log import BackgroundLog
+from lockd_client._runtime.callbacks import CallbackPool
+from lockd_client._runtime.finalizers import in_essential_thread, mark_essential_thread
 from lockd_client._runtime.forks import Forkable
-from lockd_client._runtime.signals import check_not_reentered, defer_signals
+from lockd_client._runtime.signals import check_not_reentered, defer_signals, is_held_by_caller
 from lockd_client.clock import ensure_native_lock, grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
@@ -40,8 +45,6 @@ SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
 T = TypeVar("T")
-
-_log = logging.getLogger("lockd_client")
 
 
 class _Stream:
@@ -86,17 +89,17 @@ class Transport(Forkable):
         self._threads = greenlets.threads()
         self._mutex = self._threads.RLock()  # an RLock knows its owner: see check_not_reentered()
         self._changed = self._threads.Condition(self._mutex)
-        self._run_callback = greenlets.callback_runner()
+        self._callbacks = CallbackPool(self._mutex, "lockd-callback")
+        self._log = BackgroundLog()
         self._new_lock = greenlets.lock_factory()
         self._background: threading.Thread | None = None
         self._wakes_at = math.inf
         self._todo: list[Callable[[], object]] = []  # gRPC calls to make outside the mutex
-        self._callbacks_due: list[Callable[[], object]] = []
+        self._from_finalizers: deque[Callable[[], object]] = deque()  # any thread may append, without the mutex
         self._channels = Channels(self._credentials, self._make_channel)
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}  # calls in flight, or None for one that is starting
         self._pending_calls: dict[object, Operation] = {}  # by caller, until it has read the result
-        self._in_callback = False  # the background thread is running user callbacks
         self._was_used = False  # since the last fork
         self._busy = 0  # the number of threads that are in gRPC
 
@@ -104,6 +107,14 @@ class Transport(Forkable):
         self._engine.reset_after_fork()
         self._inherited.append((self._channels, self._streams, self._unary))
         self._begin()
+
+    def retarget(self, endpoints: Sequence[str], credentials: Credentials) -> None:
+        """Points the transport at another cluster. Its locks are lost, and its calls raise ClientClosed."""
+        with self.locked_engine() as engine:
+            engine.retarget(endpoints, credentials, now())
+            self._process_actions()
+            self._todo += [channel.close for channel in self._channels.take_all()]
+            self._credentials, self._channels = credentials, Channels(credentials, self._make_channel)
 
     # ---- calls
 
@@ -122,6 +133,8 @@ class Transport(Forkable):
         answered.acquire()
         operation: Operation | None = None
         check_not_reentered(self._mutex)
+        if in_essential_thread():
+            raise RuntimeError("a finalizer called the client in a thread that cannot wait for the response")
         try:
             with self._mutex:
                 operation = self._pending_calls[key] = self._engine.submit(call, lambda _: answered.release(), now())
@@ -190,12 +203,23 @@ class Transport(Forkable):
     def is_idle(self) -> bool:
         """Whether every result has been read by its thread and no callback is pending. The engine must be locked."""
         has_result = any(operation.result is not None for operation in list(self._pending_calls.values()))
-        return not (has_result or self._callbacks_due or self._in_callback)
+        return self._callbacks.is_idle and not (has_result or self._from_finalizers)
 
-    def schedule_callback(self, callback: Callable[[], object]) -> None:
-        """Schedules `callback` in the background thread. The engine must be locked."""
-        self._callbacks_due.append(callback)
-        self._wake()
+    def schedule_callback(self, callback: Callable[[], object], owner: object = None) -> None:
+        """Schedules `callback` in a thread, after the earlier callbacks of `owner`. The engine must be locked."""
+        self._callbacks.submit(callback, owner)
+        if self._callbacks.needs_thread:
+            self._wake()  # The background thread keeps trying to start one.
+
+    def defer_if_finalizing(self, work: Callable[[], object]) -> bool:
+        """Schedules `work` and returns True if the caller is a finalizer that could not wait for a response.
+
+        The work runs after the next use of the engine, which comes within SLEEP_MAX_S while leases are held.
+        """
+        is_finalizing = in_essential_thread() or is_held_by_caller(self._mutex)
+        if is_finalizing:
+            self._from_finalizers.append(work)
+        return is_finalizing
 
     @contextmanager
     def channel_to(self, endpoint: str) -> Iterator[tuple[PooledChannel, int, Any]]:
@@ -249,6 +273,7 @@ class Transport(Forkable):
             engine.close(now())
             self._changed.notify_all()
         self.close_channels()
+        self._log.flush()
 
     # ---- under the mutex
 
@@ -264,6 +289,8 @@ class Transport(Forkable):
         engine = self._engine
         if engine.links.actions:
             self._sort_actions(engine.take_actions())
+        while self._from_finalizers:
+            self._todo.append(self._from_finalizers.popleft())
         if self._channels.has_changed:
             self._todo += [channel.close for channel in self._channels.take_idle()]
         if engine.alarm < self._wakes_at:
@@ -299,7 +326,7 @@ class Transport(Forkable):
                     if future is not None:
                         self._todo.append(future.cancel)
                 case Warn(message):
-                    self._todo.append(partial(_log.warning, "%s", message))
+                    self._log.warning(message)
 
     def _wake(self) -> None:
         if not (self._background is not None and self._background.is_alive()) and not self._engine.is_closed:
@@ -317,6 +344,7 @@ class Transport(Forkable):
     # ---- the background thread
 
     def _run(self) -> None:
+        mark_essential_thread()
         try:
             self._background_loop()
         finally:
@@ -325,29 +353,25 @@ class Transport(Forkable):
     def _background_loop(self) -> None:
         while True:
             with self._mutex:
-                self._in_callback = False
                 self._sleep()
-                if self._engine.is_closed and not self._callbacks_due:
+                if self._engine.is_closed:
                     return
                 if self.before_due is not None:
                     self.before_due(self._engine)
                 self._engine.due(now())
                 todo = self._take_todo()
-                callbacks, self._callbacks_due = self._callbacks_due, []
-                self._in_callback = bool(callbacks)
             if todo:
                 self._do(todo)
-            for callback in callbacks:
-                self._run_callback(callback)
 
     def _sleep(self) -> None:
         engine = self._engine
-        while not (self._callbacks_due or self._todo or engine.is_closed):
+        while not (self._from_finalizers or self._todo or engine.is_closed):
+            self._callbacks.start_thread()
             self._wakes_at = engine.alarm
             left = engine.alarm - now()
             if left <= 0:
                 break
-            longest = SLEEP_MAX_S if engine.leases else threading.TIMEOUT_MAX
+            longest = SLEEP_MAX_S if engine.leases or self._callbacks.needs_thread else threading.TIMEOUT_MAX
             self._changed.wait(min(left, longest))
         self._wakes_at = -math.inf
 
@@ -393,6 +417,7 @@ class Transport(Forkable):
 
     def _requests(self, stream: _Stream) -> Iterator[lockd_pb2.StreamRequest]:
         """Yields batches of requests for a stream. This runs in gRPC's writer thread."""
+        mark_essential_thread()
         link = stream.link
         while True:
             with self._mutex:
@@ -424,6 +449,7 @@ class Transport(Forkable):
     def _reader(self, link: Link, pooled: PooledChannel) -> Callable[[bytes], lockd_pb2.StreamResponse]:
         def read(data: bytes) -> lockd_pb2.StreamResponse:
             """Parses a response and delivers it. This runs in gRPC's thread, which holds the call's lock."""
+            mark_essential_thread()
             response = lockd_pb2.StreamResponse.FromString(data)
             with self._mutex:
                 pooled.has_responded = True
@@ -436,6 +462,7 @@ class Transport(Forkable):
         return read
 
     def _read(self, link: Link, pooled: PooledChannel, call: Any) -> None:
+        mark_essential_thread()
         failure = channels.ended(link.endpoint)
         try:
             for _ in call:

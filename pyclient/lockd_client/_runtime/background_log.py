@@ -1,0 +1,53 @@
+"""Logs the client's warnings from a separate thread, so that a blocked logging handler delays no renewal."""
+
+import atexit
+import logging
+import os
+import weakref
+from functools import partial
+
+from lockd_client._runtime import greenlets
+from lockd_client._runtime.callbacks import CallbackPool
+
+FLUSH_S = 1.0
+"""The time that the handlers get to catch up when a client is closed or the process ends."""
+
+_logger = logging.getLogger("lockd_client")
+
+
+class BackgroundLog:
+    """Passes one client's warnings to the logger in order. While a handler is stuck, only the newest ones are kept.
+
+    Create it in a thread of the application, and again after a fork.
+    """
+
+    def __init__(self) -> None:
+        self._changed = greenlets.threads().Condition()
+        self._pool = CallbackPool(self._changed, "lockd-log", self._changed.notify_all)
+        self._process = os.getpid()
+        _ALL.add(self)
+
+    def warning(self, message: str) -> None:
+        """Logs a warning without waiting for any handler."""
+        with self._changed:
+            self._pool.submit(partial(_warn, message), self)
+
+    def flush(self) -> None:
+        """Waits up to FLUSH_S for the handlers to receive all warnings."""
+        if self._process == os.getpid():
+            with self._changed:
+                self._pool.start_thread()
+                self._changed.wait_for(lambda: self._pool.is_idle, FLUSH_S)
+
+
+def _warn(message: str) -> None:
+    _logger.warning("%s", message)
+
+
+_ALL: weakref.WeakSet[BackgroundLog] = weakref.WeakSet()
+
+
+@atexit.register
+def _flush_all() -> None:
+    for log in list(_ALL):
+        log.flush()
