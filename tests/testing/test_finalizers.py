@@ -1,0 +1,136 @@
+"""Tests what happens when the garbage collector finds a held lock, or closes a generator that holds one."""
+
+import gc
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.eventually import async_eventually, eventually
+
+WARNING = "will expire within 30 s, because its object was garbage-collected"
+
+HOLDERS = {
+    "lock": lambda client: client.lock("import", ttl=30),
+    "reentrant": lambda client: client.lock("import", ttl=30, reentrant=True),
+    "set": lambda client: client.lock_all(["import"], ttl=30),
+    "semaphore": lambda client: client.semaphore("import", slots=2, ttl=30),
+}
+
+
+def warnings_in(caplog):
+    return [message for message in caplog.messages if WARNING in message]
+
+
+@pytest.mark.parametrize("kind", HOLDERS)
+def test_held_lock_without_a_reference_logs_a_warning_before_it_expires(lockd_server, lockd_client, caplog, kind):
+    assert HOLDERS[kind](lockd_client).acquire()
+    gc.collect()
+    lockd_server.advance(11)
+    assert "'import'" in eventually(lambda: warnings_in(caplog))[0]
+    assert lockd_server.holders("import")
+
+
+@pytest.mark.parametrize("kind", HOLDERS)
+async def test_held_asyncio_lock_without_a_reference_logs_a_warning_before_it_expires(lockd_server, caplog, kind):
+    async with lockd_server.async_client() as client:
+        assert await HOLDERS[kind](client).acquire()
+        gc.collect()
+        await lockd_server.advance_async(11)
+        assert "'import'" in (await async_eventually(lambda: warnings_in(caplog)))[0]
+        assert lockd_server.holders("import")
+
+
+def test_lock_whose_session_has_no_reference_logs_a_warning(lockd_server, lockd_client, caplog):
+    assert lockd_client.lock("import", session=lockd_client.open_session(ttl=30)).acquire()
+    gc.collect()
+    lockd_server.advance(11)
+    assert eventually(lambda: warnings_in(caplog))[0].startswith("a session")
+
+
+def test_only_the_first_unreferenced_hold_of_a_renewed_lock_logs_a_warning(lockd_server, lockd_client, caplog):
+    assert lockd_client.lock("never renewed", ttl=30, auto_renew=False).acquire()
+    with lockd_client.lock("released", ttl=30):
+        pass
+    for name in ("import", "import", "last"):
+        assert lockd_client.lock(name, ttl=30).acquire(blocking=False)
+        lockd_server.advance(31)
+    eventually(lambda: "'last'" in caplog.text)
+    assert [message.split("'")[1] for message in warnings_in(caplog)] == ["import", "last"]
+
+
+@contextmanager
+def explicit_release(client):
+    lock = client.lock("export")
+    lock.acquire()
+    try:
+        yield
+    finally:
+        lock.release()
+
+
+@contextmanager
+def session_block(client):
+    with client.open_session() as session:
+        client.lock("export", session=session).acquire()
+        yield
+
+
+@contextmanager
+def nested_blocks(client):
+    lock = client.lock("export", reentrant=True)
+    with lock, lock:
+        yield
+
+
+BLOCKS = {
+    "lock": lambda client: client.lock("export"),
+    "semaphore": lambda client: client.semaphore("export", slots=1),
+    "release": explicit_release,
+    "session": session_block,
+    "reentrant": nested_blocks,
+}
+
+
+def suspended_in(block):
+    """Returns a generator that is suspended inside the block. A collection would call its `close()`."""
+
+    def rows():
+        with block:
+            yield
+
+    generator = rows()
+    next(generator)
+    return generator
+
+
+@pytest.mark.parametrize("kind", BLOCKS)
+def test_generator_that_is_closed_in_the_nodes_thread_releases_its_lock(lockd_server, lockd_client, kind):
+    generator = suspended_in(BLOCKS[kind](lockd_client))
+    assert lockd_server.holders("export")
+    lockd_server._node.call(generator.close)
+    lockd_server.advance(0)
+    eventually(lambda: not lockd_server.holders("export"))
+
+
+@pytest.mark.parametrize("kind", BLOCKS)
+def test_generator_that_is_closed_while_the_client_updates_its_state_releases_its_lock(
+    lockd_server, lockd_client, kind
+):
+    generator = suspended_in(BLOCKS[kind](lockd_client))
+    with lockd_client._transport.locked_engine():
+        generator.close()
+    eventually(lambda: not lockd_server.holders("export"))
+
+
+def test_generator_that_is_closed_in_the_thread_that_reads_responses_releases_its_lock(
+    lockd_server, lockd_client, monkeypatch
+):
+    generator, engine = suspended_in(lockd_client.lock("export")), lockd_client._transport._engine
+    received = engine.received
+    monkeypatch.setattr(engine, "received", lambda *arguments: (generator.close(), received(*arguments)))
+    eventually(lambda: not lockd_client.is_locked("export"))
+
+
+def test_finalizer_in_the_nodes_thread_gets_an_error_from_a_call_that_needs_a_response(lockd_server, lockd_client):
+    with pytest.raises(RuntimeError, match="cannot wait for the response"):
+        lockd_server._node.call(lambda: lockd_client.is_locked("export"))
