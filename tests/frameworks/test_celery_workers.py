@@ -6,6 +6,7 @@ import random
 import signal
 import subprocess
 import sys
+import uuid
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -99,35 +100,57 @@ class Processes:
             process.wait()
 
 
+QUORUM_QUEUES = """
+from kombu import Exchange, Queue
+
+name = app.conf.task_default_queue
+app.conf.task_queues = [
+    Queue(each, Exchange(name, "topic"), each, queue_arguments={"x-queue-type": "quorum"})
+    for each in (name, f"{name}-routed")
+]
+app.conf.broker_transport_options = {"confirm_publish": True}
+"""
+
+
 @pytest.fixture(scope="module")
-def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    if IS_FULL_SIZE:
-        with RabbitMQ(tmp_path_factory.mktemp("rabbitmq")) as rabbitmq:
-            rabbitmq.wait_until_ready()
-            yield rabbitmq.url
-    else:
-        with redis_server() as redis:
-            yield f"redis://127.0.0.1:{redis.port}"
+def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with RabbitMQ(tmp_path_factory.mktemp("rabbitmq")) as server:
+        yield server.url
+
+
+@pytest.fixture(scope="module")
+def redis() -> Iterator[str]:
+    with redis_server() as server:
+        yield f"redis://127.0.0.1:{server.port}"
+
+
+@pytest.fixture
+def broker() -> str:
+    """Provides the kind of broker, which a test can replace with a parameter."""
+    return "rabbitmq" if IS_FULL_SIZE else "redis"
 
 
 @pytest.fixture
 def celery(tmp_path: Path, endpoints: str, broker: str, request: pytest.FixtureRequest) -> Iterator[Processes]:
     ttl = 5  # The locks of a killed worker expire in real time.
     faster = {
-        "redis://localhost": broker,
+        "redis://localhost": request.getfixturevalue("redis" if broker == "redis" else "rabbitmq"),
         "Task, bind=True": f"Task, lock_ttl={ttl}, lock_retry_delay={2 if IS_FULL_SIZE else 0.5}, bind=True",
         "base=UniqueTask": f"base=UniqueTask, lock_ttl={ttl}, lock_retry_delay=0.5",
         '"schedule": 600': '"schedule": 1',
     }
     project = Project(tmp_path, "celery.md", endpoints, {"shop.py": SHOP, "send.py": SENDER}, faster)
-    project.append("tasks.py", f"app.conf.update(lockd_beat_ttl={ttl}, task_default_queue={request.node.name!r})")
+    project.append("tasks.py", f"app.conf.update(lockd_beat_ttl={ttl}, task_default_queue={uuid.uuid4().hex!r})")
     project.append("tasks.py", "app.conf.worker_enable_remote_control = False")
+    if broker == "quorum queues":
+        project.append("tasks.py", QUORUM_QUEUES)
     processes = Processes(project)
     yield processes
     for process in processes.started:
         processes.kill(process)
 
 
+@pytest.mark.parametrize("broker", ["rabbitmq", "quorum queues"] if IS_FULL_SIZE else ["redis"])
 def test_killed_workers_cause_no_overlap_and_lose_no_task_or_lock(celery: Processes, observer: LockdClient) -> None:
     project, seed = celery.project, random.Random(1)
     project.run("send", str(TASKS))
@@ -230,3 +253,68 @@ def test_tasks_that_crash_hang_or_are_revoked_end_and_can_be_queued_again(celery
     assert sorted(project.records("done")) == [["acme", "correction"], ["report", "report"]]
     for holder in observer.list():  # These are the locks of the killed processes.
         observer.unlock(holder.token)
+
+
+POSTPONEMENTS = 8 if IS_FULL_SIZE else 3
+
+ROUTED = """
+from witness import record
+
+@app.task(base=UniqueTask, bind=True, lock_name="shop/held", lock_retry_delay=0.3)
+def routed(self, how):
+    if not self.request.retries:
+        raise self.retry(countdown=1)
+    record("routed", how)
+"""
+
+ROUTED_SENDER = """
+import tasks
+
+name = tasks.name
+with tasks.app.connection_for_write() as connection:
+    tasks.app.amqp.queues[f"{name}-routed"](connection).declare()
+for _ in range(2):
+    tasks.routed.apply_async(["by-queue"], queue=f"{name}-routed")
+tasks.routed.apply_async(["by-key"], exchange=name, routing_key=f"{name}-routed")
+"""
+
+
+@pytest.mark.parametrize("broker", ["quorum queues"])
+def test_task_that_is_postponed_repeatedly_on_quorum_queues_returns_to_its_queue_and_runs_once(
+    celery: Processes, observer: LockdClient
+) -> None:
+    project = celery.project
+    project.append("tasks.py", ROUTED)
+    project.append("tasks.py", "app.select_queues([f'{name}-routed'])")  # Nobody reads the default queue.
+    project.append("route.py", ROUTED_SENDER)
+    with observer.lock("shop/held", ttl=600):
+        worker = celery.worker()
+        eventually(lambda: " ready." in celery.log(worker))  # It has declared the delay queues.
+        project.run("route")
+        eventually(lambda: celery.log(worker).count("retry: Retry in") >= 3 * POSTPONEMENTS, every_s=0.2)
+    eventually(lambda: celery.log(worker).count("succeeded in") == 2 and not list(observer.list()), every_s=0.2)
+    assert sorted(project.records("routed")) == [["by-key"], ["by-queue"]]
+
+
+RESENDER = """
+import redis, tasks
+
+tasks.app.conf.broker_transport_options = {"global_keyprefix": "shop:"}
+client, queue = redis.Redis.from_url(tasks.app.conf.broker_url), f"shop:{tasks.app.conf.task_default_queue}"
+for _ in range(5):
+    tasks.reindex.delay("plain"), tasks.reindex.apply_async(["urgent"], priority=6)
+print(sum(map(client.llen, client.keys(f"{queue}*"))))
+client.delete(*client.keys(f"{queue}*"))
+tasks.render.delay("other")
+for _ in range(5):
+    tasks.reindex.delay("plain"), tasks.reindex.apply_async(["urgent"], priority=6)
+print(sum(map(client.llen, client.keys(f"{queue}*"))))
+"""
+
+
+@pytest.mark.parametrize("broker", ["redis"])
+def test_unique_task_is_resent_on_redis_only_if_its_message_is_gone(celery: Processes, observer: LockdClient) -> None:
+    celery.project.append("resend.py", RESENDER)
+    assert celery.project.run("resend").split() == ["2", "3"]
+    for marker in observer.list():
+        observer.unlock(marker.token)

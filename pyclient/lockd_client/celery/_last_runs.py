@@ -1,10 +1,11 @@
 """Shares among beats when each entry of the schedule was last sent.
 
-Each entry has one run record, whose key is that time on the clock of the beat that sent it.
+Each entry has one run record, whose key is that time on the clock of the beat that sent it. That clock may be wrong, so
+each reader says up to which time it believes a key.
 """
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -28,18 +29,34 @@ class LastRuns:
     def name(self, entry: str) -> str:
         return fitted(f"{self._prefix}{entry}")
 
-    def read(self) -> dict[str, datetime]:
-        """Returns the time of each entry's last run, by the name of its record."""
+    def read(self, now: datetime, limits: Mapping[str, datetime]) -> dict[str, datetime]:
+        """Returns the time of the last run of each entry in `limits` that has a record.
+
+        A time beyond the entry's limit is replaced by one that follows from the record's age on the cluster clock.
+        """
         require_records(self._client)
-        return _latest(self._client.runs(self._prefix))
+        entries, times = {self.name(entry): entry for entry in limits}, dict[str, datetime]()
+        for record, recorded in _runs(self._client.runs(self._prefix)):
+            if (entry := entries.get(record.name)) is None:
+                continue
+            time = recorded
+            if recorded > limits[entry]:
+                _log.warning(
+                    "beat: The last run of %s is recorded in the future, at %s. Check the clocks.", entry, time
+                )
+                time = now - max(KEEP - timedelta(seconds=record.expires_in or 0), timedelta())
+            times[entry] = max(time, times.get(entry, time))
+        return times
 
     def create(self, entry: str, time: datetime) -> None:
         """Records the time from which the first run of an entry is counted."""
         with suppress(AlreadyDone), self._client.run_lock(self.name(entry), _key(time), **self._lock_options):
             pass
 
-    def advance(self, entry: str, previous: datetime, time: datetime, send: Callable[[], object]) -> datetime:
-        """Calls `send()` and records `time`, unless the entry has been sent since `previous`.
+    def advance(
+        self, entry: str, previous: datetime, time: datetime, limit: datetime, send: Callable[[], object]
+    ) -> datetime:
+        """Calls `send()` and records `time`, unless a run of the entry is recorded between `previous` and `limit`.
 
         Returns the time of the last run. If this raises a LockdError, `send()` has not been called.
         """
@@ -52,8 +69,8 @@ class LastRuns:
         is_sent, records = False, []
         try:
             records = list(self._client.runs(name=name))
-            if (latest := _latest(records).get(name, previous)) > previous:
-                return latest
+            if later := [each for _, each in _runs(records) if previous < each <= limit]:
+                return max(later)
             send()
             is_sent = True
             return time
@@ -75,11 +92,9 @@ def _key(time: datetime) -> str:
     return time.astimezone(timezone.utc).isoformat()
 
 
-def _latest(records: Iterable[RunRecord]) -> dict[str, datetime]:
-    times: dict[str, datetime] = {}
+def _runs(records: Iterable[RunRecord]) -> Iterator[tuple[RunRecord, datetime]]:
+    """Yields the records of runs that a beat has sent, each with its time."""
     for record in records:
         if record.succeeded:
             with suppress(ValueError):  # The record is not a beat's.
-                time = datetime.fromisoformat(record.key).astimezone(timezone.utc)
-                times[record.name] = max(time, times.get(record.name, time))
-    return times
+                yield record, datetime.fromisoformat(record.key).astimezone(timezone.utc)

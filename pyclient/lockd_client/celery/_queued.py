@@ -1,13 +1,13 @@
 """Describes a queued message in its marker, so that a later sender can judge whether it will still run.
 
-Nobody is told when a queue is purged, and a message that has left its queue may just as well be waiting in a worker. A
-sender that is in doubt therefore sends a copy with the same IDs. The run record lets only one of the two run.
+Nobody is told when a queue is purged or a broker loses its data. Unless a sender can see the message in its queue, it
+therefore sends a stand-in, which is a copy with the same IDs. The run record lets only one of the two run.
 """
 
+import json
 import math
 import time
-from collections import OrderedDict
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
 
@@ -15,11 +15,13 @@ from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.exceptions import OperationalError
 
 from lockd_client import Holder
+from lockd_client.celery._delivery import MESSAGE_ID, stand_in_expiry
 from lockd_client.celery._markers import TASK_ID
 
-TRUSTED_FOR_S = 120.0
-"""A message is assumed to be in its queue for this long, provided that the queue has not been seen empty."""
-REMEMBERED = 10_000
+SEARCHED = 100
+"""A sender looks for a message among this many of the newest in its queue."""
+UNKNOWN_QUEUE = "?"
+"""This stands for the queue of a message whose route names only an exchange."""
 CLOCK_SKEW_S = 1.0
 """ETAs that are this close count as equal, because they come from the clocks of different senders."""
 
@@ -51,6 +53,15 @@ class QueuedMessage:
         # If it had to last for all of the later one's time, two calls with `expires=60` would never be duplicates.
         return self.expires > max(now, self.eta) and self.expires >= (due + later.expires) / 2
 
+    def is_in_queue(self, connection: Any) -> bool:
+        """Returns whether the broker shows the message, in a form that only a revocation of its ID can stop."""
+        for message in _newest(connection, self.queue, self.task_id):
+            headers = message.get("headers") or {}
+            is_same = headers.get("id") == self.task_id and self.message_id in ("", headers.get(MESSAGE_ID))
+            if is_same and not headers.get("stamped_headers") and stand_in_expiry(headers) >= self.expires:
+                return True
+        return False
+
     def metadata(self) -> dict[str, str]:
         return {key: str(value) for key, value in vars(self).items() if value and value != math.inf}
 
@@ -64,38 +75,21 @@ def timestamp(when: float | str | datetime | None, default: float) -> float:
     return default
 
 
-@dataclass
-class Doubts:
-    """Decides when this process should doubt that a message still exists."""
-
-    seen_empty: dict[str, float] = field(default_factory=dict)
-    """When each queue was last found empty."""
-    copies: OrderedDict[str, tuple[int, float]] = field(default_factory=OrderedDict)
-    """How many copies of each message this process has sent, and when it sent the last one."""
-
-    def may_be_lost(self, producer: Any, message: QueuedMessage, age: float) -> bool:
-        """Returns whether to send the message again. The pause between copies doubles, so that they stay few."""
-        now = time.monotonic()
-        count, sent = self.copies.get(message.message_id, (0, now - age))
-        if not message.queue or now - sent < 2**count - 2:
-            return False
-        if now - sent > TRUSTED_FOR_S * 2**count:
-            return True
-        if _is_empty(producer.connection, message.queue):
-            self.seen_empty[message.queue] = now
-        return self.seen_empty.get(message.queue, -math.inf) >= sent
-
-    def note_copy(self, message: QueuedMessage) -> None:
-        count, _ = self.copies.pop(message.message_id, (0, 0.0))
-        self.copies[message.message_id] = (count + 1, time.monotonic())
-        if len(self.copies) > REMEMBERED:
-            self.copies.popitem(last=False)
-
-
-def _is_empty(connection: Any, queue: str) -> bool:
-    """Returns True unless the broker confirms that the queue has messages."""
+def _newest(connection: Any, queue: str, task_id: str) -> list[dict[str, Any]]:
+    """Returns the newest messages of a queue that may belong to a task. Most brokers cannot show any."""
+    kind = connection.transport.driver_type
+    if kind == "memory":
+        return list(connection.default_channel._queue_for(queue).queue)[-SEARCHED:]
+    if kind != "redis":
+        return []
     try:
         connection.ensure_connection(max_retries=0)
-        return not connection.default_channel.queue_declare(queue=queue, passive=True).message_count
+        channel = connection.default_channel
+        with channel.conn_or_acquire() as client, client.pipeline(transaction=False) as pipeline:
+            is_prefixed = "LRANGE" in getattr(pipeline, "PREFIXED_SIMPLE_COMMANDS", ())
+            for priority in channel.priority_steps:
+                key = channel._q_for_pri(queue, priority)
+                pipeline.lrange(key if is_prefixed else f"{channel.global_keyprefix}{key}", 0, SEARCHED - 1)
+            return [json.loads(each) for found in pipeline.execute() for each in found if task_id.encode() in each]
     except (OperationalError, *connection.connection_errors, *connection.channel_errors):
-        return True
+        return []

@@ -25,6 +25,14 @@ def has_result(task: Any, task_id: str) -> bool:
         return False
 
 
+def may_have_failed(task: Any, task_id: str) -> bool:
+    """Returns True unless the result backend confirms that a call has not failed."""
+    try:
+        return _state(task.backend, task_id) == str(states.FAILURE)
+    except _BackendError:
+        return True
+
+
 def _state(backend: Any, task_id: str) -> str:
     try:
         return str(backend.get_state(task_id))

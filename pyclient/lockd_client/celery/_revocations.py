@@ -1,61 +1,109 @@
-"""Notices revocations as they happen. Celery's own signal comes only when a worker is about to start the task."""
+"""Lets senders know that a task was revoked. Celery tells only the workers, and often not even the result backend.
 
+The process that revokes a task stores a run record. So does each worker, because a revocation can come from a program
+that does not use this package.
+"""
+
+import logging
 import weakref
-from functools import wraps
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial, wraps
 from typing import Any
 
-from celery import signals
-from celery.app.control import Control
 from celery.utils.collections import LimitedSet
 from celery.utils.functional import maybe_list
+from celery.utils.imports import instantiate
+
+from lockd_client import AlreadyDone, LockdError, PermissionDenied, Unsupported
+from lockd_client.celery._names import fitted
+from lockd_client.celery._outages import circuit_breaker
+from lockd_client.celery._versions import require_records
+from lockd_client.celery._waiting import waiting_requests
+from lockd_client.celery.clients import get_client, prefix
 
 REMEMBERED = 10_000
+KEEP_S = 86_400.0
+"""This outlasts the three hours for which a worker remembers a revocation."""
+KEY = "revoked"
 
+_log = logging.getLogger("lockd_client.celery")
 _revoked = LimitedSet(maxlen=REMEMBERED)
-"""The IDs of the latest tasks that this process has revoked."""
-_received: weakref.WeakSet[Any] = weakref.WeakSet()
-"""The requests that this worker should drop as soon as they are revoked."""
+"""The IDs of the latest tasks that this process has revoked, in case that could not be recorded."""
+_watched: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
-def was_revoked_here(task_id: str) -> bool:
-    """Returns whether this process has revoked a task. `revoke()` returns before any worker has heard of it."""
-    return task_id in _revoked
+def is_revoked(app: Any, task_id: str) -> bool:
+    """Returns whether a task is known to have been revoked."""
+    if task_id in _revoked:
+        return True
+    with suppress(Unsupported, PermissionDenied):
+        require_records(client := get_client(app))
+        return client.run_record(_name(app, task_id), KEY) is not None
+    return False
 
 
-def drop_when_revoked(request: Any) -> None:
-    """Makes this worker drop a request when it is revoked, instead of when its countdown ends."""
-    _received.add(request)
+def watch(app: Any) -> None:
+    """Makes one application's `control.revoke()` record its revocations."""
+    if app not in _watched:
+        _watched.add(app)
+        if "control" in vars(app):
+            _wrap(app.control)
+        else:  # Creating it now would freeze settings that may still change.
+            app.control_cls = partial(_create_control, app.control_cls)
 
 
-def _then_remember(revoke: Any) -> Any:
-    @wraps(revoke)
-    def call(self: Any, task_id: Any, *args: Any, **kwargs: Any) -> Any:
-        replies = revoke(self, task_id, *args, **kwargs)
-        for each in maybe_list(task_id) or ():
-            _revoked.add(str(each))
-        return replies
-
-    return call
-
-
-def _extend_commands(**_: object) -> None:
+@cache
+def extend_worker_commands() -> None:
+    """Makes this worker record revocations, and drop revoked requests at once instead of when they are due."""
     from celery.worker.control import Panel  # Only workers need it.
 
     for name in ("revoke", "terminate", "revoke_by_stamped_headers"):
-        Panel.data[name] = _then_drop_revoked(Panel.data[name])
+        Panel.data[name] = _extended(Panel.data[name])
 
 
-def _then_drop_revoked(command: Any) -> Any:
+def _extended(command: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(command)
-    def handle(*args: Any, **kwargs: Any) -> Any:
-        reply = command(*args, **kwargs)
-        for request in list(_received):
-            if request._apply_result is None and not request.time_start:  # It has not been given to the pool.
-                request.revoked()  # If it is revoked, this sends the signal.
+    def handle(state: Any, *args: Any, **kwargs: Any) -> Any:
+        reply = command(state, *args, **kwargs)
+        for request in waiting_requests():
+            request.revoked()  # If it is revoked, this sends the signal.
+        if state.app in _watched:
+            _record(state.app, kwargs.get("task_id"))
         return reply
 
     return handle
 
 
-Control.revoke = _then_remember(Control.revoke)
-signals.worker_init.connect(_extend_commands)
+def _create_control(control_class: Any, app: Any) -> Any:
+    return _wrap(instantiate(control_class, app=app))
+
+
+def _wrap(control: Any) -> Any:
+    @wraps(control.revoke)
+    def revoke(task_id: Any, *args: Any, **kwargs: Any) -> Any:
+        replies = type(control).revoke(control, task_id, *args, **kwargs)
+        _record(control.app, task_id)
+        return replies
+
+    control.revoke = revoke
+    return control
+
+
+def _record(app: Any, task_ids: Any) -> None:
+    ids = [str(each) for each in maybe_list(task_ids) or ()]
+    _revoked.update(ids)
+    try:
+        for name in (_name(app, each) for each in ids):
+            with circuit_breaker(client := get_client(app), name), suppress(AlreadyDone):
+                require_records(client)
+                record = client.run_lock(name, KEY, keep=KEEP_S)
+                if record.acquire(blocking=False):  # Otherwise another process is recording it.
+                    record.release(succeeded=True)
+    except LockdError as error:
+        level = logging.DEBUG if isinstance(error, Unsupported) else logging.WARNING
+        _log.log(level, "Could not record a revocation, so calls may be dropped as duplicates of the task: %s", error)
+
+
+def _name(app: Any, task_id: str) -> str:
+    return fitted(f"{prefix(app)}revoked/{task_id}")

@@ -6,7 +6,7 @@ import threading
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from functools import cached_property, partial
 from typing import Any
 
@@ -35,6 +35,8 @@ POLL_S = 1.0
 """The longest time between two attempts of a standby to become active."""
 STUCK_S = 60.0
 """An active beat gives up its lock if it is stuck for this long, for example on an unreachable broker."""
+MAX_SKEW = timedelta(minutes=5)
+"""A last run that is further in the future than this, or than the entry's interval, comes from a wrong clock."""
 _NO_RECORDS = (Unsupported, LimitReached, PermissionDenied)
 """After these errors, the schedule goes on without run records."""
 
@@ -70,6 +72,7 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
         return {}
 
     def tick(self, *args: Any, **kwargs: Any) -> float:
+        self._follow_clock()
         try:
             self._campaign()
             if self._is_active and not self._has_resumed:
@@ -101,6 +104,13 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
         finally:
             self._resign()
 
+    def _follow_clock(self) -> None:
+        """Moves last runs back from the future, where this host's clock put them before it was corrected."""
+        for entry in self.schedule.values():
+            if _last_run(entry) > _latest_credible(entry):
+                self._set_last_run(entry, maybe_make_aware(entry.default_now()))
+                self._sent.pop(entry.name, None)
+
     def _campaign(self) -> None:
         """Keeps the lock, or tries once to acquire it."""
         if self._is_active:
@@ -126,9 +136,10 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
     def _resume(self) -> None:
         """Continues the schedule from the recorded times, and records those of new entries."""
         try:
-            recorded, new = self._last_runs.read(), []
+            limits = {entry.name: _latest_credible(entry) for entry in self.schedule.values()}
+            recorded, new = self._last_runs.read(maybe_make_aware(self.app.now()), limits), []
             for entry in self.schedule.values():
-                if time := recorded.get(self._last_runs.name(entry.name)):
+                if time := recorded.get(entry.name):
                     self._set_last_run(entry, max(time, self._sent.get(entry.name, time)))
                 else:
                     new.append(entry)
@@ -150,7 +161,7 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
         time = _last_run(next(entry) if successor is entry else successor)
         send = partial(self._send, entry, time, producer)
         try:
-            latest = self._last_runs.advance(entry.name, _last_run(entry), time, send)
+            latest = self._last_runs.advance(entry.name, _last_run(entry), time, _latest_credible(entry), send)
         except _NO_RECORDS as error:
             _log_refusal(error)
             send()
@@ -186,6 +197,12 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
 def _last_run(entry: Any) -> datetime:
     time: datetime = maybe_make_aware(entry.last_run_at)
     return time.astimezone(timezone.utc)
+
+
+def _latest_credible(entry: Any) -> datetime:
+    """Returns the latest time that can be an entry's last run, given that the clocks of beats differ a little."""
+    now: datetime = maybe_make_aware(entry.default_now())
+    return now.astimezone(timezone.utc) + min(getattr(entry.schedule, "run_every", MAX_SKEW), MAX_SKEW)
 
 
 def _log_refusal(error: LockdError) -> None:

@@ -1,37 +1,22 @@
 """Defines the base class of Celery tasks that hold a lock while they run."""
 
 import inspect
-import logging
-import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
-from contextvars import ContextVar
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
-from typing import Any, ClassVar, NamedTuple
+from typing import Any
 
-from celery import Task, signals, states
+from celery import Task, signals
 
 from lockd_client import InvalidArgument, Lock, Slots
 from lockd_client._compat import Self
-from lockd_client.celery._delivery import MESSAGE_ID, Delivery, deliveries, outgoing_headers
+from lockd_client.celery import _calls, _quorum_queues
+from lockd_client.celery._calls import Args, Call, Kwargs
+from lockd_client.celery._delivery import MESSAGE_ID, Delivery, RequestStack, deliveries, outgoing_headers
 from lockd_client.celery._expiry import keeping_results
 from lockd_client.celery._names import REASON_BYTES, fitted
-from lockd_client.celery._overrides import keep_locking
-from lockd_client.celery.clients import TEMPORARY, get_client, prefix
-
-_log = logging.getLogger("lockd_client.celery")
-
-Args = tuple[Any, ...]
-Kwargs = dict[str, Any]
-
-
-class _Running(NamedTuple):
-    task: "LockedTask"
-    lock: Lock
-
-
-_running: ContextVar[_Running | None] = ContextVar("lockd_running_task", default=None)
+from lockd_client.celery.clients import prefix
 
 
 class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
@@ -64,11 +49,11 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
     """For how many seconds lockd remembers that a message has run. With 0, every delivery of a message runs."""
 
     Request: str | type
-    _locks_in: ClassVar[type]
+    request_stack: Any
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        keep_locking(cls, LockedTask)
+        _calls.wrap_overrides(cls)
 
     def __new__(cls, *_args: Any, **_kwargs: Any) -> Self:
         task: Self = super().__new__(cls)
@@ -76,17 +61,33 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         task.track_started = False
         return task
 
+    def __getattribute__(self, name: str) -> Any:
+        # A wrapper on the class would end up inside the one that `autoretry_for` puts on the instance.
+        value = super().__getattribute__(name)
+        call = _calls.pending_call(self) if name == "run" else None
+        return value if call is None else call.locking(value)
+
+    @classmethod
+    def bind(cls, app: Any) -> Any:
+        """Bind the task to an application. Celery calls this."""
+        bound = super().bind(app)
+        if not isinstance(cls.request_stack, RequestStack):
+            cls.request_stack = RequestStack()
+        signals.task_prerun.connect(_before_task)
+        signals.task_postrun.connect(_after_task)
+        return bound
+
     @classmethod
     def annotate(cls) -> None:
         """Apply Celery's setting `task_annotations`, which can replace `__call__()`."""
         super().annotate()
-        keep_locking(cls, LockedTask)
+        _calls.wrap_overrides(cls)
 
     @property
     def lock(self) -> Lock | None:
         """The lock that this task holds, for its `token`, `slots` and `check()`. It is None outside the task's body."""
-        running = _running.get()
-        return running.lock if running is not None and running.task is self else None
+        call = _calls.current_call(self)
+        return None if call is None else call.lock
 
     def get_lock_name(self, args: Args, kwargs: Kwargs) -> str:
         """Return the name of the lock for a call. Override this if a format string is not enough.
@@ -131,7 +132,7 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         return self._publish(args, kwargs, options)
 
     def _publish(self, args: Any, kwargs: Any, options: Kwargs) -> Any:
-        return super().apply_async(args, kwargs, **options)
+        return super().apply_async(args, kwargs, **_quorum_queues.prepare(self.app, options))
 
     # ---- in the worker
 
@@ -141,48 +142,28 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         return super().start_strategy(*args, **kwargs)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        body = super().__call__
-        if self.request.is_eager and body.__func__ is Task.__call__:
-            body = self.run  # Task.__call__() would hide the request, and break retry().
-        return self._call_locked(body, args, kwargs) if self._locks_in is LockedTask else body(*args, **kwargs)
+        inherited = super().__call__
+        is_plain_eager = self.request.is_eager and inherited.__func__ is Task.__call__
 
-    def _call_locked(self, body: Callable[..., Any], args: Args, kwargs: Kwargs) -> Any:
-        request = self.request
-        is_nested = self.lock is not None or request in deliveries  # Then the request is that of the outer call.
-        delivery = None
-        wanted = self._locks_for(args, kwargs)
-        if not (request.called_directly or request.is_eager or is_nested):
-            delivery = deliveries[request] = Delivery(self, request)
-            if self.lock_slots is not None:  # Otherwise a copy that has no run record could take a second slot.
-                wanted.append(fitted(f"{prefix(self.app)}running/{request.id}"))
-        lock = get_client(self.app).lock_all(
-            wanted, self.lock_ttl, wait=0 if delivery else None, reason=self._reason(request.id)
-        )
-        with delivery.postponing() if delivery else nullcontext():
-            lock.__enter__()
-        token = _running.set(_Running(self, lock))
-        try:
-            with _releasing(lock), self._handling(delivery) if delivery else nullcontext():
-                return body(*args, **kwargs)
-        finally:
-            _running.reset(token)
+        def body(*args: Any, **kwargs: Any) -> Any:  # Task.__call__() would hide an eager request, and break retry().
+            return (self.run if is_plain_eager else inherited)(*args, **kwargs)
+
+        if _calls.is_outermost(self, _CALL):
+            with Call(self).opened() as opened:
+                return opened.call_body(body, args, kwargs)
+        call = _calls.pending_call(self)  # It is None if an override, which holds the lock, has started a thread.
+        return body(*args, **kwargs) if call is None else call.call_body(body, args, kwargs)
 
     @contextmanager
-    def _handling(self, delivery: Delivery) -> Iterator[None]:
+    def _handling(self, call: Call, delivery: Delivery) -> Iterator[None]:
         """Surrounds the task's body for a message from the broker, while its lock is held."""
         delivery.start()
         yield
 
     def _finish(self, delivery: Delivery | None, state: str | None) -> None:
-        """Ends a delivery, after Celery has stored the result and queued the tasks that follow."""
+        """Notes the state in which Celery has left a message."""
         if delivery is not None:
-            delivery.finish(state)
-        elif state == states.SUCCESS:
-            _log.warning(
-                "%s[%s] took no lock, because its __call__() returned without calling that of its base class.",
-                self.name,
-                self.request.id,
-            )
+            delivery.state = state
 
     # ---- names
 
@@ -218,31 +199,21 @@ class LockedTask(Task):  # type: ignore[misc]  # Celery has no types.
         return fitted(f"{self.name}[{task_id}]" if task_id else str(self.name), REASON_BYTES)
 
 
+_CALL = LockedTask.__call__
+_calls.needs_no_wrapper(_CALL)
+
+
 def _on_commit(send: Callable[[], object]) -> None:
     from django.db import transaction  # Django is optional.
 
     transaction.on_commit(send)
 
 
-@contextmanager
-def _releasing(lock: Lock) -> Iterator[None]:
-    """Releases a lock after the block. A finished task fails if its lock was lost, but not if lockd is unreachable."""
-    try:
-        yield
-    except BaseException as error:
-        lock.__exit__(type(error), error, error.__traceback__)
-        raise
-    try:
-        lock.release()
-    except TEMPORARY as error:
-        _log.warning("The lock %r will be released in the background: %s", lock, error)
+def _before_task(sender: Any = None, **_: object) -> None:
+    if isinstance(sender, LockedTask):
+        _calls.wrap_overrides(type(sender))  # A method may have been replaced since the task was bound.
 
 
 def _after_task(sender: Any = None, state: str | None = None, **_: object) -> None:
     if isinstance(sender, LockedTask) and not sender.request.is_eager:
-        # If the process exits while Celery stores the result or continues a chain, the state is SUCCESS all the same.
-        is_exiting = isinstance(sys.exc_info()[1], SystemExit | KeyboardInterrupt | MemoryError)
-        sender._finish(deliveries.pop(sender.request, None), None if is_exiting else state)
-
-
-signals.task_postrun.connect(_after_task)
+        sender._finish(deliveries.get(sender.request), state)

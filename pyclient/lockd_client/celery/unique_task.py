@@ -5,7 +5,6 @@ import math
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any
 
@@ -13,29 +12,27 @@ from celery import signals, states, uuid
 from celery.exceptions import TimeLimitExceeded, WorkerLostError
 
 from lockd_client import Holder, Lock, LockLost, LockTimeout, PermissionDenied, Slots, Unsupported
-from lockd_client.celery import _revocations
-from lockd_client.celery._delivery import MESSAGE_ID, Delivery, record_name
+from lockd_client.celery import _revocations, _waiting
+from lockd_client.celery._calls import Args, Call, Kwargs, current_call
+from lockd_client.celery._delivery import MESSAGE_ID, STAND_IN, Delivery, record_name
 from lockd_client.celery._markers import Marker
 from lockd_client.celery._names import digest, exact_digest, fitted, is_changed_by_json
 from lockd_client.celery._outages import circuit_breaker
-from lockd_client.celery._queued import Doubts, QueuedMessage, timestamp
+from lockd_client.celery._queued import UNKNOWN_QUEUE, QueuedMessage, timestamp
 from lockd_client.celery._results import has_result
 from lockd_client.celery._versions import require_records
 from lockd_client.celery.clients import TEMPORARY, get_client, prefix
-from lockd_client.celery.locked_task import Args, Kwargs, LockedTask
+from lockd_client.celery.locked_task import LockedTask
 
 TICKET = "lockd_ticket"
 """The message header that carries the ticket, as a string because brokers limit the size of numbers."""
 TICKET_NAME = "lockd_ticket_name"
 """The message header with the name of the marker. Older senders omit it, and the worker then computes the name."""
 HEAD_START_S = 1.0
-"""A copy of a message that may be lost is due this long after the original."""
+"""A stand-in for a message that may be lost is due this long after the original."""
 _LINK_OPTIONS = ("chain", "chord", "group_id", "link")
 
 _log = logging.getLogger("lockd_client.celery")
-_marker: ContextVar[tuple[str, Lock] | None] = ContextVar("lockd_marker", default=None)
-"""The ID of the running task and its marker."""
-_doubts = Doubts()
 
 
 class UniqueTask(LockedTask):
@@ -51,8 +48,21 @@ class UniqueTask(LockedTask):
     """Whether one more call can be queued as soon as the task has started, so that no later change is missed."""
     queue_ttl: float | timedelta = 3600
     """How many seconds a queued message keeps duplicates out. This limits the effect of a message that is lost."""
+    resend_if_unsure = True
+    """Whether a duplicate call sends a copy of a queued message that may have been lost. Only one of them runs."""
     worker_identity: str | None = None
     """The name of the workers' access token or certificate, if senders use a different one."""
+
+    @classmethod
+    def bind(cls, app: Any) -> Any:
+        """Bind the task to an application, whose `control` then records revocations. Celery calls this."""
+        _revocations.watch(app)
+        signals.task_received.connect(_on_received)
+        signals.task_revoked.connect(_on_revoked)
+        signals.task_failure.connect(_on_failure)
+        signals.task_unknown.connect(_on_discarded)
+        signals.task_rejected.connect(_on_discarded)
+        return super().bind(app)
 
     def get_unique_name(self, args: Args, kwargs: Kwargs) -> str:
         """Return the name that equal calls share. Override this if a format string is not enough.
@@ -165,7 +175,7 @@ class UniqueTask(LockedTask):
         return QueuedMessage(
             task_id=str(options["task_id"]),
             message_id="" if is_linked else options["headers"][MESSAGE_ID],
-            queue=getattr(route.get("queue"), "name", ""),
+            queue=getattr(route.get("queue"), "name", UNKNOWN_QUEUE),
             eta=timestamp(options.get("countdown") or options.get("eta"), 0.0),
             expires=timestamp(options.get("expires"), math.inf),
             is_retry=bool(options.get("retries")),
@@ -185,13 +195,11 @@ class UniqueTask(LockedTask):
         if (
             not earlier.task_id
             or not earlier.covers(message)
-            or _revocations.was_revoked_here(earlier.task_id)
+            or _revocations.is_revoked(self.app, earlier.task_id)
             or has_result(self, earlier.task_id)
         ):
             return None
-        with self.app.producer_or_acquire(options["producer"]) as producer:
-            may_be_lost = _doubts.may_be_lost(producer, earlier, holder.age)
-        if may_be_lost and not self._send_copy(holder, args, kwargs, options):
+        if self._may_be_lost(earlier, options) and not self._send_stand_in(holder, message, args, kwargs, options):
             return None
         if earlier.task_id == self.request.id:
             _log.warning(
@@ -203,19 +211,24 @@ class UniqueTask(LockedTask):
             _log.info("Dropping a call as a duplicate of %s[%s].", self.name, earlier.task_id)
         return self.AsyncResult(earlier.task_id)
 
-    def _send_copy(self, holder: Holder, args: Any, kwargs: Any, options: Kwargs) -> bool:
+    def _may_be_lost(self, message: QueuedMessage, options: Kwargs) -> bool:
+        if not (self.resend_if_unsure and message.queue):  # Without a queue, it is running.
+            return False
+        with self.app.producer_or_acquire(options["producer"]) as producer:
+            return not message.is_in_queue(producer.connection)
+
+    def _send_stand_in(self, holder: Holder, message: QueuedMessage, args: Any, kwargs: Any, options: Kwargs) -> bool:
         """Sends a stand-in for a message that may be lost. Returns False if the call needs a message of its own."""
         earlier = QueuedMessage.of(holder)
-        if not self.record_ttl:
-            return True  # Without run records, both copies would run.
-        try:
-            require_records(client := get_client(self.app))
-            records = list(client.runs(name=record_name(self.app, earlier.task_id)))
-        except (Unsupported, PermissionDenied):
-            return True
-        if not earlier.message_id or any(each.succeeded and each.key == earlier.message_id for each in records):
+        if not earlier.message_id:
             return False
+        with suppress(Unsupported, PermissionDenied):
+            require_records(client := get_client(self.app))
+            record = client.run_record(record_name(self.app, earlier.task_id), earlier.message_id)
+            if record is not None and record.succeeded:
+                return False
         headers = {MESSAGE_ID: earlier.message_id, TICKET: str(holder.token), TICKET_NAME: holder.name}
+        headers[STAND_IN] = str(message.expires + HEAD_START_S)
         changes = {
             "task_id": earlier.task_id,
             "headers": options["headers"] | headers,
@@ -224,36 +237,36 @@ class UniqueTask(LockedTask):
             "expires": None,  # A copy that expired would revoke the original too.
         }
         self._publish(args, kwargs, options | changes)
-        _doubts.note_copy(earlier)
         return True
 
     # ---- in the worker
 
+    def start_strategy(self, *args: Any, **kwargs: Any) -> Any:
+        """Prepare a worker to receive the task's messages. Celery calls this."""
+        _revocations.extend_worker_commands()
+        return _waiting.dropping_stand_ins(self, super().start_strategy(*args, **kwargs))
+
     @contextmanager
-    def _handling(self, delivery: Delivery) -> Iterator[None]:
-        task_id = self.request.id
-        (marker, ticket), labels, held = self._ticket_of(self.request), self._labels(QueuedMessage(str(task_id))), None
+    def _handling(self, call: Call, delivery: Delivery) -> Iterator[None]:
+        (marker, ticket), labels = self._ticket_of(self.request), self._labels(QueuedMessage(str(self.request.id)))
         # Running while lockd is unreachable would leave the ticket held, and later calls would be dropped.
         with marker.logging_errors("take over"), delivery.postponing():
-            held = marker.take_over(ticket, labels)
-        token = _marker.set(None if held is None else (task_id, held))
+            call.marker = marker.take_over(ticket, labels)
         try:
-            delivery.start()
-            if held is not None and self.queue_while_running:
-                marker.release(held)
-            elif held is None and not self.queue_while_running:
+            delivery.start(has_ticket=call.marker is not None)
+            if call.marker is not None and self.queue_while_running:
+                marker.release(call.marker)
+            elif call.marker is None and not self.queue_while_running:
                 with marker.logging_errors("acquire"), suppress(LockTimeout):
-                    held = marker.acquire(labels)
-                    _marker.set((task_id, held))
+                    call.marker = marker.acquire(labels)
             yield
         finally:
-            _marker.reset(token)
-            if held is not None:
-                marker.release(held)
+            if call.marker is not None:
+                marker.release(call.marker)
 
     def _held_marker(self) -> Lock | None:
-        running = _marker.get()
-        return running[1] if running is not None and running[0] == self.request.id and running[1].owned else None
+        call = current_call(self)
+        return call.marker if call is not None and call.marker is not None and call.marker.owned else None
 
     def _finish(self, delivery: Delivery | None, state: str | None) -> None:
         """Also frees the marker of a message that ended before its body, for example in `before_start()`."""
@@ -274,8 +287,7 @@ def _is_in_workflow(options: Kwargs) -> bool:
 
 
 def _on_received(request: Any, **_: object) -> None:
-    if isinstance(request.task, UniqueTask):
-        _revocations.drop_when_revoked(request)
+    _waiting.note_received(request)
 
 
 def _on_revoked(sender: Any = None, request: Any = None, **_: object) -> None:
@@ -295,10 +307,3 @@ def _on_discarded(sender: Any, message: Any, **_: object) -> None:
     headers = message.headers or {}
     if TICKET_NAME in headers:
         Marker(get_client(sender.app), headers[TICKET_NAME]).free(headers.get("id", ""))
-
-
-signals.task_received.connect(_on_received)
-signals.task_revoked.connect(_on_revoked)
-signals.task_failure.connect(_on_failure)
-signals.task_unknown.connect(_on_discarded)
-signals.task_rejected.connect(_on_discarded)

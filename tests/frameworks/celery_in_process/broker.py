@@ -1,6 +1,7 @@
 """Runs Celery tasks in this process, by passing messages from an in-memory broker to Celery's own tracer."""
 
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -38,6 +39,11 @@ class Broker:
         request = Request(message, app=self.app)
         request.execute()
         return self.app.AsyncResult(request.id)
+
+    def deliver_in_thread(self, message: Any) -> Any:
+        """Runs a message as another worker does, which lets a running task call this."""
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(self.deliver, message).result()
 
     def deliver_all(self) -> list[str]:
         return [self.deliver(message).state for message in self.take()]

@@ -12,6 +12,8 @@ from lockd_client import LimitReached, Unsupported
 from lockd_client.celery import SingleScheduler, UniqueTask
 from tests.frameworks.celery_in_process.broker import break_publishing, make_unreachable, refuse_records
 
+MONTH = 30 * 24 * 60  # in minutes
+
 
 class Beats:
     """Starts schedulers, each with a new schedule file, on a clock that the test moves."""
@@ -76,6 +78,23 @@ def test_standby_celery_beat_sends_a_task_that_fell_due_while_the_active_one_was
     server.lose(one._lock)
     server.expire(one._lock.names[0][0])
     assert beats.sent(61, two, one) == [1, 0]
+
+
+@pytest.mark.parametrize("ahead", [180, MONTH])
+def test_celery_beat_keeps_its_schedule_after_a_beat_whose_clock_was_ahead(beats, server, other, ahead):
+    wrong = beats.start(ahead)
+    assert (beats.sent(ahead, wrong), beats.sent(ahead + 60, wrong)) == ([0], [1])
+    beats.stop(wrong)
+    server.advance(39.5 * 60)
+    sound = beats.start(100)
+    assert [beats.sent(minute, sound) for minute in (100, 119, 121, 122, 182)] == [[0], [0], [1], [0], [1]]
+    assert len(list(other.runs(f"{sound.app.conf.lockd_prefix}beat/"))) == 1
+
+
+def test_celery_beat_goes_on_after_its_own_clock_is_set_back(beats):
+    beat = beats.start(MONTH)
+    assert (beats.sent(MONTH, beat), beats.sent(MONTH + 60, beat)) == ([0], [1])
+    assert [beats.sent(minute, beat) for minute in (60, 119, 120, 180)] == [[0], [0], [1], [1]]
 
 
 def test_restarting_celery_beat_without_its_schedule_file_does_not_delay_a_task(beats, runs):

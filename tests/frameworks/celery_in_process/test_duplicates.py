@@ -1,15 +1,19 @@
 """Tests that a call is dropped only as the duplicate of a call to the same task that can still run."""
 
 import logging
+import subprocess
+import sys
 import threading
 from datetime import UTC, datetime, timedelta
+from unittest.mock import MagicMock
 
 import pytest
 from celery import signals
 from celery.exceptions import Ignore, Reject
+from celery.worker.control import Panel
 
 from lockd_client import LockdClient, Unavailable, Unsupported
-from lockd_client.celery import UniqueTask
+from lockd_client.celery import UniqueTask, _revocations
 from tests.frameworks.celery_in_process.broker import refuse_records
 from tests.support.eventually import eventually
 
@@ -76,27 +80,135 @@ def test_unique_task_can_be_queued_again_after_a_celery_queue_purge(broker, job,
     assert all(result.successful() for result in results)
 
 
-def test_lost_unique_task_message_is_resent_even_if_its_queue_is_never_empty(broker, job, runs, server):
-    job.delay("lost")
-    broker.take()
+def test_lost_unique_task_message_is_resent_at_once_although_other_messages_have_refilled_its_queue(broker, job, runs):
+    for _ in range(3):
+        job.delay("lost")
+        assert len(broker.take()) == 1
     job.delay("other")
-    server.advance(121)
     job.delay("lost")
     broker.deliver_all()
     assert runs == ["other", "lost"]
 
 
-def test_unique_task_waiting_in_a_worker_is_resent_only_a_few_times_and_runs_once(broker, job, runs):
+def test_lost_unique_task_message_is_resent_if_its_route_names_no_queue(broker, job, monkeypatch):
+    broker.app.conf.task_routes = {"job": {"exchange": "shop", "exchange_type": "topic", "routing_key": "a"}}
+    sent = []
+    monkeypatch.setattr(broker.app.amqp, "send_task_message", lambda _, __, message, **___: sent.append(message))
+    first = job.delay()
+    assert (job.delay().id, len(sent)) == (first.id, 2)
+    job._marker_for((), {}).free(first.id)
+
+
+@pytest.mark.parametrize("records", ["kept", "turned off", "unsupported"])
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_unique_task_runs_once_however_many_stand_ins_were_sent(broker, job, runs, monkeypatch, records, is_lost):
+    if records == "unsupported":
+        refuse_records(monkeypatch, Unsupported)
+    job.record_ttl = 0 if records == "turned off" else 600
     first = job.apply_async(countdown=600)
     messages = broker.take()
-    for _ in range(20):
+    for _ in range(5):
         assert job.apply_async(countdown=600).id == first.id
         messages += broker.take()
-    assert 1 < len(messages) < 10
+    assert len(messages) == 6
     assert min(message.headers["eta"] for message in messages) == messages[0].headers["eta"]
-    for message in reversed(messages):
+    for message in messages[is_lost:]:
         broker.deliver(message)
+    assert (runs, first.state) == ([None], "SUCCESS")
+
+
+def test_unique_task_sends_no_stand_in_if_resend_if_unsure_is_off(broker):
+    job = broker.task(UniqueTask, resend_if_unsure=False)(lambda self: None)
+    first = job.delay()
+    (message,) = broker.take()
+    assert (job.delay().id, broker.take()) == (first.id, [])
+    broker.deliver(message)
+
+
+def test_stand_in_that_arrives_while_its_task_runs_is_dropped_instead_of_postponed(broker):
+    job = broker.task(UniqueTask)(lambda self: broker.deliver_in_thread(stand_in).state)
+    first = job.delay()
+    (message,) = broker.take()
+    job.delay()
+    (stand_in,) = broker.take()
+    broker.deliver(message)
+    assert (first.result, broker.take()) == ("PENDING", [])
+
+
+def test_stand_in_does_not_run_after_its_call_has_expired_and_covers_no_later_call(broker, job, runs):
+    job.delay()
+    broker.take()
+    job.apply_async(expires=600)
+    job.delay()
+    expiring, lasting = broker.take()
+    expiring.headers["lockd_stand_in"] = "1.0"
+    broker.deliver(expiring)
+    assert runs == []
+    broker.deliver(lasting)
     assert runs == [None]
+
+
+def test_worker_drops_stand_ins_for_a_waiting_message_until_it_reconnects(broker, job):
+    job.apply_async(countdown=600)
+    (message,) = broker.take()
+    job.apply_async(countdown=600)
+    (stand_in,) = broker.take()
+    consumer, acknowledge = MagicMock(), MagicMock()
+    receive = job.start_strategy(broker.app, consumer)
+    for each in (message, stand_in, stand_in):
+        receive(each, None, acknowledge, MagicMock(), [])
+    assert (consumer.timer.call_at.call_count, acknowledge.call_count) == (1, 2)
+    job.start_strategy(broker.app, consumer)(stand_in, None, acknowledge, MagicMock(), [])
+    assert (consumer.timer.call_at.call_count, acknowledge.call_count) == (2, 2)
+    broker.deliver(message)
+
+
+@pytest.mark.parametrize("witness", ["revoking process", "worker"])
+def test_unique_task_that_another_process_revoked_can_be_queued_again(broker, job, runs, monkeypatch, witness):
+    first = job.delay()
+    if witness == "worker":
+        job.start_strategy(broker.app, MagicMock())
+        with monkeypatch.context() as patch:
+            patch.setattr(job.backend, "store_result", MagicMock())
+            Panel.data["revoke"](MagicMock(app=broker.app), task_id=first.id)
+    else:
+        broker.app.control.revoke(first.id)
+    _revocations._revoked.clear()
+    assert job.delay().id != first.id
+    broker.deliver(broker.take()[-1])
+    assert runs == [None]
+
+
+def test_unique_task_with_stamps_is_resent_because_they_may_have_been_revoked(broker, job):
+    job.apply_async(stamped_headers=["batch"], batch="7")
+    job.delay()
+    job.delay()
+    assert broker.deliver_all() == ["SUCCESS"] * 2
+
+
+def test_import_changes_nothing_in_celery_and_a_unique_task_affects_only_its_application():
+    program = """
+from celery import Celery, signals
+from celery.app.control import Control
+from celery.worker.control import Panel
+
+def state():
+    receivers = [list(each.receivers) for each in vars(signals).values() if isinstance(each, signals.Signal)]
+    return dict(vars(Control)), dict(Panel.data), receivers
+
+before = state()
+from lockd_client.celery import UniqueTask
+assert state() == before
+early, late, unrelated = apps = [Celery(broker="memory://", fixups=[]) for _ in range(3)]
+early.control
+for app in (early, late):
+    app.task(base=UniqueTask, shared=False, lazy=False)(state)
+late.conf.control_exchange = "changed"
+assert ["revoke" in vars(app.control) for app in apps] == [True, True, False]
+assert (late.control.mailbox.namespace, state()[:2]) == ("changed", before[:2])
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
 
 
 def test_unique_task_is_not_deduplicated_against_a_prefetched_message_with_a_callback(broker, job, runs):
@@ -107,14 +219,6 @@ def test_unique_task_is_not_deduplicated_against_a_prefetched_message_with_a_cal
     broker.deliver(message)
     broker.deliver_all()
     assert runs == [None, None, "callback"]
-
-
-def test_unique_task_is_not_resent_if_the_cluster_does_not_support_run_records(broker, job, monkeypatch):
-    refuse_records(monkeypatch, Unsupported)
-    first = job.delay()
-    (message,) = broker.take()
-    assert (job.delay().id, broker.take()) == (first.id, [])
-    broker.deliver(message)
 
 
 def test_unique_task_retried_with_new_arguments_is_deduplicated_by_the_new_arguments(broker):

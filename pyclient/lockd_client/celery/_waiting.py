@@ -1,0 +1,49 @@
+"""Tracks the requests of unique tasks that wait in a worker's main process, for their ETA or for a free process."""
+
+import logging
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from lockd_client.celery._delivery import MESSAGE_ID, STAND_IN, stand_in_expiry
+
+_log = logging.getLogger("lockd_client.celery")
+_requests: "weakref.WeakKeyDictionary[Any, weakref.WeakValueDictionary[str, Any]]" = weakref.WeakKeyDictionary()
+"""For each task, the latest request with each task ID that has arrived over the present connection to the broker."""
+
+
+def note_received(request: Any) -> None:
+    """Remembers a request for as long as the worker keeps it."""
+    if request.task in _requests:
+        _requests[request.task][request.id] = request
+
+
+def waiting_requests() -> list[Any]:
+    """Returns the requests that have not been given to the pool."""
+    return [each for requests in list(_requests.values()) for each in list(requests.values()) if _is_waiting(each)]
+
+
+def dropping_stand_ins(task: Any, handle: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns a message handler that drops a stand-in if the worker already has the message that it stands in for."""
+    requests = _requests[task] = weakref.WeakValueDictionary()
+
+    def handler(message: Any, body: Any, ack: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        headers = message.headers or {}
+        if STAND_IN in headers and _covers(requests.get(headers["id"]), message):
+            return ack(_log, task.app.pool.connection.connection_errors)
+        return handle(message, body, ack, *args, **kwargs)
+
+    return handler
+
+
+def _covers(request: Any, message: Any) -> bool:
+    if request is None or not _is_waiting(request) or (message.delivery_info or {}).get("redelivered"):
+        return False
+    headers = request.request_dict
+    is_same = headers.get(MESSAGE_ID) == message.headers.get(MESSAGE_ID)
+    may_be_revoked = headers.get("stamped_headers")  # Celery checks stamps only when the task is about to start.
+    return is_same and not may_be_revoked and stand_in_expiry(headers) >= stand_in_expiry(message.headers)
+
+
+def _is_waiting(request: Any) -> bool:
+    return request._apply_result is None and not request.time_start and not request.acknowledged
