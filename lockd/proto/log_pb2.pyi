@@ -172,6 +172,18 @@ class Once(_message.Message):
     period_ms: int
     def __init__(self, key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ...) -> None: ...
 
+class Schedule(_message.Message):
+    __slots__ = ("text", "due_in_ms", "due_unix_ms", "allowance_ms")
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    DUE_IN_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
+    text: str
+    due_in_ms: int
+    due_unix_ms: int
+    allowance_ms: int
+    def __init__(self, text: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ...) -> None: ...
+
 class Label(_message.Message):
     __slots__ = ("key", "value")
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -261,7 +273,7 @@ class Command(_message.Message):
     def __init__(self, acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., withdraw: _Optional[_Union[Withdraw, _Mapping]] = ..., renew: _Optional[_Union[Renew, _Mapping]] = ..., open_session: _Optional[_Union[OpenSession, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close_session: _Optional[_Union[CloseSession, _Mapping]] = ..., open_node: _Optional[_Union[OpenNode, _Mapping]] = ..., is_locked: _Optional[_Union[IsLocked, _Mapping]] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., list_holds: _Optional[_Union[ListHolds, _Mapping]] = ..., check_token: _Optional[_Union[CheckToken, _Mapping]] = ..., register: _Optional[_Union[Register, _Mapping]] = ..., unregister: _Optional[_Union[Unregister, _Mapping]] = ..., list_registered: _Optional[_Union[ListRegistered, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., create_credential: _Optional[_Union[CreateCredential, _Mapping]] = ..., revoke_credential: _Optional[_Union[RevokeCredential, _Mapping]] = ..., list_credentials: _Optional[_Union[ListCredentials, _Mapping]] = ..., deny: _Optional[_Union[Deny, _Mapping]] = ..., change_member: _Optional[_Union[ChangeMember, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., list_quotas: _Optional[_Union[ListQuotas, _Mapping]] = ..., convert: _Optional[_Union[Convert, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., set_size: _Optional[_Union[SetSize, _Mapping]] = ..., list_sizes: _Optional[_Union[ListSizes, _Mapping]] = ..., list_runs: _Optional[_Union[ListRuns, _Mapping]] = ..., list_jobs: _Optional[_Union[ListPeriodicJobs, _Mapping]] = ..., forget_run: _Optional[_Union[ForgetRun, _Mapping]] = ...) -> None: ...
 
 class Acquire(_message.Message):
-    __slots__ = ("call", "request", "wants", "attempt", "session", "agent", "ttl_ms", "wait_ms", "lock_delay_ms", "reentrant", "owner", "reason", "metadata", "by_name", "slots", "in_use", "global_agent", "once")
+    __slots__ = ("call", "request", "wants", "attempt", "session", "agent", "ttl_ms", "wait_ms", "lock_delay_ms", "reentrant", "owner", "reason", "metadata", "by_name", "slots", "in_use", "global_agent", "once", "schedule")
     CALL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -280,6 +292,7 @@ class Acquire(_message.Message):
     IN_USE_FIELD_NUMBER: _ClassVar[int]
     GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     call: Call
     request: Request
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -298,10 +311,11 @@ class Acquire(_message.Message):
     in_use: bool
     global_agent: bool
     once: Once
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: bool = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ...) -> None: ...
+    schedule: Schedule
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: bool = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
 
 class Release(_message.Message):
-    __slots__ = ("call", "request", "token", "name", "session", "agent", "by_name", "force", "reason", "owner", "credential", "succeeded", "stop_ms")
+    __slots__ = ("call", "request", "token", "name", "session", "agent", "by_name", "force", "reason", "owner", "credential", "succeeded", "stop_ms", "unused")
     CALL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -315,6 +329,7 @@ class Release(_message.Message):
     CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     STOP_MS_FIELD_NUMBER: _ClassVar[int]
+    UNUSED_FIELD_NUMBER: _ClassVar[int]
     call: Call
     request: Request
     token: int
@@ -328,7 +343,8 @@ class Release(_message.Message):
     credential: str
     succeeded: bool
     stop_ms: int
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., by_name: bool = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ...) -> None: ...
+    unused: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., by_name: bool = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ...) -> None: ...
 
 class Cancel(_message.Message):
     __slots__ = ("call", "key")
@@ -349,16 +365,18 @@ class Withdraw(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., ended: _Optional[_Union[Call, _Mapping]] = ...) -> None: ...
 
 class Renew(_message.Message):
-    __slots__ = ("call", "token", "ttl_ms", "caller")
+    __slots__ = ("call", "token", "ttl_ms", "caller", "finished")
     CALL_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CALLER_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_FIELD_NUMBER: _ClassVar[int]
     call: Call
     token: int
     ttl_ms: int
     caller: str
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., caller: _Optional[str] = ...) -> None: ...
+    finished: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., caller: _Optional[str] = ..., finished: bool = ...) -> None: ...
 
 class OpenSession(_message.Message):
     __slots__ = ("call", "request", "ttl_ms", "owner")
@@ -695,18 +713,24 @@ class ListPeriodicJobs(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class ForgetRun(_message.Message):
-    __slots__ = ("call", "request", "name", "key", "by_admin")
+    __slots__ = ("call", "request", "name", "key", "by_admin", "is_prefix", "after", "after_token")
     CALL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     BY_ADMIN_FIELD_NUMBER: _ClassVar[int]
+    IS_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    AFTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     call: Call
     request: Request
     name: str
     key: str
     by_admin: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., by_admin: bool = ...) -> None: ...
+    is_prefix: bool
+    after: str
+    after_token: int
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., by_admin: bool = ..., is_prefix: bool = ..., after: _Optional[str] = ..., after_token: _Optional[int] = ...) -> None: ...
 
 class Founder(_message.Message):
     __slots__ = ("node", "disk")
@@ -775,7 +799,7 @@ class Lease(_message.Message):
     def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., is_session: bool = ..., caller: _Optional[str] = ..., owner: _Optional[str] = ..., ending: bool = ..., closed: bool = ..., closer: _Optional[_Union[Call, _Mapping]] = ..., taken: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Hold(_message.Message):
-    __slots__ = ("token", "key", "wants", "lease", "session", "agent", "owner", "reason", "metadata", "acquired_ms", "lock_delay_ms", "call", "count", "by_name", "slots", "replaces", "heir", "asked", "in_use", "global_agent", "once", "run_attempt", "stop")
+    __slots__ = ("token", "key", "wants", "lease", "session", "agent", "owner", "reason", "metadata", "acquired_ms", "lock_delay_ms", "call", "count", "by_name", "slots", "replaces", "heir", "asked", "in_use", "global_agent", "once", "run_attempt", "stop", "undo", "is_finished")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -799,6 +823,8 @@ class Hold(_message.Message):
     ONCE_FIELD_NUMBER: _ClassVar[int]
     RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
+    UNDO_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
     token: int
     key: Key
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -822,10 +848,12 @@ class Hold(_message.Message):
     once: Once
     run_attempt: int
     stop: Stop
-    def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ...) -> None: ...
+    undo: Undo
+    is_finished: bool
+    def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ..., undo: _Optional[_Union[Undo, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search", "once")
+    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search", "once", "schedule")
     ARRIVAL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -848,6 +876,7 @@ class Waiter(_message.Message):
     GATE_FIELD_NUMBER: _ClassVar[int]
     NEEDS_SEARCH_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     arrival: int
     key: Key
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -870,7 +899,8 @@ class Waiter(_message.Message):
     gate: Gate
     needs_search: bool
     once: Once
-    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ...) -> None: ...
+    schedule: Schedule
+    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
 
 class Gate(_message.Message):
     __slots__ = ("kind", "name", "mode")
@@ -989,7 +1019,7 @@ class Size(_message.Message):
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms")
+    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -1003,6 +1033,7 @@ class Run(_message.Message):
     KEEP_MS_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     attempts: int
@@ -1016,19 +1047,44 @@ class Run(_message.Message):
     keep_ms: int
     period_ms: int
     until_ms: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: bool = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ...) -> None: ...
+    schedule: str
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: bool = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("last", "success", "since_unix_ms", "until_ms")
+    __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying")
     LAST_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    IS_RETRYING_FIELD_NUMBER: _ClassVar[int]
     last: Run
     success: Run
     since_unix_ms: int
     until_ms: int
-    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ...) -> None: ...
+    next: Due
+    expected: Due
+    is_retrying: bool
+    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: bool = ...) -> None: ...
+
+class Due(_message.Message):
+    __slots__ = ("clock_ms", "unix_ms", "allowance_ms")
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
+    clock_ms: int
+    unix_ms: int
+    allowance_ms: int
+    def __init__(self, clock_ms: _Optional[int] = ..., unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ...) -> None: ...
+
+class Undo(_message.Message):
+    __slots__ = ("run", "job")
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    run: Run
+    job: Job
+    def __init__(self, run: _Optional[_Union[Run, _Mapping]] = ..., job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
 
 class Past(_message.Message):
     __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at", "slots", "replaces", "replaced_by", "asked", "run_key", "run_attempt", "succeeded")

@@ -20,6 +20,7 @@ class RunRecord:
         ended: The Unix time at which it ended, or None while it is running.
         expires_in: The seconds until the record expires, or None while the work is running.
         every: The period of a periodic job in seconds, or 0.
+        schedule: The cron expression of a periodic job that has one. Otherwise it is empty.
     """
 
     name: str
@@ -34,19 +35,23 @@ class RunRecord:
     ended: float | None
     expires_in: float | None
     every: float
+    schedule: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeriodicJob:
-    """A lock that is used with `every`. It stays listed for at least 30 days after its last attempt.
+    """A lock that is used with `every` or `cron`. It stays listed for at least 30 days after its last attempt.
 
     Attributes:
         name: The name of the lock.
-        every: Its period in seconds.
+        every: Its period in seconds, or 0 if it has a `schedule`.
         last_attempt: The run that was attempted most recently.
         last_success: The run that succeeded most recently, or None.
-        overdue_at: The Unix time at which the job becomes overdue.
-        overdue: Whether that time has passed.
+        overdue_at: The Unix time at which the job becomes overdue, unless it succeeds before.
+        overdue: Whether that time has passed. The cluster measures this without a wall clock.
+        schedule: Its cron expression, followed by the time zone if one was given. It is empty with `every`.
+        due_at: The Unix time at which the run after the last attempt is due, or None if the node is too old to say.
+        failed: Whether the last attempt that has ended failed. It stays true while the next one runs.
     """
 
     name: str
@@ -55,3 +60,6 @@ class PeriodicJob:
     last_success: RunRecord | None
     overdue_at: float
     overdue: bool
+    schedule: str = ""
+    due_at: float | None = None
+    failed: bool = False

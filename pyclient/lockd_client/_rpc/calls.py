@@ -5,6 +5,7 @@ import math
 import os
 import socket
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
@@ -18,7 +19,7 @@ from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds
 from lockd_client._rpc.methods import Method
-from lockd_client.errors import InvalidArgument
+from lockd_client.errors import InvalidArgument, LockdError
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from lockd_client.values import (
     Holder,
@@ -35,6 +36,7 @@ from lockd_client.values import (
 PAGE = 1000
 """The page size for listings, which is the lowest limit that a node can be configured with."""
 STOP_WITHIN_MAX_S = 86_400
+LEAVE_TIMEOUT_S = 2.0
 
 T = TypeVar("T")
 
@@ -162,6 +164,22 @@ def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAns
 def renew(token: int, ttl: float | timedelta, timeout: float | None = None) -> Call[RenewAnswer]:
     message = build(lockd_pb2.RenewRequest, token=token, ttl_ms=milliseconds(seconds(ttl, "ttl")))
     return Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=timeout)
+
+
+def give_back(token: int) -> Call[UnlockAnswer]:
+    """Returns the release of a grant that never reached its caller, which does not count as an attempt at a run."""
+    message = lockd_pb2.UnlockRequest(token=token, unused=True)
+    return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True)
+
+
+def leave_to_expire(token: int) -> Flow[None]:
+    """Tells the cluster that a holder has finished, so that the end of its lease counts as a release.
+
+    Only statistics depend on this, so errors are ignored. Older nodes refuse the call, because it has no TTL.
+    """
+    message = lockd_pb2.RenewRequest(token=token, finished=True)
+    with suppress(LockdError):
+        yield Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=LEAVE_TIMEOUT_S)
 
 
 def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Opened]:

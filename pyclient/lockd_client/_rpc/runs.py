@@ -27,6 +27,7 @@ def record_of(message: lockd_pb2.Run, clock_ms: int) -> RunRecord:
         ended=None if message.held else message.ended_unix_ms / 1000,
         expires_in=None if message.held else max(0, message.expires_ms - clock_ms) / 1000,
         every=message.period_ms / 1000,
+        schedule=message.schedule,
     )
 
 
@@ -83,11 +84,15 @@ def _forget(message: lockd_pb2.ForgetRunRequest) -> Flow[bool]:
 
 
 def _job_of(message: lockd_pb2.PeriodicJob, clock_ms: int) -> PeriodicJob:
+    last = message.last_attempt
     return PeriodicJob(
         name=message.name,
         every=message.period_ms / 1000,
-        last_attempt=record_of(message.last_attempt, clock_ms),
+        last_attempt=record_of(last, clock_ms),
         last_success=record_of(message.last_success, clock_ms) if message.HasField("last_success") else None,
         overdue_at=message.overdue_unix_ms / 1000,
         overdue=message.overdue,
+        schedule=message.schedule,
+        due_at=message.due_unix_ms / 1000 or None,
+        failed=message.failed or not (last.succeeded or last.held),  # Older nodes do not set the field.
     )

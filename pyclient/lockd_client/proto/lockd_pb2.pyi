@@ -348,7 +348,7 @@ class CycleLink(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class LockRequest(_message.Message):
-    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms")
+    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms", "schedule", "due_in_ms", "due_unix_ms", "allowance_ms")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -378,6 +378,10 @@ class LockRequest(_message.Message):
     KEEP_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    DUE_IN_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     ttl_ms: int
     owner: str
@@ -400,7 +404,11 @@ class LockRequest(_message.Message):
     keep_ms: int
     max_attempts: int
     period_ms: int
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ...) -> None: ...
+    schedule: str
+    due_in_ms: int
+    due_unix_ms: int
+    allowance_ms: int
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ...) -> None: ...
 
 class LockResponse(_message.Message):
     __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted", "run")
@@ -554,7 +562,7 @@ class SemaphoreSize(_message.Message):
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., held: _Optional[int] = ..., waiters: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms")
+    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
@@ -568,6 +576,7 @@ class Run(_message.Message):
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_MS_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     succeeded: bool
@@ -581,7 +590,8 @@ class Run(_message.Message):
     expires_ms: int
     keep_ms: int
     period_ms: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: bool = ..., held: bool = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ...) -> None: ...
+    schedule: str
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: bool = ..., held: bool = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ...) -> None: ...
 
 class ListRunsRequest(_message.Message):
     __slots__ = ("prefix", "name", "key", "after", "limit")
@@ -608,20 +618,26 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class PeriodicJob(_message.Message):
-    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue")
+    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     LAST_SUCCESS_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
     name: str
     period_ms: int
     last_attempt: Run
     last_success: Run
     overdue_unix_ms: int
     overdue: bool
-    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: bool = ...) -> None: ...
+    schedule: str
+    due_unix_ms: int
+    failed: bool
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: bool = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: bool = ...) -> None: ...
 
 class ListPeriodicJobsRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit")
@@ -644,29 +660,39 @@ class ListPeriodicJobsResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[PeriodicJob, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class ForgetRunRequest(_message.Message):
-    __slots__ = ("name", "key", "job", "request")
+    __slots__ = ("name", "key", "job", "request", "prefix", "after")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     JOB_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     job: bool
     request: RequestId
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: bool = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    prefix: str
+    after: str
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: bool = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
 
 class ForgetRunResponse(_message.Message):
-    __slots__ = ("forgotten", "run", "clock_ms")
+    __slots__ = ("forgotten", "run", "clock_ms", "count", "kept", "next")
     FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
     forgotten: bool
     run: Run
     clock_ms: int
-    def __init__(self, forgotten: bool = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    count: int
+    kept: int
+    next: str
+    def __init__(self, forgotten: bool = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., kept: _Optional[int] = ..., next: _Optional[str] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
-    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms")
+    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -677,6 +703,7 @@ class UnlockRequest(_message.Message):
     OWNER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     STOP_MS_FIELD_NUMBER: _ClassVar[int]
+    UNUSED_FIELD_NUMBER: _ClassVar[int]
     token: int
     name: str
     request: RequestId
@@ -687,7 +714,8 @@ class UnlockRequest(_message.Message):
     owner: str
     succeeded: bool
     stop_ms: int
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ...) -> None: ...
+    unused: bool
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ...) -> None: ...
 
 class UnlockResponse(_message.Message):
     __slots__ = ("outcome", "released", "holders", "clock_ms", "count", "run", "told_to_stop", "confirmed", "may_run_ms")
@@ -826,12 +854,14 @@ class ListResponse(_message.Message):
     def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class RenewRequest(_message.Message):
-    __slots__ = ("token", "ttl_ms")
+    __slots__ = ("token", "ttl_ms", "finished")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_FIELD_NUMBER: _ClassVar[int]
     token: int
     ttl_ms: int
-    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+    finished: bool
+    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., finished: bool = ...) -> None: ...
 
 class RenewResponse(_message.Message):
     __slots__ = ("outcome", "lease_remaining_ms", "clock_ms")
