@@ -24,6 +24,7 @@ FEATURES = {
     versions.QUOTAS: "quotas",
     versions.MODES: "semaphores, tree locks, conversions, hand-overs or asks",
     versions.RUNS: "run records",
+    versions.SCHEDULES: "forgetting run records by prefix",
 }
 """This names what each state machine version adds, for error messages."""
 

@@ -29,6 +29,7 @@ from lockd.machine.constants import (
     NAMES_PER_REQUEST_MAX,
     RUN_KEEP_MAX_MS,
     RUN_KEY_BYTES_MAX,
+    SCHEDULE_BYTES_MAX,
     SLOTS_MAX,
     STOP_WAIT_MAX_MS,
 )
@@ -40,6 +41,8 @@ from lockd.machine.wants import TREE_MODES
 AGENT_BYTES_MAX = 128
 PREFIXES_MAX = 64
 SHA256_BYTES = 32
+UNIX_MAX_MS = 253_370_764_800_000
+"""The start of the year 9999. Clients could not display much later times."""
 
 
 # -- commands
@@ -59,6 +62,8 @@ def check_acquire(command: c.Acquire, limits: Limits) -> None:
         raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
     if command.once:
         _check_once(command, command.once)
+        if command.schedule:
+            _check_schedule(command.once, command.schedule)
     _check_holder(command, limits)
 
 
@@ -74,6 +79,27 @@ def _check_once(command: c.Acquire, once: c.Once) -> None:
         raise invalid("keep_ms", f"is {once.keep_ms}; the limit is {RUN_KEEP_MAX_MS}")
     if command.reentrant:
         raise invalid("reentrant", "cannot be combined with a key")
+
+
+def _check_schedule(once: c.Once, schedule: c.Schedule) -> None:
+    given = {"schedule": schedule.text, "due_in_ms": schedule.due_in_ms, "due_unix_ms": schedule.due_unix_ms}
+    if once.period_ms:
+        if field := next((field for field, value in given.items() if value), ""):
+            raise invalid(field, "cannot be combined with period_ms; a job has either a schedule or a period")
+    elif not schedule.text:
+        raise invalid("schedule", "is empty; due_in_ms and due_unix_ms require it, and allowance_ms it or period_ms")
+    elif not schedule.due_in_ms:
+        raise invalid("due_in_ms", "is 0; schedule requires the time until the next run is due")
+    check_text("schedule", schedule.text, SCHEDULE_BYTES_MAX)
+    for field, value, limit in (
+        ("due_in_ms", schedule.due_in_ms, RUN_KEEP_MAX_MS),
+        ("due_unix_ms", schedule.due_unix_ms, UNIX_MAX_MS),
+        ("allowance_ms", schedule.allowance_ms, RUN_KEEP_MAX_MS),
+    ):
+        if value > limit:
+            raise invalid(field, f"is {value}; the limit is {limit}")
+    if once.keep_ms < schedule.due_in_ms:
+        raise invalid("keep_ms", f"is {once.keep_ms}; it must be at least due_in_ms, which is {schedule.due_in_ms}")
 
 
 def _check_holder(command: c.Acquire | c.TakeOver, limits: Limits) -> None:
@@ -165,7 +191,11 @@ def check_list_runs(command: c.ListRuns, limits: Limits) -> None:
 
 
 def check_forget_run(command: c.ForgetRun, limits: Limits) -> None:
-    check_name(command.name, limits)
+    if command.is_prefix:
+        check_text("prefix", command.name, limits.name_bytes, "name_bytes")
+        check_text("after", command.after, limits.name_bytes, "name_bytes")
+    else:
+        check_name(command.name, limits)
     check_text("key", command.key, RUN_KEY_BYTES_MAX)
     check_request(command.request)
 
@@ -177,6 +207,8 @@ def check_release(command: c.Release, limits: Limits) -> None:
     check_request(command.request)
     if command.succeeded and command.force:
         raise invalid("succeeded", "cannot be combined with force; a broken hold never records a success")
+    if command.unused and (command.succeeded or command.force or command.stop_ms):
+        raise invalid("unused", "cannot be combined with succeeded, force or stop_ms; it says that no work was started")
     if command.stop_ms:
         _check_stop(command)
     if command.force and not command.token:
@@ -208,7 +240,8 @@ def check_cancel(command: c.Cancel, _limits: Limits) -> None:
 
 def check_renew(command: c.Renew, limits: Limits) -> None:
     check_token(command.token)
-    check_ttl(command.ttl_ms, limits, may_be_zero=False)
+    if command.ttl_ms or not command.finished:
+        check_ttl(command.ttl_ms, limits, may_be_zero=False)
 
 
 def check_open_session(command: c.OpenSession, limits: Limits) -> None:
@@ -359,6 +392,9 @@ def _audit_set_size(command: c.SetSize, outcome: object) -> AuditEntry:
 
 
 def _audit_forget_run(command: c.ForgetRun, outcome: object) -> AuditEntry:
+    if command.is_prefix:
+        counts = {"count": outcome.count, "kept": outcome.kept} if isinstance(outcome, o.RunsForgotten) else {}
+        return AuditEntry("runs forgotten", bool(counts), {"prefix": command.name, **counts})
     event = "run forgotten" if command.key else "periodic job forgotten"
     fields: dict[str, object] = {"name": command.name, "key": command.key}
     if not isinstance(outcome, o.RunForgotten):

@@ -25,7 +25,7 @@ from lockd.machine.apply import VERSION
 from lockd.machine.commands import QuotaResource
 from lockd.machine.state import State
 from lockd.machine.tables import Change, Scalars
-from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, RUNS, STEPS, STOPS
+from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, RUNS, SCHEDULES, STEPS, STOPS
 from lockd.machine.wants import PLAIN_MODES, is_plain
 from lockd.proto import log_pb2
 from lockd.raft.codec import STATE, decode_records, encode_change, version_markers
@@ -126,12 +126,21 @@ def _version_needed(view: View) -> int:
 
 
 def _version_of(row: t.Value | None) -> int:
-    """Returns the oldest machine version that understands a row."""
+    """Returns the oldest machine version that understands a row.
+
+    Fields that an earlier release can drop without harm, such as the due times of a job with a period, do not count.
+    """
     match row:
         case t.Hold(stop=t.Stop()) | t.Record(outcome="Stopping" | "Confirmed" | "Unconfirmed"):
             return STOPS
         case t.Lease() if row.taken:
             return STOPS
+        case t.Record(outcome="RunsForgotten"):
+            return SCHEDULES
+        case (t.Run() as run) | t.Record(run=t.Run() as run) | t.Job(last=run) if run.schedule:
+            return SCHEDULES
+        case t.Job(success=t.Run() as run) if run.schedule:
+            return SCHEDULES
         case t.Run() | t.Job() | t.Record(run=t.Run()) | t.Record(outcome="RunForgotten"):
             return RUNS
         case t.Record(outcome="OverQuota", names=(_, _, "RUNS")):

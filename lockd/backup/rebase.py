@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
-from lockd.machine.versions import IDENTITY
+from lockd.machine.versions import IDENTITY, SCHEDULES
 from lockd.raft.codec import encode_change, version_markers
 from lockd.raft.journal import NO_OP, Journal, RestorePoint, WriteBatch
 from lockd.raft.ports import Store
@@ -68,7 +68,7 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
         return max(by_clock, number + AHEAD + AHEAD_PER_S * age_ms // 1000)
 
     state.set_scalars(
-        version=max(scalars.version, IDENTITY),
+        version=max(scalars.version, SCHEDULES if _uses_schedules(state) else IDENTITY),
         cluster_id=1 + secrets.randbelow(2**64 - 1),
         restored_from=ancestors,
         last_token=min(further(scalars.last_token), TOKEN_MAX),
@@ -91,6 +91,15 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
             state.drop_credential(credential)
     longest_ms = max((max(lease.ttl_ms, state.remaining_ms(lease.id)) for lease in leases), default=0)
     return Rebased(state.scalars.last_token + 1, longest_ms)
+
+
+def _uses_schedules(state: State) -> bool:
+    """Returns whether the state has fields of version 9 that the backup's version leaves out (format.py)."""
+    return (
+        any(job.expected for job in state.jobs.values())
+        or any(hold.undo or hold.is_finished for hold in state.holds.values())
+        or any(waiter.schedule for waiter in state.waiters.values())
+    )
 
 
 def seed_records(state: State, empty_store: Store, index: int, quiet_ms: int) -> dict[bytes, bytes]:

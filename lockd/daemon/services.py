@@ -142,7 +142,6 @@ class Services:
                 open={"Stream": self.streams.count, "Watch": self.watches.count},
                 state_bytes_max=limits.state_bytes_max,
                 runs_max=limits.runs_max,
-                wall=wall,
                 expires=expires,
                 disk=self.disk,
             )

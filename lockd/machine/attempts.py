@@ -3,15 +3,19 @@
 A request that has to wait for a new key *reserves* its record, by storing one without attempts. Limits and quotas
 therefore count the key from its arrival, and a later grant never needs room. A reservation is not shown to callers,
 and is removed with its last waiter.
+
+A grant counts as an attempt at once, because its holder may die without a word. If it is cancelled, withdrawn or
+released as unused instead, the record and its job go back to what they were.
 """
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Acquire
-from lockd.machine.constants import JOB_KEEP_MS
+from lockd.machine import jobs
+from lockd.machine.commands import Acquire, Schedule
 from lockd.machine.outcomes import AttemptsExhausted, Done
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Job, Run, RunKey, Waiter
+from lockd.machine.tables import Hold, Run, RunKey, Undo, Waiter
+from lockd.machine.versions import SCHEDULES
 
 
 def run_key(row: Acquire | Waiter | Hold) -> RunKey:
@@ -43,8 +47,18 @@ def unreserve(state: State, waiter: Waiter) -> None:
         state.drop_run(key)
 
 
-def begin(state: State, hold: Hold, unix_ms: int) -> int:
-    """Records that a new hold is the next attempt at its run, and returns the number of that attempt."""
+def remove(state: State, key: RunKey) -> None:
+    """Removes a run record, and leaves a reservation in its place if it has waiters."""
+    state.drop_run(key)
+    if waiter := state.first_waiter_for(key):
+        reserve(state, waiter)
+
+
+def begin(state: State, hold: Hold, schedule: Schedule | None, since_ms: int, unix_ms: int) -> Hold:
+    """Records that a new hold is the next attempt at its run, and returns the hold with the number of that attempt.
+
+    `since_ms` is the time at which the request arrived.
+    """
     assert hold.once is not None
     name, key = run_key(hold)
     before = state.runs.get((name, key)) or Run(name=name, key=key)
@@ -59,16 +73,37 @@ def begin(state: State, hold: Hold, unix_ms: int) -> int:
         began_unix_ms=unix_ms,
         keep_ms=hold.once.keep_ms,
         period_ms=hold.once.period_ms,
+        schedule=schedule.text if schedule else "",
     )
-    _store(state, run)
-    return run.attempts
+    undo = Undo(before if before.attempts else None, state.jobs.get(name) if run.is_periodic else None)
+    state.put_run(run)
+    if run.is_periodic:
+        jobs.begin(state, run, schedule, since_ms)
+    return replace(hold, run_attempt=run.attempts, undo=undo if state.scalars.version >= SCHEDULES else None)
+
+
+def revert(state: State, hold: Hold) -> None:
+    """Restores a run record and its periodic job to what they were before a grant that was never used."""
+    assert hold.undo is not None
+    name, key = run_key(hold)
+    if hold.undo.job:
+        state.put_job(hold.undo.job)
+    elif state.runs[name, key].is_periodic:
+        state.drop_job(name)
+    if hold.undo.run:
+        state.put_run(hold.undo.run)
+    else:
+        remove(state, (name, key))
 
 
 def succeed(state: State, hold: Hold, unix_ms: int) -> None:
     """Records the success of a current hold."""
     run = state.runs[run_key(hold)]
     if not run.succeeded:
-        _store(state, replace(run, succeeded=True, ended_unix_ms=unix_ms))
+        run = replace(run, succeeded=True, ended_unix_ms=unix_ms)
+        state.put_run(run)
+        if run.is_periodic:
+            jobs.succeed(state, run)
 
 
 def end(state: State, hold: Hold, successor: Hold | None, unix_ms: int) -> bool:
@@ -78,13 +113,7 @@ def end(state: State, hold: Hold, successor: Hold | None, unix_ms: int) -> bool:
         run = replace(run, token=successor.token, owner=successor.owner, identity=successor.key.caller)
     else:
         run = replace(run, ended_unix_ms=run.ended_unix_ms or unix_ms, until_ms=state.scalars.clock_ms + run.keep_ms)
-    _store(state, run)
-    return run.succeeded
-
-
-def _store(state: State, run: Run) -> None:
     state.put_run(run)
-    if run.period_ms:
-        job = state.jobs.get(run.name) or Job(last=run, since_unix_ms=run.began_unix_ms)
-        until_ms = 0 if run.is_held else max(run.until_ms, state.scalars.clock_ms + JOB_KEEP_MS)
-        state.put_job(replace(job, last=run, success=run if run.succeeded else job.success, until_ms=until_ms))
+    if run.is_periodic:
+        jobs.update(state, run)
+    return run.succeeded

@@ -30,13 +30,19 @@ NAMES_PER_PAGE = 5_000
 """One page of a listing scans at most this many lock names, whether or not they match its filters."""
 
 RUNS_PER_ENTRY = 512
-"""One log entry expires at most this many run records and periodic jobs."""
+"""One log entry expires at most this many run records and periodic jobs. One ForgetRun examines as many."""
 
 DAY_MS = 86_400_000
 JOB_KEEP_MS = 30 * DAY_MS
-"""A periodic job is kept at least this long after its last attempt, so that one that has stopped is still reported."""
+"""A periodic job is kept at least this long after its last attempt, so that one that has stopped is still reported.
+From version 9 on, it is also kept this long after it becomes overdue.
+"""
+
+ALLOWANCE_DEFAULT_MAX_MS = DAY_MS // 2
+"""Unless its caller sets an allowance, a job may be late by half the time between its runs, but by at most this."""
 
 RUN_KEY_BYTES_MAX = 256
+SCHEDULE_BYTES_MAX = 256
 RUN_KEEP_MAX_MS = 3_650 * DAY_MS
 
 STOP_WAIT_MS = 10_000

@@ -39,6 +39,7 @@ from lockd.machine.outcomes import (
     Refused,
     Released,
     RunForgotten,
+    RunsForgotten,
     SessionEnded,
     SizeSet,
     Stopping,
@@ -142,6 +143,8 @@ def replay(txn: Transaction, record: Record) -> Outcome:
             return AttemptsExhausted(record.run)
         case "RunForgotten":
             return RunForgotten(record.run, record.count > 0)
+        case "RunsForgotten":
+            return RunsForgotten(record.count, record.token, record.run)
         case "CredentialCreated":
             return CredentialCreated(record.token)
         case "OverQuota":
@@ -197,7 +200,7 @@ def record_outcome(
 def record_run_outcome(
     txn: Transaction,
     request: Request,
-    outcome: Done | AttemptsExhausted | Released | RunForgotten,
+    outcome: Done | AttemptsExhausted | Released | RunForgotten | RunsForgotten,
     *,
     token: int = 0,
     count: int = 0,

@@ -56,7 +56,7 @@ def end_lease(txn: Transaction, lease: Lease) -> None:
         if txn.names_left < len(hold.wants):
             return
         txn.names_left -= len(hold.wants)
-        txn.end_hold(hold, EventKind.RELEASED if lease.closed else EventKind.EXPIRED)
+        txn.end_hold(hold, EventKind.RELEASED if lease.closed or hold.is_finished else EventKind.EXPIRED)
     if lease.is_session:  # a hold's own lease was already dropped with the hold
         state.drop_lease(state.leases[lease.id])
     if lease.closer:

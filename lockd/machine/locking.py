@@ -41,8 +41,15 @@ from lockd.machine.semaphores import check_bounds, record_too_few
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, GateKind, Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted
-from lockd.machine.validation import DURATION_MAX_MS, check_lock_delay, check_once, check_ttl, check_wants
-from lockd.machine.versions import HOLDERS
+from lockd.machine.validation import (
+    DURATION_MAX_MS,
+    check_lock_delay,
+    check_once,
+    check_schedule,
+    check_ttl,
+    check_wants,
+)
+from lockd.machine.versions import HOLDERS, SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -62,6 +69,8 @@ def validate_acquire(command: Acquire) -> str:
     if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         return "reentrant: requires a session, an agent and one name"
     if command.once and (problem := check_once(command, command.once)):
+        return problem
+    if command.schedule and (problem := check_schedule(command.once, command.schedule)):
         return problem
     return check_lock_delay(command.lock_delay_ms) or check_ttl(command.ttl_ms)
 
@@ -112,6 +121,8 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     state, request = txn.state, command.request
     if state.scalars.version < HOLDERS:
         command = replace(command, in_use=False, global_agent=False)
+    if command.schedule and state.scalars.version < SCHEDULES:
+        command = replace(command, schedule=None)
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
     if command.once:
@@ -181,6 +192,7 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
         in_use=command.in_use,
         global_agent=command.global_agent,
         once=command.once,
+        schedule=command.schedule,
     )
 
 
@@ -212,7 +224,7 @@ def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
     mine = [state.holds[token] for token in sorted(tokens)]
     for hold in mine:
         if covers(hold.wants, hold.slots, want, command.slots):
-            counted = replace(hold, count=hold.count + 1)
+            counted = replace(hold, count=hold.count + 1, undo=None)
             state.put_hold(counted)
             return record_outcome(txn, command.request, granted(state, counted), token=hold.token)
     return record_outcome(txn, command.request, UpgradeRefused(mine[0].token), token=mine[0].token) if mine else None
@@ -244,7 +256,7 @@ def _is_released_by(hold: Hold, name: str) -> bool:
     )
 
 
-def _release_once(txn: Transaction, hold: Hold, key: Key, *, reason: str = "") -> int:
+def _release_once(txn: Transaction, hold: Hold, key: Key, *, reason: str = "", is_unused: bool = False) -> int:
     """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count.
 
     `key` is the ID of the request that is being made or cancelled, which shows whether it comes from the holder. If
@@ -256,7 +268,9 @@ def _release_once(txn: Transaction, hold: Hold, key: Key, *, reason: str = "") -
         txn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
     is_confirmed = hold.stop is not None and stopping.is_from_holder(key, hold)
-    txn.end_hold(hold, EventKind.RELEASED, reason=reason, is_taken=is_taken, is_confirmed=is_confirmed)
+    txn.end_hold(
+        hold, EventKind.RELEASED, reason=reason, is_taken=is_taken, is_confirmed=is_confirmed, is_unused=is_unused
+    )
     return 0
 
 
@@ -286,7 +300,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
     elif command.succeeded and hold.once:
         return _release_succeeded(txn, command, hold)
     else:
-        count = _release_once(txn, hold, command.request.key)
+        count = _release_once(txn, hold, command.request.key, is_unused=command.unused)
     return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
 
 
@@ -330,7 +344,7 @@ def cancel(txn: Transaction, command: Cancel) -> Outcome:
         return replay(txn, record)  # a Convert or TakeOver cannot be undone, and the old token is gone either way
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
         txn.expire_record(replace(record, outcome="Cancelled"))
-        _release_once(txn, hold, command.key, reason="cancelled")
+        _release_once(txn, hold, command.key, reason="cancelled", is_unused=True)
     return Cancelled()
 
 
@@ -346,7 +360,7 @@ def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
         hold = state.holds.get(record.token)
         if hold and hold.call == command.ended and not hold.session:
             txn.expire_record(replace(record, outcome="Withdrawn"))
-            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True)  # it was never delivered
+            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True, is_unused=True)
     return Passed()
 
 
@@ -359,6 +373,8 @@ def renew(txn: Transaction, command: Renew) -> Outcome:
         return Refusal.NO_LEASE
     if hold.session:
         return Refusal.IN_SESSION
+    if command.finished and state.scalars.version >= SCHEDULES:
+        state.put_hold(replace(hold, is_finished=True))
     lease = state.leases[hold.lease]
     deadline_ms = txn.now + command.ttl_ms
     if deadline_ms >= lease.deadline_ms:

@@ -242,6 +242,8 @@ class RunPage(Struct, frozen=True, gc=False):
 class JobPage(Struct, frozen=True, gc=False):
     jobs: tuple[Job, ...]
     has_more: bool = False
+    overdue_ms: tuple[int, ...] = ()
+    """The time after which each of the jobs is overdue."""
 
 
 class RunForgotten(Struct, frozen=True, gc=False):
@@ -249,6 +251,15 @@ class RunForgotten(Struct, frozen=True, gc=False):
 
     run: Run | None
     forgotten: bool
+
+
+class RunsForgotten(Struct, frozen=True, gc=False):
+    """Reports how many records a ForgetRun with a prefix removed and kept."""
+
+    count: int
+    kept: int
+    run: Run | None
+    """The last record that was examined, or None if no others follow it."""
 
 
 class Renewed(Struct, frozen=True, gc=False):
@@ -443,6 +454,7 @@ Outcome = (
     | RunPage
     | JobPage
     | RunForgotten
+    | RunsForgotten
     | Refusal
 )
 

@@ -16,6 +16,7 @@ from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, QuotaUs
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Quota, QuotaKey
 from lockd.machine.transaction import Transaction
+from lockd.machine.versions import SCHEDULES
 
 QUOTA_MAX = 2**32 - 1
 
@@ -79,16 +80,20 @@ def check_replacement(txn: Transaction, request: Request, old: Hold, wants: tupl
 def check_run(txn: Transaction, command: Acquire) -> Outcome | None:
     """Returns OverQuota if a request has a new key, and a quota has no room for its record or its periodic job.
 
-    Jobs outlive their records, so the same limit applies to them separately.
+    Jobs outlive their records, so the same limit applies to them separately. Only its own records count against a job
+    that exists, so that other keys cannot stop it.
     """
     state, request, name, once = txn.state, command.request, command.wants[0].name, command.once
     if once is None or (name, once.key) in state.runs:
         return None
-    adds_job = once.period_ms and name not in state.jobs
+    adds_job = command.is_periodic and name not in state.jobs
+    is_established = command.is_periodic and not adds_job and state.scalars.version >= SCHEDULES
     for key in state.quota_counters.applicable(request.key.caller, command.wants):
         for usage in state.quota_usage(key):
             used = max(usage.used, state.quota_counters[key].jobs if adds_job else 0)
             if usage.counts is QuotaResource.RUNS and used >= usage.most:
+                if is_established and state.run_index.count_named(name) < usage.most:
+                    continue
                 return _refuse(txn, request, replace(usage, used=used))
     return None
 

@@ -1,11 +1,13 @@
-"""Lists and forgets run records and periodic jobs. attempts.py creates and updates them."""
+"""Lists and forgets run records and periodic jobs. attempts.py and jobs.py create and update them."""
 
+from collections.abc import Iterator
 from itertools import islice, takewhile
 
-from lockd.machine import attempts
+from lockd.machine import attempts, jobs
 from lockd.machine.commands import ForgetRun, ListPeriodicJobs, ListRuns
+from lockd.machine.constants import RUNS_PER_ENTRY
 from lockd.machine.dedup import look_up, record_run_outcome, replay_final
-from lockd.machine.outcomes import JobPage, Outcome, RunForgotten, RunPage
+from lockd.machine.outcomes import JobPage, Outcome, RunForgotten, RunPage, RunsForgotten
 from lockd.machine.state import State
 from lockd.machine.tables import Run
 from lockd.machine.transaction import Transaction
@@ -26,29 +28,56 @@ def list_runs(state: State, command: ListRuns) -> RunPage:
 
 def list_jobs(state: State, command: ListPeriodicJobs) -> JobPage:
     matching = map(state.jobs.__getitem__, state.job_index.names.starting_with(command.prefix, command.after))
-    return JobPage(tuple(islice(matching, command.limit)), has_more=next(matching, None) is not None)
+    page = tuple(islice(matching, command.limit))
+    overdue_ms = tuple([jobs.overdue_ms(state, job) for job in page])
+    return JobPage(page, has_more=next(matching, None) is not None, overdue_ms=overdue_ms)
 
 
 def forget(txn: Transaction, command: ForgetRun) -> Outcome:
     state, request, name = txn.state, command.request, command.name
     if (previous := look_up(txn, request)) is not None:
         return replay_final(txn, previous)
+    if command.is_prefix:
+        return _forget_prefix(txn, command)
     run = _target(state, command)
     if not can_forget(state, command):
         return record_run_outcome(txn, request, RunForgotten(run, forgotten=False))
     if command.key:
-        state.drop_run((name, command.key))
-        if waiter := state.first_waiter_for((name, command.key)):
-            attempts.reserve(state, waiter)
+        attempts.remove(state, (name, command.key))
     else:
         state.drop_job(name)
     return record_run_outcome(txn, request, RunForgotten(run, forgotten=True), count=1)
 
 
+def _forget_prefix(txn: Transaction, command: ForgetRun) -> Outcome:
+    matching = _under_prefix(txn.state, command)
+    examined = list(islice(matching, RUNS_PER_ENTRY))
+    last = examined[-1] if next(matching, None) else None
+    removable = [run for run in examined if _may_forget(command, run)]
+    for run in removable:
+        attempts.remove(txn.state, (run.name, run.key))
+    outcome = RunsForgotten(len(removable), len(examined) - len(removable), last)
+    return record_run_outcome(txn, command.request, outcome, token=outcome.kept, count=outcome.count)
+
+
+def _under_prefix(state: State, command: ForgetRun) -> Iterator[Run]:
+    prefix, index = command.name, state.run_index
+    rest = (
+        index.listed_from(command.after, command.after_token) if command.after >= prefix else index.listed_from(prefix)
+    )
+    return takewhile(lambda run: run.name.startswith(prefix), rest)
+
+
 def can_forget(state: State, command: ForgetRun) -> bool:
     """Returns whether the command would remove a record or a job."""
+    if command.is_prefix:
+        return any(_may_forget(command, run) for run in islice(_under_prefix(state, command), RUNS_PER_ENTRY))
     run = _target(state, command)
-    return run is not None and not run.is_held and (command.by_admin or run.identity == command.request.key.caller)
+    return run is not None and _may_forget(command, run)
+
+
+def _may_forget(command: ForgetRun, run: Run) -> bool:
+    return not run.is_held and (command.by_admin or run.identity == command.request.key.caller)
 
 
 def _target(state: State, command: ForgetRun) -> Run | None:

@@ -21,6 +21,7 @@ from lockd.machine.tables import (
     Run,
     Size,
     Stop,
+    Undo,
     Waiter,
 )
 
@@ -44,11 +45,11 @@ _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
 _SEMAPHORE, _SLOT, _ASKED, _STOP, _TOKEN = 1_300, 40, 250, 600, 40
-_ONCE, _RUN, _RUN_INDEXES, _JOB = 400, 500, 450, 600
+_ONCE, _RUN, _RUN_INDEXES, _JOB = 400, 500, 450, 900
 
 
 def of_hold(hold: Hold) -> int:
-    """Returns the cost of a hold without its `asked` and `stop` fields, which are set later."""
+    """Returns the cost of a hold without its `asked`, `stop` and `undo` fields, which can change."""
     size = len(hold.wants) * _HELD + _of_request(hold)
     if hold.slots or hold.heir:
         size += sum([_SEMAPHORE + slots.take * _SLOT for slots in hold.slots]) + _string_bytes((hold.heir,))
@@ -63,6 +64,10 @@ def of_stop(stop: Stop | None) -> int:
     return _STOP + _string_bytes((stop.reason, stop.by, stop.by_identity, stop.by_credential)) if stop else 0
 
 
+def of_undo(undo: Undo | None) -> int:
+    return _of_run_row(undo.run) + (of_job(undo.job) if undo.job else 0) if undo else 0
+
+
 def of_delay(delay: Delay) -> int:
     return _SEMAPHORE + len(delay.slots) * _SLOT if delay.slots else 0
 
@@ -72,7 +77,8 @@ def of_size(size: Size) -> int:
 
 
 def of_waiter(waiter: Waiter) -> int:
-    return len(waiter.wants) * _WAITED_FOR + len(waiter.slots) * _SEMAPHORE + _of_request(waiter)
+    size = len(waiter.wants) * _WAITED_FOR + len(waiter.slots) * _SEMAPHORE + _of_request(waiter)
+    return size + _ONCE + _string_bytes((waiter.schedule.text,)) if waiter.schedule else size
 
 
 def _of_request(row: Hold | Waiter) -> int:
@@ -107,7 +113,7 @@ def of_job(job: Job) -> int:
 
 
 def _of_run_row(run: Run | None) -> int:
-    return _RUN + _string_bytes((run.name, run.key, run.owner, run.identity)) if run else 0
+    return _RUN + _string_bytes((run.name, run.key, run.owner, run.identity, run.schedule)) if run else 0
 
 
 def _of_link(link: Link) -> int:

@@ -175,8 +175,7 @@ class Transaction:
             global_agent=row.global_agent,
         )
         if row.once:
-            hold = replace(hold, once=row.once)
-            hold = replace(hold, run_attempt=attempts.begin(state, hold, self.unix_ms))
+            hold = attempts.begin(state, replace(hold, once=row.once), row.schedule, since_ms, self.unix_ms)
         state.put_hold(hold)
         self.emit(EventKind.GRANTED, hold, token, hold.reason, since_ms)
         return hold
@@ -185,7 +184,7 @@ class Transaction:
         """Ends a hold and grants `new` in its place, with the next fencing token. No waiter is served in between."""
         token = self._last_token = self._last_token + 1
         assert token <= TOKEN_MAX, "fencing tokens are exhausted"
-        hold = replace(new, token=token, replaces=old.token, acquired_ms=self.now)
+        hold = replace(new, token=token, replaces=old.token, acquired_ms=self.now, undo=None, is_finished=False)
         self.end_hold(old, EventKind.RELEASED, reason=reason, successor=hold)
         self.state.put_hold(hold)
         self.emit(EventKind.GRANTED, hold, token, hold.reason, self.now)
@@ -216,12 +215,13 @@ class Transaction:
         successor: Hold | None = None,
         is_taken: bool = False,
         is_confirmed: bool = False,
+        is_unused: bool = False,
     ) -> None:
         """Ends a hold and its own lease, unless a successor keeps that, and starts the expiry of its request records.
 
         If the hold expired or was broken, its lock delay begins. A hold whose holder was told to stop counts as broken,
         however it ends. `is_taken` means that someone other than the holder ends it, and `is_confirmed` that the
-        holder is known not to work under it any more.
+        holder is known not to work under it any more. With `is_unused` it never did, so the hold was no attempt.
         """
         state, stop = self.state, hold.stop
         if is_taken:
@@ -250,6 +250,9 @@ class Transaction:
             event = self._amend_event(by=stop.by, by_identity=stop.by_identity, by_credential=stop.by_credential)
         elif successor:
             event = self._amend_event(replaced_by=successor.token)
+        if is_unused and hold.undo:
+            attempts.revert(state, hold)
+            hold = replace(hold, once=None, run_attempt=0)  # the history must not show a failed attempt either
         succeeded = hold.once is not None and attempts.end(state, hold, successor, self.unix_ms)
         self._ended.append(Ended(hold, event, with_session, succeeded))
 

@@ -8,13 +8,14 @@ Each check returns a description of the problem, or an empty string. apply.valid
 """
 
 from lockd.machine import commands as c
-from lockd.machine.commands import Acquire, Mode, Once
+from lockd.machine.commands import Acquire, Mode, Once, Schedule
 from lockd.machine.constants import (
     DAY_MS,
     LOCK_DELAY_MAX_MS,
     NAMES_PER_REQUEST_MAX,
     RUN_KEEP_MAX_MS,
     RUN_KEY_BYTES_MAX,
+    SCHEDULE_BYTES_MAX,
     SLOTS_MAX,
 )
 
@@ -78,6 +79,18 @@ def check_once(command: Acquire, once: Once) -> str:
     if not 0 < once.keep_ms <= RUN_KEEP_MAX_MS:
         return f"once.keep_ms: must be 1 to {RUN_KEEP_MAX_MS}"
     return "once.period_ms: must divide a day, or be a week" if once.period_ms and not is_period(once.period_ms) else ""
+
+
+def check_schedule(once: Once | None, schedule: Schedule) -> str:
+    if once is None:
+        return "schedule: requires once"
+    if once.period_ms and (schedule.text or schedule.due_in_ms or schedule.due_unix_ms):
+        return "schedule: only allowance_ms can be combined with once.period_ms"
+    if not once.period_ms and not (0 < len(schedule.text.encode()) <= SCHEDULE_BYTES_MAX and schedule.due_in_ms):
+        return f"schedule: requires due_in_ms and a text of 1 to {SCHEDULE_BYTES_MAX} bytes"
+    if max(schedule.due_in_ms, schedule.allowance_ms) > RUN_KEEP_MAX_MS:
+        return f"schedule: due_in_ms and allowance_ms must be at most {RUN_KEEP_MAX_MS}"
+    return f"schedule.due_unix_ms: must be at most {DURATION_MAX_MS}" if schedule.due_unix_ms > DURATION_MAX_MS else ""
 
 
 def is_period(period_ms: int) -> bool:

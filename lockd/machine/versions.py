@@ -36,6 +36,11 @@ RUNS = 8
 STOPS = 9
 """From this version on, a holder can be told to stop before its lock is taken away (stopping.py)."""
 
+SCHEDULES = 9
+"""From this version on, jobs are due on the cluster clock (jobs.py), a grant that was never used is no attempt, other
+keys cannot crowd out a job, records can be forgotten by prefix, and a holder can leave its lease to expire.
+"""
+
 ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.

@@ -77,7 +77,6 @@ class Sources:
     """Maps each streaming method to a function that returns the number of its open streams."""
     state_bytes_max: int
     runs_max: int
-    wall: Callable[[], float]
     """Returns the Unix time in seconds."""
     expires: Callable[[], datetime | None]
     """Returns when the node's certificate expires, or None without TLS."""
@@ -115,7 +114,6 @@ class NodeCollector(Collector):
         self._sources, self._credential = sources, credential
         self._is_restricted = sources.policy.is_restricted(credential)
         self._can_see = sources.policy.name_filter(credential)
-        self._unix_ms = int(1000 * sources.wall())
 
     def collect(self) -> Iterator[Metric]:
         self._sources.replica.event_buffer.flush()
@@ -125,7 +123,7 @@ class NodeCollector(Collector):
             yield from self._totals()
         yield from self._quotas()
         yield from modes.semaphores(self._sources.replica.state, self._sources.locks.templates, self._can_see)
-        yield from runs.jobs(self._sources.replica.state, self._can_see, self._unix_ms)
+        yield from runs.jobs(self._sources.replica.state, self._can_see)
         yield from self._times()
         yield from self._raft()
         yield from self._peers()
@@ -207,7 +205,7 @@ class NodeCollector(Collector):
             (((how,), count) for how, count in self._sources.locks.replacements.items()),
         )
         yield from modes.totals(self._sources.replica.state)
-        yield from runs.totals(self._sources.replica.state, self._sources.runs_max, self._unix_ms)
+        yield from runs.totals(self._sources.replica.state, self._sources.runs_max)
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""

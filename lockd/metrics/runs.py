@@ -1,37 +1,56 @@
 """Collects the gauges of run records and periodic jobs from the replicated state, without scanning the records."""
 
 from collections.abc import Callable, Iterator
+from heapq import merge
 from itertools import islice
 
 from prometheus_client.core import GaugeMetricFamily as Gauge
 
+from lockd.machine.jobs import overdue_ms
 from lockd.machine.state import State
 
 JOBS_MAX = 200
-"""At most this many periodic jobs get series of their own: those that became overdue first, or will do so next."""
+"""This many periodic jobs get series of their own: those that became overdue first, or will do so next. So do as many
+of those that have failed.
+"""
 
 
-def totals(state: State, runs_max: int, unix_ms: int) -> Iterator[Gauge]:
+def totals(state: State, runs_max: int) -> Iterator[Gauge]:
     """Yields the cluster-wide gauges."""
-    overdue = state.job_index.count_overdue(unix_ms)
+    index, clock_ms = state.job_index, state.scalars.clock_ms
+    overdue = index.count_overdue(clock_ms) + sum(time_ms < clock_ms for time_ms, _ in _untimed(state))
+    failed = sum(map(len, index.failed.chunks))
     yield Gauge("lockd_run_records", "Run records in the cluster.", len(state.runs))
     yield Gauge("lockd_run_records_max", "Number of run records at which new keys are refused.", runs_max)
     yield Gauge("lockd_run_records_size_bytes", "Estimated memory of run records and periodic jobs.", state.run_bytes)
     yield Gauge("lockd_periodic_jobs", "Periodic jobs in the cluster.", len(state.jobs))
     yield Gauge("lockd_periodic_jobs_overdue", "Periodic jobs that are overdue.", overdue)
+    yield Gauge("lockd_periodic_jobs_failed", "Periodic jobs whose last finished attempt failed.", failed)
 
 
-def jobs(state: State, can_see: Callable[[str], bool], unix_ms: int) -> Iterator[Gauge]:
+def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
     """Yields the gauges of the periodic jobs that the caller may see."""
-    overdue = Gauge(
-        "lockd_periodic_job_overdue_seconds", "How long a periodic job has been overdue, or 0.", labels=["name"]
+    overdue = _job_gauge("overdue_seconds", "How long a periodic job has been overdue, or 0.")
+    failed = _job_gauge("failed", "1 if the last finished attempt of a periodic job failed, and otherwise 0.")
+    due = _job_gauge("next_due_timestamp_seconds", "When the next run of a periodic job is due, in Unix time.")
+    success = _job_gauge(
+        "last_success_timestamp_seconds", "When a periodic job last succeeded, in Unix time, or 0 if it never has."
     )
-    success = Gauge(
-        "lockd_periodic_job_last_success_timestamp_seconds",
-        "When a periodic job last succeeded, in Unix time, or 0 if it never has.",
-        labels=["name"],
-    )
-    for job in islice((state.jobs[name] for _, name in state.job_index.by_overdue if can_see(name)), JOBS_MAX):
-        overdue.add_metric([job.name], max(0, unix_ms - job.overdue_unix_ms) / 1000)
-        success.add_metric([job.name], job.success.ended_unix_ms / 1000 if job.success else 0)
-    yield from (overdue, success)
+    by_overdue = (name for _, name in merge(state.job_index.by_overdue, _untimed(state)))
+    names = {name for each in (by_overdue, state.job_index.failed) for name in islice(filter(can_see, each), JOBS_MAX)}
+    for name in sorted(names):
+        job = state.jobs[name]
+        overdue.add_metric([name], max(0, state.scalars.clock_ms - overdue_ms(state, job)) / 1000)
+        failed.add_metric([name], job.has_failed)
+        due.add_metric([name], job.due_unix_ms / 1000)
+        success.add_metric([name], job.success.ended_unix_ms / 1000 if job.success else 0)
+    yield from (overdue, failed, due, success)
+
+
+def _job_gauge(suffix: str, documentation: str) -> Gauge:
+    return Gauge(f"lockd_periodic_job_{suffix}", documentation, labels=["name"])
+
+
+def _untimed(state: State) -> list[tuple[int, str]]:
+    """Returns the entries that the index of overdue jobs lacks, in order."""
+    return sorted((overdue_ms(state, state.jobs[name]), name) for name in state.job_index.untimed)

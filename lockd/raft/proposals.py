@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from lockd.machine import commands as c
 from lockd.machine.commands import Barrier, Command, OpenNode, Withdraw
-from lockd.machine.constants import NAMES_PER_PAGE, NAMES_PER_REQUEST_MAX, QUOTAS_MAX
+from lockd.machine.constants import NAMES_PER_PAGE, NAMES_PER_REQUEST_MAX, QUOTAS_MAX, RUNS_PER_ENTRY
 from lockd.raft.codec import pack
 
 PRIORITY_QUEUE, NODE_QUEUE = "\0first", "\0nodes"
@@ -76,6 +76,8 @@ def weight(command: Command) -> int:
             return 1 + NAMES_PER_REQUEST_MAX // ROWS_PER_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:
             return 1
+        case c.ForgetRun(is_prefix=True):
+            return RUNS_PER_ENTRY // 2
         case c.ListRuns(key=key) if key:
             return 1
         case c.ListHolds(limit=limit):

@@ -156,9 +156,20 @@ groups:
             At 100%, new requests are rejected with QUOTA_REACHED, but existing locks can still be renewed and released.
             Use lockd list to see the holders, and lockd quota set to raise the quota.
 
+      - alert: LockdPeriodicJobFailed
+        # A node without a leader has not seen the latest attempts, so it is left out.
+        expr: min by (job, name) (lockd_periodic_job_failed unless on (job, instance) lockd_has_leader == 0) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "The last attempt of the periodic job {{ $labels.name }} failed"
+          description: >-
+            Its command failed, or its holder died or lost the lock. Use lockd runs list NAME to see where and when.
+            The alert ends with the job's next success, or with lockd runs forget NAME --job.
+
       - alert: LockdPeriodicJobOverdue
-        # A node that is cut off from the others has not seen the latest successes, so this takes the minimum.
-        expr: min by (job, name) (lockd_periodic_job_overdue_seconds) > 0
+        # The cluster clock stands still on a node without a leader, so such a node is left out.
+        expr: >-
+          min by (job, name) (lockd_periodic_job_overdue_seconds unless on (job, instance) lockd_has_leader == 0) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -18,7 +18,7 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import RUNS, STOPS
+from lockd.machine.versions import RUNS, SCHEDULES, STOPS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -392,6 +392,7 @@ class Comparison:
             "agent": hold.agent,
             "reentrant": True,
             "once": None,
+            "schedule": None,
             "ttl_ms": 0,
         }
         ask = replace(self.new_lock(call), **asked)
@@ -610,6 +611,51 @@ class ComparisonWithRuns(Comparison):
                 return c.SetQuota(call=call, request=self.request(b"quota"), bounds=bounds, **whose)
         by_admin = self.pick([False, False, True])
         return c.ForgetRun(call=call, request=self.request(b"forget"), name=name, key=key, by_admin=by_admin)
+
+
+class ComparisonWithSchedules(ComparisonWithRuns):
+    """Gives jobs schedules, gives grants back unused and lets holders finish. It may start before version 9."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = pick([RUNS, SCHEDULES, SCHEDULES])
+        self.kinds += ["unused"] * 4 + ["finished"] * 2 + ["forget_prefix", "reenter"]
+
+    def begin_epoch(self) -> None:
+        self.version = SCHEDULES
+        super().begin_epoch()
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = super().new_lock(call)
+        if ask.once and self.pick([True, True, False]):
+            schedule = c.Schedule(allowance_ms=self.pick([0, 7]))
+            if not ask.once.period_ms:
+                due = self.pick([(5, 0), (1_000, 77), (JOB_KEEP_MS, 99)])
+                schedule = c.Schedule(self.pick(["@daily", "@daily", "0 4 * * 1-5"]), *due, schedule.allowance_ms)
+            is_given = schedule != c.Schedule()
+            ask = self.locks[ask.request.key] = replace(ask, schedule=schedule if is_given else None)
+        return ask
+
+    def new_unused(self, call: c.CallId) -> c.Command:
+        token = self.pick([*self.model.holds, self.some_token()])
+        return c.Release(call=call, request=self.request(b"unlock"), token=token, unused=True)
+
+    def new_finished(self, call: c.CallId) -> c.Command:
+        token = self.pick([*self.model.holds, self.some_token()])
+        return c.Renew(call=call, caller="ann", token=token, ttl_ms=self.pick([0, 20]), finished=True)
+
+    def new_forget_prefix(self, call: c.CallId) -> c.Command:
+        if self.model.scalars.version < SCHEDULES:
+            return c.Barrier(call=call)
+        return c.ForgetRun(
+            call=call,
+            request=self.request(b"forget"),
+            name=self.pick(["a", "a/b", "é"]),
+            by_admin=self.pick([False, True]),
+            is_prefix=True,
+            after=self.pick(["", "", "a/b"]),
+            after_token=self.some_token(),
+        )
 
 
 class ComparisonWithStops(ComparisonWithRuns):

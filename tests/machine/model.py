@@ -150,7 +150,7 @@ class Model(ModelStops):
             if len(hold.wants) > self.names_left:
                 return
             self.names_left -= len(hold.wants)
-            self.free(hold, o.EventKind.RELEASED if closed else o.EventKind.EXPIRED)
+            self.free(hold, o.EventKind.RELEASED if closed or hold.is_finished else o.EventKind.EXPIRED)
         self.leases.pop(id, None)
         if closer:
             self.answer(closer, o.Closed())
@@ -234,7 +234,7 @@ class Model(ModelStops):
         shared["slots"] = tuple(slots._replace(held=self.world().offered(waiter, slots)) for slots in waiter.slots)
         hold = t.Hold(token=self.scalars.last_token, lease=lease, acquired_ms=self.now, by_name=by_name, **shared)
         if hold.once:
-            hold = self.begin_attempt(hold, hold.once)
+            hold = self.begin_attempt(hold, hold.once, waiter)
         self.holds[hold.token] = hold
         self.tell(o.EventKind.GRANTED, hold, hold.wants, hold.reason, since_ms=waiter.since_ms)
         return hold
@@ -253,13 +253,23 @@ class Model(ModelStops):
         return id
 
     def free(
-        self, hold: t.Hold, what: o.EventKind, reason: str = "", by: c.Release | None = None, *, is_idle: bool = False
+        self,
+        hold: t.Hold,
+        what: o.EventKind,
+        reason: str = "",
+        by: c.Release | None = None,
+        *,
+        is_idle: bool = False,
+        is_unused: bool = False,
     ) -> None:
         """Ends a hold. `is_idle` means that its holder is known not to work under it."""
         del self.holds[hold.token]
         if hold.stop:
             self.end_stop(hold.token, hold.stop, is_confirmed=is_idle)
             what = o.EventKind.BROKEN
+        if is_unused and hold.undo:
+            self.undo_attempt(hold, hold.undo)
+            hold = replace(hold, once=None, run_attempt=0)
         if hold.once:
             self.end_attempt(hold, hold.once)
         if hold.lease and not hold.session:
@@ -277,14 +287,14 @@ class Model(ModelStops):
                 reason=stop.reason, by=stop.by, by_identity=stop.by_identity, by_credential=stop.by_credential
             )
 
-    def let_go(self, hold: t.Hold, key: c.Key, reason: str = "") -> int:
+    def let_go(self, hold: t.Hold, key: c.Key, reason: str = "", *, is_unused: bool = False) -> int:
         """Undoes one acquisition on behalf of the request with this key, and returns how many remain."""
         is_holder = key.client == hold.key.client if hold.key.client else key == hold.key
         is_stranger = hold.in_use and bool(hold.key.client) and not is_holder
         if hold.count == 1 or (hold.stop and is_stranger):
             if is_stranger:
                 self.notify(hold, has_ended=True)
-            self.free(hold, o.EventKind.RELEASED, reason, is_idle=is_holder)
+            self.free(hold, o.EventKind.RELEASED, reason, is_idle=is_holder, is_unused=is_unused)
             return 0
         self.holds[hold.token] = replace(hold, count=hold.count - 1)
         return hold.count - 1
@@ -381,7 +391,7 @@ class Model(ModelStops):
     def reenter(self, ask: c.Acquire, mine: list[t.Hold]) -> o.Outcome:
         for hold in mine:
             if covers(hold, ask.wants[0], ask):
-                self.holds[hold.token] = replace(hold, count=hold.count + 1)
+                self.holds[hold.token] = replace(hold, count=hold.count + 1, undo=None)
                 return self.settle(ask.request.key, "Granted", token=hold.token)
         return self.settle(ask.request.key, "UpgradeRefused", token=mine[0].token)
 
@@ -395,6 +405,7 @@ class Model(ModelStops):
             parked_ms=self.now,
             **{field: getattr(ask, field) for field in WAITER_AS_ACQUIRE},
             **self.holder_flags(ask),
+            schedule=ask.schedule if self.is_v9 else None,
         )
 
     def holder_flags(self, ask: c.Acquire | c.TakeOver) -> dict[str, Any]:
@@ -506,7 +517,7 @@ class Model(ModelStops):
         if meant and meant[0].once and ask.succeeded:
             return self.release_succeeded(ask.request.key, meant[0])
         if meant:
-            count = self.let_go(meant[0], ask.request.key)
+            count = self.let_go(meant[0], ask.request.key, is_unused=ask.unused)
             self.note(ask.request.key, "Released", token=meant[0].token, count=count)
             return o.Released(meant[0].token, count)
         of_token = self.holds.get(ask.token)
@@ -519,7 +530,7 @@ class Model(ModelStops):
         if hold.lease and self.leases[hold.lease].ending:
             return self.settle(key, "NotHeld")
         if not self.runs[run_of(hold)].succeeded:
-            self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms)
+            self.record_success(hold)
         count = self.let_go(hold, key, "succeeded")
         return self.settle(key, "Released", token=hold.token, count=count, run=self.runs[run_of(hold)])
 
@@ -533,7 +544,7 @@ class Model(ModelStops):
         if record is None or hold:
             self.note(ask.key, "Cancelled")
         if hold:
-            self.let_go(hold, ask.key, "cancelled")
+            self.let_go(hold, ask.key, "cancelled", is_unused=True)
         for waiter in [waiter for waiter in self.waiters if waiter.key == ask.key]:
             self.leave(waiter, o.Cancelled, "cancelled")
         return self.answer(ask.call, o.Cancelled())
@@ -547,7 +558,7 @@ class Model(ModelStops):
             is_its = record and record.outcome == "Granted" and record.token == hold.token
             if is_its and hold.call == ask.ended and not hold.session:
                 self.note(ask.key, "Withdrawn")
-                self.free(hold, o.EventKind.RELEASED, "withdrawn", is_idle=True)
+                self.free(hold, o.EventKind.RELEASED, "withdrawn", is_idle=True, is_unused=True)
         self.answer(ask.call, o.Passed())
 
     def Renew(self, ask: c.Renew) -> None:
@@ -556,6 +567,8 @@ class Model(ModelStops):
             return self.answer(ask.call, o.NotHeld())
         if hold.session or not hold.lease:
             return self.answer(ask.call, o.Refusal.IN_SESSION if hold.session else o.Refusal.NO_LEASE)
+        if ask.finished and self.is_v9:
+            self.holds[hold.token] = replace(hold, is_finished=True)
         lease = self.leases[hold.lease]
         if self.now + ask.ttl_ms >= lease.deadline_ms:
             self.leases[lease.id] = replace(lease, deadline_ms=self.now + ask.ttl_ms, ttl_ms=ask.ttl_ms)
@@ -642,6 +655,7 @@ class Model(ModelStops):
         if lease:
             self.leases[lease.id] = lease
         hold = replace(new, token=token, replaces=old.token, acquired_ms=self.now, call=None, by_name=False)
+        hold = replace(hold, undo=None, is_finished=False)
         self.holds[token] = hold
         if hold.once:
             self.update_run(hold)

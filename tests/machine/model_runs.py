@@ -11,10 +11,15 @@ from tests.machine.model_quotas import ModelQuotas
 from tests.machine.model_state import run_of
 
 JOB_KEEP_MS = 30 * 24 * 3_600_000
+HALF_DAY_MS = 12 * 3_600_000
 
 
 class ModelRuns(ModelQuotas):
     wall_ms = 0
+
+    @property
+    def is_v9(self) -> bool:
+        return self.scalars.version >= 9
 
     def is_running(self, run: t.Run) -> bool:
         return run.token in self.holds
@@ -40,9 +45,12 @@ class ModelRuns(ModelQuotas):
         for key in {run_of(waiter) for waiter in self.waiters if waiter.once} - self.runs.keys():
             self.runs[key] = t.Run(name=key[0], key=key[1], identity=self.waiting_for(key)[0].key.caller)
 
-    def begin_attempt(self, hold: t.Hold, once: c.Once) -> t.Hold:
+    def begin_attempt(self, hold: t.Hold, once: c.Once, waiter: t.Waiter) -> t.Hold:
         name, key = run_of(hold)
         run = self.runs.setdefault((name, key), t.Run(name=name, key=key))
+        schedule, job = waiter.schedule or c.Schedule(), self.jobs.get(name)
+        is_periodic = bool(once.period_ms or schedule.text)
+        undo = t.Undo(run if run.attempts else None, job if is_periodic else None)
         self.update_run(
             hold,
             attempts=run.attempts + 1,
@@ -52,8 +60,60 @@ class ModelRuns(ModelQuotas):
             until_ms=0,
             keep_ms=once.keep_ms,
             period_ms=once.period_ms,
+            schedule=schedule.text,
         )
-        return replace(hold, run_attempt=run.attempts + 1)
+        if is_periodic and self.is_v9:
+            due = self.next_due(once, waiter, job)
+            expected = due if job is None else job.expected or t.Due(self.overdue_at(job), job.overdue_unix_ms)
+            is_retrying = job is not None and not job.last.succeeded
+            self.jobs[name] = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying)
+        return replace(hold, run_attempt=run.attempts + 1, undo=undo if self.is_v9 else None)
+
+    def next_due(self, once: c.Once, waiter: t.Waiter, job: t.Job | None) -> t.Due:
+        schedule = waiter.schedule or c.Schedule()
+        allowance_ms = schedule.allowance_ms or min(HALF_DAY_MS, (once.period_ms + schedule.due_in_ms) // 2)
+        if schedule.text:
+            due_ms = waiter.since_ms + schedule.due_in_ms
+            return t.Due(due_ms, schedule.due_unix_ms or max(0, self.wall_ms - self.now + due_ms), allowance_ms)
+        if job and job.next and job.last.key == once.key:
+            return t.Due(job.next.clock_ms, job.next.unix_ms, allowance_ms)
+        return t.Due(self.now + once.period_ms, self.wall_ms + once.period_ms, allowance_ms)
+
+    def overdue_at(self, job: t.Job) -> int:
+        if job.expected:
+            return job.expected.clock_ms + job.expected.allowance_ms
+        run = job.success or job.last
+        if run.until_ms:
+            seen_ms, seen_unix_ms = run.until_ms - run.keep_ms, run.ended_unix_ms
+        else:
+            seen_ms, seen_unix_ms = self.holds[run.token].acquired_ms, run.began_unix_ms
+        if job.success:
+            return seen_ms + job.last.period_ms * 3 // 2
+        return max(0, min(seen_ms, seen_ms - seen_unix_ms + job.since_unix_ms) + job.last.period_ms)
+
+    def record_success(self, hold: t.Hold) -> None:
+        run = self.runs[run_of(hold)]
+        if self.is_v9 and (run.period_ms or run.schedule):
+            job = self.jobs[run.name]
+            candidates = [job.next]
+            if run.period_ms:
+                allowance_ms = job.next.allowance_ms if job.next else min(HALF_DAY_MS, run.period_ms // 2)
+                candidates = [t.Due(self.now + run.period_ms, self.wall_ms + run.period_ms, allowance_ms)]
+            elif job.success and job.success.schedule == run.schedule:
+                candidates.append(job.expected)
+            expected = max(filter(None, candidates), key=lambda due: due.clock_ms)
+            self.jobs[run.name] = replace(job, expected=expected, is_retrying=False)
+        self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms)
+
+    def undo_attempt(self, hold: t.Hold, undo: t.Undo) -> None:
+        run = self.runs.pop(run_of(hold))
+        if run.period_ms or run.schedule:
+            del self.jobs[run.name]
+        if undo.run:
+            self.runs[run_of(hold)] = undo.run
+        if undo.job:
+            self.jobs[run.name] = undo.job
+        self.update_reservations()
 
     def end_attempt(self, hold: t.Hold, once: c.Once) -> None:
         ended_unix_ms = self.runs[run_of(hold)].ended_unix_ms or self.wall_ms
@@ -62,14 +122,11 @@ class ModelRuns(ModelQuotas):
     def update_run(self, hold: t.Hold, **fields: Any) -> None:
         run = replace(self.runs[run_of(hold)], token=hold.token, owner=hold.owner, identity=hold.key.caller, **fields)
         self.runs[run_of(hold)] = run
-        if run.period_ms:
-            job = self.jobs.get(run.name)
-            self.jobs[run.name] = t.Job(
-                last=run,
-                success=run if run.succeeded else job.success if job else None,
-                since_unix_ms=job.since_unix_ms if job else self.wall_ms,
-                until_ms=run.until_ms and self.now + max(run.keep_ms, JOB_KEEP_MS),
-            )
+        if run.period_ms or run.schedule:
+            job = self.jobs.get(run.name) or t.Job(last=run, since_unix_ms=self.wall_ms)
+            ends = [run.until_ms, self.now + JOB_KEEP_MS, self.overdue_at(job) + JOB_KEEP_MS if job.expected else 0]
+            success = run if run.succeeded else job.success
+            self.jobs[run.name] = replace(job, last=run, success=success, until_ms=run.until_ms and max(ends))
 
     def expire_runs(self) -> None:
         idle = [(run.until_ms, key) for key, run in self.runs.items() if not self.is_running(run)]
@@ -85,11 +142,14 @@ class ModelRuns(ModelQuotas):
         if not ask.once or run_of(ask) in self.runs:
             return None
         name = ask.wants[0].name
-        jobs = [job.last for job in self.jobs.values() if ask.once.period_ms and name not in self.jobs]
+        is_periodic = ask.once.period_ms or (self.is_v9 and ask.schedule)
+        jobs = [job.last for job in self.jobs.values() if is_periodic and name not in self.jobs]
+        own = len([key for key in self.runs if key[0] == name])
         for key in self.counted(ask.request.key.caller, (name,)):
             for usage in self.all_used(key):
                 used = max(usage.used, self.count_runs(key, jobs))
-                if usage.counts is c.QuotaResource.RUNS and used + 1 > usage.most:
+                is_exempt = self.is_v9 and is_periodic and name in self.jobs and own < usage.most
+                if usage.counts is c.QuotaResource.RUNS and used + 1 > usage.most and not is_exempt:
                     self.note(ask.request.key, "OverQuota", token=used, count=usage.most, names=(*key, "RUNS"))
                     return o.OverQuota(replace(usage, used=used))
         return None
@@ -105,10 +165,23 @@ class ModelRuns(ModelQuotas):
 
     def ListPeriodicJobs(self, ask: c.ListPeriodicJobs) -> None:
         jobs = [self.jobs[name] for name in sorted(self.jobs) if name.startswith(ask.prefix) and name > ask.after]
-        self.answer(ask.call, o.JobPage(tuple(jobs[: ask.limit]), len(jobs) > ask.limit))
+        page = tuple(jobs[: ask.limit])
+        self.answer(ask.call, o.JobPage(page, len(jobs) > ask.limit, tuple(map(self.overdue_at, page))))
 
     def ForgetRun(self, ask: c.ForgetRun) -> None:
-        self.answer(ask.call, self.once(ask.request) or self.forget(ask))
+        self.answer(ask.call, self.once(ask.request) or (self.forget_prefix if ask.is_prefix else self.forget)(ask))
+
+    def forget_prefix(self, ask: c.ForgetRun) -> o.Outcome:
+        runs = sorted(self.runs.values(), key=lambda run: (run.name, -run.first_token))
+        runs = [run for run in runs if run.attempts and run.name.startswith(ask.name)]
+        runs = [run for run in runs if (run.name, -run.first_token) > (ask.after, -ask.after_token)]
+        examined, caller = runs[: self.limits.runs], ask.request.key.caller
+        gone = [run for run in examined if not self.is_running(run) and (ask.by_admin or run.identity == caller)]
+        self.runs = {key: run for key, run in self.runs.items() if run not in gone}
+        self.update_reservations()
+        last, kept = examined[-1] if runs != examined else None, len(examined) - len(gone)
+        self.note(ask.request.key, "RunsForgotten", run=last, count=len(gone), token=kept)
+        return o.RunsForgotten(len(gone), kept, last)
 
     def forget(self, ask: c.ForgetRun) -> o.Outcome:
         runs = self.runs.values() if ask.key else [job.last for job in self.jobs.values()]

@@ -230,6 +230,8 @@ class ModelState:
                 return o.Done(record.run)
             case "AttemptsExhausted" if record.run:
                 return o.AttemptsExhausted(record.run)
+            case "RunsForgotten":
+                return o.RunsForgotten(record.count, record.token, record.run)
             case "RunForgotten":
                 return o.RunForgotten(record.run, bool(record.count))
             case "Deadlock":

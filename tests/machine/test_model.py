@@ -7,7 +7,13 @@ from hypothesis import HealthCheck, Phase, event, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from tests.machine.comparison import Comparison, ComparisonWithRuns, ComparisonWithStops, small_bounds
+from tests.machine.comparison import (
+    Comparison,
+    ComparisonWithRuns,
+    ComparisonWithSchedules,
+    ComparisonWithStops,
+    small_bounds,
+)
 
 LONG_RUNS, STEPS_EACH = settings().max_examples // 2, 100
 STEPS = (
@@ -30,7 +36,8 @@ def bounds():
 def test_state_machine_matches_the_reference_model_on_long_random_histories(seed):
     """Long runs reach the states that take many steps to arise."""
     chance = random.Random(seed)
-    comparison = (ComparisonWithRuns, Comparison, ComparisonWithStops, Comparison)[seed % 4](chance.choice)
+    kinds = (ComparisonWithRuns, Comparison, ComparisonWithStops, Comparison, ComparisonWithSchedules)
+    comparison = kinds[seed % len(kinds)](chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()
@@ -52,7 +59,9 @@ class MachineAndModel(RuleBasedStateMachine):
 
     @initialize(data=st.data())
     def begin(self, data):
-        kind = data.draw(st.sampled_from([Comparison, ComparisonWithRuns, ComparisonWithStops]))
+        kind = data.draw(
+            st.sampled_from([Comparison, ComparisonWithRuns, ComparisonWithStops, ComparisonWithSchedules])
+        )
         self.comparison = kind(lambda values: data.draw(st.sampled_from(values)))
         self.comparison.begin()
 

@@ -62,7 +62,12 @@ class RunsClient(ModesClient):
         ask.name, ask.mode, ask.key, ask.max_attempts = name, pb.ONCE, key, rng.choice((0, 0, 1, 2))
         if name == BRIEF:
             ask.keep_ms = ask.period_ms = rng.choice((1, 1_000))
+        elif rng.random() < 0.5:
+            ask.schedule, ask.due_in_ms, ask.allowance_ms = "every two seconds", 2_000, rng.choice((0, 500))
         if belief := await self._acquire(ask):
+            if rng.random() < 0.1:
+                await self._give_back(belief)
+                return
             await self._keep(belief, ask.ttl_ms)
             if not (belief.stands() and rng.random() < 0.1 and await self._hand_over(belief)):
                 await self._release(belief, ask)
@@ -95,6 +100,17 @@ class RunsClient(ModesClient):
                 if found := await self._ask_once("ListRuns", pb.ListRunsRequest(name=ask.name)):
                     for run in found.message.runs:
                         self._ledger.check(run)
+
+    async def _give_back(self, belief: Belief) -> None:
+        """Releases a hold without having worked under it."""
+        self._referee.given_up(belief)
+        unlock = pb.UnlockRequest(token=belief.token, unused=True, request=self._request())
+        self._tell(unlock.request)
+        answer = await self._ask("Unlock", unlock)
+        self._is_answered(unlock.request)
+        if isinstance(answer, Answer):
+            self._referee.released(belief, answer.message.released)
+            self._referee.counts["grants given back"] += answer.message.released
 
     async def _forget(self, key: str) -> None:
         ask = pb.ForgetRunRequest(name=BRIEF, key=key, request=self._request())

@@ -26,6 +26,9 @@ KEPT_BUCKETS = int(RECORD_KEEP_MS / 1000 / BUCKET_S) + 1
 CONNECTIONS_MIN = 1000
 """Counters of anonymous connections are first swept at this number, and then at twice the number that survived."""
 
+ESTABLISHED_JOBS_SHARE = 1.5
+"""Periodic jobs that exist may take the memory of run records up to this multiple of what other keys can fill."""
+
 BRIEF_RUNS_SHARE = 0.9
 """Run records that are kept for less than a day, and have no period, are refused once this share of the room is used.
 A busy task queue then cannot stop the nightly jobs.
@@ -123,7 +126,7 @@ class CallerLimits:
             self._check_records(caller, factor * limits.records_per_caller_max)
         if type(command) is c.Acquire:
             if command.once:
-                self._check_run(command.wants[0].name, command.once)
+                self._check_run(command, command.once)
             if command.wait_ms:
                 waits = self.waiting.get(caller.key, 0)
                 if waits >= limits.waits_per_caller_max:
@@ -138,16 +141,24 @@ class CallerLimits:
         elif type(command) is c.CreateCredential:
             check_limit("tokens_max", len(state.credentials), limits.tokens_max)
 
-    def _check_run(self, name: str, once: c.Once) -> None:
-        """Raises Refused if the key is new, and there is no room for its run record or its periodic job."""
-        state, limit = self._replica.state, self._limits.runs_max
+    def _check_run(self, command: c.Acquire, once: c.Once) -> None:
+        """Raises Refused if the key is new, and there is no room for its run record or its periodic job.
+
+        Only its own records count against a job that exists, so that other keys cannot stop it.
+        """
+        state, limit, name = self._replica.state, self._limits.runs_max, command.wants[0].name
         if (name, once.key) in state.runs:
+            return
+        if command.is_periodic and name in state.jobs:
+            if len(state.runs) >= limit and (own := state.run_index.count_named(name)) >= limit:
+                raise runs_full(f"this job alone has {own} run records, and the limit is {limit}")
+            self._memory.check_new_run(state, ESTABLISHED_JOBS_SHARE)
             return
         if len(state.runs) >= limit:
             raise runs_full(f"{len(state.runs)} of {limit} run records are kept")
-        if once.period_ms and name not in state.jobs and len(state.jobs) >= limit:
+        if command.is_periodic and len(state.jobs) >= limit:
             raise runs_full(f"{len(state.jobs)} of {limit} periodic jobs are kept")
-        share = 1.0 if once.period_ms or once.keep_ms >= DAY_MS else BRIEF_RUNS_SHARE
+        share = 1.0 if command.is_periodic or once.keep_ms >= DAY_MS else BRIEF_RUNS_SHARE
         if len(state.runs) >= share * limit:
             reserved = "the rest is reserved for periodic jobs and for records that are kept for a day or more"
             raise runs_full(f"{len(state.runs)} of {limit} run records are kept, and {reserved}")

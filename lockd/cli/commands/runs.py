@@ -1,5 +1,6 @@
 """Implements `lockd runs`, which lists and forgets run records and periodic jobs."""
 
+import time
 from dataclasses import asdict
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -14,7 +15,7 @@ from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option
 from lockd.cli.output.hints import note_wildcard, see
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.runs import state_of, time_of
+from lockd.cli.output.runs import state_of, state_of_job
 from lockd.cli.output.terminal import print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import NAME, TEXT
@@ -24,14 +25,14 @@ if TYPE_CHECKING:
     from lockd_client import PeriodicJob, RunRecord
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
-_JOB_HEADINGS = ("NAME", "EVERY", "STATE", "ATTEMPTS", "LAST SUCCESS", "BY")
+_JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
 
 _output_options = combined(output_option, click.option("--json", "as_data", is_flag=True, help="Same as -o json."))
 
 
 @click.group("runs", cls=OrderedGroup, short_help="List or forget the records of work that runs once.")
 def runs_command() -> None:
-    """List or forget the run records that `lockd run --once` and `lockd run --every` keep.
+    """List or forget the run records that `lockd run` keeps with --once, --every or --cron.
 
     \b
     lockd runs list cron/
@@ -69,34 +70,55 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
         note_wildcard(prefix, "runs list")
 
 
-@runs_command.command("jobs", short_help="List periodic jobs with their last success.")
+@runs_command.command("jobs", short_help="List periodic jobs with their state and next run.")
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.run_names)
 @_output_options
 @cluster_options
 def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, timeout: float) -> None:
-    """List the jobs that use --every, or those whose names begin with PREFIX.
+    """List the jobs that use --every or --cron, or those whose names begin with PREFIX.
 
-    STATE and ATTEMPTS describe a job's latest run. A job is overdue one and a half periods after its last success.
+    ATTEMPTS counts the attempts at the latest run, and BY is who succeeded last. A job stays failed until it succeeds
+    again. It is overdue if it has not succeeded by the time that a run is due plus an allowance. By default, that is
+    half the time between runs, and at most 12 hours.
     """
     with connected(cluster, timeout) as client:
         jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
     if as_data or output == "json":
         click.echo(as_json({"jobs": [asdict(job) for job in jobs]}))
     elif jobs:
-        print_table(_JOB_HEADINGS, map(_job_row, jobs), flexible=("NAME", "BY"))
+        print_table(
+            _JOB_HEADINGS,
+            map(_job_row, jobs),
+            flexible=("NAME", "BY"),
+            last_resort=("SCHEDULE",),
+            spare=("BY", "ATTEMPTS"),
+        )
     else:
         print_stderr("there are no matching periodic jobs" if prefix else "there are no periodic jobs")
         note_wildcard(prefix, "runs jobs")
 
 
 @runs_command.command("forget", short_help="Forget a run, so that its work can run again.")
-@click.argument("name", type=NAME, shell_complete=candidates.run_names)
+@click.argument("name", type=NAME, required=False, shell_complete=candidates.run_names)
 @click.argument("run_key", metavar="[KEY]", type=TEXT, required=False, shell_complete=candidates.run_keys)
 @click.option("--job", is_flag=True, help="Instead, stop reporting a periodic job that you have retired as overdue.")
+@click.option(
+    "--prefix",
+    type=TEXT,
+    shell_complete=candidates.run_names,
+    help="Instead, forget the records of all names that begin with this, except those of work that is running.",
+)
 @_output_options
 @cluster_options
 def forget_command(
-    name: str, run_key: str | None, job: bool, output: str, as_data: bool, cluster: Cluster, timeout: float
+    name: str | None,
+    run_key: str | None,
+    job: bool,
+    prefix: str | None,
+    output: str,
+    as_data: bool,
+    cluster: Cluster,
+    timeout: float,
 ) -> None:
     """Forget the run record of NAME and KEY. The next caller runs the work again, as attempt 1.
 
@@ -108,7 +130,15 @@ def forget_command(
       lockd runs forget index/GRCh38 v110
       lockd runs forget cron/backup 2026-03-29/1d
       lockd runs forget cron/old-report --job
+      lockd runs forget --prefix thumbnails/
     """
+    if prefix is not None:
+        if name is not None or job:
+            raise click.UsageError("--prefix cannot be combined with NAME, KEY or --job")
+        _forget_prefix(prefix, cluster, timeout, as_data=as_data or output == "json")
+        return
+    if name is None:
+        raise click.UsageError(f"pass NAME or --prefix; for the names, {see('runs list')}")
     if job == (run_key is not None):
         raise click.UsageError(f"pass either KEY or --job; for the keys, {see('runs list')}")
     with connected(cluster, timeout) as client:
@@ -120,6 +150,28 @@ def forget_command(
     if run_key is None:
         exits.fail(f"{escaped(name)} is not a periodic job; {see('runs jobs')}", exits.ANSWER_IS_NO)
     exits.fail(f"{escaped(name)} has no record with the key {escaped(run_key)}; {see('runs list')}", exits.ANSWER_IS_NO)
+
+
+def _forget_prefix(prefix: str, cluster: Cluster, timeout: float, *, as_data: bool) -> None:
+    if not prefix:
+        raise click.UsageError("--prefix is empty, which would forget all records and let all work run again")
+    with connected(cluster, timeout) as client:
+        from lockd_client._rpc import runs
+
+        forgotten, kept = client._transport.run(runs.forget_prefix(prefix))
+    if as_data:
+        click.echo(as_json({"prefix": prefix, "forgotten": forgotten, "kept": kept}))
+    elif forgotten:
+        print_stderr(f"forgot {_records(forgotten)}")
+    if kept:
+        exits.fail(f"kept {_records(kept)} of work that is running, or that another identity ran", exits.ANSWER_IS_NO)
+    if not forgotten:
+        note_wildcard(prefix, "runs forget --prefix")
+        exits.fail(f"no run records begin with {escaped(prefix)}; {see('runs list')}", exits.ANSWER_IS_NO)
+
+
+def _records(count: int) -> str:
+    return f"{count:,} run record{'' if count == 1 else 's'}"
 
 
 def _run_row(record: "RunRecord") -> tuple[str, ...]:
@@ -138,8 +190,17 @@ def _run_row(record: "RunRecord") -> tuple[str, ...]:
 def _job_row(job: "PeriodicJob") -> tuple[str, ...]:
     from lockd_client._core.periods import in_units
 
-    state, success = state_of(job.last_attempt), job.last_success
-    if job.overdue:
-        state = "overdue" if job.last_attempt.succeeded else f"overdue, {state}"
-    last = (time_of(success), escaped(success.owner)) if success else ("never", "")
-    return (escaped(job.name), in_units(job.every), state, str(job.last_attempt.attempts), *last)
+    success = job.last_success
+    return (
+        escaped(job.name),
+        escaped(job.schedule) or in_units(job.every),
+        state_of_job(job),
+        str(job.last_attempt.attempts),
+        _minute(success.ended or success.began) if success else "never",
+        _minute(job.due_at) if job.due_at else "",
+        escaped(success.owner) if success else "",
+    )
+
+
+def _minute(unix_time: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_time))

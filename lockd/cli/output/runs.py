@@ -7,11 +7,17 @@ from lockd.cli.output.text import shell_word, timestamp
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import RunRecord
+    from lockd_client import PeriodicJob, RunRecord
 
 
 def state_of(record: "RunRecord") -> str:
     return "succeeded" if record.succeeded else "running" if record.running else "failed"
+
+
+def state_of_job(job: "PeriodicJob") -> str:
+    """Returns text such as `succeeded`, `overdue, failed` or `failed, running`."""
+    flags = {"overdue": job.overdue, "failed": job.failed, "running": job.last_attempt.running}
+    return ", ".join(word for word, is_set in flags.items() if is_set) or "succeeded"
 
 
 def time_of(record: "RunRecord") -> str:
@@ -26,7 +32,7 @@ def describe_attempt(record: "RunRecord") -> str:
 
 
 def describe_work(record: "RunRecord") -> str:
-    return f"{escaped(record.name)} ({'period' if record.every else 'key'} {escaped(record.key)})"
+    return f"{escaped(record.name)} ({'period' if record.every or record.schedule else 'key'} {escaped(record.key)})"
 
 
 def forget_line(record: "RunRecord") -> str:

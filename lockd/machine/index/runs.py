@@ -66,6 +66,12 @@ class RunIndex:
         for found, _, key in self._listed.iter_from((name, 1 - below_token, ""), after=False):
             yield self._runs[found, key]
 
+    def count_named(self, name: str) -> int:
+        """Returns how many records one lock has, including reservations."""
+        first, beyond = (name,), (name, LATEST)
+        listed = sum([bisect_left(chunk, beyond) - bisect_left(chunk, first) for chunk in self._listed.chunks])
+        return listed + sum(key[0] == name and not self._runs[key].attempts for key in self.waiters)
+
     def count(self, quota: QuotaKey) -> int:
         """Returns how many records count towards a quota. It scans only the chunks at either end of a prefix."""
         prefix = quota.prefix
@@ -97,19 +103,32 @@ class JobIndex:
         self.names = SortedNames()
         self.deadlines: DeadlineIndex[str] = DeadlineIndex()
         self.by_overdue: SortedSet[tuple[int, str]] = SortedSet()
-        """The Unix time at which each job becomes overdue, and its name."""
+        """The time at which each job becomes overdue, and its name."""
+        self.untimed: set[str] = set()
+        """The jobs that are missing from `by_overdue`, because that time depends on their holds."""
+        self.failed: SortedSet[str] = SortedSet()
         self._identities: Counter[str] = Counter()
 
     def add(self, job: Job) -> None:
         self.names.add(job.name)
-        self.by_overdue.add((job.overdue_unix_ms, job.name))
+        if (overdue_ms := job.overdue_ms) is None:
+            self.untimed.add(job.name)
+        else:
+            self.by_overdue.add((overdue_ms, job.name))
+        if job.has_failed:
+            self.failed.add(job.name)
         self._identities[job.last.identity] += 1
         if job.until_ms:
             self.deadlines.put(job.name, job.until_ms)
 
     def remove(self, job: Job) -> None:
         self.names.remove(job.name)
-        self.by_overdue.remove((job.overdue_unix_ms, job.name))
+        if (overdue_ms := job.overdue_ms) is None:
+            self.untimed.remove(job.name)
+        else:
+            self.by_overdue.remove((overdue_ms, job.name))
+        if job.has_failed:
+            self.failed.remove(job.name)
         self._identities[job.last.identity] -= 1
         self.deadlines.drop(job.name)
 
@@ -117,5 +136,6 @@ class JobIndex:
         """Returns how many jobs count towards a quota."""
         return self.names.count(quota.prefix) if quota.prefix else self._identities[quota.identity]
 
-    def count_overdue(self, unix_ms: int) -> int:
-        return sum([bisect_left(chunk, (unix_ms, "")) for chunk in self.by_overdue.chunks])
+    def count_overdue(self, clock_ms: int) -> int:
+        """Returns how many of the jobs in `by_overdue` are overdue."""
+        return sum([bisect_left(chunk, (clock_ms, "")) for chunk in self.by_overdue.chunks])

@@ -79,9 +79,10 @@ def runs(found: o.RunPage) -> o.RunPage:
 
 def jobs(found: o.JobPage) -> o.JobPage:
     shown, _ = _fitting(
-        found.jobs, lambda job: _text_bytes((job.name,)) + _run_bytes(job.last) + _run_bytes(job.success)
+        found.jobs,
+        lambda job: _text_bytes((job.name, job.last.schedule)) + _run_bytes(job.last) + _run_bytes(job.success),
     )
-    return found if len(shown) == len(found.jobs) else o.JobPage(tuple(shown), has_more=True)
+    return found if len(shown) == len(found.jobs) else o.JobPage(tuple(shown), True, found.overdue_ms[: len(shown)])
 
 
 def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
@@ -119,7 +120,7 @@ def _entry_bytes(entry: o.Holder | o.WaiterInfo) -> int:
 
 
 def _run_bytes(run: Run | None) -> int:
-    return _text_bytes((run.name, run.key, run.owner, run.identity)) if run else 0
+    return _text_bytes((run.name, run.key, run.owner, run.identity, run.schedule)) if run else 0
 
 
 def _text_bytes(texts: Iterable[str], more: int = ENTRY_BYTES) -> int:

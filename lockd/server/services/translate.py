@@ -18,7 +18,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX
+from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX, RUN_KEEP_MAX_MS
 from lockd.machine.tables import Asked, Link, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
@@ -39,6 +39,7 @@ Wants = tuple[tuple[c.Want, ...], tuple[c.Slots, ...]]
 
 _MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS, c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE, c.Mode.EXCLUSIVE)
 """The last of these is for ONCE. A key needs a mode of its own, because older nodes ignore unknown fields."""
+_ONCE_FIELDS = (*c.Once._fields, "schedule", "due_in_ms", "due_unix_ms", "allowance_ms")
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
 
@@ -129,6 +130,7 @@ def _digest_prefix(descriptor: Any) -> "hashlib.blake2b":
 def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) -> c.Acquire:
     wants, slots = _requested(message)
     is_once = message.mode == pb.ONCE or message.key or message.keep_ms or message.max_attempts or message.period_ms
+    has_schedule = message.schedule or message.due_in_ms or message.due_unix_ms or message.allowance_ms
     metadata = _metadata(message.metadata) if message.metadata else ()
     return c.Acquire(
         call=call,
@@ -147,18 +149,24 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
         owner=message.owner,
         reason=message.reason,
         metadata=metadata,
-        once=_once(message) if is_once else None,
+        once=_once(message) if is_once or has_schedule else None,
+        schedule=_schedule(message) if has_schedule else None,
     )
 
 
 def _once(message: pb.LockRequest) -> c.Once:
     """Returns the run that a Lock request asks for. Raises Refused unless its mode is ONCE."""
     if message.mode != pb.ONCE:
-        field = next(field for field in c.Once._fields if getattr(message, field))
+        field = next(field for field in _ONCE_FIELDS if getattr(message, field))
         found = "the request has wants" if message.wants else f"the mode is {pb.Mode.Name(message.mode)}"
         raise validation.invalid(field, f"is set, but {found}; it requires one name and the exclusive mode ONCE")
-    default_ms = max(2 * message.period_ms, DAY_MS) if message.period_ms else RUN_KEEP_MS
+    gap_ms = message.period_ms or message.due_in_ms
+    default_ms = min(max(2 * gap_ms, DAY_MS), RUN_KEEP_MAX_MS) if gap_ms else RUN_KEEP_MS
     return c.Once(message.key, message.keep_ms or default_ms, message.max_attempts, message.period_ms)
+
+
+def _schedule(message: pb.LockRequest) -> c.Schedule:
+    return c.Schedule(message.schedule, message.due_in_ms, message.due_unix_ms, message.allowance_ms)
 
 
 def _requested(message: pb.LockRequest) -> Wants:
@@ -268,6 +276,7 @@ def release(message: pb.UnlockRequest, call: c.CallId, context: RequestContext) 
         credential=context.credential if message.force or message.stop_ms else "",
         succeeded=message.succeeded,
         stop_ms=message.stop_ms,
+        unused=message.unused,
     )
 
 
@@ -288,7 +297,9 @@ def close_session(message: pb.CloseSessionRequest, call: c.CallId, context: Requ
 
 
 def renew(message: pb.RenewRequest, call: c.CallId, context: RequestContext) -> c.Renew:
-    return c.Renew(call=call, caller=context.identity, token=message.token, ttl_ms=message.ttl_ms)
+    return c.Renew(
+        call=call, caller=context.identity, token=message.token, ttl_ms=message.ttl_ms, finished=message.finished
+    )
 
 
 def is_locked(message: pb.IsLockedRequest, call: c.CallId, _context: RequestContext) -> c.IsLocked:
@@ -583,6 +594,7 @@ def run(found: Run | None) -> Fields | None:
         "expires_ms": found.until_ms,
         "keep_ms": found.keep_ms,
         "period_ms": found.period_ms,
+        "schedule": found.schedule,
     }
 
 

@@ -1,6 +1,7 @@
 """Lists and forgets run records and periodic jobs, and converts their messages."""
 
 import time
+from typing import NamedTuple
 
 from lockd_client._core.retry import Repeat
 from lockd_client._core.run_spec import checked_key
@@ -8,9 +9,16 @@ from lockd_client._rpc import methods
 from lockd_client._rpc.arguments import build
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client._rpc.old_nodes import if_supported
-from lockd_client.errors import AlreadyDone, AttemptsExhausted, HoldBusy
+from lockd_client.errors import AlreadyDone, AttemptsExhausted, HoldBusy, InvalidArgument, Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.runs import PeriodicJob, RunRecord
+
+
+class Forgotten(NamedTuple):
+    """The numbers of records under a prefix that were removed, and that had to be kept."""
+
+    forgotten: int
+    kept: int
 
 
 def record_of(message: lockd_pb2.Run, clock_ms: int) -> RunRecord:
@@ -75,9 +83,30 @@ def forget_job(name: str) -> Flow[bool]:
     return _forget(build(lockd_pb2.ForgetRunRequest, name=name, job=True))
 
 
+def forget_prefix(prefix: str) -> Flow[Forgotten]:
+    """Removes the records of all locks under a prefix, with as many calls as that takes."""
+    if prefix == "":
+        raise InvalidArgument("prefix is empty; forgetting all records at once would let all work run again")
+    forgotten, kept, after = 0, 0, ""
+    while True:
+        message = build(lockd_pb2.ForgetRunRequest, prefix=prefix, after=after)
+        try:
+            answer: lockd_pb2.ForgetRunResponse = yield from _call_forget(message)
+        except InvalidArgument as error:
+            if "key and job" in error.last_error:  # An older node does not see the prefix, and misses these.
+                raise Unsupported("The node cannot forget records by prefix.", endpoints=error.endpoints) from None
+            raise
+        forgotten, kept, after = forgotten + answer.count, kept + answer.kept, answer.next
+        if not after:
+            return Forgotten(forgotten, kept)
+
+
+def _call_forget(message: lockd_pb2.ForgetRunRequest) -> Flow[lockd_pb2.ForgetRunResponse]:
+    return if_supported(Call(methods.FORGET_RUN, message, lambda answer, _: answer, Repeat.SAFE, needs_id=True))
+
+
 def _forget(message: lockd_pb2.ForgetRunRequest) -> Flow[bool]:
-    call = Call(methods.FORGET_RUN, message, lambda answer, _: answer, Repeat.SAFE, needs_id=True)
-    answer: lockd_pb2.ForgetRunResponse = yield from if_supported(call)
+    answer = yield from _call_forget(message)
     if not answer.forgotten and answer.run.held:
         raise HoldBusy(f"{answer.run.owner} is running attempt {answer.run.attempts}.", reason="RUNNING")
     return answer.forgotten

@@ -1,7 +1,7 @@
-// The Jobs page, which shows when each periodic job last succeeded, and whether it is overdue.
+// The Jobs page, which shows when each periodic job last succeeded and is next due, and whether it is in trouble.
 
 import { ask } from "./api.js";
-import { byId, cell, h, put } from "./dom.js";
+import { byId, cell, h, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { live, node } from "./frame.js";
 import { lockLink } from "./links.js";
@@ -38,16 +38,16 @@ async function load(signal) {
   return { jobs: [...jobs.values()], isCut: false };
 }
 
-const hasFailed = ({ lastAttempt }) => !lastAttempt.succeeded && !lastAttempt.held;
-
 function show({ jobs, isCut }) {
-  jobs.sort((one, other) => other.overdue - one.overdue || hasFailed(other) - hasFailed(one));
+  jobs.sort((one, other) => other.overdue - one.overdue || other.failed - one.failed);
   const overdue = jobs.filter((job) => job.overdue).length;
+  const failed = jobs.filter((job) => job.failed).length;
   put(
     byId("summary"),
     jobs.length > 0 && [
       h("span", {}, plural(jobs.length, "job", "jobs")),
       h("span", { class: overdue > 0 && "waits" }, `${count(overdue)} overdue`),
+      h("span", { class: failed > 0 && "waits" }, `${count(failed)} failed`),
     ],
   );
   put(byId("cut"), isCut && `Only the first ${count(jobs.length)} jobs were checked. Type a prefix to see others.`);
@@ -58,15 +58,17 @@ function show({ jobs, isCut }) {
   pages.show(end < jobs.length ? end : 0, Math.ceil(jobs.length / ROWS));
 }
 
-function line({ name, periodMs, lastAttempt, lastSuccess, overdue, overdueUnixMs }) {
+function line({ name, periodMs, schedule, lastAttempt, lastSuccess, overdue, overdueUnixMs, dueUnixMs, failed }) {
   const note = (...text) => h("small", {}, text);
   const late = [h("span", { class: "badge bad" }, "overdue"), note(`since ${briefMoment(overdueUnixMs)}`)];
   const at = lastSuccess?.endedUnixMs;
+  const left = dueUnixMs - node.unixMs;
   return h(
     "tr",
     { key: name },
-    h("th", { scope: "row" }, lockLink(name), note(`every ${duration(periodMs)}`)),
-    cell("Status", overdue ? late : runBadge(lastAttempt)),
+    h("th", { scope: "row" }, lockLink(name), note(schedule ? said(schedule) : `every ${duration(periodMs)}`)),
+    cell("Status", overdue ? late : [runBadge(lastAttempt), failed && lastAttempt.held && note("after a failure")]),
+    cell("Next due", [briefMoment(dueUnixMs), note(left > 0 ? `in ${duration(left)}` : `${duration(-left)} ago`)]),
     cell("Last success", lastSuccess ? [briefMoment(at), note(`${duration(node.unixMs - at)} ago`)] : "none recorded"),
     cell("Ran on", lastSuccess && runner(lastSuccess)),
     cell("Attempts", lastSuccess && count(lastSuccess.attempts)),

@@ -1,0 +1,82 @@
+"""Keeps each periodic job in step with its run records, and works out when it is due and when it is overdue.
+
+The state machine parses no schedule. A request says how long it is until the next run is due, and that time is kept on
+the cluster clock, so no wall clock decides whether a job is overdue.
+"""
+
+from msgspec.structs import replace
+
+from lockd.machine.commands import Schedule
+from lockd.machine.constants import ALLOWANCE_DEFAULT_MAX_MS, JOB_KEEP_MS
+from lockd.machine.state import State
+from lockd.machine.tables import Due, Job, Run
+from lockd.machine.versions import SCHEDULES
+
+
+def begin(state: State, run: Run, schedule: Schedule | None, since_ms: int) -> None:
+    """Records a new attempt of a periodic job. `since_ms` is the time at which its request arrived."""
+    before = state.jobs.get(run.name)
+    job = before or Job(last=run, since_unix_ms=run.began_unix_ms)
+    if state.scalars.version >= SCHEDULES:
+        due = _next_due(run, schedule or Schedule(), since_ms, state.scalars.clock_ms)
+        if run.period_ms and job.next and job.last.key == run.key:  # a retry does not postpone the next period
+            due = replace(job.next, allowance_ms=due.allowance_ms)
+        expected = (job.expected or Due(overdue_ms(state, job), job.overdue_unix_ms)) if before else due
+        job = replace(job, next=due, expected=expected, is_retrying=job.has_failed)
+    _store(state, job, run)
+
+
+def succeed(state: State, run: Run) -> None:
+    """Records the success of a periodic job, which from then on is expected to succeed at its next run."""
+    job = state.jobs[run.name]
+    if state.scalars.version >= SCHEDULES:
+        job = replace(job, expected=_expected_after(job, run, state.scalars.clock_ms), is_retrying=False)
+    _store(state, job, run)
+
+
+def update(state: State, run: Run) -> None:
+    """Copies a run record into its periodic job, after the attempt has ended or has been taken over."""
+    _store(state, state.jobs[run.name], run)
+
+
+def overdue_ms(state: State, job: Job) -> int:
+    """Returns the time on the cluster clock after which a job is overdue."""
+    if (known := job.overdue_ms) is not None:
+        return known
+    began_ms, period_ms = state.holds[job.last.token].acquired_ms, job.last.period_ms
+    if job.success:
+        return began_ms + period_ms * 3 // 2
+    return max(0, began_ms - max(0, job.last.began_unix_ms - job.since_unix_ms) + period_ms)
+
+
+def _next_due(run: Run, schedule: Schedule, since_ms: int, now_ms: int) -> Due:
+    gap_ms = run.period_ms or schedule.due_in_ms
+    due_ms = (now_ms if run.period_ms else since_ms) + gap_ms
+    unix_ms = schedule.due_unix_ms or max(0, run.began_unix_ms + due_ms - now_ms)
+    return Due(due_ms, unix_ms, schedule.allowance_ms or _default_allowance(gap_ms))
+
+
+def _expected_after(job: Job, run: Run, now_ms: int) -> Due:
+    """Returns when the success after this one is expected.
+
+    A job with a period can be started at any time within it, so its period is counted from the success. A host whose
+    clock is behind can make up for a missed run after the following one has succeeded, which must not bring the time
+    forward.
+    """
+    if run.period_ms:
+        allowance_ms = job.next.allowance_ms if job.next else _default_allowance(run.period_ms)
+        return Due(now_ms + run.period_ms, run.ended_unix_ms + run.period_ms, allowance_ms)
+    assert job.next is not None
+    assert job.expected is not None
+    is_same_schedule = job.success is not None and job.success.schedule == run.schedule
+    return job.expected if is_same_schedule and job.expected.clock_ms > job.next.clock_ms else job.next
+
+
+def _default_allowance(gap_ms: int) -> int:
+    return min(gap_ms // 2, ALLOWANCE_DEFAULT_MAX_MS)
+
+
+def _store(state: State, job: Job, run: Run) -> None:
+    listed_from_ms = max(state.scalars.clock_ms, job.expected.overdue_ms if job.expected else 0)
+    until_ms = 0 if run.is_held else max(run.until_ms, listed_from_ms + JOB_KEEP_MS)
+    state.put_job(replace(job, last=run, success=run if run.succeeded else job.success, until_ms=until_ms))
