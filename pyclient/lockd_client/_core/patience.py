@@ -12,18 +12,27 @@ class _Session(Protocol):
 
 
 class Patience:
-    """Says how long the calls of one `acquire()` are retried. It has no effect until the client has reached a node.
+    """Says how long the calls of one `acquire()` are retried, usually only once the client has reached a node.
 
     A wait without a time limit is the default, so its caller may not expect to hang while the cluster is down. For such
     a wait, `is_active` is set only when a node queues the request. A call ends early if its `session` is lost.
+
+    A scheduled run has no second chance, so it can clear `needs_contact` to keep trying before any node has responded.
+    It gives up at the time `queued_by` unless a node has queued its request.
     """
 
-    __slots__ = ("end", "is_active", "session")
+    __slots__ = ("end", "is_active", "needs_contact", "queued_by", "session")
 
     def __init__(self, end: float, *, is_requested: bool = False) -> None:
         self.end = end
         self.is_active = is_requested or end < math.inf
+        self.needs_contact = True
+        self.queued_by = math.inf
         self.session: _Session | None = None
+
+    def on_queued(self) -> None:
+        """Makes the calls last until the end of the wait, now that a node has queued the request."""
+        self.is_active, self.queued_by = True, math.inf
 
     @property
     def has_lost_session(self) -> bool:
