@@ -78,6 +78,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     `Unauthenticated`, `CallFailed` or `ClientClosed`. A call that changes something can also raise `OutcomeUnknown`.
     """
 
+    _lock_class = aio_locks.AsyncLock
+
     def __init__(
         self,
         host: str | None = None,
@@ -738,7 +740,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             held_in = partial(self._sessions.get, wants.ttl)
         if not auto_renew and held_in is None:
             wants.is_ticket = True
-        lock = aio_locks.AsyncLock(
+        lock = self._lock_class(
             self._transport,
             wants,
             agent=independent_label if independent else self._agents.label,

@@ -80,6 +80,8 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
     `Unauthenticated`, `CallFailed` or `ClientClosed`. A call that changes something can also raise `OutcomeUnknown`.
     """
 
+    _lock_class = locks.Lock
+
     def __init__(
         self,
         host: str | None = None,
@@ -740,7 +742,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             held_in = partial(self._sessions.get, wants.ttl)
         if not auto_renew and held_in is None:
             wants.is_ticket = True
-        lock = locks.Lock(
+        lock = self._lock_class(
             self._transport,
             wants,
             agent=independent_label if independent else self._agents.label,
