@@ -161,7 +161,7 @@ def test_run_once_inside_a_run_on_the_same_lock_reports_a_deadlock_unless_the_jo
         ("--once a other", 64, "--once takes one NAME, not 2"),
         ("--once a --timezone UTC", 64, "--timezone requires --every"),
         ("--key v1", 65, "use --once KEY"),
-        ("--attempts 2", 64, "--attempts requires --once or --every"),
+        ("--attempts 2", 64, "--attempts requires --once, --every or --cron"),
     ],
 )
 def test_lockd_run_rejects_invalid_run_once_options_before_connecting(options, code, message):

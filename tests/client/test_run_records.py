@@ -239,13 +239,13 @@ def test_documented_run_once_examples_run_once_per_key_or_period(lockd_server, c
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({}, "requires key, every or at_least"),
+        ({}, "requires key, every, cron or at_least"),
         ({"key": ""}, "key is empty; it must be 1 to 256 bytes"),
         ({"key": "é" * 129}, "key has 258 bytes"),
         ({"key": 7}, "key must be a str, not int"),
         ({"key": "a", "every": 60}, "key and every cannot be combined"),
         ({"key": "a", "at_least": 60}, "at_least and key cannot be combined"),
-        ({"key": "a", "shared": True}, "shared cannot be used with key or every"),
+        ({"key": "a", "shared": True}, "shared cannot be used with key, every or cron"),
         ({"key": "a", "timezone": "UTC"}, "timezone requires every"),
         ({"key": "a", "attempts": 0}, "attempts must be from 1"),
         ({"key": "a", "keep": 0}, "keep must be more than 0"),

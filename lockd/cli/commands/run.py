@@ -30,7 +30,7 @@ from lockd.cli.run.messages import Messages
 from lockd.cli.run.minimum_hold import MinimumHold
 from lockd.cli.run.nesting import Nesting
 from lockd.cli.run.notices import Notices
-from lockd.cli.run.once import not_recorded_message, once_options, pop_once_options
+from lockd.cli.run.once import configure_run, not_recorded_message, once_options, pop_once_options
 from lockd.cli.run.signals import Recipients, Signals
 from lockd.cli.run.supervisor import Supervisor, Termination
 from lockd.cli.wants import mode_options
@@ -103,7 +103,12 @@ class _WithCommand(click.Command):
     metavar="CODE",
     help="Exit code if the lock is not acquired. Default: 1.",
 )
-@click.option("-q", "--quiet", is_flag=True, help="Print nothing if the lock is not acquired or the work is done.")
+@click.option(
+    "-q",
+    "--quiet",
+    is_flag=True,
+    help="Print nothing if the lock is not acquired or the work is done, unless a scheduled run is missed.",
+)
 @click.option(
     "--at-least",
     type=DURATION,
@@ -186,15 +191,19 @@ def run_command(
     If the lock cannot be renewed or someone breaks it, COMMAND and its children get SIGTERM, and then SIGKILL before
     anyone else can acquire the lock. The exit code is then 75.
 
-    With --once or --every, lockd records that COMMAND exited with 0, and other callers then skip it. If it fails, or a
-    signal told it to stop, the next caller runs it. COMMAND gets the key in LOCKD_RUN_KEY and the number of its attempt
-    in LOCKD_ATTEMPT. It must be safe to repeat, because a host can die just before its success is recorded.
+    With --once, --every or --cron, lockd records that COMMAND exited with 0, and other callers then skip it. If it
+    fails, or a signal told it to stop, the next caller runs it. COMMAND gets the key in LOCKD_RUN_KEY and the number of
+    its attempt in LOCKD_ATTEMPT. It must be safe to repeat, because a host can die just before its success is recorded.
+
+    If the cluster is down, a run with --every or --cron keeps trying for its --wait, or else for 15 minutes, but never
+    past its period. Pass --timeout to set another limit.
 
     \b
     Examples:
       lockd run nightly-report -- make report
       lockd run --wait 5m db/main -- pg_dump main -f main.sql
       lockd run cron/backup --every 1d -- make-backup
+      lockd run cron/report --cron '0 4 * * 1-5' -- make-report
       lockd run index/GRCh38 --once v110 --attempts 3 -- build-index
       lockd run gpu --slots 8 --take 2 -- sh -c 'train --gpus $LOCKD_SLOTS'
       lockd run db/target --slot-of copy=4 -- rsync -a dump/ db2:dump/
@@ -234,6 +243,7 @@ def run_command(
                 reason=_reason(command, at_least) if reason is None else reason,
                 lock_delay=lock_delay,
             )
+            configure_run(lock, timeout)
             nesting.apply_to(lock)
             what, notices = escaped(os.path.basename(command[0])), Notices(lock, when_wanted, when_asked)
             supervisor = Supervisor(child, lock, what, given, break_grace, signals, not close, notices, messages)
@@ -288,10 +298,11 @@ def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quie
             f"To try again, raise --attempts or forget the record: {forget_line(record)}",
             exits.ANSWER_IS_NO,
         )
+    missed = lock._holding.missed if isinstance(lock._holding, PeriodicState) else ""
+    if missed:  # Even --quiet prints this, because a hung job must reach cron's mail.
+        exits.fail(f"{what} was not run, because {missed}\n{attempt.refusal()}", conflict_code)
     if attempt.deadlock or not quiet:
-        period = lock._holding.missed_period if isinstance(lock._holding, PeriodicState) else ""
-        ended = f"{what} was not run, because the period {period} ended during the wait\n" if period else ""
-        exits.fail(ended + attempt.refusal(), conflict_code)
+        exits.fail(attempt.refusal(), conflict_code)
     return conflict_code
 
 

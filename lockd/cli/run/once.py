@@ -1,7 +1,7 @@
 """Defines the options of `lockd run` that give the command a run record, and their error messages."""
 
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -13,9 +13,14 @@ from lockd.cli.params import DURATION, PERIOD, TEXT
 from lockd.cli.wants import MODE_PARAMETERS
 from lockd.escape import escaped
 
-_PARAMETERS = ("once", "every", "timezone", "keep", "attempts")
+if TYPE_CHECKING:
+    from lockd_client import Lock
+
+_PARAMETERS = ("once", "every", "cron", "timezone", "overdue_after", "keep", "attempts")
+_KINDS = ("--once", "--every", "--cron")
+_ONE_LOCK = "a run record needs one exclusive lock"
 _CONFLICTS = {
-    **{each: (f"--{each.replace('_', '-')}", "a run record needs one exclusive lock") for each in MODE_PARAMETERS},
+    **{each: (f"--{each.replace('_', '-')}", _ONE_LOCK) for each in MODE_PARAMETERS},
     "ticket": ("--take-over", "a ticket keeps the key that it was acquired with"),
     "at_least": ("--at-least", "the run record already keeps other hosts from repeating the job"),
     "when_wanted": (
@@ -39,21 +44,35 @@ once_options = combined(
         "The wait for the lock ends with the period.",
     ),
     click.option(
+        "--cron",
+        type=TEXT,
+        metavar="EXPRESSION",
+        help="Like --once, with the latest scheduled time as the key. Give the five fields of a crontab line, in "
+        "quotes, or a name such as @monthly. The wait for the lock ends at the next scheduled time.",
+    ),
+    click.option(
         "--timezone",
         type=TEXT,
         metavar="ZONE",
-        help="Time zone of periods longer than an hour, such as UTC or Europe/London. Default: this host's.",
+        help="Time zone of --cron, and of periods longer than an hour, such as Europe/London. Default: this host's.",
+    ),
+    click.option(
+        "--overdue-after",
+        type=DURATION,
+        help="With --cron or --every, report the job as overdue if it has not succeeded this long after a run is due. "
+        "Default: half the time to the run after that, up to 12h.",
     ),
     click.option(
         "--keep",
         type=DURATION,
-        help="How long to remember the run. Default: 30d for --once, and two periods but at least 1d for --every.",
+        help="How long to remember the run. Default: 30d for --once, and two periods but at least 1d for --every. "
+        "With --cron, it is always remembered until the second next scheduled time, and for at least 1d.",
     ),
     click.option(
         "--attempts",
         type=int,
         metavar="N",
-        help="With --once or --every, fail without running COMMAND if it has already failed N times, on any hosts.",
+        help="With --once, --every or --cron, fail without running COMMAND if it has failed N times, on any hosts.",
     ),
 )
 
@@ -64,7 +83,7 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
     It returns None for a plain lock, and exits if the options are invalid.
     """
     values = {name: options.pop(name) for name in _PARAMETERS}
-    given = [f"--{name}" for name, value in values.items() if value is not None]
+    given = [f"--{name.replace('_', '-')}" for name, value in values.items() if value is not None]
     if not given:
         return None
     _check_combination(names, given)
@@ -77,7 +96,8 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
     try:
         RunSpec(**values)
     except InvalidArgument as error:
-        exits.fail(escaped(re.sub("^--key", "the key of --once", f"--{error}")), exits.DATA)
+        problem = re.sub("^--key", "the key of --once", f"--{error}").replace("--overdue_after", "--overdue-after")
+        exits.fail(escaped(problem), exits.DATA)
     return values
 
 
@@ -89,17 +109,27 @@ def _check_key_is_no_option(key: str) -> None:
 
 def _check_combination(names: tuple[str, ...], given: list[str]) -> None:
     first = given[0]
-    if "--timezone" in given and "--every" not in given:
-        raise click.UsageError("--timezone requires --every")
-    if first not in ("--once", "--every"):
-        raise click.UsageError(f"{first} requires --once or --every")
-    if "--once" in given and "--every" in given:
-        raise click.UsageError("--once and --every cannot be combined: put the key into the name of a periodic job")
+    for option in ("--timezone", "--overdue-after"):
+        if option in given and not {"--every", "--cron"}.intersection(given):
+            raise click.UsageError(f"{option} requires --every or --cron")
+    if first not in _KINDS:
+        raise click.UsageError(f"{first} requires --once, --every or --cron")
+    if len(given) > 1 and given[1] in _KINDS:
+        advice = ": put the key into the name of a periodic job" if first == "--once" else ""
+        raise click.UsageError(f"{first} and {given[1]} cannot be combined{advice}")
     for parameter, (option, reason) in _CONFLICTS.items():
         if is_given(parameter):
             raise click.UsageError(f"{first} and {option} cannot be combined: {reason}")
     if len(names) > 1:
-        raise click.UsageError(f"{first} takes one NAME, not {len(names)}: a run record needs one exclusive lock")
+        why = "put the expression in quotes" if first == "--cron" and len(names) > 4 else _ONE_LOCK
+        raise click.UsageError(f"{first} takes one NAME, not {len(names)}: {why}")
+
+
+def configure_run(lock: "Lock", timeout: float) -> None:
+    """Makes a scheduled run obey an explicit --timeout, and suggest commands that reach the same cluster."""
+    if run := lock._holding.wants.run:
+        run.outage_limit = timeout if is_given("timeout") else None
+        run.forget_command = command_line("runs forget")
 
 
 def not_recorded_message(what: str, name: str, why: str, *, is_unknown: bool) -> str:

@@ -4,7 +4,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from datetime import timedelta, tzinfo
 from functools import wraps
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from lockd_client import aio_locks
 from lockd_client._async.transport import AioTransport
@@ -21,6 +21,7 @@ from lockd_client._core.options import (
     run_once_ttl,
 )
 from lockd_client._core.run_spec import RunSpec
+from lockd_client._core.run_state import warn_of_clean_exit
 from lockd_client._rpc import runs
 from lockd_client.errors import AlreadyDone, LockTimeout
 from lockd_client.runs import PeriodicJob, RunRecord
@@ -28,11 +29,15 @@ from lockd_client.runs import PeriodicJob, RunRecord
 P = ParamSpec("P")
 T = TypeVar("T")
 
+TIMEOUT_S = 10.0
+"""This is the default of the client's `timeout`."""
+
 
 class _Runs:
     """A base class of the client that adds the methods for run records. The client provides the attributes."""
 
     _transport: AioTransport
+    _timeout: float
     lock: Callable[..., aio_locks.AsyncLock]
     _lock: Callable[..., aio_locks.AsyncLock]
 
@@ -42,7 +47,9 @@ class _Runs:
         *,
         key: str | Callable[..., str] | None = None,
         every: float | timedelta | None = None,
+        cron: str | None = None,
         timezone: str | tzinfo | None = None,
+        overdue_after: float | timedelta | None = None,
         keep: float | timedelta | None = None,
         attempts: int | None = None,
         wait: float | timedelta | None = None,
@@ -52,10 +59,10 @@ class _Runs:
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T | None]]]:
         """Return a decorator for a function that many callers start, and that should succeed only once.
 
-        With `key` or `every`, each call runs in a `run_lock()` block. It waits while another call is running, and
-        returns None without running once one has succeeded. If the function raises, the next caller runs it. Inside
-        the function, `current_run().attempt` is the number of the attempt. A call can raise `LockTimeout` or
-        `AttemptsExhausted` without running, and `SuccessNotRecorded` after it has run.
+        With `key`, `every` or `cron`, each call runs in a `run_lock()` block. It waits while another call is running,
+        and returns None without running once one has succeeded. If the function raises, or calls `sys.exit()` with any
+        code, the next caller runs it. Inside the function, `current_run().attempt` is the number of the attempt. A call
+        can raise `LockTimeout` or `AttemptsExhausted` without running, and `SuccessNotRecorded` after it has run.
 
         With `at_least`, there is no run record. A call returns None if another one is running or started less than
         that long ago, even if it failed.
@@ -64,7 +71,9 @@ class _Runs:
             name: The name of the lock, or a function that computes it from the arguments of the call.
             key: The key that identifies the work, or a function that computes it from the arguments of the call.
             every: Succeed once in each period of this length, which must divide a day or be a week.
-            timezone: The time zone of periods that are longer than an hour. The default is the system's.
+            cron: Succeed once for each time that this cron expression matches, such as `0 4 * * 1-5` or `@monthly`.
+            timezone: The time zone of `cron`, and of periods that are longer than an hour. The default is the system's.
+            overdue_after: How many seconds after a run is due it counts as overdue, as for `run_lock()`.
             keep: How many seconds the record lasts after the last attempt, as for `run_lock()`.
             attempts: Do not run if this many attempts have failed. By default, there is no limit.
             wait: How many seconds a call waits for the lock. None waits indefinitely, or until the period ends.
@@ -77,18 +86,23 @@ class _Runs:
         Raises:
             InvalidArgument: An argument is invalid, or the function would run after the lock is released.
         """
-        check_once_arguments(
-            at_least, options, key=key, every=every, timezone=timezone, keep=keep, attempts=attempts, wait=wait
-        )
+        for_records: dict[str, Any] = {
+            "every": every,
+            "cron": cron,
+            "timezone": timezone,
+            "overdue_after": overdue_after,
+            "keep": keep,
+            "attempts": attempts,
+            "wait": wait,
+        }
+        check_once_arguments(at_least, options, key=key, **for_records)
         lease = run_once_ttl(at_least) if ttl is None else ttl
         skipping = AlreadyDone if at_least is None else LockTimeout
 
         def new_lock(name: str, key: str | None) -> aio_locks.AsyncLock:
             if at_least is not None:
                 return self.lock(name, ttl=lease, wait=0, at_least=at_least, **options)
-            return self.run_lock(
-                name, key, every=every, timezone=timezone, keep=keep, attempts=attempts, ttl=lease, wait=wait, **options
-            )
+            return self.run_lock(name, key, ttl=lease, **for_records, **options)
 
         new_lock("name" if callable(name) else name, "key" if callable(key) else key)  # Report bad arguments now.
 
@@ -105,6 +119,10 @@ class _Runs:
                         with running_under(lock), allowing_retries(lock._holding):
                             result = await function(*arguments, **keywords)
                             return checked_result(function, result, is_async=True, is_recorded=at_least is None)
+                except SystemExit as stop:
+                    if has_started and at_least is None:
+                        warn_of_clean_exit(stop, lock.names[0][0])
+                    raise
                 except skipping as reason:
                     if has_started:
                         raise
@@ -121,7 +139,9 @@ class _Runs:
         key: str | None = None,
         *,
         every: float | timedelta | None = None,
+        cron: str | None = None,
         timezone: str | tzinfo | None = None,
+        overdue_after: float | timedelta | None = None,
         keep: float | timedelta | None = None,
         attempts: int | None = None,
         ttl: float | timedelta = 30,
@@ -144,13 +164,21 @@ class _Runs:
             key: What identifies the work, such as a checksum. It is 1 to 256 bytes of UTF-8 without control characters.
             every: Instead of `key`, use the period in which the wait for the lock begins, by this host's clock. The
                 wait ends with that period. Its length must divide a day or be a week, which starts on Monday.
-            timezone: The time zone of periods that are longer than an hour, such as `Europe/London`. The default is the
-                system's. Shorter periods are counted in UTC.
+            cron: Instead of `key`, use the latest time that matches this expression, by this host's clock. It has the
+                five fields of Debian's cron, or is a name such as `@monthly`. A start up to five seconds early counts
+                as that time, and the wait ends at the next one.
+            timezone: The time zone of `cron`, and of periods that are longer than an hour, such as `Europe/London`. The
+                default is the system's. Shorter periods are counted in UTC.
+            overdue_after: Report the job as overdue if it has not succeeded this many seconds after a run is due. The
+                default is half the time to the run after that, but at most twelve hours.
             keep: How many seconds the record lasts after the last attempt. The default is 30 days for `key`. For
-                `every`, it is two periods, but at least a day.
+                `every`, it is two periods, but at least a day. For `cron`, the record always lasts until the second
+                next scheduled time, and for at least a day.
             attempts: Do not acquire the lock if this many attempts have failed. By default, there is no limit.
             ttl: How many seconds the lock lasts without renewal.
-            wait: How many seconds `async with` waits. None waits indefinitely.
+            wait: How many seconds `async with` waits. None waits indefinitely. If the cluster is down, a scheduled
+                run keeps trying for this long, or else for 15 minutes. A client that was given a `timeout` does so only
+                once it has reached a node.
             owner: A label for the holder, which is stored in the record.
             reason: Why the lock is held.
             metadata: Strings to store with the hold.
@@ -164,7 +192,10 @@ class _Runs:
         wants = LockSpec(
             names=((name, False),), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
         )
-        wants.run = RunSpec(key, every=every, timezone=timezone, keep=keep, attempts=attempts)
+        wants.run = RunSpec(
+            key, every=every, cron=cron, timezone=timezone, overdue_after=overdue_after, keep=keep, attempts=attempts
+        )
+        wants.run.needs_contact = self._timeout != TIMEOUT_S
         return self._lock(wants, wait, True, progress_within, None, independent)
 
     async def runs(self, prefix: str = "", *, name: str = "") -> AsyncIterator[RunRecord]:
@@ -206,7 +237,7 @@ class _Runs:
         return await self._transport.run(runs.forget_run(name, key))
 
     async def periodic_jobs(self, prefix: str = "") -> tuple[PeriodicJob, ...]:
-        """Return the jobs that use `every`, sorted by name, each with its last attempt and its last success.
+        """Return the jobs that use `every` or `cron`, sorted by name, each with its last attempt and last success.
 
         Args:
             prefix: Include only locks whose names begin with this.

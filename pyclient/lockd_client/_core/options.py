@@ -60,13 +60,13 @@ def check_once_arguments(at_least: object, options: Iterable[str], **for_records
     """Raises InvalidArgument unless `run_once()` got either `at_least` or the arguments for a run record."""
     given = [name for name, value in for_records.items() if value is not None]
     if at_least is not None and given:
-        raise InvalidArgument(f"at_least and {given[0]} cannot be combined: use key or every instead of at_least")
-    if at_least is None and not {"key", "every"}.intersection(given):
-        raise InvalidArgument("run_once() requires key, every or at_least")
+        raise InvalidArgument(f"at_least and {given[0]} cannot be combined: use key, every or cron instead")
+    if at_least is None and not {"key", "every", "cron"}.intersection(given):
+        raise InvalidArgument("run_once() requires key, every, cron or at_least")
     if at_least is None and (others := sorted(set(options) - RunOnceOptions.__optional_keys__)):
         allowed = ", ".join(RunOnceOptions.__annotations__)
         raise InvalidArgument(
-            f"{others[0]} cannot be used with key or every, whose exclusive lock takes only {allowed}"
+            f"{others[0]} cannot be used with key, every or cron, whose exclusive lock takes only {allowed}"
         )
 
 

@@ -29,15 +29,19 @@ class Schedule(NamedTuple):
     length: int
     zone: tzinfo | None = None
 
+    @property
+    def uses_system_zone(self) -> bool:
+        return self.zone is None and self.length > HOUR_S
+
     def period_at(self, moment: float) -> Period:
         """Returns the period that contains a Unix time.
 
         Like cron, this counts periods of up to an hour in elapsed time, and longer ones by the local calendar.
         """
         zone = timezone.utc if self.length <= HOUR_S else self.zone
-        length, local = timedelta(seconds=self.length), _local_time(moment, zone)
+        length, local = timedelta(seconds=self.length), local_time(moment, zone)
         start = local - (local - _A_MONDAY) % length
-        return Period(self._key(start), _first_reached(start + length, zone, after=moment))
+        return Period(self._key(start), first_reached(start + length, zone, after=moment))
 
     def _key(self, start: datetime) -> str:
         """Returns a key such as `2026-03-29/1d`. Keys sort by time, and differ between periods of different lengths."""
@@ -55,7 +59,7 @@ def checked_schedule(every: float | timedelta, zone: str | tzinfo | None) -> Sch
         raise InvalidArgument(f"every must be a whole number of seconds, not {length}")
     if DAY_S % length and length != WEEK_S:
         raise InvalidArgument(f"every must divide a day, as 5m and 6h do, or be a week (7d), not {in_units(length)}")
-    return Schedule(int(length), _checked_zone(zone))
+    return Schedule(int(length), checked_zone(zone))
 
 
 def in_units(duration: float) -> str:
@@ -64,7 +68,8 @@ def in_units(duration: float) -> str:
     return f"{duration / size:.15g}{unit}"
 
 
-def _checked_zone(zone: object) -> tzinfo | None:
+def checked_zone(zone: object) -> tzinfo | None:
+    """Returns the zone for the argument `timezone`, or raises InvalidArgument."""
     if zone is None or isinstance(zone, tzinfo):
         return zone
     if not isinstance(zone, str):
@@ -81,18 +86,18 @@ def _checked_zone(zone: object) -> tzinfo | None:
         ) from None
 
 
-def _local_time(moment: float, zone: tzinfo | None) -> datetime:
+def local_time(moment: float, zone: tzinfo | None) -> datetime:
     return datetime.fromtimestamp(int(moment), zone).replace(tzinfo=None)
 
 
-def _first_reached(local: datetime, zone: tzinfo | None, *, after: float) -> int:
+def first_reached(local: datetime, zone: tzinfo | None, *, after: float) -> int:
     """Returns the first Unix time after `after` at which the zone's clocks reach or pass a local time.
 
     Daylight saving can skip or repeat that time. So this follows the clocks through each change of offset.
     """
     moment = int(after)
-    while (left := int((local - _local_time(moment, zone)).total_seconds())) > 0:
-        if _local_time(moment + left, zone) == local:
+    while (left := int((local - local_time(moment, zone)).total_seconds())) > 0:
+        if local_time(moment + left, zone) == local:
             return moment + left
         moment += _until_clock_change(moment, left, zone)
     return moment
@@ -100,7 +105,7 @@ def _first_reached(local: datetime, zone: tzinfo | None, *, after: float) -> int
 
 def _until_clock_change(moment: int, within: int, zone: tzinfo | None) -> int:
     """Returns the seconds from `moment` to the change of the zone's offset that comes `within` that many seconds."""
-    start = _local_time(moment, zone)
+    start = local_time(moment, zone)
     return bisect_left(
-        range(within), True, key=lambda later: _local_time(moment + later, zone) != start + timedelta(seconds=later)
+        range(within), True, key=lambda later: local_time(moment + later, zone) != start + timedelta(seconds=later)
     )

@@ -1,15 +1,22 @@
 """Validates the arguments that give a lock a run record."""
 
 from datetime import timedelta, tzinfo
+from typing import TYPE_CHECKING
 
-from lockd_client._core.periods import DAY_S, checked_schedule, in_units
+from lockd_client._core.periods import DAY_S, Period, Schedule, checked_schedule, in_units
 from lockd_client._rpc.arguments import milliseconds, seconds, wrong_type
+from lockd_client.clock import now, unix_time
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
+
+if TYPE_CHECKING:
+    from lockd_client._core.cron import CronSchedule
 
 KEY_BYTES_MAX = 256
 ATTEMPTS_MAX = 2**32 - 1
 KEEP_MAX_S = 3650 * DAY_S
+ALLOWANCE_MAX_S = DAY_S / 2
+"""By default, a job is overdue at most this long after its scheduled time."""
 
 
 class RunSpec:
@@ -17,6 +24,15 @@ class RunSpec:
 
     ends_with_block = True
     """This is false if the caller of `__enter__()` records the success itself, after any transaction has ended."""
+    due = 0.0
+    """The reading of `now()` at which the current period ends, and the next run is due."""
+    outage_limit: float | None = None
+    """If set, a scheduled run tries for this many seconds to be queued, however long it may wait for the lock."""
+    needs_contact = False
+    """Whether a scheduled run fails after the client's timeout if the client has never reached a node."""
+    forget_command = "lockd runs forget"
+    """The command that warnings suggest, without its arguments."""
+    _gap = 0.0  # The length of the period that follows the current one.
 
     def __init__(
         self,
@@ -26,21 +42,51 @@ class RunSpec:
         timezone: str | tzinfo | None,
         keep: float | timedelta | None,
         attempts: int | None,
+        cron: str | None = None,
+        overdue_after: float | timedelta | None = None,
     ) -> None:
-        if key is not None and every is not None:
-            raise InvalidArgument("key and every cannot be combined: put the key into the name of a periodic job")
-        if every is None and timezone is not None:
-            raise InvalidArgument("timezone requires every")
-        self.key = checked_key(key) if every is None else ""
-        self.schedule = None if every is None else checked_schedule(every, timezone)
-        self.keep = _checked_keep(keep, self.schedule.length if self.schedule else 0)
+        if every is not None and cron is not None:
+            raise InvalidArgument("every and cron cannot be combined")
+        kind = "every" if every is not None else "cron" if cron is not None else ""
+        if kind and key is not None:
+            raise InvalidArgument(f"key and {kind} cannot be combined: put the key into the name of a periodic job")
+        if not kind and (timezone is not None or overdue_after is not None):
+            raise InvalidArgument(f"{'overdue_after' if timezone is None else 'timezone'} requires every or cron")
+        self.key = "" if kind else checked_key(key)
+        self.schedule: Schedule | CronSchedule | None = None
+        self.length = 0  # Only `every` has periods of a fixed length.
+        if every is not None:
+            self.schedule = checked_schedule(every, timezone)
+            self.length = self.schedule.length
+        elif cron is not None:
+            from lockd_client._core.cron import checked_cron  # Most programs start faster without cronsim.
+
+            self.schedule = checked_cron(cron, timezone)
+        self.keep = _checked_keep(keep, self.length)
+        if cron is not None and 0 < self.keep < DAY_S:
+            raise InvalidArgument(f"keep is {in_units(self.keep)}; with a cron expression, it must be at least 1d")
         self.attempts = _checked_attempts(attempts)
+        self.overdue_after = _checked_duration(overdue_after, "overdue_after")
+
+    def enter_period(self) -> Period:
+        """Makes later requests refer to the period that this host's clock is in now, and returns that period."""
+        assert self.schedule is not None
+        moment, reading = unix_time(), now()
+        period = self.schedule.period_at(moment)
+        self.key, self.due = period.key, reading + period.end - moment
+        self._gap = self.schedule.period_at(period.end).end - period.end
+        return period
 
     def write(self, message: lockd_pb2.LockRequest) -> None:
-        """Adds these arguments to a request for an exclusive lock. With a schedule, the caller sets `key` first."""
+        """Adds these arguments to a request for an exclusive lock. With a schedule, call `enter_period()` first."""
         message.mode, message.key = lockd_pb2.ONCE, self.key
         message.keep_ms, message.max_attempts = milliseconds(self.keep), self.attempts
-        message.period_ms = 1000 * self.schedule.length if self.schedule else 0
+        message.period_ms = 1000 * self.length
+        if self.schedule is None:
+            return
+        left = max(0.0, self.due - now())
+        if not self.length:  # The record must outlast the next period too, for hosts whose clocks are behind.
+            message.keep_ms = milliseconds(min(KEEP_MAX_S, max(self.keep, DAY_S, left + self._gap)))
 
 
 def checked_key(key: object) -> str:
@@ -58,13 +104,17 @@ def checked_key(key: object) -> str:
     return key
 
 
-def _checked_keep(keep: float | timedelta | None, period: int) -> float:
-    if keep is None:
-        return 0.0  # The node chooses.
-    duration = seconds(keep, "keep", allow_zero=False)
+def _checked_duration(value: float | timedelta | None, name: str) -> float:
+    """Returns an optional duration in seconds, or 0 for the default."""
+    duration = 0.0 if value is None else seconds(value, name, allow_zero=False)
     if duration > KEEP_MAX_S:
-        raise InvalidArgument(f"keep is {in_units(duration)}; it must be at most {in_units(KEEP_MAX_S)}")
-    if duration < 2 * period:  # Daylight saving and clock skew make a key last longer than its period.
+        raise InvalidArgument(f"{name} is {in_units(duration)}; it must be at most {in_units(KEEP_MAX_S)}")
+    return duration
+
+
+def _checked_keep(keep: float | timedelta | None, period: int) -> float:
+    duration = _checked_duration(keep, "keep")
+    if 0 < duration < 2 * period:  # Daylight saving and clock skew make a key last longer than its period.
         raise InvalidArgument(
             f"keep is {in_units(duration)}; it must be at least two periods of {in_units(period)}, or the work could "
             "succeed twice in one period"

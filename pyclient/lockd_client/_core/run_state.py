@@ -1,5 +1,7 @@
 """Implements the release that records the success of a run."""
 
+import logging
+
 from lockd_client._core.lock_state import LockState
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods
@@ -72,6 +74,19 @@ class RecordingLockState(LockState):
                 timeout = min(left, RETRY_MAX_S)
         if not is_recorded:
             raise LockLost(names)
+
+
+def warn_of_clean_exit(stop: SystemExit, name: str) -> None:
+    """Warns if a run ended with `sys.exit(0)`, which looks like a success but is not recorded as one.
+
+    It cannot count as a success, because many programs call it from a signal handler to abandon their work.
+    """
+    if stop.code in (None, 0):
+        logging.getLogger("lockd_client").warning(
+            "The run of %r ended with sys.exit(0), so it is not recorded as done and will be repeated. If the work is "
+            "finished, return instead, and exit after the lock is released.",
+            name,
+        )
 
 
 def _success(token: int, request: RequestId | None, timeout: float | None = None) -> Call[bool]:

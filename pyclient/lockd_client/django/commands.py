@@ -1,11 +1,24 @@
-"""Lets a management command run on only one host at a time."""
+"""Lets a management command run on only one host at a time, or once for each scheduled time."""
 
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError
 
-from lockd_client import Lock, LockdError, LockLost, LockTimeout, OutcomeUnknown, Unavailable, now
+from lockd_client import (
+    AlreadyDone,
+    InvalidArgument,
+    Lock,
+    LockdError,
+    LockLost,
+    LockTimeout,
+    OutcomeUnknown,
+    SuccessNotRecorded,
+    Unavailable,
+    now,
+)
+from lockd_client._core.periodic_hold import PeriodicState
+from lockd_client._core.run_state import warn_of_clean_exit
 from lockd_client._rpc.arguments import seconds, time_limit
 from lockd_client.django.clients import get_client, prefix
 
@@ -23,6 +36,9 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
 
     It adds the option `--lock-wait SECONDS`. The command exits with 1 if the lock is held by another, with 69 if no
     node responds, and with 75 if the lock was lost.
+
+    With `lock_cron` or `lock_every`, the command succeeds once in each period, as with `run_once()`. It waits while
+    another host is running it, and exits with 0 without running once one has succeeded.
     """
 
     lock_name = ""
@@ -30,9 +46,17 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
     lock_ttl: float | timedelta = 30
     """How many seconds the lock lasts without renewal."""
     lock_wait: float | timedelta | None = 0
-    """How many seconds to wait for the lock. None waits indefinitely."""
+    """How many seconds to wait for the lock. None waits indefinitely, as a scheduled command does by default."""
     lock_at_least: float | timedelta = 0
     """The minimum number of seconds to keep the lock, so that a host whose clock is behind skips the command."""
+    lock_cron: str | None = None
+    """The cron expression of a command that should succeed once for each scheduled time."""
+    lock_every: float | timedelta | None = None
+    """The period of a command that should succeed once in each, in seconds. It must divide a day or be a week."""
+    lock_timezone: str | tzinfo | None = None
+    """The time zone of the schedule. The default is the process's, which Django sets to `settings.TIME_ZONE`."""
+    lock_overdue_after: float | timedelta | None = None
+    """How many seconds after a run is due it counts as overdue, as for `run_lock()`."""
     skip_if_locked = False
     """Whether to succeed without running, instead of failing, if the lock is not acquired."""
     lock: Lock | None = None
@@ -55,8 +79,8 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
             return super().execute(*args, **options)
         try:
             lock = self._acquire(name, options)
-        except LockTimeout as error:
-            if not self.skip_if_locked:
+        except (AlreadyDone, LockTimeout) as error:
+            if isinstance(error, LockTimeout) and not self.skip_if_locked:
                 raise CommandError(str(error)) from error
             self._report(f"Skipped. {error}", options, verbosity=2)
             return None
@@ -73,12 +97,12 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
                     raise
                 _wait_out(lock, until)
             except BaseException as error:
+                is_recorded = bool(lock.key)
                 lock.__exit__(type(error), error, error.__traceback__)
+                if is_recorded and isinstance(error, SystemExit):
+                    warn_of_clean_exit(error, name)
                 raise
-            try:
-                lock.release()
-            except (Unavailable, OutcomeUnknown) as error:
-                self._report(f"The lock {name!r} was not released, and will expire: {error}", options)
+            self._release(lock, name, options)
         except LockLost as error:
             raise CommandError(str(error), returncode=EXIT_LOST) from error
         finally:
@@ -90,6 +114,10 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
         given = options.get("lock_wait")
         wait = time_limit(self.lock_wait, "lock_wait") if given is None else time_limit(given, "--lock-wait")
         reason = f"manage.py {type(self).__module__.rpartition('.')[2]}"
+        schedule = (self.lock_cron, self.lock_every, self.lock_timezone, self.lock_overdue_after)
+        if any(each is not None for each in schedule):
+            has_wait = given is not None or self._overrides("lock_wait")
+            return self._acquire_run(name, wait if has_wait else None, reason)
 
         def acquire(wait: float) -> Lock:
             return (
@@ -106,6 +134,39 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
             holder = f", which {error.holder.owner} holds" if error.holder else ""
             self._report(f"Waiting for the lock {name!r}{holder}.", options)
         return acquire(wait)
+
+    def _acquire_run(self, name: str, wait: float | None, reason: str) -> Lock:
+        """Acquires the lock of a scheduled command. It waits silently, because cron would mail any output."""
+        if self.lock_at_least:
+            raise InvalidArgument("lock_at_least cannot be combined with lock_cron or lock_every")
+        lock = get_client().run_lock(
+            name,
+            every=self.lock_every,
+            cron=self.lock_cron,
+            timezone=self.lock_timezone,
+            overdue_after=self.lock_overdue_after,
+            ttl=self.lock_ttl,
+            wait=wait,
+            reason=reason,
+        )
+        try:
+            return lock.__enter__()
+        except LockTimeout as error:
+            if isinstance(lock._holding, PeriodicState) and lock._holding.missed:  # Do not hide a hung command.
+                raise CommandError(str(error)) from error
+            raise
+
+    def _overrides(self, attribute: str) -> bool:
+        return any(attribute in vars(each) for each in (self, *type(self).__mro__) if each is not LockedCommandMixin)
+
+    def _release(self, lock: Lock, name: str, options: dict[str, Any]) -> None:
+        """Releases the lock of a command that has succeeded, and records that if the command is scheduled."""
+        try:
+            lock.release(succeeded=True)
+        except SuccessNotRecorded as error:
+            raise CommandError(str(error), returncode=EXIT_LOST) from error
+        except (Unavailable, OutcomeUnknown) as error:
+            self._report(f"The lock {name!r} was not released, and will expire: {error}", options)
 
     def _report(self, message: str, options: dict[str, Any], verbosity: int = 1) -> None:
         if options.get("verbosity", 1) >= verbosity:

@@ -1,0 +1,156 @@
+"""Turns a cron expression into periods, each of which lasts from one scheduled time to the next.
+
+cronsim finds the local times that match. This module places them in the time zone, because cronsim cannot use the
+system's zone, and misses some times where the clocks change by half an hour.
+
+Hosts with different versions of the client must agree on the keys, so their format can never change.
+"""
+
+import re
+from collections.abc import Iterator
+from datetime import datetime, timedelta, timezone, tzinfo
+from typing import NamedTuple
+
+from cronsim import CronSim, CronSimError
+
+from lockd_client._core.periods import DAY_S, Period, checked_zone, first_reached, local_time
+from lockd_client._rpc.arguments import wrong_type
+from lockd_client.clock import unix_time
+from lockd_client.errors import InvalidArgument
+
+EARLY_S = 5
+"""A start up to this many seconds before a scheduled time counts as that time."""
+EXPRESSION_MAX = 256
+
+_NAMES = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+_FIELDS = {
+    "minute": "0 to 59",
+    "hour": "0 to 23",
+    "day of the month": "1 to 31",
+    "month": "1 to 12 or jan to dec",
+    "day of the week": "0 to 7 or sun to sat",
+}
+_VALUE = "([0-9]+|[a-z]{3})"
+_TERM = re.compile(rf"{_VALUE}|(\*|{_VALUE}-{_VALUE})(/[0-9]+)?")
+"""Matches one item of a list in Debian's syntax. cronsim also accepts extensions that differ between its versions."""
+_STEP_IN_ONE_VALUE = re.compile(r"\b0*(\w+)-0*\1/0*[1-9][0-9]*")
+"""Matches a range such as `5-5/10`, which cronsim 2.7 reads as `5-59/10`."""
+_EPOCH = datetime.fromisoformat("1970-01-01")
+
+
+class _Occurrence(NamedTuple):
+    """One scheduled time. Several local times can be due at the same moment if the clocks skip them."""
+
+    moment: int
+    local: datetime
+    is_repeated: bool = False
+
+    @property
+    def key(self) -> str:
+        return self.local.isoformat(timespec="minutes") + ("/repeated" if self.is_repeated else "")
+
+
+class CronSchedule(NamedTuple):
+    """The times that match five cron `fields`, which the user wrote as `text`. A `zone` of None is the system's."""
+
+    text: str
+    fields: str
+    zone: tzinfo | None = None
+
+    @property
+    def uses_system_zone(self) -> bool:
+        return self.zone is None
+
+    def period_at(self, moment: float) -> Period:
+        """Returns the period of the latest scheduled time, for a run that starts at a Unix time."""
+        start = int(moment) + EARLY_S
+        return Period(self._latest(start).key, self._next(start).moment)
+
+    def _latest(self, moment: int) -> _Occurrence:
+        """Returns the last occurrence at or before a Unix time."""
+        # If the clocks have just gone back, later local times than the present one are already in the past.
+        highest = moment + max(self._offset(moment), self._offset(moment - DAY_S))
+        found: list[_Occurrence] = []
+        for occurrences in self._occurrences(highest + 60, reverse=True):
+            found += [each for each in occurrences if each.moment <= moment]
+            if occurrences[-1].moment <= moment:
+                return max(found)
+        raise self._never_matches()
+
+    def _next(self, moment: int) -> _Occurrence:
+        """Returns the first occurrence after a Unix time."""
+        lowest = moment + min(self._offset(moment), self._offset(moment + DAY_S))
+        found: list[_Occurrence] = []
+        for occurrences in self._occurrences(lowest, reverse=False):
+            found += [each for each in occurrences if each.moment > moment]
+            if occurrences[0].moment > moment:
+                return min(found)
+        raise self._never_matches()
+
+    def _occurrences(self, start: int, *, reverse: bool) -> Iterator[list[_Occurrence]]:
+        """Yields the one or two occurrences of each matching local time beyond `start`, in local seconds since 1970.
+
+        As in Debian's cron, a job with a fixed time runs once however the clocks change, and others follow the clocks.
+        """
+        is_fixed = not any(field.startswith("*") for field in self.fields.split()[:2])
+        for local in CronSim(self.fields, _EPOCH + timedelta(seconds=start), reverse=reverse):
+            as_utc = int(local.replace(tzinfo=timezone.utc).timestamp())
+            candidates = sorted({as_utc - self._offset(as_utc + side) for side in (-DAY_S, DAY_S)})
+            moments = [each for each in candidates if local_time(each, self.zone) == local]
+            if is_fixed:
+                yield [
+                    _Occurrence(moments[0] if moments else first_reached(local, self.zone, after=candidates[0]), local)
+                ]
+            elif moments:
+                yield [_Occurrence(each, local, is_repeated=each != moments[0]) for each in moments]
+
+    def _offset(self, moment: int) -> int:
+        return int((local_time(moment, self.zone) - _EPOCH).total_seconds()) - moment
+
+    def _never_matches(self) -> InvalidArgument:
+        return InvalidArgument(f"cron is {self.text!r}, which never matches")
+
+
+def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
+    """Returns the schedule for the arguments `cron` and `timezone`, or raises InvalidArgument."""
+    if not isinstance(expression, str):
+        raise wrong_type("cron", "a str", expression)
+    text = " ".join(expression.split())
+    if len(text) > EXPRESSION_MAX:
+        raise InvalidArgument(f"cron has {len(text)} characters; the limit is {EXPRESSION_MAX}")
+    fields = _NAMES.get(text, text).split()
+    if len(fields) != len(_FIELDS):
+        raise InvalidArgument(
+            f"cron must have five fields ({', '.join(_FIELDS)}) or be one of {', '.join(_NAMES)}, not {text!r}"
+        )
+    for place, field in enumerate(fields):
+        _check_field(place, field)
+    schedule = CronSchedule(text, _STEP_IN_ONE_VALUE.sub(r"\1", " ".join(fields).lower()), checked_zone(zone))
+    try:
+        schedule.period_at(unix_time())
+    except CronSimError:  # Each field is valid, but none of the months has such a day.
+        raise schedule._never_matches() from None
+    return schedule
+
+
+def _check_field(place: int, field: str) -> None:
+    if field.isascii() and all(map(_TERM.fullmatch, field.lower().split(","))):
+        try:
+            CronSim(" ".join(field if each == place else "*" for each in range(len(_FIELDS))), _EPOCH)
+        except CronSimError:
+            pass
+        else:
+            return
+    name, values = list(_FIELDS.items())[place]
+    raise InvalidArgument(
+        f"cron has an invalid {name}, {field!r}: use *, values from {values}, ascending ranges (1-5), lists (1,3) "
+        "or steps (*/2, 1-5/2)"
+    )
