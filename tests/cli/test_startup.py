@@ -18,6 +18,7 @@ main()
 """
 
 UNUSED_BY_RUN = (
+    "cronsim",
     "cryptography",
     "difflib",
     "hashlib",

@@ -69,4 +69,8 @@ class MinimumHold:
         while not leaves and (left := self.left()) and self.lock.remaining() > 0:
             self.signals.sleep(min(left, 1.0))
             leaves = self.signals.ended_by > 0
+        if leaves:
+            from lockd_client._rpc import calls
+
+            self.client._transport.run(calls.leave_to_expire(self.lock.token))
         return leaves

@@ -66,6 +66,11 @@ class CronSchedule(NamedTuple):
     zone: tzinfo | None = None
 
     @property
+    def label(self) -> str:
+        """The schedule as operators see it in the list of jobs."""
+        return self.text if self.zone is None else f"{self.text} {self.zone}"
+
+    @property
     def uses_system_zone(self) -> bool:
         return self.zone is None
 

@@ -2,19 +2,25 @@
 
 import logging
 import math
+from typing import TYPE_CHECKING
 
 from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.patience import Patience
-from lockd_client._core.periods import DAY_S, HOUR_S, Period
+from lockd_client._core.periods import DAY_S, HOUR_S, Period, Schedule
 from lockd_client._core.run_spec import RunSpec
 from lockd_client._rpc.calls import Flow
 from lockd_client.clock import now, unix_time
-from lockd_client.errors import InvalidArgument, LockTimeout
+from lockd_client.errors import AlreadyDone, InvalidArgument, LockTimeout
+
+if TYPE_CHECKING:
+    from lockd_client._core.cron import CronSchedule
 
 OUTAGE_S = 15 * 60
 """A run whose wait has no limit of its own keeps trying for this long if the cluster is down at its start."""
 AHEAD_MAX_S = HOUR_S
 """A caller is warned if its period starts more than this long after the present on the cluster's wall clock."""
+ZONES_APART_S = 26 * HOUR_S
+"""A host in another time zone can rightly run a period this long before it starts here."""
 
 
 class PeriodicState(ChangeableLockState):
@@ -27,8 +33,13 @@ class PeriodicState(ChangeableLockState):
         """Acquires the lock with the key of the current period, and gives up when that period ends."""
         run, self.missed = self._spec, ""
         period = run.enter_period()
+        self._warn_of_unknown_zone(period)
         try:
             yield from self._acquire_in_steps(agent, min(end, run.due), self._queued_by(end))
+        except AlreadyDone as done:
+            if self._starts_after(period, done.record.began + ZONES_APART_S + AHEAD_MAX_S):
+                self._warn(period, "was run more than a day before its start, by a host whose clock may be wrong")
+            raise
         except LockTimeout as error:
             if run.due < end:
                 self.missed = f"the period {period.key} ended during the wait"
@@ -41,7 +52,8 @@ class PeriodicState(ChangeableLockState):
             return False
         try:
             assert self.run is not None
-            self._warn_of_wrong_time(period, cluster_time=self.run.began)
+            if self._starts_after(period, self.run.began + AHEAD_MAX_S):
+                self._warn(period, "starts more than an hour ahead of the cluster's clock. Check this host's clock")
         except BaseException:
             self.roll_back(0, self.token)
             raise
@@ -51,6 +63,11 @@ class PeriodicState(ChangeableLockState):
     def _spec(self) -> RunSpec:
         assert self.wants.run is not None
         return self.wants.run
+
+    @property
+    def _schedule(self) -> "Schedule | CronSchedule":
+        assert self._spec.schedule is not None
+        return self._spec.schedule
 
     def _queued_by(self, end: float) -> float:
         """Returns the time at which a caller whose wait ends at `end` gives up on a cluster that does not respond."""
@@ -78,28 +95,26 @@ class PeriodicState(ChangeableLockState):
 
     def _period_blocked_by(self, age: float) -> str:
         """Returns the key of the first period that has begun and ended during a hold of this age, if there is one."""
-        schedule, moment = self._spec.schedule, unix_time()
-        assert schedule is not None
+        schedule, moment = self._schedule, unix_time()
         following = schedule.period_at(schedule.period_at(moment - age).end)
         return following.key if following.end <= moment else ""
 
-    def _warn_of_wrong_time(self, period: Period, cluster_time: float) -> None:
-        """Warns if this host may have chosen the wrong period, which all hosts would skip when it really comes."""
+    def _starts_after(self, period: Period, moment: float) -> bool:
+        return self._schedule.period_at(moment).end < period.end
+
+    def _warn_of_unknown_zone(self, period: Period) -> None:
         from lockd_client._core.system_zone import unknown_zone
 
-        schedule = self._spec.schedule
-        assert schedule is not None
-        if schedule.period_at(cluster_time + AHEAD_MAX_S).end < period.end:
-            self._warn(period, "starts more than an hour ahead of the cluster's clock. If this host's clock is wrong")
-        if schedule.uses_system_zone and (zone := unknown_zone()):
-            self._warn(period, f"was counted in UTC, because TZ is {zone!r}, an unknown time zone. If that is wrong")
+        if self._schedule.uses_system_zone and (zone := unknown_zone()):
+            self._warn(period, f"is counted in UTC, because TZ is {zone!r}, which is not a known time zone")
 
     def _warn(self, period: Period, problem: str) -> None:
+        """Warns of a run at the wrong time, which makes all hosts skip the period when it really comes."""
         import shlex
 
         name = self._names()
         words = ["--", name, period.key] if name.startswith("-") else [name, period.key]
         logging.getLogger("lockd_client").warning(
-            "the period %s of %s %s, correct it and forget the run once it has ended: %s %s",
+            "the period %s of %s %s. If its run is too early, forget it once it has ended: %s %s",
             *(period.key, name, problem, self._spec.forget_command, shlex.join(words)),
         )

@@ -32,6 +32,7 @@ class RunSpec:
     """Whether a scheduled run fails after the client's timeout if the client has never reached a node."""
     forget_command = "lockd runs forget"
     """The command that warnings suggest, without its arguments."""
+    _end = 0.0  # The Unix time at which the current period ends.
     _gap = 0.0  # The length of the period that follows the current one.
 
     def __init__(
@@ -73,7 +74,7 @@ class RunSpec:
         assert self.schedule is not None
         moment, reading = unix_time(), now()
         period = self.schedule.period_at(moment)
-        self.key, self.due = period.key, reading + period.end - moment
+        self.key, self._end, self.due = period.key, period.end, reading + period.end - moment
         self._gap = self.schedule.period_at(period.end).end - period.end
         return period
 
@@ -82,11 +83,16 @@ class RunSpec:
         message.mode, message.key = lockd_pb2.ONCE, self.key
         message.keep_ms, message.max_attempts = milliseconds(self.keep), self.attempts
         message.period_ms = 1000 * self.length
-        if self.schedule is None:
-            return
-        left = max(0.0, self.due - now())
-        if not self.length:  # The record must outlast the next period too, for hosts whose clocks are behind.
+        if isinstance(self.schedule, Schedule):
+            message.allowance_ms = milliseconds(self.overdue_after)
+        elif self.schedule is not None:
+            from lockd_client._rpc.schedules import NextRun
+
+            left = max(0.0, self.due - now())
+            # The record must outlast the next period too, for hosts whose clocks are behind.
             message.keep_ms = milliseconds(min(KEEP_MAX_S, max(self.keep, DAY_S, left + self._gap)))
+            allowance = self.overdue_after or min(self._gap / 2, ALLOWANCE_MAX_S)
+            NextRun(self.schedule.label, self._end, allowance).write(message, unix_now=self._end - left)
 
 
 def checked_key(key: object) -> str:
