@@ -87,6 +87,24 @@ def test_periodic_run_exits_1_if_its_period_ends_while_it_waits_for_the_lock(
     assert "the period 1970-01-01T00:00Z/1m ended during the wait\njob is held by ann" in result.stderr
 
 
+def test_quiet_scheduled_run_names_a_holder_that_has_blocked_a_whole_period(
+    lockd, lockd_server, lockd_client, monkeypatch
+):
+    monkeypatch.setattr(clock, "_unix_offset", 1_704_067_210 - clock.now())
+    job = ("run", "job", "--cron", "* * * * *", "--timezone", "UTC", "--no-wait", "--quiet", "--", "true")
+    with lockd_client.lock("job", ttl=600, owner="ann"):
+        lockd_server.advance(60)
+        assert lockd(*job).stderr == ""
+        lockd_server.advance(60)
+        assert "the period 2024-01-01T00:01, which has ended\njob is held by ann for 2m" in lockd(*job).stderr
+
+
+def test_scheduled_run_warns_of_an_unknown_time_zone_even_if_quiet(lockd):
+    result = lockd("run", "job", "--cron", "@daily", "--quiet", "--", "true", env={"TZ": "Europe/Lundon"})
+    assert result.exit_code == 0
+    assert re.search(r"TZ is 'Europe/Lundon'.*: lockd runs forget job \S+T00:00$", result.stderr)
+
+
 def test_exhausted_run_once_quota_refuses_only_new_keys(lockd):
     assert lockd("quota", "set", "--prefix", "ci/", "--runs", "1").exit_code == 0
     assert [lockd("run", "ci/a", "--once", key, "--", "true").exit_code for key in "aba"] == [0, 69, 0]

@@ -17,6 +17,7 @@ from lockd_client import (
     LockTimeout,
     NotOwned,
     SuccessNotRecorded,
+    Unavailable,
     clock,
     current_run,
 )
@@ -219,6 +220,41 @@ def test_periodic_job_keeps_waiting_for_its_lock_after_one_lock_request_times_ou
         lockd_server.advance(6)
         lockd_server.until_waiting("job")
     assert waiter.result(TIMEOUT_S) == "ran"
+
+
+@pytest.mark.usefixtures("monday")
+def test_cron_job_runs_once_for_each_scheduled_time_of_the_test_clock(lockd_server, lockd_client):
+    job = lockd_client.run_once("job", cron="1 0 * * 1-5", timezone="UTC")(lambda: current_run().key)
+    assert [job(), job()] == ["2023-12-29T00:01", None]
+    lockd_server.advance(60)
+    assert [job(), job()] == ["2024-01-01T00:01", None]
+    assert lockd_client.run_record("job", "2024-01-01T00:01").expires_in == pytest.approx(2 * DAY_S, abs=10)
+
+
+@pytest.mark.usefixtures("monday")
+def test_scheduled_job_warns_if_its_period_is_ahead_of_the_clusters_clock(lockd_client, monkeypatch, caplog):
+    monkeypatch.setattr("lockd_client._core.run_spec.unix_time", lambda: clock.unix_time() + 3 * DAY_S)
+    assert lockd_client.run_once("job", every=DAY_S, timezone="UTC")(lambda: "ran")() == "ran"
+    assert "more than an hour ahead of the cluster's clock" in caplog.text
+    assert "lockd runs forget job 2024-01-04/1d" in caplog.text
+
+
+@pytest.mark.usefixtures("monday")
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_scheduled_job_outlasts_an_outage_of_up_to_15_minutes(lockd_server, pool, caplog, has_ended):
+    client = lockd_server.client()
+    lockd_server.partition(client)
+    job = pool.submit(client.run_once("job", cron="@daily", timezone="UTC")(lambda: "ran"))
+    lockd_server.until_asking(client)
+    lockd_server.advance(14 * 60)
+    eventually(lambda: "the cluster is not responding" in caplog.text)
+    if has_ended:
+        lockd_server.heal(client)
+        lockd_server.advance(15)
+        assert job.result(TIMEOUT_S) == "ran"
+    else:
+        lockd_server.advance(61)
+        assert isinstance(job.exception(TIMEOUT_S), Unavailable)
 
 
 def test_documented_run_once_examples_run_once_per_key_or_period(lockd_server, capsys):

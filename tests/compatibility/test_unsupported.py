@@ -36,6 +36,7 @@ def test_node_of_an_earlier_release_rejects_new_lock_modes_as_unsupported(
                 client.list_sizes,
                 client.run_lock("a", "key").acquire,
                 client.run_lock("a", every=60).acquire,
+                client.run_lock("a", cron="@daily").acquire,
                 lambda: list(client.runs()),
                 lambda: client.forget_run("a", "key"),
                 lambda: client.set_quota(prefix="a", runs=1),
@@ -45,3 +46,11 @@ def test_node_of_an_earlier_release_rejects_new_lock_modes_as_unsupported(
                     call()
             assert [(holder.name, holder.token) for holder in client.list()] == [("held", lock.token)]
         assert not client.is_locked("held")
+
+
+def test_node_without_schedules_runs_a_cron_job_once(tmp_path: Path, code_of: Callable[[str], Path]):
+    wrapper = as_released(code_of("fbe5396d"))
+    with running(tmp_path, 1, under=lambda _: wrapper) as cluster, cluster.client(timeout=60) as client:
+        job = client.run_once("job", cron="0 0 29 2 *", timezone="UTC", overdue_after=60)(lambda: "ran")
+        assert [job(), job()] == ["ran", None]
+        assert client.periodic_jobs() == ()

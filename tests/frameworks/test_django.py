@@ -353,6 +353,17 @@ def test_django_command_fails_or_is_skipped_if_its_lock_is_already_held(other: L
         assert call_command(command(lock_name="another")) == "ran"
 
 
+def test_scheduled_django_command_runs_until_it_returns_once(caplog: pytest.LogCaptureFixture) -> None:
+    def exit_cleanly(_: object) -> None:
+        raise SystemExit(0)
+
+    schedule: dict[str, Any] = {"lock_name": "yearly", "lock_cron": "@yearly", "lock_timezone": "UTC"}
+    with pytest.raises(SystemExit):
+        call_command(command(exit_cleanly, **schedule))
+    assert "ended with sys.exit(0), so it is not recorded as done" in caplog.text
+    assert [call_command(command(**schedule)) for _ in range(2)] == ["ran", None]
+
+
 def test_waiting_command_prints_the_lock_holder(server: InProcessLockd, other: LockdClient) -> None:
     lock, said = other.lock(COMMAND_LOCK, owner="ada@host1"), io.StringIO()
     lock.acquire()
