@@ -1,4 +1,4 @@
-"""Checks that, in any order of arrival, no token passes that is lower than an exclusive token that passed before it."""
+"""Checks that, in any order of arrival, no token passes that is lower than that of an earlier conflicting writer."""
 
 import pickle
 import subprocess
@@ -26,7 +26,7 @@ from lockd_client.fence import (
     TooManyNames,
 )
 from lockd_client.fence.file import FileMarks
-from lockd_client.fence.marks import Marks, MemoryMarks
+from lockd_client.fence.marks import MemoryMarks, SlotMarks
 from lockd_client.fence.sql import SqlMarks
 from tests.fence.resources import FENCE, METADATA
 from tests.support.cluster import ROOT
@@ -35,11 +35,20 @@ THREADS = 8
 
 _rounds = count()
 
-requests = st.tuples(st.sampled_from(["a", "b"]), st.integers(1, 12) | st.integers(2**53 - 3, 2**53 - 1), st.booleans())
+# Some names look like the key of another one's slot, and the long ones leave room for only some slot numbers, or none.
+NAMES = ["a", "a1", "A", "a%", "a".ljust(502, "x"), "a".ljust(504, "x"), "a".ljust(506, "x")]
+tokens = st.integers(1, 12) | st.integers(2**53 - 3, 2**53 - 1)
+slots = st.none() | st.sampled_from([0, 1, 9, 64, 999, 4095])
+
+
+@st.composite
+def sequences(draw: st.DrawFn) -> list[tuple[str, int, bool, int | None]]:
+    names = st.sampled_from(draw(st.lists(st.sampled_from(NAMES), min_size=1, max_size=2)))
+    return draw(st.lists(st.tuples(names, tokens, st.booleans(), slots), min_size=4, max_size=14))
 
 
 @pytest.fixture(params=["memory", "file", "sqlite", "postgresql", "mariadb"])
-def marks(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Marks]:
+def marks(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SlotMarks]:
     match request.param:
         case "memory":
             yield MemoryMarks()
@@ -56,10 +65,10 @@ def marks(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Marks]:
     engine.dispose()
 
 
-def passes(marks: Marks, name: str, token: int, shared: bool = False) -> int:
+def passes(marks: SlotMarks, name: str, token: int, shared: bool = False, slot: int | None = None) -> int:
     """Checks a token, and returns 0 if it passed, or else the mark that rejected it."""
     try:
-        marks.check(name, token, shared=shared)
+        marks.check(name, token, shared=shared, slot=slot)
     except StaleToken as error:
         return error.highest
     return 0
@@ -67,15 +76,17 @@ def passes(marks: Marks, name: str, token: int, shared: bool = False) -> int:
 
 @pytest.mark.slow
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
-@given(st.lists(requests, max_size=12))
-def test_fencing_token_store_rejects_tokens_below_each_locks_highest_exclusive_token(marks, sequence):
+@given(sequences())
+def test_fencing_token_store_rejects_exactly_the_tokens_below_that_of_a_conflicting_writer(marks, sequence):
+    """The model is a list of accepted writes. Two holders of one name conflict unless they have different slots."""
     this_round = next(_rounds)
-    highest: dict[str, int] = {}
-    for name, token, shared in sequence:
-        present = highest.get(name, 0)
-        assert passes(marks, f"{name} in round {this_round}", token, shared) == (present if token < present else 0)
-        if not shared:
-            highest[name] = max(present, token)
+    writes: list[tuple[str, int | None, int]] = []
+    for name, token, shared, slot in sequence:
+        conflicting = [each for of, at, each in writes if of == name and (None in (slot, at) or slot == at)]
+        highest = max(conflicting, default=0)
+        assert passes(marks, f"{this_round:05} {name}", token, shared, slot) == (highest if token < highest else 0)
+        if token >= highest and not shared:
+            writes.append((name, slot, token))
 
 
 @pytest.fixture
@@ -86,7 +97,7 @@ def threads_take_turns_often() -> Iterator[None]:
     sys.setswitchinterval(usual)
 
 
-def compete(marks: Marks, name: str, hands: list[list[int]]) -> list[tuple[int, int]]:
+def compete(marks: SlotMarks, name: str, hands: list[list[int]]) -> list[tuple[int, int]]:
     """Checks each list of tokens in its own thread. Returns each accepted token with the highest one accepted before
     it.
     """
@@ -195,7 +206,7 @@ def test_semaphore_fencing_token_is_checked_against_both_its_slot_and_the_whole_
         with pytest.raises(StaleToken, match="slot 1: token 4, the highest seen is 5") as raised:
             marks.check(name, 4, shared=shared, slot=1)
     assert pickle.loads(pickle.dumps(raised.value)).slot == 1  # The test has just pickled it.
-    assert passes(marks, name, 1) == 2
+    assert passes(marks, name, 8) == 9
     marks.check(name, 50)
     for slot in (0, 7):
         with pytest.raises(StaleToken, match="token 49, the highest seen is 50"):

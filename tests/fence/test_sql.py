@@ -318,6 +318,90 @@ def test_open_transaction_of_a_semaphore_slot_blocks_fencing_checks_of_that_slot
             successor.result(TIMEOUT_S)
 
 
+MIXES = pytest.mark.parametrize(("first", "second"), [(None, 0), (0, None), (None, 4095), (4095, None)])
+LEVELS = pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+
+
+@LEVELS
+@pytest.mark.parametrize(("first", "second"), [(None, 0), (0, None)])
+@pytest.mark.parametrize("has_rows", [False, True])
+def test_older_holder_waits_for_a_newer_one_and_fails_if_only_one_has_a_slot(
+    server, name, level, first, second, has_rows
+):
+    engine = engine_of(server, isolation_level=level)
+    for slot in (first, second) if has_rows else ():
+        check(engine, name, 1, slot=slot)
+    with engine.connect() as fresh:
+        FENCE.check(fresh, name, 7, slot=first)
+        with in_a_thread(lambda: check(engine, name, 5, slot=second)) as stale:
+            wait_until_one_waits(engine)
+            fresh.commit()
+            assert is_rejection(stale.exception(TIMEOUT_S))
+
+
+@LEVELS
+@MIXES
+@pytest.mark.parametrize("has_rows", [False, True])
+def test_older_holder_with_an_old_snapshot_fails_if_only_one_holder_has_a_slot(
+    server, name, level, first, second, has_rows
+):
+    engine = engine_of(server, isolation_level=level)
+    for slot in (first, second) if has_rows else ():
+        check(engine, name, 1, slot=slot)
+    with engine.connect() as stale:
+        look(stale)
+        check(engine, name, 7, slot=first)
+        with pytest.raises((StaleToken, DBAPIError)) as refused:
+            FENCE.check(stale, name, 5, slot=second)
+        assert is_rejection(refused.value)
+
+
+def is_rejection(error: BaseException | None) -> bool:
+    return isinstance(error, StaleToken) or "could not serialize" in str(error)
+
+
+@MIXES
+def test_newer_holder_warns_while_it_waits_for_an_older_ones_transaction(
+    shared_engine, name, first, second, monkeypatch, caplog
+):
+    with shared_engine.connect() as stale:
+        FENCE.check(stale, name, 5, slot=first)
+        monkeypatch.setattr("lockd_client.fence._waiting.WARN_AFTER_S", 0.01)
+        with in_a_thread(lambda: check(shared_engine, name, 7, slot=second)) as successor:
+            wait_until_one_waits(shared_engine)
+            eventually(lambda: "for another transaction on the table lockd_fence" in caplog.text)
+            stale.commit()
+            successor.result(TIMEOUT_S)
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_open_exclusive_transaction_does_not_block_checks_of_neighbouring_names(server, name, level):
+    engine = engine_of(server, isolation_level=level)
+    check(engine, f"{name} d", 1)
+    with engine.connect() as connection:
+        FENCE.check(connection, f"{name} b", 5)
+        for other in "acd":
+            check(engine, f"{name} {other}", 2)
+    assert [highest(engine, f"{name} {other}") for other in "acd"] == [2, 2, 2]
+
+
+@LEVELS
+def test_exclusive_holder_can_also_check_slots_in_one_transaction(server, name, level):
+    engine = engine_of(server, isolation_level=level)
+    with engine.begin() as connection:
+        for slot in (None, 0, 100, None):
+            FENCE.check(connection, name, 5, slot=slot)
+    assert highest(engine, name) == 5
+
+
+def test_sql_fence_rejects_an_exclusive_token_below_a_slot_row_of_an_earlier_release(engine, name):
+    key = f"{name}\t3"
+    with engine.begin() as connection:
+        stored = key.encode() if engine.dialect.name == "mysql" else key
+        connection.execute(FENCE.table.insert().values(name=stored, token=9))
+    assert highest(engine, name) == 9
+
+
 def test_blocked_transaction_with_a_lower_fencing_token_succeeds_if_the_higher_one_rolls_back(shared_engine, name):
     with shared_engine.connect() as fresh:
         FENCE.check(fresh, name, 7)

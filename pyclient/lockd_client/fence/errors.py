@@ -18,7 +18,7 @@ class StaleToken(FenceError):
     Attributes:
         name: The name of the lock, or the path of the file.
         token: The rejected fencing token.
-        highest: The highest exclusive token that the fence has seen.
+        highest: The highest token that the fence has seen from a conflicting writer.
         slot: The slot of the semaphore that the token was checked for, or None.
     """
 

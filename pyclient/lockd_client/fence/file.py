@@ -7,26 +7,30 @@
 
 Next to `report.csv`, the fence keeps the highest exclusive token (the mark) in `report.csv.fence`. It also locks
 `report.csv.fence-lock` from the check until the end of the `with` block, so no token is checked while another holder is
-writing. A writer that is paused inside the block therefore keeps others out until it continues or dies. The files for
-slot 3 of a semaphore are `report.csv.fence-slot-3` and `report.csv.fence-slot-3-lock`.
+writing. A writer that is paused inside the block therefore keeps others out until it continues or dies, and they
+log a warning. The files for slot 3 of a semaphore are `report.csv.fence-slot-3` and `report.csv.fence-slot-3-lock`.
 
 The mark is replaced atomically, and is on disk before the block runs. An unreadable mark raises DamagedMark, because
 starting again from 0 would admit a stale writer. Delete these files only while nobody is writing.
 """
 
 import hashlib
+import math
 import os
+import re
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
+from itertools import islice
 from pathlib import Path
 
 from lockd_client._rpc.arguments import time_left
 from lockd_client.errors import InvalidArgument
+from lockd_client.fence._waiting import warning_if_slow
 from lockd_client.fence.errors import FenceBusy
 from lockd_client.fence.mark_file import MarkFile
-from lockd_client.fence.values import check_not_stale, checked_name, checked_slot, checked_token
+from lockd_client.fence.values import SLOT_MAX, check_not_stale, checked_name, checked_slot, checked_token
 
 try:
     import fcntl
@@ -35,6 +39,8 @@ except ImportError as error:
 
 POLL_S = 0.01
 """The interval between attempts to take the file lock, because flock(2) has no timeout."""
+LISTED_MAX = 10_000
+"""In a directory with more entries than this, trying the name of every slot is faster than listing it."""
 
 
 class FileFence:
@@ -56,17 +62,16 @@ class FileFence:
     def write(self, token: int, *, wait: float | timedelta | None = None, slot: int | None = None) -> Iterator[Path]:
         """Check an exclusive holder's token, and keep all other users out of the file during the `with` block.
 
-        `wait` limits how many seconds to wait for other users, and None waits indefinitely. Raises StaleToken if a
-        higher token has been seen, FenceBusy if the wait ends, or DamagedMark if the mark is unreadable.
+        `wait` limits how many seconds to wait for other users, and None waits indefinitely. A wait of more than five
+        seconds is logged as a warning. Raises StaleToken if a higher token has been seen, FenceBusy if the wait ends,
+        or DamagedMark if a mark is unreadable.
 
         For a semaphore, pass the number of a held `slot`. Each slot has its own mark, and the users of different
-        slots do not wait for each other. For the file as a whole, they count as readers.
+        slots do not wait for each other. A slot and an exclusive holder do, and the older one is rejected.
         """
         checked_token(token)
         with self._mark(fcntl.LOCK_EX, token, wait, slot) as mark:
-            highest = mark.highest()
-            check_not_stale(highest, self._name, token, slot)
-            if token > highest:
+            if token > mark.highest():
                 mark.replace(token)
             yield self.path
 
@@ -77,8 +82,7 @@ class FileFence:
         The token does not raise the mark. The arguments and errors are those of `write()`.
         """
         checked_token(token)
-        with self._mark(fcntl.LOCK_SH, token, wait, slot) as mark:
-            check_not_stale(mark.highest(), self._name, token, slot)
+        with self._mark(fcntl.LOCK_SH, token, wait, slot):
             yield self.path
 
     def check(
@@ -92,20 +96,40 @@ class FileFence:
 
     @contextmanager
     def _mark(self, mode: int, token: int, wait: float | timedelta | None, slot: int | None) -> Iterator[MarkFile]:
-        """Locks and yields a mark. For a slot, it first checks the token against the file's mark, as a reader does."""
+        """Checks a token against all the marks that apply to it, and yields its own mark, which stays locked."""
         with ExitStack() as stack:
-            if checked_slot(slot) is not None:
+            if checked_slot(slot) is None:
+                mark = stack.enter_context(self._locked(mode, wait, None))
+                others = self._marks_of_slots()
+            else:
                 began = time.monotonic()
-                whole = stack.enter_context(self._locked(fcntl.LOCK_SH, wait, None))
-                check_not_stale(whole.highest(), self._name, token, slot)
+                others = [stack.enter_context(self._locked(fcntl.LOCK_SH, wait, None))]
                 if wait is not None:
                     wait = max(0.0, round(time_left(wait, "wait") - (time.monotonic() - began), 3))
-            yield stack.enter_context(self._locked(mode, wait, slot))
+                mark = stack.enter_context(self._locked(mode, wait, slot))
+            check_not_stale(max(each.highest() for each in (mark, *others)), self._name, token, slot)
+            yield mark
+
+    def _mark_name(self, slot: int | None) -> str:
+        return f"{self.path.name}.fence" if slot is None else f"{self.path.name}.fence-slot-{slot}"
+
+    def _marks_of_slots(self) -> list[MarkFile]:
+        """Returns the marks of all the slots that have been used."""
+        with os.scandir(self.path.parent) as entries:
+            names = [entry.name for entry in islice(entries, LISTED_MAX + 1)]
+        if len(names) > LISTED_MAX:
+            folder = os.fspath(self.path.parent)
+            every = map(self._mark_name, range(SLOT_MAX + 1))
+            found = {name for name in every if os.access(f"{folder}/{name}", os.F_OK)}
+        else:  # A listing can miss a mark that is being replaced, but not its lock file.
+            pattern = re.compile(rf"({re.escape(self.path.name)}\.fence-slot-[0-9]+)(-lock)?")
+            found = {match[1] for match in map(pattern.fullmatch, names) if match}
+        return [MarkFile(self.path.with_name(name)) for name in found]
 
     @contextmanager
     def _locked(self, mode: int, wait: float | timedelta | None, slot: int | None) -> Iterator[MarkFile]:
         """Takes the file lock that protects a mark, and yields that mark."""
-        mark = f"{self.path.name}.fence" if slot is None else f"{self.path.name}.fence-slot-{slot}"
+        mark = self._mark_name(slot)
         access = os.O_RDWR if mode == fcntl.LOCK_EX else os.O_RDONLY  # NFS needs a writable descriptor
         descriptor = os.open(
             self.path.with_name(mark + "-lock"), access | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666
@@ -120,20 +144,27 @@ class FileFence:
             os.close(descriptor)
 
     def _flock(self, descriptor: int, mode: int, wait: float | timedelta | None) -> None:
-        if wait is None:
-            fcntl.flock(descriptor, mode)
-            return
-        wait = time_left(wait, "wait")
+        wait = math.inf if wait is None else time_left(wait, "wait")
         end = time.monotonic() + wait
-        while True:
-            try:
-                fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
-            except BlockingIOError as error:
-                if time.monotonic() >= end:
-                    raise FenceBusy(f"{self.path} after {wait} s") from error
-                time.sleep(POLL_S)
-            else:
+        if _try_flock(descriptor, mode):
+            return
+        with warning_if_slow(self._name, f"another reader or writer of {self.path}"):
+            if wait == math.inf:
+                fcntl.flock(descriptor, mode)
                 return
+            while time.monotonic() < end:
+                time.sleep(POLL_S)
+                if _try_flock(descriptor, mode):
+                    return
+        raise FenceBusy(f"{self.path} after {wait} s")
+
+
+def _try_flock(descriptor: int, mode: int) -> bool:
+    try:
+        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 class FileMarks:

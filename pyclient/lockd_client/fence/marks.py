@@ -28,7 +28,8 @@ class SlotMarks(Marks, Protocol):
     def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
         """Do what `Marks.check()` does, with the mark of `slot` if one is given.
 
-        The token of a slot must not be below the mark of the name either, but does not change it.
+        The token of a slot must not be below the mark of the name either, but does not change it. A token without a
+        slot must not be below the mark of any slot.
         """
 
 
@@ -39,6 +40,7 @@ class MemoryMarks:
         """Track up to `names_max` locks or slots. None is ever evicted, because that would admit a stale token."""
         self._names_max = names_max
         self._highest: dict[str, int] = {}
+        self._highest_of_slots: dict[str, int] = {}
         self._mutex = threading.Lock()
 
     def check(self, name: str, token: int, *, shared: bool = False, slot: int | None = None) -> None:
@@ -48,11 +50,12 @@ class MemoryMarks:
         key = mark_key(name, slot)
         checked_token(token)
         with self._mutex:
-            if slot is not None:  # A later exclusive holder has superseded all slots.
-                check_not_stale(self._highest.get(name, 0), name, token, slot)
-            check_not_stale(self._highest.get(key, 0), name, token, slot)
+            others = self._highest_of_slots if slot is None else self._highest
+            check_not_stale(max(others.get(name, 0), self._highest.get(key, 0)), name, token, slot)
             if shared:
                 return
             if key not in self._highest and len(self._highest) >= self._names_max:
                 raise TooManyNames(f"names_max is {self._names_max}")
             self._highest[key] = token
+            if slot is not None:
+                self._highest_of_slots[name] = max(token, self._highest_of_slots.get(name, 0))

@@ -21,14 +21,17 @@ from typing import Any
 
 from lockd_client._config.extras import install
 from lockd_client.errors import InvalidArgument
-from lockd_client.fence.values import check_not_stale, checked_token, mark_key
+from lockd_client.fence._waiting import warning_if_slow
+from lockd_client.fence.values import check_not_stale, checked_name, checked_slot, checked_token
 
 try:
-    from sqlalchemy import BigInteger, Column, MetaData, String, Table, case, select
-    from sqlalchemy.dialects import mysql, postgresql, sqlite
+    from sqlalchemy import BigInteger, Column, MetaData, String, Table, select
+    from sqlalchemy.dialects import mysql
     from sqlalchemy.engine import Connection, Engine
     from sqlalchemy.exc import DBAPIError
     from sqlalchemy.orm import Session, scoped_session
+
+    from lockd_client.fence._sql_rows import ROWS
 except ImportError as error:
     raise ImportError(f"{error}: {install('fence')}", name=error.name) from error
 
@@ -40,16 +43,13 @@ _AUTOCOMMIT = (
     "writes in the same transaction, so begin one"
 )
 
-_MYSQL = ("mysql", "mariadb")
-_DIALECTS = ("sqlite", "postgresql", *_MYSQL)
-
 # Most MySQL collations ignore case and trailing spaces, so names are stored as binary.
 _BINARY = mysql.VARBINARY(NAME_CHARACTERS_MAX)
 _NAME = String(NAME_CHARACTERS_MAX).with_variant(_BINARY, "mysql").with_variant(_BINARY, "mariadb")
 
 
 class SqlFence:
-    """Keeps the highest exclusive token of each lock in a two-column table.
+    """Keeps the highest token of each lock's exclusive holders, and of each of its slots, in a two-column table.
 
     It has no other state, and is thread-safe.
     """
@@ -81,49 +81,27 @@ class SqlFence:
         `connection` may also be an ORM session. With asyncio, use `await connection.run_sync(fence.check, name,
         token)`. A `shared` token is only compared with the transaction's view of the table. It locks nothing and leaves
         no mark. For a semaphore, pass the number of a held `slot`. Each slot has its own row, so the holders of
-        different slots neither reject nor wait for each other. The token is also compared with the name's mark, as a
-        shared token is.
+        different slots can write at the same time. A slot and an exclusive holder of the name wait for each other, and
+        the older one is rejected. A wait of more than five seconds is logged as a warning.
 
         Raises StaleToken if a higher token has been seen. The caller must then roll the transaction back.
         """
-        mark = mark_key(name, slot)
+        checked_name(name)
+        checked_slot(slot)
         checked_token(token)
         if not isinstance(connection, Connection):
             connection = connection.connection(bind_arguments={"clause": self.table})
         dialect = connection.dialect.name
-        if dialect not in _DIALECTS:
-            raise InvalidArgument(f"the database is {dialect}; the fence supports {', '.join(_DIALECTS)}")
-        key = mark.encode() if dialect in _MYSQL else mark
+        if dialect not in ROWS:
+            raise InvalidArgument(f"the database is {dialect}; the fence supports {', '.join(ROWS)}")
+        rows = ROWS[dialect](connection, self.table, name)
         if shared:
-            highest = self._read(connection, key)
+            highest = rows.check_shared(slot)
         else:
             _refuse_autocommit(connection, dialect)
-            highest = self._raised(connection, dialect, key, token)
-        if slot is not None:  # A later exclusive holder has superseded all slots.
-            highest = max(highest, self._read(connection, name.encode() if dialect in _MYSQL else name))
+            with warning_if_slow(name, f"another transaction on the table {self.table.fullname}"):
+                highest = rows.check_exclusive(token) if slot is None else rows.check_slot(slot, token)
         check_not_stale(highest, name, token, slot)
-
-    def _read(self, connection: Connection, key: str | bytes) -> int:
-        """Returns a mark, or 0 if there is none, without locking its row."""
-        return connection.scalar(select(self.table.c.token).where(self.table.c.name == key)) or 0
-
-    def _raised(self, connection: Connection, dialect: str, key: str | bytes, token: int) -> int:
-        """Increases the stored mark to at least `token`, locks its row, and returns the resulting mark."""
-        table, values = self.table, {"name": key, "token": token}
-        if dialect in _MYSQL:
-            new = mysql.insert(table).values(values)
-            highest = case((table.c.token > new.inserted.token, table.c.token), else_=new.inserted.token)
-            connection.execute(new.on_duplicate_key_update(token=highest))
-            # A locking read sees the latest row. A plain read at REPEATABLE READ may see an older one.
-            present = select(table.c.token).where(table.c.name == key).with_for_update()
-            return int(connection.execute(present).scalar_one())
-        row = (sqlite.insert if dialect == "sqlite" else postgresql.insert)(table).values(values)
-        highest = case((table.c.token > row.excluded.token, table.c.token), else_=row.excluded.token)
-        upsert = row.on_conflict_do_update(index_elements=[table.c.name], set_={"token": highest})
-        if dialect == "sqlite":  # RETURNING needs SQLAlchemy 2 and SQLite 3.35. The write locks the whole database.
-            connection.execute(upsert)
-            return self._read(connection, key)
-        return int(connection.execute(upsert.returning(table.c.token)).scalar_one())
 
 
 class SqlMarks:
