@@ -17,6 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from lockd_client._async.threads import run_in_thread
     from lockd_client._core.current_run import current_run
     from lockd_client.aio_client import AsyncLockdClient
     from lockd_client.aio_locks import AsyncLock, AsyncSession
@@ -166,6 +167,7 @@ __all__ = [
     "WaitingHolder",
     "current_run",
     "now",
+    "run_in_thread",
 ]
 
 _ELSEWHERE = {
@@ -189,6 +191,7 @@ _ELSEWHERE = {
     "Span": "reports",
     "current_run": "_core.current_run",
     "now": "clock",
+    "run_in_thread": "_async.threads",
 }
 """The module of each public name that is not defined in `values` or `errors`."""
 

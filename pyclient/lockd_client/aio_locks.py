@@ -4,17 +4,21 @@ import asyncio
 import math
 import weakref
 from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
+from typing import Any, ParamSpec, TypeVar
 
-from lockd_client._async import generators
+from lockd_client._async import generators, threads
 from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._async.hold_watch import start_watch
 from lockd_client._async.transport import AioTransport
 from lockd_client._compat import Self, add_note
 from lockd_client._core.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
 from lockd_client._core.engine import Engine
+from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_items import in_mode, lock_items
 from lockd_client._core.lock_state import LockSpec
@@ -25,8 +29,11 @@ from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Flow
 from lockd_client.clock import now
-from lockd_client.errors import DeadlockError, LockdError, NotOwned
+from lockd_client.errors import DeadlockError, HoldBusy, LockdError, NotOwned
 from lockd_client.values import Asked, CycleLink, Slots, State, Tree
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class _WantedEvent(Event):
@@ -50,9 +57,10 @@ class AsyncLock(_Lock):
             lock.check()  # raises LockLost if the lock has been lost
 
     The object can be reused, and tasks that share it take turns. The lock is renewed in the background after a third of
-    its TTL, but only while the object exists, so keep a reference to it. If no renewal succeeds in time, the client
-    considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. Renewal continues while the event loop is
-    blocked. After a fork, the parent keeps the lock and the child sees it as lost.
+    its TTL, but only while the object exists, so keep a reference to it. Otherwise the client logs a warning. If no
+    renewal succeeds in time, the client considers the lock lost, sets `lost` and runs the `on_lost()` callbacks.
+    Renewal continues while the event loop is blocked. After a fork, the parent keeps the lock and the child sees it as
+    lost.
     """
 
     def __init__(
@@ -82,6 +90,7 @@ class AsyncLock(_Lock):
             progress_within=progress_within,
         )
         self._mutex = TaskMutex()  # held by the task that holds or is acquiring the lock
+        self._threads: set[Future[Any]] = set()  # the unfinished calls of run_in_thread()
         self.in_session: AsyncSession | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
@@ -134,7 +143,7 @@ class AsyncLock(_Lock):
         return acquired
 
     async def release(self, *, succeeded: bool = False) -> None:
-        """Release the lock.
+        """Release the lock, after waiting for any unfinished calls of `run_in_thread()`.
 
         The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
         background.
@@ -147,6 +156,16 @@ class AsyncLock(_Lock):
             LockLost: The lock was lost before it was released.
             SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
+        if self._threads and self._holding.count == 1 and not self._is_inherited():
+            try:
+                await threads.wait_for_calls(self._threads)
+            except asyncio.CancelledError:
+                with suppress(LockdError):
+                    await self._release(succeeded=False)
+                raise
+        await self._release(succeeded=succeeded)
+
+    async def _release(self, *, succeeded: bool) -> None:
         if not self._holding.is_taken:
             raise NotOwned
         try:
@@ -169,6 +188,31 @@ class AsyncLock(_Lock):
             if error is None:
                 raise
             add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+
+    async def run_in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a blocking function in a thread, keep the lock until it has returned, and return its result.
+
+        Use this instead of `asyncio.to_thread()` while you hold the lock. It uses the same executor, and also passes on
+        context variables. If the task is cancelled or times out, a function that has not started is skipped. Otherwise
+        the cancellation takes effect when the function has ended. A release by any other task waits for it too.
+
+        Args:
+            function: The function, which is called with the remaining arguments. It can call `check()`.
+
+        Raises:
+            NotOwned: This object does not hold the lock. The function was not called.
+            LockLost: The lock was lost before the function could start.
+        """
+
+        def checked() -> T:
+            self.check()  # The call may have waited a long time for a thread.
+            return function(*args, **kwargs)
+
+        self.check()
+        call = threads.start_call(checked)
+        self._threads.add(call)
+        call.add_done_callback(self._threads.discard)
+        return await threads.result_of(call)
 
     async def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
@@ -193,7 +237,7 @@ class AsyncLock(_Lock):
 
         In a set, every lock becomes shared, and slots stay as they are. The errors are those of `convert()`.
         """
-        await self._transport.run(self._to_change().downgrade(partial(in_mode, shared=True)))
+        await self._transport.run(self._to_give_up().downgrade(partial(in_mode, shared=True)))
 
     async def convert(self, names: Iterable[str | tuple[str, bool] | Slots | Tree]) -> bool:
         """Exchange the held locks for these in one step, and return whether that was possible. It never waits.
@@ -210,11 +254,12 @@ class AsyncLock(_Lock):
         Raises:
             LockLost: The lock has been lost.
             NotOwned: This object does not hold the lock.
-            HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
+            HoldBusy: The lock is held re-entrantly more than once, another call is changing it, or a call of
+                `run_in_thread()` has not ended.
             TooFewSlots: A semaphore has fewer slots than the request takes.
         """
         items = lock_items(names)
-        return await self._transport.run(self._to_change().convert(lambda _: items))
+        return await self._transport.run(self._to_give_up().convert(lambda _: items))
 
     async def detach(self, ttl: float | timedelta, heir: str | None = None) -> int:
         """Give the lock up without releasing it, and return a ticket with which one receiver can `take_over()`.
@@ -231,9 +276,10 @@ class AsyncLock(_Lock):
         Raises:
             LockLost: The lock has been lost.
             NotOwned: This object does not hold the lock.
-            HoldBusy: The lock is held re-entrantly more than once, or another call is changing it.
+            HoldBusy: The lock is held re-entrantly more than once, another call is changing it, or a call of
+                `run_in_thread()` has not ended.
         """
-        return await self._transport.run(self._to_change().detach(ttl, heir, []))
+        return await self._transport.run(self._to_give_up().detach(ttl, heir, []))
 
     @property
     def wanted(self) -> asyncio.Event:
@@ -256,11 +302,26 @@ class AsyncLock(_Lock):
         run_watch = partial(start_watch, self._transport)
         return WantedMonitor(self._transport, engine, event=self._wanted, run_watch=run_watch, on_ended=on_ended)
 
+    def _has_threads(self) -> bool:
+        return any(not call.done() for call in list(self._threads))
+
+    def _is_inherited(self) -> bool:
+        """Returns whether the hold is that of a parent process, whose threads do not exist in this one."""
+        lease = self._holding.lease
+        return lease is not None and lease.is_inherited
+
+    def _to_give_up(self) -> ChangeableLockState:
+        """Returns the state of the hold for a change that may end its protection, which no thread must rely on."""
+        if self._has_threads():
+            raise HoldBusy("A call of run_in_thread() has not ended.")
+        return self._to_change()
+
     async def _lock_mutex(self, agent: str, wait: float) -> bool:
         """Waits until no other task is using this object. Returns False if `wait` seconds pass first."""
         mutex = self._mutex
         if mutex.reset_if_inherited():
             self._holding.forget_inherited_hold()
+            self._threads = set()
         if mutex.agent == agent:
             if self._reentrant:
                 return True

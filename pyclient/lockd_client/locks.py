@@ -1,5 +1,6 @@
 """Defines the lock and session objects of the blocking client."""
 
+import logging
 import math
 import os
 import threading
@@ -19,18 +20,39 @@ from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.minimum_hold import state_class
 from lockd_client._core.session_state import SessionState
-from lockd_client._core.transactions import check_no_transaction
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client._runtime import greenlets
+from lockd_client._runtime.frameworks import database_in_transaction
 from lockd_client._runtime.signals import defer_signals
+from lockd_client._sync import reentrant_holds
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client._sync.hold_watch import follow_hold_in_thread
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
-from lockd_client.errors import DeadlockError, LockdError, NotOwned
+from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, NotOwned
 from lockd_client.values import CycleLink, Slots, Tree
+
+_RUN_IN_TRANSACTION = (
+    "work that runs once cannot start in a transaction of the database {!r}, because a rollback would leave it "
+    "recorded as done: use atomic() inside the work, or transaction.on_commit()"
+)
+
+_WARNED_NAMES_MAX = 20
+_warned_names: set[str] = set()
+
+
+def _warn_of_release_before_commit(name: str, alias: str) -> None:
+    """Warns once for each lock, up to a limit, because one line of code can lock any number of names."""
+    if name not in _warned_names and len(_warned_names) < _WARNED_NAMES_MAX:
+        _warned_names.add(name)
+        logging.getLogger("lockd_client").warning(
+            "the lock %r was released before the transaction of the database %r was committed, so the next holder can "
+            "read old data: use lockd_client.django.atomic_lock(), or begin the transaction inside the lock",
+            name,
+            alias,
+        )
 
 
 class _LostEvent(threading.Event):
@@ -87,9 +109,9 @@ class Lock(_Lock):
             lock.check()  # raises LockLost if the lock has been lost
 
     The object can be reused, and threads that share it take turns. The lock is renewed in the background after a third
-    of its TTL, but only while the object exists, so keep a reference to it. If no renewal succeeds in time, the client
-    considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. After a fork, the parent keeps the lock and
-    the child sees it as lost.
+    of its TTL, but only while the object exists, so keep a reference to it. Otherwise the client logs a warning. If no
+    renewal succeeds in time, the client considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. After
+    a fork, the parent keeps the lock and the child sees it as lost.
     """
 
     def __init__(
@@ -151,7 +173,7 @@ class Lock(_Lock):
         """Release the lock.
 
         The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
-        background.
+        background. Releasing a lock inside a Django transaction logs a warning, because the commit is not protected.
 
         Args:
             succeeded: Record that the work of a `run_lock()` has succeeded. Other locks ignore this.
@@ -161,6 +183,15 @@ class Lock(_Lock):
             LockLost: The lock was lost before it was released.
             SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
+        with defer_signals:
+            token = self.token  # It is 0 after `detach()`.
+            self._release(succeeded=succeeded)
+            stays_held = self._holding.wants.at_least or (self._reentrant and reentrant_holds.has_token(token))
+            if token and not stays_held and (alias := database_in_transaction()):
+                _warn_of_release_before_commit(self._first_name(), alias)
+
+    def _release(self, *, succeeded: bool = False) -> None:
+        """Releases the lock without looking for a transaction, for a lock that is not meant to protect one."""
         with defer_signals:
             self._mutex.check_not_reentered()
             try:
@@ -174,8 +205,8 @@ class Lock(_Lock):
 
     def __enter__(self) -> Self:
         """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""
-        if (run := self._holding.wants.run) and run.ends_with_block:
-            check_no_transaction()
+        if (run := self._holding.wants.run) and run.ends_with_block and (alias := database_in_transaction()):
+            raise InvalidArgument(_RUN_IN_TRANSACTION.format(alias))
         before: list[tuple[int, int]] = []
         try:
             with defer_signals:
@@ -296,6 +327,8 @@ class Lock(_Lock):
 
     def _attempt(self, wait: float, end: float, before: list[tuple[int, int]], must_succeed: bool) -> bool:
         agent, holding = self._agent(), self._holding
+        if self._reentrant:
+            reentrant_holds.warn_if_left_by_earlier_job(self, agent)
         if not self._lock_mutex(agent, wait):
             return False
         acquired = False
@@ -313,8 +346,7 @@ class Lock(_Lock):
         if acquired:
             before.append((count, holding.token))
             if self._reentrant:
-                client, _ = self._recipe
-                client._agents.keep_label_while_held(self._mutex)
+                reentrant_holds.add(self, agent)
         return acquired
 
     def _roll_back(self, before: list[tuple[int, int]]) -> None:

@@ -32,7 +32,7 @@ from lockd_client.distributed_lock import (
     update_config,
 )
 from lockd_client.distributed_lock.by_zookeeper import node_of, with_port
-from lockd_client.distributed_lock.choice import CHOICE
+from lockd_client.distributed_lock.choice import CHOICE, Choice
 from lockd_client.distributed_lock.config import KINDS, entries_of, read_config
 from lockd_client.distributed_lock.servers import Refused, Server
 from tests.adapters.distributed_lock_user import User
@@ -111,16 +111,36 @@ def test_default_distributed_lock_backend_order_is_lockd_then_redis_then_file() 
     assert [entry.given for entry in read_config()] == list(DEFAULT_CONFIG)
 
 
-@pytest.mark.parametrize("named", ["", "/nowhere/locking.yml"])
-def test_missing_config_file_falls_back_to_the_default_with_a_warning(
-    named: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setenv(VARIABLE, named)
+def test_empty_config_variable_counts_as_unset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(VARIABLE, "")
     assert [entry.given for entry in read_config()] == list(DEFAULT_CONFIG)
-    warned = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-    assert warned == (
-        [f"{VARIABLE} names {named}, which does not exist: the default configuration is used"] * bool(named)
-    )
+
+
+def test_missing_config_file_is_an_error(file: Path) -> None:
+    with pytest.raises(BadLockingConfig, match=f"{VARIABLE} names {file}, which does not exist"):
+        read_config()
+
+
+def test_falling_back_to_a_later_backend_warns_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    for config in ([FILE], [redis_at(free_port()), FILE]):
+        update_config(config)
+        with get_lock(tmp_path / "a"), get_lock(tmp_path / "b"):
+            pass
+    (warning,) = (record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING)
+    assert "entry 2 (file) for locks, which does not exclude" in warning
+    assert "entry 1 (redis): " in warning
+
+
+@pytest.mark.external
+def test_forked_child_does_not_fall_back_from_its_parents_backend() -> None:
+    choice = Choice()
+    with redis_server() as peer:
+        choice.update([redis_at(peer.port), FILE])
+        parents = choice.get()
+        choice.after_fork()
+        parents.server.close()
+    with pytest.raises(NoLockingServer):
+        choice.get()
 
 
 def test_concurrent_threads_get_the_same_client(one_redis: Peer) -> None:
@@ -162,10 +182,11 @@ def test_forked_child_gets_its_own_client(file: Path, one_redis: Peer) -> None:
 
 
 def test_documented_configs_are_valid() -> None:
-    """The second example is the default configuration."""
+    """The last example is the default configuration."""
     text = (ROOT / "docs" / "adapters.md").read_text()
-    first, second = (yaml.safe_load(part.split("```")[0]) for part in text.split("```yaml\n")[1:])
+    safe, first, second = (yaml.safe_load(part.split("```")[0]) for part in text.split("```yaml\n")[1:])
     assert [entry.given["type"] for entry in entries_of(first, "it")] == ["lockd", "redis", "zookeeper", "file"]
+    assert len(entries_of(safe, "it")) == 1
     assert second == list(DEFAULT_CONFIG)
 
 
@@ -214,10 +235,10 @@ QUIET = """
 
 @pytest.mark.slow
 @pytest.mark.parametrize("are_silent", [False, True], ids=["refuse", "say nothing"])
-def test_distributed_lock_skips_unreachable_backends_without_output_or_leaked_threads(
+def test_distributed_lock_skips_unreachable_backends_with_one_warning_and_no_leaked_threads(
     file: Path, are_silent: bool
 ) -> None:
-    """None of the loggers is configured, as in most programs: warnings would go to stderr."""
+    """None of the loggers is configured, as in most programs: warnings go to stderr."""
     ports = [free_port() for _ in range(3)]
     sockets = [socket.create_server(("127.0.0.1", port)) for port in ports if are_silent]
     file.write_text(
@@ -234,7 +255,9 @@ def test_distributed_lock_skips_unreachable_backends_without_output_or_leaked_th
     done = subprocess.run(
         [*program, str(file.parent / "x")], cwd=ROOT, capture_output=True, text=True, timeout=60, env=dict(os.environ)
     )
-    assert (done.stdout, done.stderr) == ("file ['MainThread']\n", "")
+    assert done.stdout == "file ['MainThread']\n"
+    (warning,) = done.stderr.splitlines()
+    assert "entry 4 (file) for locks, which does not exclude" in warning
     for each in sockets:
         each.close()
 

@@ -129,10 +129,13 @@ def test_symlink_and_its_target_have_separate_locks(folder: Path, other: User) -
 
 
 @pytest.mark.parametrize("make", [a_file, Path.mkdir])
-def test_file_lock_on_a_read_only_path_is_a_no_op(folder: Path, make: Callable[[Path], object]) -> None:
+def test_read_only_path_in_a_read_only_directory_is_not_locked_and_warns_once(
+    folder: Path, make: Callable[[Path], object], caplog: pytest.LogCaptureFixture
+) -> None:
     path = folder / "read-only"
     make(path)
     path.chmod(0o555)
+    folder.chmod(0o555)
     with without_privileges():
         first, second = InterProcessLockNoWritePermission(path), InterProcessLockNoWritePermission(path)
         assert (first.acquire(), second.acquire()) == (True, True)
@@ -140,6 +143,25 @@ def test_file_lock_on_a_read_only_path_is_a_no_op(folder: Path, make: Callable[[
         with second:
             first.release()
     assert files_in(folder) == ["read-only"]
+    assert caplog.text.count("are used without a lock") == 1
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_read_only_path_in_a_writable_directory_is_locked(folder: Path, shared: bool) -> None:
+    folder.chmod(0o777)
+    a_file(path := folder / "result")
+    path.chmod(0o444)
+    with without_privileges(), InterProcessLockNoWritePermission(path, shared=shared):
+        assert InterProcessLockNoWritePermission(path).acquire(timeout=0) is False
+
+
+def test_write_lock_on_a_replaceable_path_fails_if_its_lock_file_is_read_only(folder: Path) -> None:
+    folder.chmod(0o777)
+    for name in ("result", ".result.lock"):
+        a_file(folder / name)
+        (folder / name).chmod(0o444)
+    with without_privileges(), pytest.raises(PermissionError):
+        InterProcessLockNoWritePermission(folder / "result").acquire()
 
 
 def test_unprivileged_user_can_lock_a_world_writable_file(folder: Path) -> None:

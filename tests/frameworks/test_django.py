@@ -194,6 +194,30 @@ def test_a_lost_lock_prevents_the_commit(server: InProcessLockd, where: str) -> 
     assert rows() == 1
 
 
+@pytest.mark.parametrize("kind", ["lock", "reentrant", "semaphore"])
+def test_plain_lock_that_ends_inside_a_transaction_warns_once(kind: str, caplog, monkeypatch) -> None:
+    monkeypatch.setattr("lockd_client.locks._warned_names", set())
+    client = get_client()
+    lock = client.semaphore("a", slots=1) if kind == "semaphore" else client.lock("a", reentrant=kind == "reentrant")
+    for _ in range(2):
+        with transaction.atomic("archive"), lock:
+            pass
+    assert caplog.text.count("'a' was released before the transaction of the database 'archive'") == 1
+
+
+def test_lock_that_outlasts_its_transaction_does_not_warn(caplog, monkeypatch) -> None:
+    monkeypatch.setattr("lockd_client.locks._warned_names", set())
+    client = get_client()
+    with client.lock("a", reentrant=True), transaction.atomic(), client.lock("a", reentrant=True):
+        insert()
+    with transaction.atomic("archive"), atomic_lock("a"):
+        insert()
+    with transaction.atomic(), client.lock("a") as lock:
+        ticket = lock.detach(30)
+    assert client.unlock(ticket)
+    assert "was released before" not in caplog.text
+
+
 def test_a_timeout_leaves_the_outer_transaction_usable(other: LockdClient) -> None:
     with other.lock("a"), transaction.atomic():
         with pytest.raises(LockTimeout), atomic_lock("a", wait=0):

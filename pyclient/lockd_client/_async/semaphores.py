@@ -1,19 +1,23 @@
 """Defines the semaphore object of the asyncio client."""
 
 import asyncio
-import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from datetime import timedelta
-from types import TracebackType
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
 from lockd_client._async.any_loop import Event, TaskMutex
+from lockd_client._core.blocks import Block, PairedExit, claim_block
+from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.lock_timeout import lock_timeout
-from lockd_client._core.semaphore_base import Acquisition, _Semaphore, block_of, noting_release_failure
+from lockd_client._core.semaphore_base import Acquisition, _Semaphore, noting_release_failure
 from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import now
+from lockd_client.errors import NotOwned
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
@@ -37,7 +41,7 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
     def wanted(self) -> asyncio.Event:
         return self._current().wanted
 
-    # These two note the calling task at once, because wait_for() and shield() run the coroutine in another one.
+    # These three note the calling task at once, because wait_for() and shield() run the coroutine in another one.
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> Coroutine[Any, Any, bool]:
         async def acquire(caller: str) -> bool:
@@ -48,18 +52,36 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
     def release(self, *, succeeded: bool = False) -> Coroutine[Any, Any, None]:
         return self._give_back(self._caller(), None, None)
 
+    def run_in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
+        async def run(candidates: list[Acquisition[AsyncLock]]) -> T:
+            held = [each for each in candidates if each in self._held]
+            if not held:
+                raise NotOwned(self._first_name())
+            for each in held:
+                each.lock.check()
+            return await self._least_busy(held).lock.run_in_thread(function, *args, **kwargs)
+
+        return run(self._candidates())
+
     async def __aenter__(self) -> AsyncLock:  # type: ignore[override]  # Each block gets its own acquisition's object.
-        lock = await self._take(self._caller(), self._first._wait, block_of(sys._getframe(1)))
+        lock = await self._take(self._caller(), self._first._wait, claim_block() or self._caller())
         if lock is None:
             raise lock_timeout(self.names, None, "other tasks are waiting for this semaphore")
         return lock
 
+    @PairedExit
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+        self, _kind: object, error: BaseException | None, _traceback: object, *, block: Block | None
     ) -> None:
-        await self._give_back(self._caller(), block_of(sys._getframe(1)), error)
+        await self._give_back(self._caller(), block or self._caller(), error)
 
-    async def _take(self, caller: str, wait: float, block: object) -> AsyncLock | None:
+    def _least_busy(self, acquisitions: list[Acquisition[AsyncLock]]) -> Acquisition[AsyncLock]:
+        return min(acquisitions, key=lambda each: each.lock._has_threads())
+
+    def _to_give_up(self) -> ChangeableLockState:
+        return self._exact()._to_give_up()
+
+    async def _take(self, caller: str, wait: float, block: Block | str | None) -> AsyncLock | None:
         acquisition, acquired = self._start(caller, block), False
         try:
             acquired = await self._acquire_in_lane(acquisition, wait)
@@ -82,7 +104,7 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         finally:
             lane.release()
 
-    async def _give_back(self, caller: str, block: object, error: BaseException | None) -> None:
+    async def _give_back(self, caller: str, block: Block | str | None, error: BaseException | None) -> None:
         with noting_release_failure(error):
             async with AsyncExitStack() as releases:
                 for acquisition in self._take_for_release(caller, block):

@@ -107,8 +107,9 @@ class _Lock:
         """Register a function to call whenever the lock is lost. It is called immediately if the lock is lost now.
 
         Args:
-            callback: A function without arguments. It runs on the event loop or in the client's background thread, so
-                it must be quick. In the background thread, it must not call the client.
+            callback: A function without arguments. A blocking client runs it in a thread, after this lock's earlier
+                callbacks, and it may block or call the client. An asyncio client runs it on the event loop, which it
+                should not block.
         """
         self._holding.on_lost(callback)
 
@@ -116,7 +117,7 @@ class _Lock:
         """Register a function to call whenever the state of the hold changes.
 
         Args:
-            callback: A function that takes the new `State`. The restrictions of `on_lost()` apply.
+            callback: A function that takes the new `State`. It runs like the callback of `on_lost()`.
         """
         self._holding.on_state(callback)
 
@@ -124,7 +125,7 @@ class _Lock:
         """Register a function to call whenever `wanted` becomes set. It is called immediately if it is set now.
 
         Args:
-            callback: A function without arguments. The restrictions of `on_lost()` apply.
+            callback: A function without arguments. It runs like the callback of `on_lost()`.
         """
         monitor = self._monitor()
         with self._holding.driver.locked_engine():
@@ -134,7 +135,7 @@ class _Lock:
         """Register a function to call when someone asks for the lock, at most once for each acquisition.
 
         Args:
-            callback: A function that takes the `Asked`. The restrictions of `on_lost()` apply.
+            callback: A function that takes the `Asked`. It runs like the callback of `on_lost()`.
         """
         monitor = self._monitor()
         with self._holding.driver.locked_engine():
@@ -152,6 +153,16 @@ class _Lock:
 
     def __copy__(self) -> Any:
         return shallow_copy(self)
+
+    def _configure(self, *, agent: str = "", is_patient: bool = False) -> None:
+        """Sets options that only lockd's command line has. Call it before acquiring the lock.
+
+        `agent` is sent instead of the label of the calling thread. For `is_patient`, see `LockSpec`.
+        """
+        if agent:
+            self._agent = lambda: agent
+        if is_patient:
+            self._holding.wants.is_patient = True
 
     def _to_change(self) -> ChangeableLockState:
         """Returns the state of the hold that a conversion or a hand-over applies to."""
@@ -193,7 +204,7 @@ class _Session:
         """Register a function to call when the session is lost.
 
         Args:
-            callback: A function without arguments. The restrictions of `Lock.on_lost()` apply.
+            callback: A function without arguments. It runs like the callback of `Lock.on_lost()`.
         """
         self.hold.on_lost(callback)
 
@@ -201,7 +212,7 @@ class _Session:
         """Register a function to call whenever the state of the session changes.
 
         Args:
-            callback: A function that takes the new `State`. The restrictions of `Lock.on_lost()` apply.
+            callback: A function that takes the new `State`. It runs like the callback of `Lock.on_lost()`.
         """
         self.hold.on_state(callback)
 

@@ -1,6 +1,5 @@
 """Implements `at_least`, which keeps a lock held for a minimum time even if its work ends sooner."""
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -14,6 +13,7 @@ from lockd_client._core.periodic_hold import PeriodicState
 from lockd_client._rpc import calls
 from lockd_client._rpc.arguments import rename
 from lockd_client._rpc.calls import Flow
+from lockd_client._runtime.frameworks import is_in_celery_task
 from lockd_client.clock import now
 from lockd_client.errors import LockdError, LockLost
 from lockd_client.values import State
@@ -77,7 +77,7 @@ def allowing_retries(state: object) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        if isinstance(state, MinimumHoldState) and getattr(sys.modules.get("celery"), "current_task", None):
+        if isinstance(state, MinimumHoldState) and is_in_celery_task():
             state._until = 0.0
         raise
 

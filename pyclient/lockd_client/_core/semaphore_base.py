@@ -3,7 +3,8 @@
 Each acquisition has an ordinary lock object of its own. Slots have numbers, so it matters which of them a caller means.
 The end of a `with` block means the acquisition that began it, wherever it runs. Anything else means that of the calling
 thread or task. A `release()` that could mean several acquisitions frees the oldest, unless somebody has read their slot
-numbers or tokens. It is then only counted, and all of them are freed together after the last such release.
+numbers or tokens. It is then only counted, and all of them are freed together after the last such release. The same
+goes for direct calls of `__exit__()`, which cannot be paired with their `__enter__()`, if the caller has made several.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import count
 from operator import methodcaller
-from types import FrameType
 from typing import Any, Generic, Protocol, TypeVar
 
 from lockd_client._compat import add_note
+from lockd_client._core.blocks import Block
 from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.lock_base import _Lock
 from lockd_client._core.wanted import WantedMonitor
@@ -54,8 +55,8 @@ class Acquisition(Generic[L]):
     """One use of a semaphore object, from its request until its release."""
 
     lock: L
-    block: object
-    """Identifies the frame whose `with` block this is for. It is None after `acquire()`."""
+    block: Block | str | None
+    """The `with` block, or the caller's label after a direct call of `__enter__()`. It is None after `acquire()`."""
     caller: str
     lane: int | None
     """The local queue to pass through first, or None for a caller that has slots already and might deadlock there."""
@@ -65,15 +66,6 @@ class Acquisition(Generic[L]):
 
 _blocks: ContextVar[tuple[weakref.ref[Acquisition[Any]], ...]] = ContextVar("lockd_blocks", default=())
 """The `with` blocks around the caller, including those of the task that started it, outermost first."""
-
-_WRAPPERS = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"})
-
-
-def block_of(frame: FrameType) -> object:
-    """Identifies the function call, or the wrapper such as an ExitStack, that enters or leaves a block."""
-    if frame.f_code.co_name in _WRAPPERS and (wrapper := frame.f_locals.get("self")) is not None:
-        return id(wrapper), type(wrapper)
-    return id(frame), frame.f_code
 
 
 @contextmanager
@@ -104,7 +96,8 @@ class _Semaphore(_Lock, Generic[L]):
         self._held: dict[Acquisition[L], None] = {}
         self._releasing: set[Acquisition[L]] = set()
         self._counted_releases = 0
-        self._released_blocks: list[object] = []  # Their callers have called release() inside the block.
+        self._counted_exits: list[str] = []  # These callers have called __exit__() directly, with no effect so far.
+        self._released_early: list[str] = []  # These have called __enter__() directly, and then release().
         self._process = os.getpid()
 
     @property
@@ -119,7 +112,7 @@ class _Semaphore(_Lock, Generic[L]):
             register(lock)
         return lock
 
-    def _start(self, caller: str, block: object) -> Acquisition[L]:
+    def _start(self, caller: str, block: Block | str | None) -> Acquisition[L]:
         """Begins an acquisition. The caller must end it with `_finish()`, and call `_granted()` if it succeeds."""
         with self._guard:
             if self._process != os.getpid():
@@ -148,37 +141,63 @@ class _Semaphore(_Lock, Generic[L]):
             self._releasing.discard(acquisition)
             self._busy.discard(acquisition.lock)
 
-    def _take_for_release(self, caller: str, block: object) -> list[Acquisition[L]]:
+    def _take_for_release(self, caller: str, block: Block | str | None) -> list[Acquisition[L]]:
         """Chooses the acquisitions to release now, which no other caller can choose afterwards."""
         with self._guard:
-            meant = self._meant_by_release(caller) if block is None else self._meant_by_exit(caller, block)
-            if not meant:
-                raise NotOwned(self._first_name())
-            chosen = meant[:1]
-            if len(meant) > 1 and any(each.is_identified for each in meant):
-                chosen = []
-                self._counted_releases += 1
-            rest = [each for each in self._without_blocks() if each not in chosen]
-            if len(rest) <= self._counted_releases:
-                chosen, self._counted_releases = chosen + rest, 0
+            chosen = self._chosen_by_release(caller) if block is None else self._chosen_by_exit(caller, block)
             for each in chosen:
                 del self._held[each]
                 self._releasing.add(each)
-                if block is None and each.block is not None:
-                    self._released_blocks.append(each.block)
+                if block is None and isinstance(each.block, str):
+                    self._released_early.append(each.block)
             return chosen
 
-    def _meant_by_release(self, caller: str) -> list[Acquisition[L]]:
+    def _chosen_by_release(self, caller: str) -> list[Acquisition[L]]:
         own, only = self._of(caller), list(self._held) if len(self._held) == 1 else []
-        return [each for each in own if each.block is None] or own[-1:] or self._without_blocks() or only
+        return self._one_of([each for each in own if each.block is None] or own[-1:] or self._without_blocks() or only)
 
-    def _meant_by_exit(self, caller: str, block: object) -> list[Acquisition[L]]:
-        if block in self._released_blocks:
-            self._released_blocks.remove(block)
-            return [each for each in self._of(caller) if each.block is None][-1:]
-        blocks = [each for each in list(self._held) if each.block is not None]
-        found = [each for each in blocks if each.block == block] or self._of(caller)
-        return found[-1:] or blocks[:1] or self._without_blocks()
+    def _chosen_by_exit(self, caller: str, block: Block | str) -> list[Acquisition[L]]:
+        if isinstance(block, Block):
+            if found := [each for each in list(self._held) if each.block is block]:
+                return found
+        elif block in self._released_early:
+            self._released_early.remove(block)
+        elif unpaired := [each for each in list(self._held) if isinstance(each.block, str)]:
+            return self._count_exit(caller, unpaired)
+        else:
+            return self._chosen_by_release(caller)
+        # The block has released its slots, and may have acquired others.
+        return self._one_of([each for each in self._of(caller) if each.block is None][-1:])
+
+    def _count_exit(self, caller: str, unpaired: list[Acquisition[L]]) -> list[Acquisition[L]]:
+        """Counts a direct call of `__exit__()`, and returns the acquisitions whose blocks must all have ended."""
+        self._counted_exits.append(caller)
+        if len(unpaired) <= len(self._counted_exits):
+            self._counted_exits = []
+            return unpaired
+        own = [each for each in unpaired if each.caller == caller]
+        if len(own) > self._counted_exits.count(caller):
+            return []
+        for _ in own:
+            self._counted_exits.remove(caller)
+        return own
+
+    def _one_of(self, meant: list[Acquisition[L]]) -> list[Acquisition[L]]:
+        """Returns one of the acquisitions if they are interchangeable, and otherwise counts the release."""
+        if not meant:
+            raise NotOwned(self._first_name())
+        chosen = [self._least_busy(meant)]
+        if len(meant) > 1 and any(each.is_identified for each in meant):
+            chosen = []
+            self._counted_releases += 1
+        rest = [each for each in self._without_blocks() if each not in chosen]
+        if len(rest) <= self._counted_releases:
+            chosen, self._counted_releases = chosen + rest, 0
+        return chosen
+
+    def _least_busy(self, acquisitions: list[Acquisition[L]]) -> Acquisition[L]:
+        """Returns the acquisition to use out of several that are interchangeable, which is the oldest by default."""
+        return acquisitions[0]
 
     def _of(self, caller: str) -> list[Acquisition[L]]:
         return [each for each in list(self._held) if each.caller == caller]

@@ -12,7 +12,6 @@ import weakref
 from contextvars import ContextVar
 from itertools import count
 from types import FrameType
-from typing import Protocol
 
 from lockd_client._runtime import process
 
@@ -34,18 +33,11 @@ def independent_label() -> str:
     return f"{_prefix()}/independent-{next(_numbers)}"
 
 
-class Mutex(Protocol):
-    """The mutex of a lock object. `agent` is the label of its holder, or an empty string."""
-
-    agent: str
-
-
 class ThreadAgents:
     """Gives each thread that uses a client its own label, and a new one for each job if it is in a thread pool.
 
     A lock that outlasts its job, as with `asyncio.to_thread(lock.acquire)`, belongs to whoever submitted the job. The
-    thread's next job can wait for it without a deadlock. Re-entrant locks belong to the thread, as `threading.RLock`
-    does, so a thread keeps its label while it holds one.
+    thread's next job can wait for it without a deadlock, and cannot enter it even if it is re-entrant.
     """
 
     def __init__(self) -> None:
@@ -54,10 +46,6 @@ class ThreadAgents:
     def label(self) -> str:
         """Returns the label of the calling thread."""
         return self._agent().current_label()
-
-    def keep_label_while_held(self, mutex: Mutex) -> None:
-        """Keeps the label of the calling thread for as long as it holds the re-entrant lock with this mutex."""
-        self._agent().reentrant.add(mutex)
 
     def _agent(self) -> "_ThreadAgent":
         if not hasattr(self._local, "agent"):
@@ -77,7 +65,6 @@ class _ThreadAgent:
     """The label of one thread, which may work for a pool of `concurrent.futures` (and thus asyncio) or of AnyIO."""
 
     def __init__(self) -> None:
-        self.reentrant: weakref.WeakSet[Mutex] = weakref.WeakSet()
         self._is_in_executor = _work_item() is not None
         self._is_in_anyio = type(threading.current_thread()).__module__.startswith("anyio.")
         self._job: weakref.ref[object] | None = None
@@ -85,8 +72,7 @@ class _ThreadAgent:
 
     def current_label(self) -> str:
         prefix = _prefix()
-        has_moved_on = self._has_new_job() and not any(mutex.agent == self._label for mutex in self.reentrant)
-        if has_moved_on or not self._label.startswith(prefix):
+        if self._has_new_job() or not self._label.startswith(prefix):
             self._label = f"{prefix}/thread-{next(_numbers)}"
         return self._label
 

@@ -1,14 +1,13 @@
 """Defines the semaphore object of the blocking client."""
 
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import timedelta
-from types import TracebackType
 
+from lockd_client._core.blocks import Block, PairedExit, claim_block
 from lockd_client._core.lock_timeout import lock_timeout
-from lockd_client._core.semaphore_base import Acquisition, _Semaphore, block_of, noting_release_failure
+from lockd_client._core.semaphore_base import Acquisition, _Semaphore, noting_release_failure
 from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -41,18 +40,17 @@ class Semaphore(_Semaphore[Lock], Lock):
         self._give_back(None, None)
 
     def __enter__(self) -> Lock:  # type: ignore[override]  # Each block gets the object of its own acquisition.
-        lock = self._take(self._first._wait, block_of(sys._getframe(1)))
+        lock = self._take(self._first._wait, claim_block() or self._caller())
         if lock is None:
             raise lock_timeout(self.names, None, "other threads are waiting for this semaphore")
         return lock
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    @PairedExit
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object, *, block: Block | None) -> None:
         with defer_signals:
-            self._give_back(block_of(sys._getframe(1)), error)
+            self._give_back(block or self._caller(), error)
 
-    def _take(self, wait: float, block: object) -> Lock | None:
+    def _take(self, wait: float, block: Block | str | None) -> Lock | None:
         acquisition = None
         before: list[tuple[int, int]] = []
         try:
@@ -82,7 +80,7 @@ class Semaphore(_Semaphore[Lock], Lock):
         finally:
             lane.release()
 
-    def _give_back(self, block: object, error: BaseException | None) -> None:
+    def _give_back(self, block: Block | str | None, error: BaseException | None) -> None:
         with defer_signals, noting_release_failure(error), ExitStack() as releases:
             for acquisition in self._take_for_release(self._caller(), block):
                 releases.callback(self._finish, acquisition)

@@ -6,9 +6,9 @@
         ...
 
 The environment variable ISF_DISTRIBUTED_LOCK_CONFIG names a YAML file with a list of `{type, config}` entries. The
-whole process uses the first entry whose server responds. Without that file, the defaults are lockd on localhost:2080,
-then Redis on localhost:6379, then files. If ISF_DISTRIBUTED_LOCK_BLOCK is set to any value, every getter raises
-RuntimeError.
+whole process uses the first entry whose server responds, and logs a warning if that is not the first in the list.
+Without the variable, the defaults are lockd on localhost:2080, then Redis on localhost:6379, then files. If
+ISF_DISTRIBUTED_LOCK_BLOCK is set to any value, every getter raises RuntimeError.
 
 Processes that end up with different backends do not exclude each other, so list only one in production.
 """
@@ -53,7 +53,7 @@ def get_lock(name: str | os.PathLike[str]) -> DistributedLock:
 
     Raises:
         RuntimeError: ISF_DISTRIBUTED_LOCK_BLOCK is set.
-        BadLockingConfig: The configuration is invalid.
+        BadLockingConfig: The configuration is invalid, or its file does not exist.
         NoLockingServer: No configured server is reachable.
         InvalidArgument: The name is empty.
     """

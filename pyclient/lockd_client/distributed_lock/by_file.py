@@ -7,6 +7,8 @@ exclude its threads, and closing any descriptor of the file releases them all. T
 - A process has one SharedFile for each lock file, so that all its holders share one descriptor.
 """
 
+import errno
+import logging
 import math
 import os
 import stat
@@ -16,7 +18,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import timedelta
-from functools import partial
+from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any
 
@@ -32,6 +34,8 @@ from lockd_client.errors import LockLost, NotOwned
 FIELDS: frozenset[str] = frozenset()
 POLL_FIRST_S, POLL_LAST_S = 0.01, 0.1
 """The first and the longest interval between attempts. Waiters must poll, because file locks send no notifications."""
+
+_NO_PERMISSION = (errno.EACCES, errno.EPERM, errno.EROFS)
 
 
 def lock_file_of(path: str) -> str:
@@ -170,9 +174,12 @@ process.after_fork(_after_fork)
 class InterProcessLockNoWritePermission:
     """A lock on a path, for processes on one machine or on a shared file system with POSIX locks.
 
-    If the path exists and this process may not write to it, nothing is locked: `acquire()` returns True, and
-    `release()` must still be called. Any other path is locked through the file `.NAME.lock` next to it. That file and
-    its directories are created if necessary, and may be removed while nobody uses the path.
+    The path is locked through the file `.NAME.lock` next to it. That file and its directories are created if necessary,
+    and may be removed while nobody uses the path.
+
+    A read-only archive can be read without permission to write that file. Nothing is locked then: `acquire()` logs a
+    warning and returns True, and `release()` must still be called. This applies only if the path is read-only, and for
+    a write lock, only if its directory is too.
 
     The lock ends with its process, and a forked child does not inherit it. Waiters poll at least ten times a second,
     and are not served in order. Threads may share the object. It is not re-entrant, so a holder that acquires it again
@@ -229,18 +236,24 @@ class InterProcessLockNoWritePermission:
             return _poll(self._attempt(taken), wait)
 
     def _attempt(self, taken: list[Callable[[], None]]) -> Callable[[], bool]:
-        if not is_writable(self.path):
-            taken.append(_nothing)
-            self._held.append(_nothing)
-            return lambda: True
         shared_lock = shared_file(lock_file_of(self.path))
 
         def attempt() -> bool:
-            holder = shared_lock.enter(self.path, self.shared)
-            if holder is not None:
+            try:
+                holder = shared_lock.enter(self.path, self.shared)
+            except OSError as error:
+                directory = os.path.dirname(shared_lock.path)
+                may_change = is_writable(self.path) or (is_writable(directory) and not self.shared)
+                if may_change or error.errno not in _NO_PERMISSION:
+                    raise
+                _warn_once_of_unlocked(directory)
+                taken.append(_nothing)
+            else:
+                if holder is None:
+                    return False
                 taken.append(partial(shared_lock.leave, holder))
-                self._held += taken
-            return holder is not None
+            self._held += taken
+            return True
 
         return attempt
 
@@ -250,6 +263,15 @@ class InterProcessLockNoWritePermission:
             for roll_back in taken:
                 self._held.remove(roll_back)
                 roll_back()
+
+
+@lru_cache(maxsize=1024)
+def _warn_once_of_unlocked(directory: str) -> None:
+    logging.getLogger("lockd_client.distributed_lock").warning(
+        "read-only paths in %s are used without a lock, because this process may not write their lock files. If "
+        "others change them, use a backend with a server, such as lockd",
+        directory,
+    )
 
 
 def _nothing() -> None:

@@ -13,6 +13,10 @@ from lockd_client.distributed_lock.servers import Refused, Server, Unreachable
 from lockd_client.errors import LockdError, Unavailable
 
 _LOG = logging.getLogger("lockd_client.distributed_lock")
+_FALLBACK = (
+    "using %s for locks, which does not exclude processes that reach an earlier entry. List only one server to prevent "
+    "this. Skipped %s"
+)
 
 
 class NoLockingServer(Unavailable):
@@ -30,7 +34,7 @@ class Chosen:
 
 
 class Choice:
-    """Chooses a backend on first use and caches it. It is thread-safe, and a forked child chooses again.
+    """Chooses a backend on first use and caches it. It is thread-safe. A forked child connects to it again.
 
     Ctrl-C is deferred while it chooses, which can take a few seconds.
     """
@@ -39,6 +43,7 @@ class Choice:
         self._updated: list[Entry] | None = None
         self._opened: list[Chosen] = []
         self._inherited: list[Chosen] = []  # the parent's clients, kept so that a child does not close them
+        self._parents_entry: dict[str, Any] | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -48,6 +53,8 @@ class Choice:
     def after_fork(self) -> None:
         for chosen in self._opened:
             atexit.unregister(chosen.server.close)
+        if self._chosen is not None:
+            self._parents_entry = self._chosen.entry
         self._inherited += self._opened
         self._opened = []
         self._reset()
@@ -60,7 +67,8 @@ class Choice:
         with defer_signals, self._choosing:
             if self._chosen is None:
                 entries = read_config() if self._updated is None else self._updated
-                self._chosen = first_reachable(entries)
+                same = [entry for entry in entries if entry.given == self._parents_entry]
+                self._chosen = first_reachable(same or entries)
                 self._opened.append(self._chosen)
                 atexit.register(self._chosen.server.close)
             return self._chosen
@@ -69,13 +77,13 @@ class Choice:
         """Replaces the configuration, or raises BadLockingConfig and changes nothing."""
         entries = entries_of(given, "the list given to update_config")
         with defer_signals, self._choosing:
-            self._updated, self._chosen = entries, None
+            self._updated, self._chosen, self._parents_entry = entries, None, None
 
     def forget(self) -> None:
         """Closes all backends, and discards the choice and any updated configuration."""
         with defer_signals, self._choosing:
             opened, self._opened = self._opened, []
-            self._updated, self._chosen = None, None
+            self._updated, self._chosen, self._parents_entry = None, None, None
         for chosen in opened:
             atexit.unregister(chosen.server.close)
             chosen.server.close()
@@ -86,19 +94,21 @@ def first_reachable(entries: list[Entry]) -> Chosen:
 
     An entry that is invalid, or whose server rejects this client, raises BadLockingConfig instead of being skipped.
     """
-    refusals = []
+    refusals: list[str] = []
     for entry in entries:
         try:
             server = entry.kind.open(entry.config)
         except Unreachable as error:
             refusals.append(f"{entry.place}: {str(error).rstrip('.')}")
-            _LOG.info("skipping %s: %s", entry.place, error)
         except Refused as error:
             raise entry.bad(f"the server is running but rejects this client: {error}") from error
         except (TypeError, ValueError) as error:
             raise entry.bad(error.last_error if isinstance(error, LockdError) else str(error)) from error
         else:
-            _LOG.info("using %s for locks", entry.place)
+            if refusals:
+                _LOG.warning(_FALLBACK, entry.place, "; ".join(refusals))
+            else:
+                _LOG.info("using %s for locks", entry.place)
             return Chosen(entry.given, server)
     raise NoLockingServer("; ".join(refusals))
 

@@ -3,7 +3,6 @@
 import copy
 import difflib
 import inspect
-import logging
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -28,8 +27,6 @@ DEFAULT_CONFIG: Sequence[Mapping[str, Any]] = (
     {"type": "redis", "config": {"host": "localhost", "port": 6379}},
     {"type": "file"},
 )
-
-_LOG = logging.getLogger("lockd_client.distributed_lock")
 
 
 class BadLockingConfig(InvalidArgument):
@@ -93,15 +90,14 @@ class Entry:
 
 
 def read_config() -> list[Entry]:
-    """Returns the entries from the configuration file, or the defaults. Raises BadLockingConfig for an invalid file."""
+    """Returns the entries of the configuration file, or the defaults if none is named, or raises BadLockingConfig."""
     file = os.environ.get(CONFIG_VARIABLE)
     if not file:
         return entries_of(DEFAULT_CONFIG, "the default configuration")
     try:
         given = strict_yaml.load(files.text(Path(file).read_bytes()))
-    except FileNotFoundError:
-        _LOG.warning("%s names %s, which does not exist: the default configuration is used", CONFIG_VARIABLE, file)
-        return entries_of(DEFAULT_CONFIG, "the default configuration")
+    except FileNotFoundError as error:
+        raise BadLockingConfig(f"{CONFIG_VARIABLE} names {file}, which does not exist") from error
     except OSError as error:
         raise BadLockingConfig(f"{file}: {error.strerror}") from error
     except RepeatedKey as error:

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from lockd_client import AsyncLock, AsyncLockdClient
+from lockd_client._async.threads import wait_for_calls
 
 
 class _Calls:
@@ -29,15 +30,17 @@ class _Calls:
     async def wait(self, *, only_cancelled: bool) -> None:
         """Waits for the calls to return. If the task is cancelled meanwhile, that is raised afterwards."""
         cancellation = None
-        while calls := [call for call, awaited in self._awaited.copy().items() if awaited.done() or not only_cancelled]:
-            finished = asyncio.gather(*map(asyncio.wrap_future, calls), return_exceptions=True)
-            while not finished.done():
-                try:
-                    await asyncio.wait([finished])
-                except asyncio.CancelledError as error:
-                    cancellation = error
+        while calls := self._unfinished(only_cancelled):
+            try:
+                await wait_for_calls(calls)
+            except asyncio.CancelledError as error:
+                cancellation = error
         if cancellation is not None:
             raise cancellation
+
+    def _unfinished(self, only_cancelled: bool) -> list[Future[Any]]:
+        calls = self._awaited.copy().items()
+        return [call for call, awaited in calls if not call.done() and (awaited.done() or not only_cancelled)]
 
 
 _holds: ContextVar[tuple[_Calls, ...]] = ContextVar("lockd_blocking_calls", default=())

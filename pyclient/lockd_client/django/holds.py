@@ -8,7 +8,17 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import NamedTuple
 
-from lockd_client import DeadlockError, Lock, LockdClient, LockLost, LockTimeout, PermissionDenied, Tree, now
+from lockd_client import (
+    DeadlockError,
+    Lock,
+    LockdClient,
+    LockdError,
+    LockLost,
+    LockTimeout,
+    PermissionDenied,
+    Tree,
+    now,
+)
 from lockd_client._core.options import LockOptions
 from lockd_client._rpc.arguments import time_limit
 from lockd_client.django.clients import get_client, prefix
@@ -94,10 +104,16 @@ def _announce_upgrade(client: LockdClient, scope: Scope, stack: ExitStack) -> No
     name = f"{prefix()}upgrade/{hashlib.sha256(f'{scope.tree} {scope.name}'.encode()).hexdigest()[:32]}"
     with suppress(PermissionDenied):  # Without the marker, the timeout ends a deadlock.
         try:
-            stack.enter_context(client.lock(name, wait=0, reason="upgrading the lock of a transaction"))
+            marker = client.lock(name, wait=0, reason="upgrading the lock of a transaction").__enter__()
+            stack.callback(_release_marker, marker)
         except LockTimeout:
             if any(holder.name == name for holder in client.get(name).holders):  # Otherwise a tree lock covers it.
                 raise DeadlockError(
                     f"Two transactions are waiting for each other to make {scope.name!r} exclusive. "
                     "Retry this transaction, or take the exclusive lock first."
                 ) from None
+
+
+def _release_marker(marker: Lock) -> None:
+    with suppress(LockdError):  # The marker protects no data, and the client keeps trying in the background.
+        marker._release()

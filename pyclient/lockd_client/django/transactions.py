@@ -158,7 +158,7 @@ class _TransactionLocks:
             hold.transactions -= 1
             try:
                 if not hold.transactions:
-                    hold.lock.release()
+                    hold.lock._release()
             except LockdError as error:
                 _log.warning("Could not release the lock %r at the end of its transaction: %s", hold.scope.name, error)
 

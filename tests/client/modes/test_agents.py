@@ -8,6 +8,7 @@ import anyio.to_thread
 import pytest
 
 from lockd_client import DeadlockError, InvalidArgument
+from lockd_client._sync import reentrant_holds
 from tests.client.modes.faults import Faults
 from tests.support.eventually import TIMEOUT_S, async_eventually
 
@@ -82,10 +83,22 @@ async def test_thread_pool_job_that_waits_for_a_lock_it_already_holds_raises_dea
         await run(job)
 
 
-def test_pool_thread_reenters_a_lock_that_its_previous_job_took(client):
-    first, second = client.lock("a", reentrant=True), client.lock("a", reentrant=True)
-    with ThreadPoolExecutor(1) as pool:
-        assert [pool.submit(lock.acquire, False).result() for lock in (first, second)] == [True, True]
+@pytest.mark.anyio
+@pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
+@pytest.mark.parametrize("same_object", [False, True])
+async def test_pool_job_cannot_reenter_a_lock_that_an_earlier_job_took(client, run, same_object, caplog):
+    def reenter():
+        with second, first:
+            return first.token == second.token
+
+    reentrant_holds._warn_once.cache_clear()
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    first = client.lock("a", reentrant=True)
+    second = first if same_object else client.lock("a", reentrant=True)
+    assert [await run(lock.acquire, False) for lock in (first, second, second)] == [True, False, False]
+    await run(first.release)
+    assert await run(reenter)
+    assert caplog.text.count("cannot re-enter a lock that an earlier job acquired") == 1
 
 
 @pytest.mark.anyio

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 
@@ -85,6 +85,41 @@ def test_exit_stacks_release_their_own_semaphore_slots_in_any_order(client):
         assert [stack.enter_context(gpus).slots for stack in (first, second)] == [(0,), (1,)]
         first.close()
         assert held(client) == [1]
+
+
+@pytest.mark.anyio
+async def test_async_blocks_of_one_task_release_their_own_semaphore_slots_in_any_order(lockd_server, other):
+    async with lockd_server.async_client() as client, AsyncExitStack() as stack:
+        gpus = client.semaphore("gpu", slots=2)
+        await stack.enter_async_context(gpus)
+        async with gpus:
+            await stack.aclose()
+            assert held(other) == [1]
+    assert held(other) == []
+
+
+def test_inner_semaphore_block_frees_its_slot_on_each_turn_of_a_loop(client):
+    gpus = client.semaphore("gpu", slots=2)
+    with gpus:
+        for _ in range(3):
+            with gpus as inner:
+                assert inner.slots == (1,)
+
+
+def test_direct_exit_frees_the_callers_only_slot_and_otherwise_waits_for_the_last_exit(client, in_thread):
+    def use_directly():
+        slots = gpus.__enter__().slots
+        gpus.__exit__(None, None, None)
+        return slots
+
+    gpus = client.semaphore("gpu", slots=4)
+    with gpus:
+        assert [gpus.__enter__().slots for _ in range(2)] == [(1,), (2,)]
+        gpus.__exit__(None, None, None)
+        assert in_thread(use_directly).result(TIMEOUT_S) == (3,)
+        assert held(client) == [0, 1, 2]
+        in_thread(lambda: gpus.__exit__(None, None, None)).result(TIMEOUT_S)
+        assert held(client) == [0]
 
 
 def test_semaphore_with_block_released_early_does_not_release_another_threads_slot(client, in_thread):
