@@ -1,5 +1,6 @@
 """Runs the examples of README.md, pyclient/README.md and docs/migrating.md against a real node."""
 
+import asyncio
 import doctest
 import re
 from collections.abc import Iterator
@@ -8,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from lockd_client import LockdClient
+from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
 
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
@@ -61,8 +62,18 @@ def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.Ca
     assert re.fullmatch(r"working with fencing token [1-9]\d*\n", capsys.readouterr().out)
 
 
+def test_client_example_of_blocking_work_returns_the_functions_result(here: None) -> None:
+    async def main() -> object:
+        async with AsyncLockdClient() as client:
+            return await given["export"](client, lambda path, fence: (path, fence > 0))
+
+    given: dict[str, Any] = {}
+    exec(code(CLIENTS)[2], given)
+    assert asyncio.run(main()) == ("export.csv", True)
+
+
 def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    first, functions, progress = code(CLIENTS)
+    first, functions, _, progress = code(CLIENTS)
     exec(first, {})
     loaded: list[int] = []
     with LockdClient() as client:

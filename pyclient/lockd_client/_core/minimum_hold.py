@@ -69,6 +69,7 @@ class MinimumHoldState(ChangeableLockState):
             engine.leases.keep(timer)
         if not (yield calls.check_token(name, token).issued_at(lease.opened)):
             raise LockLost(names)
+        yield from calls.leave_to_expire(token)
 
 
 @contextmanager

@@ -114,7 +114,4 @@ class ViewLock(AsyncLock):
 class ViewClient(AsyncLockdClient):
     """The client of `get_async_client()`, whose locks and semaphores outlast the blocking calls of their holders."""
 
-    def _single_lock(self, *arguments: Any, **keywords: Any) -> AsyncLock:
-        lock = super()._single_lock(*arguments, **keywords)
-        lock.__class__ = ViewLock
-        return lock
+    _lock_class = ViewLock
