@@ -1,7 +1,9 @@
-"""Helpers for the test of the Debian package: a package to upgrade to, and clients that take locks meanwhile."""
+"""Supports the tests of the Debian packages with packages to upgrade from and to, and clients that take locks."""
 
 import re
+import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -10,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd_client import LockdClient
+from tests.compatibility.released import NEWEST, unpack
 from tests.support.load import Load
 from tests.support.tally import Tally
 
@@ -17,9 +20,24 @@ ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = 4
 
 
-def newest_package() -> Path:
-    """Returns the package that `make deb` built last."""
-    return max((ROOT / "dist").glob("lockd_*.deb"), key=lambda each: each.stat().st_mtime)
+def newest_package(name: str) -> Path:
+    """Returns the package of this name that `make deb` built last."""
+    return max((ROOT / "dist").glob(f"{name}_*.deb"), key=lambda each: each.stat().st_mtime)
+
+
+def released_package(cache: Path) -> Path:
+    """Returns the newest release's package, which its own script builds unless the cache folder has it."""
+    package = cache / f"lockd-{NEWEST}.deb"
+    if not package.exists():
+        with tempfile.TemporaryDirectory(prefix="lockd-release-") as folder:
+            script = unpack(NEWEST, Path(folder)) / "scripts" / "build_deb"
+            # The script of version 0.8.1 fails on its manual pages, so they are written in today's way.
+            writer = f'commands / "python", {str(ROOT / "scripts" / "man_pages.py")!r}'
+            script.write_text(script.read_text().replace('commands / "click-man", "lockd", "--target"', writer))
+            subprocess.run([sys.executable, script], check=True)
+            (made,) = Path(folder, "dist").glob("lockd_*.deb")
+            shutil.move(made, package)
+    return package
 
 
 def next_version(package: Path, into: Path) -> Path:

@@ -1,9 +1,11 @@
 """Resolves a client's endpoints and credentials from its arguments, the environment and client.toml, in that order.
 
 Each setting comes from the first source that has it. Related settings stay together: `token` or `token_file` hides both
-of them in later sources, and so does `cert` or `key`. This module reads no file except client.toml.
+of them in later sources, and so does `cert` or `key`. The user's client.toml comes before the host's. This module reads
+no other files.
 """
 
+import logging
 import os
 import stat
 import sys
@@ -13,16 +15,19 @@ from pathlib import Path
 from typing import Any
 
 from lockd_client._config import files
-from lockd_client._config.endpoints import ENVIRONMENT, choose_endpoints
+from lockd_client._config.endpoints import ENVIRONMENT, choose_endpoints, parse_endpoint
 from lockd_client.errors import InvalidArgument
 
 CONFIG = "LOCKD_CONFIG"
-"""The environment variable that overrides the path ~/.config/lockd/client.toml."""
+"""The environment variable that names a file to read in place of both the user's and the host's client.toml."""
+SYSTEM_FILE = Path("/etc/lockd/client.toml")
+"""The host's client.toml. It is not read on Windows, where any user could create it."""
 TOKEN_CHARACTERS_MIN = 32
 TOKEN_CHARACTERS_MAX = 512
 
 _PATHS = ("token_file", "cacert", "cert", "key")
 _FIELDS = ("endpoints", "token", *_PATHS)
+_EXAMPLE = '["db1:2080", "db2:2080"]'
 _OTHERS = stat.S_IROTH | stat.S_IWOTH
 _YES = frozenset({"1", "true", "yes"})
 _NO = frozenset({"", "0", "false", "no"})
@@ -84,11 +89,8 @@ def resolve(given: ClientArguments, environment: Mapping[str, str]) -> Settings:
     """Combines the arguments, the environment and client.toml. Raises InvalidArgument if a setting is invalid."""
     has_endpoints = any(item is not None for item in (given.host, given.port, given.endpoints))
     has_endpoints |= bool(environment.get(ENVIRONMENT, "").strip())
-    levels = (
-        _from_arguments(given),
-        _from_environment(environment),
-        _from_file(environment, is_needed=not has_endpoints),
-    )
+    levels = [_from_arguments(given), _from_environment(environment)]
+    levels += _from_files(environment, is_needed=not has_endpoints)
     values: dict[str, Any] = {}
     names: dict[str, str] = {}
     for group in (("token", "token_file"), ("cacert",), ("cert", "key")):
@@ -98,13 +100,26 @@ def resolve(given: ClientArguments, environment: Mapping[str, str]) -> Settings:
                 names = dict(level.names) | names | {item: level.names[item] for item in group}
                 break
     _check(values, names)
-    in_file = levels[-1].values.get("endpoints")
+    in_file = None if has_endpoints else next(filter(None, map(_endpoints_in, levels)), None)
     return Settings(
         endpoints=choose_endpoints(given.host, given.port, given.endpoints, environment, in_file),
         insecure=given.insecure or _boolean(environment, "LOCKD_INSECURE"),
         names=names,
         **values,
     )
+
+
+def _endpoints_in(layer: _Layer) -> list[str] | None:
+    """Returns the endpoints that a file sets, or None if it sets none. An error names the file."""
+    if "endpoints" not in layer.values:
+        return None
+    name = layer.names["endpoints"]
+    if not layer.values["endpoints"]:
+        raise InvalidArgument(f"{name} must not be empty: list the nodes of your cluster, as in {_EXAMPLE}")
+    try:
+        return [parse_endpoint(address) for address in layer.values["endpoints"]]
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{name}: {error}") from None
 
 
 def _check(values: Mapping[str, Any], names: Mapping[str, str]) -> None:
@@ -156,30 +171,57 @@ def _boolean(environment: Mapping[str, str], name: str) -> bool:
     return value in _YES
 
 
-def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
-    """Reads the settings in client.toml, whose paths are relative to its directory.
+def _from_files(environment: Mapping[str, str], *, is_needed: bool) -> list[_Layer]:
+    """Reads the file that LOCKD_CONFIG names, or else the user's client.toml and then the host's.
 
-    `is_needed` means that no other source has endpoints, so an unreadable default file is an error.
+    `is_needed` means that no earlier source has endpoints.
     """
-    named = environment.get(CONFIG)
-    path = _path(named, CONFIG) if named else _default_file(environment)
-    names = {name: f"{path}: {name}" for name in _FIELDS}
-    if path is None:
-        return _Layer({}, names)
-    try:
-        with path.open("rb") as file:
-            mode = os.fstat(file.fileno()).st_mode
-            text = files.text(file.read())
-    except (FileNotFoundError, NotADirectoryError) as error:
-        if not named:
-            return _Layer({}, names)
-        raise InvalidArgument(f"{CONFIG}: {path}: {error.strerror}") from error
-    except PermissionError as error:
-        if not named and not (is_needed and _exists(path)):  # after sudo or su, HOME may be another user's
-            return _Layer({}, names)
+    if named := environment.get(CONFIG):
+        path = _path(named, CONFIG)
+        try:
+            return [_from_file(path)]
+        except OSError as error:
+            raise InvalidArgument(f"{CONFIG}: {path}: {error.strerror}") from error
+    layers = []
+    for default in filter(None, (_user_file(environment), SYSTEM_FILE if os.name == "posix" else None)):
+        try:
+            layers.append(_from_file(default))
+        except (FileNotFoundError, NotADirectoryError, PermissionError) as error:
+            if is_needed:
+                _report_unreadable(default, error)
+        except OSError as error:
+            raise InvalidArgument(f"{default}: {error.strerror}") from error
+        else:
+            is_needed = is_needed and "endpoints" not in layers[-1].values
+    return layers
+
+
+def _report_unreadable(path: Path, error: OSError) -> None:
+    """Reports a default file that could not be opened, although it may have the endpoints.
+
+    Falling back silently to a node on this host could make every host run the same job. A user's file in a closed
+    directory is passed over, because HOME may be another user's after sudo or su.
+    """
+    is_denied = isinstance(error, PermissionError)
+    if os.path.lexists(path) and (is_denied or path == SYSTEM_FILE):
         raise InvalidArgument(f"{path}: {error.strerror}; set {CONFIG} to use another file") from error
-    except OSError as error:
-        raise InvalidArgument(f"{path}: {error.strerror}") from error
+    if is_denied and path == SYSTEM_FILE:
+        logging.getLogger("lockd_client").warning(
+            "Using the node on this host, because %s cannot be searched for client.toml: run `chmod o+x %s`, or set %s",
+            path.parent,
+            path.parent,
+            ENVIRONMENT,
+        )
+
+
+def _from_file(path: Path) -> _Layer:
+    """Reads the settings in a client.toml, whose paths are relative to its directory."""
+    names = {name: f"{path}: {name}" for name in _FIELDS}
+    with path.open("rb") as file:
+        mode = os.fstat(file.fileno()).st_mode
+        content = file.read()
+    try:
+        text = files.text(content)
     except files.BadFile as error:
         raise InvalidArgument(f"{path}: {error}") from None
     return _Layer(_checked_content(_parsed(text, path), path, mode, names), names)
@@ -199,15 +241,7 @@ def _parsed(text: str, path: Path) -> dict[str, Any]:
         raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.paste_hint(text)}") from None
 
 
-def _exists(path: Path) -> bool:
-    """Returns whether a path exists. It returns False if the user lacks the permission to find out."""
-    try:
-        return path.exists()
-    except PermissionError:
-        return False
-
-
-def _default_file(environment: Mapping[str, str]) -> Path | None:
+def _user_file(environment: Mapping[str, str]) -> Path | None:
     folder = environment.get("XDG_CONFIG_HOME")
     if folder and Path(folder).is_absolute():  # the XDG specification says to ignore a relative path
         return Path(folder) / "lockd" / "client.toml"
@@ -235,7 +269,7 @@ def _checked_content(content: dict[str, Any], path: Path, mode: int, names: Mapp
         )
     endpoints = content.get("endpoints")
     if endpoints is not None and not (isinstance(endpoints, list) and all(isinstance(item, str) for item in endpoints)):
-        raise InvalidArgument(f'{names["endpoints"]} must be a list, as in ["db1:2080", "db2:2080"]')
+        raise InvalidArgument(f"{names['endpoints']} must be a list, as in {_EXAMPLE}")
     return content | {
         name: _path(content[name], names[name], path.parent) for name in _PATHS if content.get(name) is not None
     }
