@@ -235,12 +235,16 @@ release:  ## make wheels, an SBOM and requirements.lock in dist/, and test the w
 	@$(PYTHON) scripts/release $(ARGS)
 
 .PHONY: deb
-deb:  ## make a Debian package in dist/, for this machine's release of Debian
+deb:  ## make the Debian packages lockd and lockd-client in dist/, for this machine's release of Debian
 	@$(PYTHON) scripts/build_deb
 
 .PHONY: try-deb
-try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three emulated Debian machines, about 20 minutes; as root
+try-deb: $(STAMP) deb  ## install, use, upgrade and purge them on three emulated Debian machines, about 25 minutes; as root
 	@$(BIN)/python -m tests.integration.debian
+
+.PHONY: try-cron
+try-cron: $(STAMP) deb  ## run the README's crontab under Debian's cron for two users in a chroot, about 5 minutes; as root
+	@$(BIN)/python -m tests.integration.cron
 
 # ---- tidy
 

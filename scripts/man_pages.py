@@ -5,7 +5,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 import click
-from click_man.core import write_man_pages  # type: ignore[import-not-found]  # only in requirements/release.txt
+from click_man.core import write_man_pages
 
 from lockd.cli import main
 

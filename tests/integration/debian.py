@@ -1,13 +1,12 @@
-"""Tests the Debian package under a real systemd. Run it with `make try-deb`, as root on Debian.
+"""Tests the Debian packages under a real systemd. Run it with `make try-deb`, as root on Debian.
 
-It boots three emulated machines, installs the package on each, and forms a cluster with TLS and access tokens as the
-manual describes. While clients take locks, a node then hangs, apt upgrades each node in turn, one host reboots and
-another loses power. Finally the package is removed and purged.
+It boots three emulated machines and installs lockd on each, on the first by upgrading the newest release's package. It
+forms a cluster with TLS and access tokens as the manual describes. While clients take locks, a node then hangs, apt
+upgrades each node in turn, one host reboots and another loses power. That host then changes to lockd-client, and runs
+the manual's systemd units. Finally both packages are removed and purged.
 """
 
 import argparse
-import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -15,11 +14,21 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.integration.emulated import NEEDS, PACKAGES, Host, System, hosts, names, run
-from tests.integration.packaged import ROOT, clients_at_work, newest_package, next_version
+from tests.integration.emulated import NEEDS, PACKAGES, Host, hosts, names, run
+from tests.integration.packaged import (
+    SYSTEM,
+    clients_at_work,
+    job_host_files,
+    job_host_script,
+    newest_package,
+    next_version,
+    released_package,
+    require,
+    run_isolated,
+)
 from tests.support.eventually import eventually
+from tests.support.examples import blocks
 
-SYSTEM = System(ROOT / ".debian")
 COUNT = 3
 EXPOSURE = 2.0
 """The highest score that `systemd-analyze security` may give the service, out of 10. Most Debian services score 9.6."""
@@ -52,6 +61,17 @@ auth:
 IN_FORCE = {"NoNewPrivs": "1", "Seccomp": "2", "CapBnd": "0000000000000000"}
 """The restrictions that /proc/PID/status must show for the node's process."""
 
+COUNTS_SIGTERM = """\
+#!/bin/sh
+trap 'echo TERM >>"$log"; exec 2>/dev/null; ended=1' TERM
+log=/tmp/${0##*/}.log
+echo started >"$log"
+until [ "$ended" ]; do sleep 1; done
+sleep 2
+exit 143
+"""
+"""A program that logs each SIGTERM, and takes a while to stop after the first."""
+
 
 def report(what: str) -> None:
     sys.stdout.write(f"try-deb: {what}\n")
@@ -68,14 +88,37 @@ def lockd(*arguments: str, folder: Path) -> str:
     return run(Path(sys.executable).with_name("lockd"), *arguments, "--cluster", folder / "cluster.yml")
 
 
+def apt_install(host: Host, package: Path) -> None:
+    host.run("cat >package.deb", package.read_bytes())
+    host.run(f"{APT} ./package.deb")
+
+
 def install(hosts: list[Host], package: Path) -> None:
     def install_on(host: Host) -> None:
-        host.run("cat >lockd.deb", package.read_bytes())
-        host.run(f"{APT} ./lockd.deb")
+        if host is hosts[0]:
+            upgrade_release(host, package)
+        else:
+            apt_install(host, package)
         assert host.run("lockd run demo -- sh -c 'echo $LOCKD_NAME'") == "demo\n"
 
     on_each(hosts, install_on)
     report(f"installed on {len(hosts)} hosts, and a lock taken on each")
+
+
+def upgrade_release(host: Host, package: Path) -> None:
+    """Upgrades the newest release's package, whose node must keep running with its locks, records and settings."""
+    apt_install(host, released_package())
+    token = host.run("lockd lock kept --ttl 0").strip()
+    assert host.run("lockd run job --once key -- echo ran") == "ran\n"
+    host.run("echo '# edited' >>/etc/lockd/cluster.yml")
+    old, before = host.run("lockd --version").strip(), main_process(host)
+    apt_install(host, package)
+    assert state(host) == "active"
+    assert main_process(host) != before
+    host.run("systemctl is-enabled lockd && grep -q '# edited' /etc/lockd/cluster.yml")
+    assert host.run("lockd run job --once key -- echo ran") == ""
+    host.run(f"lockd unlock kept --token {token}")
+    report(f"upgraded from {old}: the node is running, and kept its lock, its record and its cluster.yml")
 
 
 def check_service(host: Host) -> None:
@@ -128,8 +171,7 @@ def main_process(host: Host) -> str:
 def upgrade(hosts: list[Host], package: Path, folder: Path) -> None:
     for host in hosts:
         before = main_process(host)
-        host.run("cat >next.deb", package.read_bytes())
-        host.run(f"{APT} ./next.deb")
+        apt_install(host, package)
         assert main_process(host) != before
         assert "+next" in host.run("dpkg-query --show lockd")
         lockd("status", "--wait", "300", folder=folder)
@@ -151,8 +193,46 @@ def lose_power(host: Host) -> None:
     host.switch_on()
 
 
+def change_to_client(host: Host, folder: Path) -> None:
+    """Replaces a host's node with lockd-client, and configures it as the manual describes."""
+    apt_install(host, newest_package("lockd-client"))
+    assert state(host) != "active"
+    host.run("test -d /var/lib/lockd && apt-get purge -y -qq lockd && useradd alice && useradd bob")
+    assert not host.run("ss -Hltn sport = 2080; ls /lib/systemd/system | grep lockd || true")
+    job = "lockd run demo -- id -un 2>&1"
+    assert "/etc/lockd/client.toml: endpoints must not be empty" in host.run(f"! runuser -u alice -- {job}")
+    for name, content in job_host_files(folder).items():
+        host.run(f"cat >{name}", content)
+    host.run(job_host_script("alice"))
+    assert host.run(f"runuser -u alice -- {job}") == "alice\n"
+    assert "cron.token: Permission denied" in host.run(f"! runuser -u bob -- {job}")
+    report(f"{host.name} changed to lockd-client: it has no node, and an ordinary user takes locks from the cluster")
+
+
+def check_recipes(host: Host) -> None:
+    """Starts and stops the manual's services. Each program must get one SIGTERM, and no unit may fail."""
+    for unit in blocks("recipes.md", "", "ini"):
+        host.run(f"cat >{unit.splitlines()[0].removeprefix('# ')}", unit.encode())
+    host.run("systemctl daemon-reload && systemctl enable --now report.timer")
+    for name in ("report", "scheduler"):
+        host.run(f"cat >/usr/local/bin/{name} && chmod +x /usr/local/bin/{name}", COUNTS_SIGTERM.encode())
+        host.run(f"systemctl start --no-block {name}")
+        host.run(f"until [ -s /tmp/{name}.log ]; do sleep 1; done")
+        host.run(f"systemctl stop {name}")
+        outcome = host.run(f"cat /tmp/{name}.log; systemctl show -P ActiveState {name}").split()
+        assert outcome == ["started", "TERM", "inactive"], (outcome, host.run(f"journalctl -u {name}"))
+    report("the manual's units stop with one SIGTERM, and do not fail")
+
+
+def remove_client(host: Host) -> None:
+    host.run("apt-get remove -y -qq lockd-client && grep -q db1 /etc/lockd/client.toml")
+    host.run("apt-get purge -y -qq lockd-client")
+    left = host.run("ls -d /etc/lockd/client.toml /usr/bin/lockd /usr/lib/lockd 2>/dev/null || true")
+    assert not left, left
+
+
 def remove(host: Host) -> None:
-    host.run("apt-get remove -y -qq lockd; test -d /var/lib/lockd; ! systemctl is-active -q lockd")
+    host.run("apt-get remove -y -qq lockd && test -d /var/lib/lockd && ! systemctl is-active -q lockd")
     host.run("apt-get purge -y -qq lockd")
     left = host.run("ls -d /var/lib/lockd /etc/default/lockd /usr/lib/lockd 2>/dev/null || true")
     assert not left, left
@@ -192,7 +272,10 @@ def try_it(package: Path, folder: Path) -> None:
         check_service(found[0])
         join(found, folder)
         live_through(found, upgraded, folder)
-        remove(found[-1])
+        change_to_client(found[-1], folder)
+        check_recipes(found[-1])
+        remove_client(found[-1])
+        remove(found[0])
 
 
 def main() -> int:
@@ -200,18 +283,16 @@ def main() -> int:
     parser.add_argument("package", type=Path, nargs="?", help="default: the newest in dist/")
     parser.add_argument("--apart", action="store_true", help=argparse.SUPPRESS)  # already on a network of its own
     options = parser.parse_args()
-    package = (options.package or newest_package()).resolve()
+    package = (options.package or newest_package("lockd")).resolve()
     if options.apart:
         with tempfile.TemporaryDirectory(prefix="lockd-hosts-") as folder:
             try_it(package, Path(folder))
         return 0
-    missing = [name for name in NEEDS if shutil.which(name) is None]
-    if missing or os.geteuid():
-        sys.exit(f"try-deb: needs root and {', '.join(missing) or 'nothing else'}: apt-get install {PACKAGES}")
+    require(NEEDS, PACKAGES)
     SYSTEM.make()
-    SYSTEM.fetch_needs_of(package)
-    apart = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    return subprocess.run([*apart, sys.executable, "-m", "tests.integration.debian", "--apart", package]).returncode
+    for each in (released_package(), package):
+        SYSTEM.fetch_needs_of(each)
+    return run_isolated("tests.integration.debian", "--apart", package)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,12 @@
 """Supports the tests of the Debian packages with packages to upgrade from and to, and clients that take locks."""
 
+import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -13,11 +14,45 @@ from typing import Any
 
 from lockd_client import LockdClient
 from tests.compatibility.released import NEWEST, unpack
+from tests.integration.emulated import System, run
+from tests.support.examples import blocks
 from tests.support.load import Load
 from tests.support.tally import Tally
 
 ROOT = Path(__file__).resolve().parents[2]
+CACHE = ROOT / ".debian"
+SYSTEM = System(CACHE)
 CLIENTS = 4
+JOB_HOSTS = ("install.md", "Hosts that only run jobs")
+
+
+def require(programs: Sequence[str], packages: str) -> None:
+    """Exits with advice unless this process runs as root and finds the programs, which are in `packages`."""
+    missing = [name for name in programs if shutil.which(name) is None]
+    if missing or os.geteuid():
+        sys.exit(f"This needs root and {', '.join(missing) or 'nothing else'}: apt-get install {packages}")
+
+
+def run_isolated(module: str, *arguments: str | Path) -> int:
+    """Runs a Python module with its own network, mounts and processes, and returns its exit code."""
+    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    return subprocess.run([*unshare, sys.executable, "-m", module, *arguments]).returncode
+
+
+def job_host_files(folder: Path) -> dict[str, bytes]:
+    """Creates a token in the cluster whose files are in the folder, and returns the files that a job's host needs."""
+    token = ("token", "create", "cron", "--role", "lock", "--out", folder / "cron.token")
+    run(Path(sys.executable).with_name("lockd"), *token, "--cluster", folder / "cluster.yml")
+    (settings,) = blocks(*JOB_HOSTS, "toml")
+    return {"client.toml": settings.encode()} | {
+        name: (folder / name).read_bytes() for name in ("ca.crt", "cron.token")
+    }
+
+
+def job_host_script(user: str) -> str:
+    """Returns the manual's commands that install those files for a user. They must work under a strict umask."""
+    (script,) = blocks(*JOB_HOSTS, "sh")
+    return f"set -e; umask 077\n{script.replace('alice', user)}"
 
 
 def newest_package(name: str) -> Path:
@@ -25,9 +60,9 @@ def newest_package(name: str) -> Path:
     return max((ROOT / "dist").glob(f"{name}_*.deb"), key=lambda each: each.stat().st_mtime)
 
 
-def released_package(cache: Path) -> Path:
-    """Returns the newest release's package, which its own script builds unless the cache folder has it."""
-    package = cache / f"lockd-{NEWEST}.deb"
+def released_package() -> Path:
+    """Returns the newest release's package, which its own script builds the first time."""
+    package = CACHE / f"lockd-{NEWEST}.deb"
     if not package.exists():
         with tempfile.TemporaryDirectory(prefix="lockd-release-") as folder:
             script = unpack(NEWEST, Path(folder)) / "scripts" / "build_deb"

@@ -18,4 +18,9 @@ def section(page: str, heading: str = "") -> str:
 
 def examples(page: str, heading: str = "") -> list[str]:
     """Returns the Python examples of a page, or of one of its sections."""
-    return re.findall(r"^```python\n(.*?)^```$", section(page, heading), re.DOTALL | re.MULTILINE)
+    return blocks(page, heading, "python")
+
+
+def blocks(page: str, heading: str, language: str) -> list[str]:
+    """Returns the code blocks in one language from a section of a page, or from all of it if the heading is empty."""
+    return re.findall(rf"^```{language}\n(.*?)^```$", section(page, heading), re.DOTALL | re.MULTILINE)
