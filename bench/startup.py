@@ -50,8 +50,7 @@ def main() -> None:
     elapsed, cpu = ({title: Series(title) for title in PROGRAMS} for _ in range(2))
     print(f"before: {load()}")
     with tempfile.TemporaryDirectory(dir=arguments.folder) as folder, running(Path(folder), size=1) as cluster:
-        environment = {**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint, "XDG_CONFIG_HOME": folder}
-        environment.pop("LOCKD_CONFIG", None)
+        environment = {**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint, "LOCKD_CONFIG": os.devnull}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)  # An installed package has its bytecode.
         for command in PROGRAMS.values():
             measure(command, environment)

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+from lockd_client._config import settings as client_settings
 from tests.compatibility.released import NoHistory, unpack_code
 from tests.support import client_time, tiers
 
@@ -76,10 +77,14 @@ class SkipGuard:
 
 
 def clear_user_settings() -> None:
-    """Keeps the tests away from the user's own client.toml and cluster."""
+    """Keeps the tests away from this machine's client.toml files and cluster.
+
+    A test that gives a subprocess an environment of its own must set LOCKD_CONFIG there too.
+    """
     for name in ("ENDPOINTS", "TOKEN", "TOKEN_FILE", "CACERT", "CERT", "KEY", "INSECURE"):
         os.environ.pop(f"LOCKD_{name}", None)
     os.environ["LOCKD_CONFIG"] = os.devnull
+    client_settings.SYSTEM_FILE = Path(os.devnull, "client.toml")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -67,7 +67,8 @@ class Started:
     def __init__(self, node: FakeNode, *command: str, env: Mapping[str, str] | None = None, **files: Any) -> None:
         """Starts the command, pointed at the node. `env`, if given, replaces the inherited environment."""
         self._stacks = Stacks()
-        to_node = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, **self._stacks.environment}
+        to_node = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "LOCKD_CONFIG": os.devnull}
+        to_node |= self._stacks.environment
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | files
         all_of_it = {**os.environ, **to_node} if env is None else {**to_node, **env}
         self.popen = subprocess.Popen(command, env=all_of_it, text=True, **pipes)

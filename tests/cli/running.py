@@ -32,7 +32,7 @@ def is_alive(pid: int) -> bool:
 
 def on_a_terminal(node: FakeNode, *command: str) -> Terminal:
     env = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": os.environ["PATH"], "PS1": "$ "}
-    return Terminal(command, env | {"LC_ALL": "C.UTF-8", "TERM": "dumb", "HISTFILE": ""})
+    return Terminal(command, env | {"LOCKD_CONFIG": os.devnull, "LC_ALL": "C.UTF-8", "TERM": "dumb", "HISTFILE": ""})
 
 
 def shell(node: FakeNode) -> Terminal:

@@ -1,12 +1,16 @@
-"""Runs the command lines, systemd units and pipelines of docs/recipes.md, with stubs for the reader's programs."""
+"""Runs the manual's crontabs, systemd units and pipelines as they are printed, with stubs for the reader's programs."""
 
 import configparser
 import os
 import re
 import shlex
+import shutil
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, cast
 
@@ -18,10 +22,16 @@ from lockd_client import LockdClient, LockLost
 from tests.cli.command import FOLDERS, Started
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
+from tests.support import examples
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS
 
-PAGE = (DOCS / "recipes.md").read_text()
+PIP, DEBIAN = "/usr/local/bin", "/usr/bin"
+"""The directories into which pip and the Debian packages install the command."""
+CRON_PATH = "/usr/bin:/bin"
+SYSTEMD_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+TIMER, LEADER = "systemd timers", "A leader among workers"
+
 WORK = """#!/bin/sh
 echo "begins $(basename "$0") $*" >> "$LOG"
 until [ -e "$END" ]; do sleep 0.05; done
@@ -31,32 +41,48 @@ echo "ends" >> "$LOG"
 
 def blocks(heading: str, language: str) -> list[str]:
     """Returns the code blocks of one language in the section with this heading."""
-    section = re.split(r"^## ", PAGE.partition(f"\n## {heading}\n")[2], maxsplit=1, flags=re.MULTILINE)[0]
-    found = re.findall(rf"^```{language}\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+    found = examples.blocks("recipes.md", heading, language)
     assert found, (heading, language)
     return found
 
 
 class Hosts:
-    """Simulates the hosts on which the page's commands run. The stub programs log what they do, and exit on request."""
+    """Simulates the hosts on which the page's commands run. The stub programs log what they do, and exit on request.
 
-    def __init__(self, folder: Path, lockd: InProcessLockd) -> None:
-        self._folder, self._lockd = folder, lockd
-        self._log, self._end = folder / "log", folder / "end"
+    A folder stands for the hosts' root directory, and the reader's programs are in its /usr/local/bin.
+    """
+
+    def __init__(self, root: Path, lockd: InProcessLockd, installed_in: str) -> None:
+        self.root, self._lockd = root, lockd
+        self._log, self._end = root / "log", root / "end"
         self._log.touch()
-        self.program("lockd", f'#!/bin/sh\nexec {sys.executable} -c "{MAIN}" "$@"\n')
+        self.program("lockd", f'#!/bin/sh\nexec {sys.executable} -c "{MAIN}" "$@"\n', installed_in)
 
-    def program(self, name: str, text: str = WORK) -> None:
-        path = self._folder / name
+    def program(self, name: str, text: str = WORK, directory: str = PIP) -> None:
+        path = Path(f"{self.root}{directory}", name)
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         path.chmod(0o755)
 
     def starts(self, command: str, **environment: str) -> Started:
-        """Starts a command line on one of the hosts."""
-        here = command.replace("/usr/local/bin/", f"{self._folder}/").replace("./", f"{self._folder}/")
-        path = {"PATH": f"{self._folder}:/usr/bin:/bin", "PYTHONPATH": FOLDERS, "TZ": os.environ["TZ"]}
-        env = path | {"LOG": str(self._log), "END": str(self._end), "LOCKD_ENDPOINTS": self._lockd.endpoint}
+        """Starts a command line on one of the hosts, with an otherwise empty environment."""
+        here = re.sub(rf"{PIP}/|\./", f"{self.root}{PIP}/", command)
+        directories = environment.pop("PATH", SYSTEMD_PATH).split(":")
+        path = ":".join([*(f"{self.root}{directory}" for directory in directories), CRON_PATH])
+        env = {
+            "PATH": path,
+            "PYTHONPATH": FOLDERS,
+            "TZ": os.environ["TZ"],
+            "LOG": str(self._log),
+            "END": str(self._end),
+        }
         return Started(cast(FakeNode, self._lockd), "sh", "-c", here, env=env | environment)
+
+    def starts_unit(self, heading: str) -> Started:
+        """Starts a service's main process. systemd splits the line like a shell, but expands `%` and `$` itself."""
+        line = unit(heading)["Service"]["ExecStart"]
+        assert not set(line) & set("%$;\\")
+        return self.starts(f"exec {shlex.join(shlex.split(line))}")
 
     def finish(self) -> None:
         self._end.touch()
@@ -66,8 +92,8 @@ class Hosts:
 
 
 @pytest.fixture
-def hosts(tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Hosts]:
-    hosts = Hosts(tmp_path, lockd_server)
+def hosts(tmp_path: Path, lockd_server: InProcessLockd, request: pytest.FixtureRequest) -> Iterator[Hosts]:
+    hosts = Hosts(tmp_path, lockd_server, getattr(request, "param", PIP))
     yield hosts
     hosts.finish()
 
@@ -76,31 +102,113 @@ def waits(client: LockdClient, name: str, count: int) -> None:
     eventually(lambda: client.get(name).waiters_count == count)
 
 
-def cron_lines() -> list[str]:
-    lines = [line for block in blocks("Cron on two hosts", "crontab") for line in block.splitlines()]
-    return [line.split(maxsplit=5)[5] for line in lines if line[0].isdigit()]
+def option(command: str, name: str) -> str:
+    words = shlex.split(command)
+    return words[words.index(name) + 1]
 
 
-@pytest.mark.slow
-def test_cron_example_runs_the_job_on_one_host_and_skips_it_silently_on_the_other(hosts: Hosts) -> None:
-    report = cron_lines()[1]
-    hosts.program("report")
-    hosts.finish()
-    with hosts.starts(report) as first:
-        assert first.end() == (0, "", "")
-    with hosts.starts(report) as second:  # This host's clock is behind.
-        assert second.end() == (1, "", "")
-    assert hosts.log() == ["begins report ", "ends"]
+def cron_jobs(page: str) -> list[tuple[str, str, dict[str, str]]]:
+    """Returns the schedule, the command and the environment of each job in a page's crontabs, as cron reads them."""
+    jobs = []
+    for crontab in examples.blocks(page, "", "crontab"):
+        environment = {"PATH": CRON_PATH}
+        for line in crontab.splitlines():
+            if setting := re.fullmatch(r"(\w+)=(.*)", line):
+                environment = environment | {setting[1]: setting[2]}
+            else:
+                *schedule, command = line.split(maxsplit=5)
+                jobs.append((" ".join(schedule), re.split(r"(?<!\\)%", command)[0].replace("\\%", "%"), environment))
+    return jobs
 
 
-def test_cron_backup_example_runs_once_when_two_hosts_start_it(hosts: Hosts, lockd_client: LockdClient) -> None:
-    backup = cron_lines()[0]
+@pytest.mark.parametrize("hosts", [PIP, pytest.param(DEBIAN, marks=pytest.mark.slow)], indirect=True)
+def test_readme_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hosts, lockd_client: LockdClient) -> None:
+    ((_, command, environment),) = cron_jobs("../README.md")
     hosts.program("make-backup")
-    with hosts.starts(backup) as first, hosts.starts(backup) as second:
+    with hosts.starts(command, **environment) as first, hosts.starts(command, **environment) as second:
         waits(lockd_client, "cron/backup", 1)
         hosts.finish()
         assert (first.end(), second.end()) == ((0, "", ""), (0, "", ""))
     assert hosts.log() == ["begins make-backup ", "ends"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", ["recipes.md", "scheduled-jobs.md"])
+def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts, page: str) -> None:
+    hosts.finish()
+    for _, command, environment in cron_jobs(page):
+        program = command.split()[-1]
+        hosts.program(program)
+        with hosts.starts(command, **environment) as job:
+            assert job.end() == (0, "", "")
+        assert hosts.log()[-2:] == [f"begins {program} ", "ends"]
+
+
+def test_recipes_give_lockd_the_same_schedule_as_the_scheduler() -> None:
+    for schedule, command, _ in cron_jobs("../README.md") + cron_jobs("recipes.md"):
+        assert option(command, "--cron") == schedule
+    hour, minute = map(int, unit(TIMER, 1)["Timer"]["OnCalendar"].split(":"))
+    assert option(unit(TIMER)["Service"]["ExecStart"], "--cron") == f"{minute} {hour} * * *"
+
+
+def runs_at(lockd: InProcessLockd, expression: str, *times: str) -> list[str]:
+    """Starts a job with this schedule at each of these times of a future year, and returns those at which it ran."""
+    now, ran = time.time(), list[str]()
+    year = datetime.now(UTC).year + 2
+    for each in times:
+        moment = datetime.fromisoformat(f"{year}-{each}Z").timestamp()
+        lockd.advance(moment - now)
+        now = moment
+        with lockd.client() as client:
+            client.run_once("job", cron=expression, timezone="UTC")(ran.append)(each)
+    return ran
+
+
+def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessLockd) -> None:
+    (command,) = [command for _, command, _ in cron_jobs("recipes.md") if "invoices" in command]
+    ran = runs_at(lockd_server, option(command, "--cron"), "01-01T06:01", "01-31T23:00", "02-01T06:01")
+    assert ran == ["01-01T06:01", "02-01T06:01"]
+
+
+def test_timer_that_catches_up_at_boot_leaves_the_next_run_for_its_time(lockd_server: InProcessLockd) -> None:
+    expression = option(unit(TIMER)["Service"]["ExecStart"], "--cron")
+    ran = runs_at(lockd_server, expression, "01-05T04:01", "01-06T02:00", "01-06T04:01")
+    assert ran == ["01-05T04:01", "01-06T04:01"]
+
+
+@pytest.mark.slow
+def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: Hosts) -> None:
+    (command,) = examples.blocks("scheduled-jobs.md", "Hung jobs", "sh")
+    hosts.program("report")
+    with hosts.starts(command.replace(" 2h ", " 0.2s ")) as hung:
+        assert hung.end()[0] == 124
+    hosts.finish()
+    with hosts.starts(command) as second:
+        assert second.end()[0] == 0
+    assert hosts.log()[-1] == "ends"
+
+
+@pytest.mark.slow
+def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_the_other(hosts: Hosts) -> None:
+    (command,) = examples.blocks("scheduled-jobs.md", "Jobs without a schedule", "sh")
+    hosts.program("sync-mirror")
+    hosts.finish()
+    with hosts.starts(command) as first:
+        assert first.end() == (0, "", "")
+    with hosts.starts(command) as second:  # This host's clock is behind.
+        assert second.end() == (1, "", "")
+    assert hosts.log() == ["begins sync-mirror ", "ends"]
+
+
+def test_scheduled_function_example_runs_once_for_two_calls(lockd_server: InProcessLockd) -> None:
+    (example,) = examples.examples("scheduled-jobs.md")
+    sent: list[str] = []
+    page: dict[str, Any] = {"send_invoices": lambda: sent.append("invoices")}
+    exec(example, page)
+    with page["client"]:
+        page["invoice_customers"]()
+        page["invoice_customers"]()
+    assert sent == ["invoices"]
 
 
 def unit(heading: str, place: int = 0) -> configparser.ConfigParser:
@@ -110,14 +218,68 @@ def unit(heading: str, place: int = 0) -> configparser.ConfigParser:
     return parser
 
 
+@pytest.mark.parametrize("hosts", [DEBIAN], indirect=True)
 def test_systemd_timer_example_runs_the_job_once_and_succeeds_on_both_hosts(hosts: Hosts) -> None:
-    service = unit("systemd timers")["Service"]
     hosts.program("report")
     hosts.finish()
-    with hosts.starts(service["ExecStart"]) as first, hosts.starts(service["ExecStart"]) as second:
+    with hosts.starts_unit(TIMER) as first, hosts.starts_unit(TIMER) as second:
         codes = {first.end()[0], second.end()[0]}
     assert codes == {0}
     assert hosts.log() == ["begins report ", "ends"]
+
+
+LOGS_SIGTERM = f"""#!{sys.executable}
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, {{signal.SIGTERM}})
+with open(os.environ["LOG"], "a", buffering=1) as log:
+    print("begins", file=log)
+    signal.sigwait({{signal.SIGTERM}})
+    print("TERM", file=log)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("heading", "name"), [(TIMER, "timer/report"), (LEADER, "leader/scheduler")])
+def test_systemctl_stop_signals_the_program_through_lockd_and_fails_no_unit(
+    hosts: Hosts, lockd_client: LockdClient, heading: str, name: str
+) -> None:
+    service = unit(heading)["Service"]
+    assert service["KillMode"] == "mixed", "by default, systemd signals the program too, which then gets SIGTERM twice"
+    clean = {0, *map(int, service["SuccessExitStatus"].split())}
+    hosts.program(name.partition("/")[2], LOGS_SIGTERM)
+    with hosts.starts_unit(heading) as running:
+        eventually(hosts.log)
+        with hosts.starts_unit(heading) as waiting:
+            waits(lockd_client, name, 1)
+            for main_process in (waiting, running):
+                main_process.popen.send_signal(signal.SIGTERM)
+                assert main_process.end()[0] in clean
+    assert hosts.log() == ["begins", "TERM"]
+
+
+@pytest.mark.parametrize("heading", [TIMER, LEADER])
+def test_services_start_after_the_network_is_up(heading: str) -> None:
+    for dependency in ("Wants", "After"):
+        assert "network-online.target" in unit(heading)["Unit"][dependency].split()
+
+
+def test_leader_service_is_restarted_however_often_it_fails() -> None:
+    leader = unit(LEADER)
+    assert (leader["Service"]["Restart"], leader["Unit"]["StartLimitIntervalSec"]) == ("always", "0")
+
+
+@pytest.mark.external
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
+@pytest.mark.parametrize("hosts", [PIP, DEBIAN], indirect=True)
+def test_systemd_accepts_every_line_of_the_units_and_finds_lockd(hosts: Hosts) -> None:
+    folder = hosts.root / "etc/systemd/system"
+    folder.mkdir(parents=True)
+    units = {Path(text.splitlines()[0]).name: text for text in examples.blocks("recipes.md", "", "ini")}
+    for name, text in (units | {"sysinit.target": "[Unit]"}).items():
+        (folder / name).write_text(text)
+    verify = ["systemd-analyze", "verify", "--man=no", f"--root={hosts.root}", *units]
+    done = subprocess.run(verify, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
 def ci_commands() -> dict[str, str]:
@@ -161,11 +323,10 @@ def test_database_migration_example_runs_on_one_replica_at_a_time(hosts: Hosts, 
 def test_leader_election_example_fails_over_when_the_leading_host_dies(
     hosts: Hosts, lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
-    start = unit("A leader among workers")["Service"]["ExecStart"]
     hosts.program("scheduler")
-    with hosts.starts(f"exec {start}") as first:
+    with hosts.starts_unit(LEADER) as first:
         eventually(hosts.log)
-        with hosts.starts(f"exec {start}") as second:
+        with hosts.starts_unit(LEADER) as second:
             waits(lockd_client, "leader/scheduler", 1)
             first.popen.kill()
             first.popen.wait(TIMEOUT_S)

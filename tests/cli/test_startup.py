@@ -45,7 +45,7 @@ UNUSED_BY_RUN = (
 
 def imported_by(node: FakeNode, *arguments: str) -> set[str]:
     environment = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": "/usr/bin:/bin"}
-    environment["HOME"] = os.devnull  # There is no client.toml.
+    environment |= {"HOME": os.devnull, "LOCKD_CONFIG": os.devnull}  # There is no client.toml.
     command = [sys.executable, "-c", PROGRAM, *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=TIMEOUT_S)
     collects_garbage, *modules = done.stdout.splitlines()[-1].split()

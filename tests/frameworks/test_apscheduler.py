@@ -18,7 +18,7 @@ def test_apscheduler_example_runs_its_job_once_per_period_across_three_scheduler
     """The schedulers fire every real second, but lockd's clock moves only when the test advances it."""
     (example,) = examples("recipes.md", "Scheduled Python functions")
     example = example.replace("db1,db2,db3", lockd_server.endpoint).replace("hour=4", 'second="*"')
-    example = example.replace("days=1", "minutes=1")
+    example = example.replace("0 4 * * *", "* * * * *")
     assert "db1" not in example
     reports: list[str] = []
     calls: list[list[Any]] = [[] for _ in range(HOSTS)]

@@ -56,6 +56,7 @@ class Reader:
     def __init__(self, programs: Path, home: Path) -> None:
         self._programs, self._home = programs, home
         self._env = {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
+        self._env["LOCKD_CONFIG"] = os.devnull
         self._going_on: list[subprocess.Popen[bytes]] = []
 
     def start(self, command: str) -> None:

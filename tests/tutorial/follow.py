@@ -148,7 +148,7 @@ def follow(page: str, url: str) -> None:
     """url: what stands for git+URL."""
     bare = {name: value for name, value in os.environ.items() if not name.startswith(("LOCKD_", "PYTHON"))}
     env = {**bare, "PS1": PROMPT, "PS2": "", "TERM": "dumb", "COLUMNS": "100", "LOGNAME": "ann"}
-    env |= {"TZ": midday_zone(), "VIRTUAL_ENV_DISABLE_PROMPT": "1"}
+    env |= {"TZ": midday_zone(), "VIRTUAL_ENV_DISABLE_PROMPT": "1", "LOCKD_CONFIG": os.devnull}
     shells: dict[str, Shell] = {}
     with ExitStack() as open_shells:
         for step in steps(page.replace("git+URL", url)):

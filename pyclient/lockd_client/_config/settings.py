@@ -228,6 +228,8 @@ def _from_file(path: Path) -> _Layer:
 
 
 def _parsed(text: str, path: Path) -> dict[str, Any]:
+    if not text:
+        return {}
     # Most programs have no client.toml, and start faster without this import.
     if sys.version_info >= (3, 11):
         import tomllib
