@@ -236,6 +236,16 @@ class _Runs:
         """
         return await self._transport.run(runs.forget_run(name, key))
 
+    async def forget_runs(self, prefix: str) -> int:
+        """Remove the run records of all locks whose names begin with a prefix, and return how many were removed.
+
+        Records of running work are kept. So are those of other identities, unless the caller is an admin.
+
+        Args:
+            prefix: The start of the lock names. It cannot be empty.
+        """
+        return (await self._transport.run(runs.forget_prefix(prefix))).forgotten
+
     async def periodic_jobs(self, prefix: str = "") -> tuple[PeriodicJob, ...]:
         """Return the jobs that use `every` or `cron`, sorted by name, each with its last attempt and last success.
 

@@ -143,7 +143,7 @@ class Engine:
                 if operation.call.undo is not None:
                     operation.call.undo(operation)
                 elif result.message.acquired:
-                    self.background(calls.unlock(result.message.token).issued_at(result.sent), time)
+                    self.background(calls.give_back(result.message.token).issued_at(result.sent), time)
             return
         operation.done = ignore_result
         operation.is_background = True

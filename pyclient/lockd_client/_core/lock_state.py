@@ -425,13 +425,15 @@ class LockState(LeaseOwner):
         Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
         lease, first_token = self.lease, self._first_token
-        if lease is not None and self.driver.defer_if_finalizing(lambda: self.roll_back(self.count - 1, first_token)):
+        if lease is not None and self.driver.defer_if_finalizing(
+            lambda: self.roll_back(self.count - 1, first_token, was_used=True)
+        ):
             return
         if self.replacement is not None:
             try:
                 yield from self._await_replacement()
             except BaseException:
-                self.roll_back(0, first_token)
+                self.roll_back(0, first_token, was_used=True)
                 raise
         with self.driver.locked_engine() as engine:
             if self.is_detached:
@@ -447,7 +449,7 @@ class LockState(LeaseOwner):
             if is_deferred and not lease.is_inherited:
                 if lease.has_expired(now()):  # if only the hold has ended, its session lives on
                     engine.leases.lose(lease, now())
-                self._unlock_in_background(engine, lease)
+                self._unlock_in_background(engine, lease, was_used=True)
             self.count -= 1
             if not self.count:
                 self._forget(engine)
@@ -493,16 +495,17 @@ class LockState(LeaseOwner):
         elif self._in_managed_session:
             lease.abandon(what, self._release_calls)
 
-    def roll_back(self, count: int, token: int) -> bool:
+    def roll_back(self, count: int, token: int, *, was_used: bool = False) -> bool:
         """Releases, in the background, an acquisition beyond `count` that the caller never learned of.
 
         Returns False if there is none: the hold was released, and another thread may have acquired the object since.
+        The hold counts as an attempt at its run only with `was_used`.
         """
         lease = self.lease
         if lease is None or token not in (self.token, self._first_token) or self.count <= count:
             return False
         with self.driver.locked_engine() as engine:
-            self._unlock_in_background(engine, lease)
+            self._unlock_in_background(engine, lease, was_used=was_used)
             self.count = count
             if not count:
                 self._forget(engine)
@@ -561,10 +564,11 @@ class LockState(LeaseOwner):
         replacement = self.replacement
         return replacement is not None and replacement.is_abandoned and not self.items
 
-    def _unlock_in_background(self, engine: Engine, lease: Lease) -> None:
+    def _unlock_in_background(self, engine: Engine, lease: Lease, *, was_used: bool) -> None:
         """Releases one acquisition, as soon as it is known which token counts. The engine must be locked."""
         if self.replacement is None:
-            engine.background(calls.unlock(self.token).issued_at(lease.opened), now())
+            call = calls.unlock(self.token) if was_used else calls.give_back(self.token)
+            engine.background(call.issued_at(lease.opened), now())
         else:
             self.replacement.is_released = True
 
@@ -591,7 +595,7 @@ class LockState(LeaseOwner):
                 if lease.is_expiring(now()):
                     renewal = renew_if_short(lease)
                     if not (yield from patience.apply_to(renewal) if patience else renewal):
-                        self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
+                        self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
                         return False
             with self.driver.locked_engine() as engine:
                 if lease.is_lost:
@@ -599,7 +603,7 @@ class LockState(LeaseOwner):
                 if answer.token in engine.leases.taken:
                     if self.wants.reentrant:
                         raise LockLost(self._names())
-                    engine.background(calls.unlock(answer.token).issued_at(answer.sent), now())
+                    engine.background(calls.give_back(answer.token).issued_at(answer.sent), now())
                     return False
                 if self.count and self.token != answer.token:  # the earlier hold ended unnoticed
                     self._mark_ended(lease)
@@ -622,7 +626,7 @@ class LockState(LeaseOwner):
                 if self.monitor is not None and self.count == 1:
                     self._follow()
         except BaseException:
-            self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
+            self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
             raise
         return True
 
