@@ -77,7 +77,6 @@ class Sources:
     """Maps each streaming method to a function that returns the number of its open streams."""
     state_bytes_max: int
     runs_max: int
-    """Returns the Unix time in seconds."""
     expires: Callable[[], datetime | None]
     """Returns when the node's certificate expires, or None without TLS."""
     disk: Disk

@@ -157,8 +157,8 @@ groups:
             Use lockd list to see the holders, and lockd quota set to raise the quota.
 
       - alert: LockdPeriodicJobFailed
-        # A node without a leader has not seen the latest attempts, so it is left out.
-        expr: min by (job, name) (lockd_periodic_job_failed unless on (job, instance) lockd_has_leader == 0) > 0
+        # A node that is not ready may not have seen the latest attempts, so it is left out.
+        expr: min by (job, name) (lockd_periodic_job_failed unless on (job, instance) lockd_ready == 0) > 0
         labels: {severity: ticket}
         annotations:
           summary: "The last attempt of the periodic job {{ $labels.name }} failed"
@@ -167,9 +167,8 @@ groups:
             The alert ends with the job's next success, or with lockd runs forget NAME --job.
 
       - alert: LockdPeriodicJobOverdue
-        # The cluster clock stands still on a node without a leader, so such a node is left out.
-        expr: >-
-          min by (job, name) (lockd_periodic_job_overdue_seconds unless on (job, instance) lockd_has_leader == 0) > 0
+        # The cluster clock stands still on a node that is cut off, which would hide the delay.
+        expr: min by (job, name) (lockd_periodic_job_overdue_seconds unless on (job, instance) lockd_ready == 0) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -187,9 +186,9 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its room for run records"
           description: >-
-            At 100%, work with a new key is refused, including the next run of every periodic job. Use lockd runs list
-            to see whose records these are. Keep them for a shorter time, set a quota, or raise limits.runs_max and
-            limits.state_bytes_max in cluster.yml.
+            At 100%, work with a new key is refused, except for periodic jobs that have run before. Use lockd runs list
+            to see whose records these are, and lockd runs forget --prefix to remove them. Keep them for a shorter time,
+            set a quota, or raise limits.runs_max and limits.state_bytes_max in cluster.yml.
 
       - alert: LockdLeasesExpire
         expr: >-

@@ -33,11 +33,37 @@ tests:
       - {series: 'lockd_quota_max{job="lockd", instance="db1", prefix="old/", identity="", counted="holds"}', values: '0x120'}
       - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db1", name="cron/backup"}', values: '0x120'}
       - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db2", name="cron/backup"}', values: '0+30x120'}
+      - {series: 'lockd_periodic_job_failed{job="lockd", instance="db1", name="cron/backup"}', values: '0x120'}
       - {series: 'lockd_run_records{job="lockd", instance="db1"}', values: '5x120'}
       - {series: 'lockd_run_records_max{job="lockd", instance="db1"}', values: '10x120'}
       - {series: 'lockd_run_records_size_bytes{job="lockd", instance="db1"}', values: '50x120'}
     promql_expr_test:
       - {expr: 'count(ALERTS)', eval_time: 1h, exp_samples: []}
+
+  - name: a failed job is reported at once and until it succeeds, whatever a node that is cut off says
+    interval: 30s
+    input_series:
+      - {series: 'lockd_ready{job="lockd", instance="db1"}', values: '1x60'}
+      - {series: 'lockd_ready{job="lockd", instance="db2"}', values: '0x60'}
+      - {series: 'lockd_periodic_job_failed{job="lockd", instance="db1", name="weekly"}', values: '0x19 1x19 0x20'}
+      - {series: 'lockd_periodic_job_failed{job="lockd", instance="db2", name="weekly"}', values: '0x60'}
+      - {series: 'lockd_periodic_job_failed{job="lockd", instance="db1", name="repaired"}', values: '0x60'}
+      - {series: 'lockd_periodic_job_failed{job="lockd", instance="db2", name="repaired"}', values: '1x60'}
+    promql_expr_test:
+      - {expr: &failed 'count by (name) (ALERTS{alertname="LockdPeriodicJobFailed", alertstate="firing"})', eval_time: 9m30s, exp_samples: []}
+      - {expr: *failed, eval_time: 10m, exp_samples: [{labels: '{name="weekly"}', value: 1}]}
+      - {expr: *failed, eval_time: 20m, exp_samples: []}
+
+  - name: an overdue job is reported after five minutes, although the clock stands still on a node that is cut off
+    interval: 30s
+    input_series:
+      - {series: 'lockd_ready{job="lockd", instance="db1"}', values: '1x60'}
+      - {series: 'lockd_ready{job="lockd", instance="db2"}', values: '0x60'}
+      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db1", name="daily"}', values: '0x19 30+30x40'}
+      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db2", name="daily"}', values: '0x60'}
+    promql_expr_test:
+      - {expr: &overdue 'count by (name) (ALERTS{alertname="LockdPeriodicJobOverdue", alertstate="firing"})', eval_time: 14m30s, exp_samples: []}
+      - {expr: *overdue, eval_time: 15m, exp_samples: [{labels: '{name="daily"}', value: 1}]}
 
   - name: everything goes wrong at once
     interval: 30s
@@ -67,7 +93,8 @@ tests:
       - {series: 'lockd_state_size_max_bytes{job="lockd", instance="db2"}', values: '1000x120'}
       - {series: 'lockd_quota_used{job="lockd", instance="db2", prefix="", identity="ann", counted="sessions"}', values: '10x120'}
       - {series: 'lockd_quota_max{job="lockd", instance="db2", prefix="", identity="ann", counted="sessions"}', values: '10x120'}
-      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db2", name="cron/backup"}', values: '0+30x120'}
+      - {series: 'lockd_periodic_job_overdue_seconds{job="lockd", instance="db3", name="cron/backup"}', values: '0+30x120'}
+      - {series: 'lockd_periodic_job_failed{job="lockd", instance="db3", name="cron/backup"}', values: '1x120'}
       - {series: 'lockd_run_records_size_bytes{job="lockd", instance="db2"}', values: '450x120'}
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -83,6 +110,7 @@ tests:
           - {labels: '{alertname="LockdNodeDown"}', value: 1}
           - {labels: '{alertname="LockdNotReady"}', value: 1}
           - {labels: '{alertname="LockdPeerLags"}', value: 1}
+          - {labels: '{alertname="LockdPeriodicJobFailed"}', value: 1}
           - {labels: '{alertname="LockdPeriodicJobOverdue"}', value: 1}
           - {labels: '{alertname="LockdQuotaNearlyUsed"}', value: 1}
           - {labels: '{alertname="LockdReplicasDiverged"}', value: 1}
