@@ -47,23 +47,30 @@ async def enable_version(replica: Replica, version: int, timeout_s: float | None
     with gate.wanting(version):
         while replica.state.scalars.version < version:
             waited_s, peers = loop.time() - began, replica.members.followers
-            outdated = gate.peers_below(version, peers) + [replica.me] * (gate.supported < version)
+            outdated = gate.peers_below(version, peers) + [replica.me] * (gate.offered < version)
             silent = [peer for peer in sorted(peers) if not gate.supported_by(peer)]
             if replica.me in outdated or ((outdated or silent) and waited_s > ANNOUNCE_S):
                 # This node may lag. If the version is in force after all, an earlier attempt may have taken effect.
                 await catch_up(replica, timeout_s and max(POLL_S, timeout_s - waited_s))
-                if replica.state.scalars.version < version:
-                    raise Refused(Reason.OLDER_NODES, _older_nodes_message(FEATURES[version], outdated, silent))
-            elif timeout_s is not None and waited_s > timeout_s:
+                if replica.state.scalars.version >= version:
+                    return
+                if gate.offered < version <= gate.supported:
+                    raise Refused(Reason.OLDER_NODES, _held_message(version, replica.me, gate.offered))
+                raise Refused(Reason.OLDER_NODES, _older_nodes_message(FEATURES[version], outdated, silent))
+            if timeout_s is not None and waited_s > timeout_s:
                 raise Refused(Reason.NO_LEADER, f"machine version {version} was not enabled in time; nothing was done")
-            else:
-                await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_S)
+
+
+def _held_message(version: int, node: int, limit: int) -> str:
+    problem = f"machine version {version} is required for {FEATURES[version]}, but node {node} holds it at {limit}"
+    return f"{problem}: remove {versions.LIMIT_VARIABLE} from all nodes first; nothing was done"
 
 
 def _older_nodes_message(feature: str, outdated: list[int], silent: list[int]) -> str:
     if outdated:
         problem = f"{_nodes(outdated, 'runs', 'run')} an older lockd, which does not know {feature}"
-        return f"{problem}: upgrade all nodes first; nothing was done"
+        return f"{problem}: upgrade all nodes first, and remove any {versions.LIMIT_VARIABLE}; nothing was done"
     problem = f"{_nodes(silent, 'is', 'are')} down, or may have an older lockd, which does not know {feature}"
     return f"{problem}: all nodes must be upgraded and running for the first use; nothing was done"
 

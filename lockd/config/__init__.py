@@ -1,6 +1,7 @@
 """Combines cluster.yml, the environment and the command-line flags into one frozen, validated Config."""
 
 from lockd.config.load import load
+from lockd.config.secret import read_peer_secrets
 from lockd.config.security import NAME, NAME_RULE, reread_tokens
 from lockd.config.values import (
     Auth,
@@ -37,5 +38,6 @@ __all__ = [
     "Tls",
     "address",
     "load",
+    "read_peer_secrets",
     "reread_tokens",
 ]

@@ -30,6 +30,7 @@ _FIELDS = (
     "data_dir",
     "peer_secret_file",
     "peer_secret",
+    "next_peer_secret_file",
     "insecure",
     "http_origins",
     *_TIMING_FIELDS,
@@ -54,6 +55,7 @@ class ClusterFile:
     data_dir: str | None = None
     peer_secret_file: str | None = None
     peer_secret: str | None = field(default=None, repr=False)
+    next_peer_secret_file: str | None = None
     insecure: bool = False
     http_origins: tuple[str, ...] = ()
     timing: Timing = Timing()
@@ -148,6 +150,7 @@ class _Reader(Reader):
             data_dir=self.path(top, "data_dir"),
             peer_secret_file=self.path(top, "peer_secret_file"),
             peer_secret=self.string(top, "peer_secret", "a secret"),
+            next_peer_secret_file=self.path(top, "next_peer_secret_file"),
             insecure=self.boolean(top, "insecure"),
             http_origins=self.strings(top, "http_origins", "a list of origins, as in [https://console.example.org]"),
             timing=timing,

@@ -8,8 +8,8 @@ from functools import partial
 from pathlib import Path
 
 from lockd.config.cluster_file import parse, read_cluster
-from lockd.config.load import check_certificates, resolve, resolve_path
-from lockd.config.secret import new_secret, read_secret
+from lockd.config.load import check_certificates, resolve
+from lockd.config.secret import FIELDS, new_secret, read_peer_secrets
 from lockd.config.security import read_tokens
 from lockd.config.validate import HOST, is_loopback
 from lockd.config.values import ConfigError, Flags, NodeAddress
@@ -71,17 +71,17 @@ class ClusterCertificates:
         The configuration is checked before anything is created. Raises ConfigError, CannotIssue or OSError on failure.
         """
         first = next(iter(self._configs.values()))
-        peer_secret = self._peer_secret_file()
+        peer_secrets = {field: path for field, path in zip(FIELDS, first.peer_secret_files, strict=True) if path}
         tokens = [token.file for token in first.auth.tokens if token.file is not None] if first.auth else []
-        if first.tls is None and peer_secret is None and not tokens:
+        if first.tls is None and not peer_secrets and not tokens:
             raise ConfigError(
                 "tls", "is missing, and so are peer_secret_file and auth: there is nothing to create", self._source
             )
-        self._check_distinct_files(peer_secret)
+        self._check_distinct_files(peer_secrets)
         if first.tls is not None:
             yield from self._certificates()
-        if peer_secret is not None:
-            yield _secret(peer_secret, new_secret)
+        for path in peer_secrets.values():
+            yield _secret(path, new_secret)
         for path in tokens:
             yield _secret(path, new_token)
 
@@ -91,10 +91,8 @@ class ClusterCertificates:
         checks: list[Callable[[], object]] = [
             partial(check_certificates, config, self._source) for config in self._configs.values()
         ]
-        peer_secret = self._peer_secret_file()
         first = next(iter(self._configs.values()))
-        if peer_secret is not None:
-            checks.append(partial(read_secret, peer_secret, first, self._source))
+        checks.append(partial(read_peer_secrets, first))
         if first.auth is not None:
             checks.append(partial(read_tokens, first.auth, self._source))
         for check in checks:
@@ -126,11 +124,7 @@ class ClusterCertificates:
             else:
                 yield from left_alone(paths)
 
-    def _peer_secret_file(self) -> Path | None:
-        named = self._cluster.peer_secret_file
-        return None if named is None else resolve_path(self._cluster, named, "peer_secret_file")
-
-    def _check_distinct_files(self, peer_secret: Path | None) -> None:
+    def _check_distinct_files(self, peer_secrets: dict[str, Path]) -> None:
         """Checks that no two settings name the same file, and raises ConfigError otherwise."""
         uses: list[tuple[str, Path]] = []
         first = next(iter(self._configs.values()))
@@ -140,8 +134,7 @@ class ClusterCertificates:
         for id, config in self._configs.items():
             if config.tls is not None:
                 uses += [(f"tls.cert of node {id}", config.tls.cert), (f"tls.key of node {id}", config.tls.key)]
-        if peer_secret is not None:
-            uses.append(("peer_secret_file", peer_secret))
+        uses += peer_secrets.items()
         for index, token in enumerate(first.auth.tokens if first.auth else ()):
             if token.file is not None:
                 uses.append((f"auth.tokens[{index}].file", token.file))

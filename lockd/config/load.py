@@ -11,10 +11,12 @@ from pathlib import Path
 from lockd.config.cluster_file import DEFAULT_PORT, PORT_MAX, ClusterFile, parse, read_cluster, split_address
 from lockd.config.host_memory import memory_bytes
 from lockd.config.hosts import HostLookups
-from lockd.config.secret import checked_secret, read_secret, users_secret
+from lockd.config.secret import FIELD, NEXT_FIELD, checked_secret, read_peer_secrets, users_secret
 from lockd.config.security import read_tokens
 from lockd.config.validate import exposed, is_loopback, validate
 from lockd.config.values import Auth, Config, ConfigError, Flags, NodeAddress, Tls
+from lockd.machine.constants import VERSION
+from lockd.machine.versions import IDENTITY, LIMIT_VARIABLE
 from lockd.pki import files as certificates
 from lockd.pki.checks import CertificateError
 from lockd.pki.names import is_ip
@@ -79,7 +81,7 @@ def _cluster(flags: Flags) -> ClusterFile:
 
 def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]) -> Config:
     """Adds the secrets and the memory limit to the configuration, and checks its certificates."""
-    secret, warnings = _peer_secret(cluster, config, environ)
+    config, warnings = _with_peer_secrets(cluster, config, environ)
     warnings += check_certificates(config, cluster.source)
     auth = config.auth
     if auth is not None:
@@ -88,7 +90,7 @@ def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]
     limits = config.limits
     if not limits.state_bytes_max:
         limits = replace(limits, state_bytes_max=memory_bytes() // STATE_MEMORY_DIVISOR)
-    return replace(config, auth=auth, limits=limits, peer_secret=secret, warnings=config.warnings + warnings)
+    return replace(config, auth=auth, limits=limits, warnings=config.warnings + warnings)
 
 
 def inspect_config(flags: Flags, hosts: HostLookups) -> tuple[Config, tuple[str, ...]]:
@@ -100,9 +102,7 @@ def inspect_config(flags: Flags, hosts: HostLookups) -> tuple[Config, tuple[str,
     cluster = _cluster(flags)
     config = resolve(cluster, flags, os.environ, hosts.is_local)
     warnings = config.warnings + _loopback_warnings(config, hosts) + check_certificates(config, cluster.source)
-    if cluster.peer_secret_file is not None:
-        path = resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file")
-        warnings += read_secret(path, config, cluster.source)[1]
+    warnings += read_peer_secrets(config)[1]
     if config.auth is not None:
         warnings += read_tokens(config.auth, cluster.source)[1]
     return config, warnings
@@ -135,6 +135,11 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
         http=_http(flags, me, listen_host),
         http_is_default=not cluster.source and not flags.http,
         http_origins=cluster.http_origins,
+        peer_secret_files=(
+            _optional_path(cluster, cluster.peer_secret_file, FIELD),
+            _optional_path(cluster, cluster.next_peer_secret_file, NEXT_FIELD),
+        ),
+        max_machine_version=_max_machine_version(environ),
         source=cluster.source,
     )
     if cluster.peer_secret is not None and cluster.peer_secret_file is not None:
@@ -142,6 +147,14 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
     has_secret = cluster.peer_secret is not None or cluster.peer_secret_file is not None
     validate(config, cluster.source, has_secret=has_secret)
     return replace(config, warnings=_warnings(cluster, flags, config))
+
+
+def _max_machine_version(environ: Mapping[str, str]) -> int:
+    """Returns the operator's limit on the machine version, or 0. A higher one than VERSION would hold nothing back."""
+    text = environ.get(LIMIT_VARIABLE, "").strip()
+    if text and text not in map(str, range(IDENTITY, VERSION + 1)):
+        raise ConfigError(LIMIT_VARIABLE, f"must be a machine version from {IDENTITY} to {VERSION}, not {text!r}")
+    return int(text or 0)
 
 
 def _loopback_warnings(config: Config, hosts: HostLookups) -> tuple[str, ...]:
@@ -240,6 +253,10 @@ def resolve_path(cluster: ClusterFile, path: str, field: str) -> Path:
         raise ConfigError(field, f"{path!r}: {error}", cluster.source) from error
 
 
+def _optional_path(cluster: ClusterFile, path: str | None, field: str) -> Path | None:
+    return None if path is None else resolve_path(cluster, path, field)
+
+
 def _tls(cluster: ClusterFile, me: NodeAddress) -> Tls | None:
     """Returns the TLS settings with resolved paths, in which `{id}` is replaced by this node's ID."""
     if cluster.tls is None:
@@ -329,11 +346,15 @@ def check_certificates(config: Config, source: str) -> tuple[str, ...]:
         raise ConfigError(error.field, error.what, source) from error
 
 
-def _peer_secret(cluster: ClusterFile, config: Config, environ: Mapping[str, str]) -> tuple[bytes, tuple[str, ...]]:
+def _with_peer_secrets(
+    cluster: ClusterFile, config: Config, environ: Mapping[str, str]
+) -> tuple[Config, tuple[str, ...]]:
+    """Returns the configuration with its peer secrets, and any warnings. A single node needs none."""
     if len(config.nodes) == 1:
-        return b"", ()
+        return replace(config, peer_secret_files=(None, None)), ()
+    secret = b""
     if cluster.peer_secret is not None:
-        return checked_secret(cluster.peer_secret.encode(), "peer_secret", cluster.source), ()
-    if cluster.peer_secret_file is not None:
-        return read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), config, cluster.source)
-    return users_secret(_user_dir(environ, "XDG_STATE_HOME", ".local/state", "peer_secret_file")), ()
+        secret = checked_secret(cluster.peer_secret.encode(), "peer_secret", cluster.source)
+    elif cluster.peer_secret_file is None:
+        secret = users_secret(_user_dir(environ, "XDG_STATE_HOME", ".local/state", FIELD))
+    return read_peer_secrets(replace(config, peer_secret=secret))

@@ -1,19 +1,21 @@
 """Provides the shared secret with which nodes authenticate each other.
 
-It is read from a file, or generated once per user for a cluster on loopback.
+It is read from a file, or generated once per user for a cluster on loopback. While it is being replaced, a node has a
+second one.
 """
 
 import os
 import secrets
 import stat
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from lockd.config.values import Config, ConfigError
 from lockd.private_files import NewFile, NotPrivate, read_private, write_new
 from lockd_client._config import files
 
-FIELD = "peer_secret_file"
+FIELD, NEXT_FIELD = FIELDS = "peer_secret_file", "next_peer_secret_file"
 SECRET_BYTES_MIN = 16
 SECRET_BYTES = 32
 
@@ -47,16 +49,23 @@ def read_file(path: Path, field: str, source: str, *, may_be_public: bool = Fals
     return content, tuple(f"{field}: {warning}" for warning in warnings)
 
 
-def read_secret(path: Path, config: Config, source: str) -> tuple[bytes, tuple[str, ...]]:
-    """Returns the peer secret in a file, and any warnings.
+def read_peer_secrets(config: Config) -> tuple[Config, tuple[str, ...]]:
+    """Returns the configuration with the current content of its peer secret files, and any warnings.
 
-    Raises ConfigError if it is unreadable, public or too short. An insecure cluster without TLS and authentication
-    accepts a file that all users can read, because they can already administer it through its client port. Docker
-    Compose needs this, since it mounts the file with the owner that it has on the host.
+    Raises ConfigError if a file is unreadable, public or too short. An insecure cluster without TLS and
+    authentication accepts a file that all users can read, because they can already administer it through its client
+    port. Docker Compose needs this, since it mounts the file with the owner that it has on the host.
     """
     is_open = config.insecure and config.tls is None and config.auth is None
-    text, warnings = read_file(path, FIELD, source, may_be_public=is_open)
-    return checked_secret(text, FIELD, source), warnings
+    found: dict[str, bytes] = {}
+    warnings: tuple[str, ...] = ()
+    for field, path in zip(FIELDS, config.peer_secret_files, strict=True):
+        if path is not None:
+            text, more = read_file(path, field, config.source, may_be_public=is_open)
+            found[field] = checked_secret(text, field, config.source)
+            warnings += more
+    secret, next_secret = found.get(FIELD, config.peer_secret), found.get(NEXT_FIELD, b"")
+    return replace(config, peer_secret=secret, next_peer_secret=b"" if next_secret == secret else next_secret), warnings
 
 
 def users_secret(folder: Path) -> bytes:

@@ -241,6 +241,12 @@ class Config:
     slow_leader_steps_aside: bool = True
     peer_secret: bytes = field(default=b"", repr=False)
     """The secret that authenticates peers. It is empty for a single node."""
+    next_peer_secret: bytes = field(default=b"", repr=False)
+    """A second secret that authenticates peers while the first is being replaced, or empty."""
+    peer_secret_files: tuple[Path | None, Path | None] = (None, None)
+    """The files of `peer_secret` and `next_peer_secret`, which are reloaded when they change."""
+    max_machine_version: int = 0
+    """The newest machine version that this node lets the cluster enable, or 0 for no limit."""
     warnings: tuple[str, ...] = ()
     """The warnings about this configuration, which are logged at every start."""
     source: str = ""

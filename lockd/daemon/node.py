@@ -156,13 +156,14 @@ class Node:
         """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
-        self._reloader = Reloader(config, self._renew_certificates, self._apply_auth)
+        self._reloader = Reloader(config, self._renew_certificates, self._apply_auth, self._apply_peer_secrets)
         self._policy = AccessPolicy(config.auth, lambda: self.replica.state)
         rng = random.Random()
         self._link = TcpLink(
             config.me.id,
             {node.id: (node.host, node.peer_port) for node in config.nodes},
             config.peer_secret or b"a node without peers",
+            next_secret=config.next_peer_secret,
             security=self._security(self._reloader.material),
             listen=config.peer_listen,
         )
@@ -187,6 +188,7 @@ class Node:
         self.services = Services(
             config, self.replica, self._policy, self._is_node, self._reloader.expires, client_certs, wall
         )
+        self.services.cluster.has_next_peer_secret = bool(config.next_peer_secret)
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.ready)
         self._reconnecting: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
@@ -285,6 +287,7 @@ class Node:
             tls=config.tls is not None,
             client_certificates=config.tls.client_certificates if config.tls else None,
             tokens=config.auth is not None,
+            max_machine_version=config.max_machine_version or None,
             applied=self.replica.journal.applied,
             locks=len(self.replica.state.holds),
         )
@@ -337,6 +340,10 @@ class Node:
     def _apply_auth(self, auth: Auth) -> None:
         self._policy.declare(auth)
         self.services.end_revoked()
+
+    def _apply_peer_secrets(self, secret: bytes, next_secret: bytes) -> None:
+        self._link.replace_secrets(secret, next_secret)
+        self.services.cluster.has_next_peer_secret = bool(next_secret)
 
     def _renew_certificates(self, material: Material) -> None:
         """Switches all ports to new certificates. If they are unusable, raises CertificateError and changes nothing."""
@@ -457,6 +464,7 @@ def _settings(config: Config, cpu: Callable[[], float], wall: Callable[[], float
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
         history=_retention(config),
+        max_machine_version=config.max_machine_version,
     )
 
 

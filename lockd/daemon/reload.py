@@ -1,4 +1,4 @@
-"""Reloads a running node's certificates, and the access tokens declared in cluster.yml, when their files change.
+"""Reloads a running node's certificates, peer secrets and declared access tokens when their files change.
 
 It also logs a daily warning when the node's certificate is about to expire.
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import structlog
 
-from lockd.config import Auth, Config, ConfigError, reread_tokens
+from lockd.config import Auth, Config, ConfigError, read_peer_secrets, reread_tokens
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import FileWatcher, Material, client_validity, read
 from lockd.server.client_certs import CertStatus
@@ -31,8 +31,8 @@ def client_cert_status(ca: bytes, certificate: bytes) -> CertStatus:
 
 
 class Reloader:
-    """Watches the certificate and token files and applies their changes. Invalid files are ignored until they are
-    fixed.
+    """Watches the certificate, secret and token files and applies their changes. Invalid files are ignored until they
+    are fixed.
     """
 
     def __init__(
@@ -40,16 +40,20 @@ class Reloader:
         config: Config,
         apply_certificates: Callable[[Material], None],
         apply_auth: Callable[[Auth], None],
+        apply_peer_secrets: Callable[[bytes, bytes], None],
         now: Callable[[], datetime] = _now,
     ):
         """Reads the node's certificates and starts watching their files. Raises CertificateError if they are unusable.
 
         `apply_certificates` is called with new certificates, and must change nothing if it raises CertificateError.
-        `apply_auth` is called with the `auth` section and the current hashes of its tokens.
+        `apply_auth` is called with the `auth` section and the current hashes of its tokens. `apply_peer_secrets` is
+        called with the peer secret and the next one, which may be empty.
         """
         self._now = now
         self._reminded = now()  # The first warning is logged at start-up, with the configuration's other warnings.
         self._apply_certificates, self._apply_auth = apply_certificates, apply_auth
+        self._apply_peer_secrets = apply_peer_secrets
+        self._peer_secrets = config.peer_secret, config.next_peer_secret
         self._started = config
         self._watch_files(config)
         self.material = _material(config)
@@ -58,6 +62,7 @@ class Reloader:
         self._config = config
         self._certificates = _FileGroup([config.tls.ca, config.tls.cert, config.tls.key] if config.tls else [])
         self._tokens = _FileGroup([token.file for token in config.auth.tokens if token.file] if config.auth else [])
+        self._secret_files = _FileGroup([path for path in config.peer_secret_files if path])
 
     def expires(self) -> datetime | None:
         """Returns when the certificate in use expires, or None without TLS."""
@@ -70,6 +75,8 @@ class Reloader:
             self._renew_certificates()
         if self._tokens.have_changed():
             self._renew_tokens()
+        if self._secret_files.have_changed():
+            self._renew_peer_secrets()
 
     def _remind(self) -> None:
         now = self._now()
@@ -79,8 +86,8 @@ class Reloader:
                 log.warning(reminder)
 
     def reload(self, config: Config) -> None:
-        """Applies the certificates and tokens of a reloaded cluster.yml, and logs the changes that require a
-        restart.
+        """Applies the certificates, peer secrets and tokens of a reloaded cluster.yml, and logs the changes that
+        require a restart.
         """
         started = self._started
         if ignored := needs_restart(started, config):
@@ -93,6 +100,7 @@ class Reloader:
             config = replace(config, auth=self._config.auth)
         self._watch_files(config)
         self._renew_certificates()
+        self._renew_peer_secrets()
         if config.auth is not None:
             self._apply_auth(config.auth)
             log.info(
@@ -115,6 +123,21 @@ class Reloader:
         for warning in material.warnings:
             log.warning(warning)
         log.info("certificates renewed", sha256=material.fingerprint, expires=f"{material.expires:%Y-%m-%d %H:%M UTC}")
+
+    def _renew_peer_secrets(self) -> None:
+        try:
+            config, warnings = read_peer_secrets(self._config)
+        except ConfigError as error:
+            self._secret_files.failed("peer secrets were not reloaded", error)
+            return
+        self._secret_files.succeeded()
+        secrets = config.peer_secret, config.next_peer_secret
+        if config.peer_secret and secrets != self._peer_secrets:  # A file that lists a single node has no secret.
+            self._peer_secrets = secrets
+            self._apply_peer_secrets(*secrets)
+            for warning in warnings:
+                log.warning(warning)
+            log.info("peer secrets reloaded", accepted=2 if config.next_peer_secret else 1)
 
     def _renew_tokens(self) -> None:
         assert self._config.auth is not None
@@ -155,7 +178,8 @@ class _FileGroup:
             log.error(event, reason=str(error))
 
 
-_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins", "slow_leader_steps_aside"})
+_PEER_SECRETS = ("peer_secret", "next_peer_secret", "peer_secret_files")
+_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins", "slow_leader_steps_aside", *_PEER_SECRETS})
 """The fields of Config that a running node applies. Any other field, including a future one, needs a restart."""
 
 _NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})

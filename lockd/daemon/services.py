@@ -87,7 +87,7 @@ class Services:
         self._web_addresses: dict[int, str] = {}
         self.update_addresses(config.nodes)
         self.disk = Disk(config.data_dir)
-        cluster = ClusterService(
+        self.cluster = cluster = ClusterService(
             replica,
             self._addresses,
             __version__,

@@ -10,14 +10,16 @@ from lockd.diagnosis.health import (
     StatusResult,
     endpoints_by_cluster,
     expiring,
+    held_version,
     pending_version,
     reported_problems,
+    second_peer_secret,
     several_clusters,
     waiting_nodes,
     why_no_leader,
 )
 from lockd.escape import escaped
-from lockd.machine.versions import HOLDERS
+from lockd.machine.versions import HOLDERS, LIMIT_VARIABLE
 from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
 
 if TYPE_CHECKING:
@@ -73,6 +75,7 @@ def diagnose(
     yield from priorities(statuses)
     yield from versions(statuses)
     yield from machine_version(answers)
+    yield from peer_secrets(answers)
     yield from disks(statuses, suggest)
     yield from limits(statuses, suggest)
     yield from quotas(statuses, suggest)
@@ -217,6 +220,10 @@ def versions(statuses: Statuses) -> Iterator[Finding]:
 
 def machine_version(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Reports a machine version that some nodes support, but that cannot take effect yet."""
+    if held := held_version(answers):
+        do = f"To finish the upgrade, remove {LIMIT_VARIABLE} and restart the nodes one at a time."
+        yield Finding("versions", held, f"{do} After that, no node can be downgraded.")
+        return
     version, behind = pending_version(answers)
     in_force = max([answer.status.version_in_force for answer in answers if answer.status], default=0)
     if not behind or not in_force:  # A cluster that has never had a leader is not being upgraded.
@@ -227,6 +234,12 @@ def machine_version(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     which = f"node {behind[0]}" if len(behind) == 1 else f"nodes {', '.join(behind)}"
     do = f"Upgrade and start {which}. The version then takes effect by itself, and no node can be downgraded."
     yield Finding("versions", what, do)
+
+
+def peer_secrets(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
+    """Reports a replacement of the peer secret that has not been finished."""
+    do = "Once all nodes accept both, make the new one peer_secret_file, remove next_peer_secret_file, and reload them."
+    return (Finding("secrets", what, do) for what in second_peer_secret(answers))
 
 
 def clocks(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
-from lockd.machine.versions import ON_DEMAND
+from lockd.machine.versions import LIMIT_VARIABLE, ON_DEMAND
 from lockd.wording import counted, duration, no_quorum, nodes_up, shell_word
 
 if TYPE_CHECKING:
@@ -96,12 +96,41 @@ def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[st
 
 
 def pending_upgrade(answers: tuple[StatusResult, ...]) -> list[str]:
-    """Returns a note that names the nodes whose old release keeps a newer machine version from taking effect."""
+    """Returns a note that names the nodes whose limit or old release keeps a newer machine version from taking
+    effect.
+    """
+    if held := held_version(answers):
+        return [held]
     newest, behind = pending_version(answers)
     if not behind:
         return []
     nodes = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
     return [f"machine version {newest} takes effect once {nodes} a newer lockd; until then, you can still downgrade"]
+
+
+def held_version(answers: tuple[StatusResult, ...]) -> str:
+    """Describes the limit that some nodes put on the machine version, or returns an empty string if none has one."""
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    limits = {status.node_id: status.max_machine_version for status in statuses if status.max_machine_version}
+    if not limits:
+        return ""
+    in_force, limit = max(status.version_in_force for status in statuses), min(limits.values())
+    setting = f"{LIMIT_VARIABLE} on {named_nodes(limits)}"
+    if limit < in_force:
+        return f"machine version {in_force} is already in force, so {setting} cannot hold it at {limit}"
+    return f"the machine version is held at {limit} by {setting}, so the upgrade can still be rolled back"
+
+
+def second_peer_secret(answers: tuple[StatusResult, ...]) -> list[str]:
+    """Returns a note that names the nodes that accept two peer secrets, if there are any."""
+    ids = [answer.status.node_id for answer in answers if answer.status and answer.status.has_next_peer_secret]
+    return [f"two peer secrets are accepted by {named_nodes(ids)}"] if ids else []
+
+
+def named_nodes(ids: Iterable[int]) -> str:
+    """Returns "node 1" or "nodes 1, 2"."""
+    names = [str(id) for id in sorted(set(ids))]
+    return f"node {names[0]}" if len(names) == 1 else f"nodes {', '.join(names)}"
 
 
 def pending_version(answers: tuple[StatusResult, ...]) -> tuple[int, list[str]]:

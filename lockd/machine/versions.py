@@ -41,6 +41,9 @@ SCHEDULES = 9
 keys cannot crowd out a job, records can be forgotten by prefix, and a holder can leave its lease to expire.
 """
 
+LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
+"""This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
+
 ON_DEMAND = frozenset({QUOTAS, MODES})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.

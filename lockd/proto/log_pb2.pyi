@@ -925,7 +925,7 @@ class Delay(_message.Message):
     def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., until_ms: _Optional[int] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Record(_message.Message):
-    __slots__ = ("key", "asked", "outcome", "token", "count", "names", "cycle", "until_ms", "trees", "run")
+    __slots__ = ("key", "asked", "outcome", "token", "count", "names", "cycle", "until_ms", "trees", "run", "newer_outcome")
     KEY_FIELD_NUMBER: _ClassVar[int]
     ASKED_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -936,6 +936,7 @@ class Record(_message.Message):
     UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     TREES_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    NEWER_OUTCOME_FIELD_NUMBER: _ClassVar[int]
     key: Key
     asked: bytes
     outcome: int
@@ -946,7 +947,8 @@ class Record(_message.Message):
     until_ms: int
     trees: _containers.RepeatedScalarFieldContainer[str]
     run: Run
-    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., asked: _Optional[bytes] = ..., outcome: _Optional[int] = ..., token: _Optional[int] = ..., count: _Optional[int] = ..., names: _Optional[_Iterable[str]] = ..., cycle: _Optional[_Iterable[_Union[Link, _Mapping]]] = ..., until_ms: _Optional[int] = ..., trees: _Optional[_Iterable[str]] = ..., run: _Optional[_Union[Run, _Mapping]] = ...) -> None: ...
+    newer_outcome: int
+    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., asked: _Optional[bytes] = ..., outcome: _Optional[int] = ..., token: _Optional[int] = ..., count: _Optional[int] = ..., names: _Optional[_Iterable[str]] = ..., cycle: _Optional[_Iterable[_Union[Link, _Mapping]]] = ..., until_ms: _Optional[int] = ..., trees: _Optional[_Iterable[str]] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., newer_outcome: _Optional[int] = ...) -> None: ...
 
 class Mark(_message.Message):
     __slots__ = ("caller", "client", "answered", "until_ms")

@@ -14,7 +14,7 @@ class Challenge(_message.Message):
     def __init__(self, nonce: _Optional[bytes] = ..., protocol: _Optional[int] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("protocol", "from_node", "to_node", "nonce", "proof", "purpose", "process")
+    __slots__ = ("protocol", "from_node", "to_node", "nonce", "proof", "purpose", "process", "next_proof")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     FROM_NODE_FIELD_NUMBER: _ClassVar[int]
     TO_NODE_FIELD_NUMBER: _ClassVar[int]
@@ -22,6 +22,7 @@ class Hello(_message.Message):
     PROOF_FIELD_NUMBER: _ClassVar[int]
     PURPOSE_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PROOF_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     from_node: int
     to_node: int
@@ -29,7 +30,8 @@ class Hello(_message.Message):
     proof: bytes
     purpose: str
     process: int
-    def __init__(self, protocol: _Optional[int] = ..., from_node: _Optional[int] = ..., to_node: _Optional[int] = ..., nonce: _Optional[bytes] = ..., proof: _Optional[bytes] = ..., purpose: _Optional[str] = ..., process: _Optional[int] = ...) -> None: ...
+    next_proof: bytes
+    def __init__(self, protocol: _Optional[int] = ..., from_node: _Optional[int] = ..., to_node: _Optional[int] = ..., nonce: _Optional[bytes] = ..., proof: _Optional[bytes] = ..., purpose: _Optional[str] = ..., process: _Optional[int] = ..., next_proof: _Optional[bytes] = ...) -> None: ...
 
 class Welcome(_message.Message):
     __slots__ = ("proof", "refused", "process", "duplicate")

@@ -54,7 +54,7 @@ class Outbox:
 
     def _send(self, messages: list[tuple[int, int, Content]]) -> None:
         wanted, storage_id, origin = self._version_gate.wanted, self._journal.storage_id, self._origin()
-        supported = self._version_gate.supported
+        supported = self._version_gate.offered
         if not self._journal.is_id_ready:
             supported = min(supported, IDENTITY - 1)
         for peer, term, content in messages:

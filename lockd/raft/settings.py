@@ -47,3 +47,5 @@ class Settings:
 
     machine_version: int = VERSION
     """The newest state machine version that this node supports."""
+    max_machine_version: int = 0
+    """The newest state machine version that the operator allows, or 0 for no limit."""

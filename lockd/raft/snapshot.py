@@ -13,11 +13,13 @@ from functools import partial
 
 import structlog
 
+from lockd.machine.constants import VERSION
 from lockd.machine.state import State
-from lockd.raft.codec import STATE, decode_records
+from lockd.raft.codec import STATE, decode_records, stored_version
 from lockd.raft.errors import CodecError, JournalCorrupt, LinkError
 from lockd.raft.peer_messages import SnapshotManifest
 from lockd.raft.ports import Link, Offload, SnapshotFiles, Store, View
+from lockd.raft.version_gate import check_version
 
 log = structlog.get_logger("lockd.raft.snapshot")
 
@@ -163,6 +165,7 @@ class Snapshots:
         if len(data) != manifest.size or hashlib.sha256(data).digest() != manifest.sha256:
             raise CodecError("the fetched file does not match its checksum")
         records = dict(unpack_records(data))
+        check_version(stored_version(records.get), VERSION)
         try:
             state = State.restored(decode_records(iter(records.items())))
         except ValueError as error:
@@ -171,8 +174,9 @@ class Snapshots:
 
 
 def load_state(store: Store) -> State:
-    """Loads the state from the store. Raises JournalCorrupt if it is damaged."""
+    """Loads the state from the store. Raises JournalCorrupt if it is damaged, and Fatal if it is too new."""
     try:
+        check_version(stored_version(store.get), VERSION)  # The records of a newer version would look damaged.
         return State.restored(decode_records(store.scan(STATE)))
     except (CodecError, ValueError) as error:
         raise JournalCorrupt(f"the stored state is damaged: {error}") from error

@@ -4,6 +4,9 @@ A leader raises the version only when every member has announced that it support
 BeginEpoch entry for its current epoch. Until then any member can be downgraded. Afterwards, a node that does not
 support the version stops at that entry and explains why.
 
+An operator can hold the version back, so that every node can run a new release and still be downgraded. A node with
+such a limit announces no more than that, exactly as an older release would.
+
 A version in ON_DEMAND also waits until a caller needs it. Each envelope carries the newest version that its sender
 supports and the version that its callers need. Releases that support only the first version send neither.
 """
@@ -20,9 +23,11 @@ from lockd.raft.errors import Fatal
 class VersionGate:
     """Tracks which state machine versions this node and its peers support and need."""
 
-    def __init__(self, supported: int) -> None:
+    def __init__(self, supported: int, limit: int = 0) -> None:
         self.supported = supported
         """The newest version that this node supports."""
+        self.offered = min(supported, limit or supported)
+        """The newest version that this node lets the cluster enable. It still follows a newer one that is in force."""
         self.announced: dict[int, tuple[int, int]] = {}
         """The (supported, wanted) versions that each connected peer has announced.
 
@@ -60,7 +65,7 @@ class VersionGate:
 
         The result is 0 while any member has not announced its version.
         """
-        supported = min([self.supported, *map(self.supported_by, others)])
+        supported = min([self.offered, *map(self.supported_by, others)])
         wanted = max([self.wanted, *[wanted for _, wanted in self.announced.values()]])
         while supported in ON_DEMAND and supported > wanted:
             supported -= 1
@@ -69,13 +74,18 @@ class VersionGate:
     def check_entry(self, index: int, entry: c.Entry) -> None:
         """Raises Fatal if the entry enables a version that this node does not support."""
         if isinstance(entry, c.BeginEpoch) and entry.version > self.supported:
-            raise Fatal(f"log entry {index} enables machine version {entry.version}; {self._upgrade_advice}")
+            raise Fatal(f"log entry {index} enables machine version {entry.version}; {_advice(self.supported)}")
 
     def check_state(self, state: State) -> None:
         """Raises Fatal if the state uses a version that this node does not support."""
-        if state.scalars.version > self.supported:
-            raise Fatal(f"this state has machine version {state.scalars.version}; {self._upgrade_advice}")
+        check_version(state.scalars.version, self.supported)
 
-    @property
-    def _upgrade_advice(self) -> str:
-        return f"this lockd supports up to {self.supported}. Upgrade this node."
+
+def check_version(version: int, supported: int) -> None:
+    """Raises Fatal if the version of a state is newer than the supported one."""
+    if version > supported:
+        raise Fatal(f"this state has machine version {version}; {_advice(supported)}")
+
+
+def _advice(supported: int) -> str:
+    return f"this lockd supports up to {supported}. Upgrade this node. Its data is intact."

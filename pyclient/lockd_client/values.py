@@ -677,6 +677,9 @@ class Status:
         problems: What this node has noticed and an operator has to correct.
         slow_disk: How much slower the node's disk is than the others. It is empty unless the disk counts as slow.
         recently_refused: The part of `refused` that is from the last five minutes.
+        max_machine_version: The version at which this node holds the cluster, so that an upgrade can be rolled back.
+            It is 0 unless it is below `machine_version`.
+        has_next_peer_secret: Whether the node accepts a second peer secret, because one is being replaced.
     """
 
     node_id: int
@@ -719,6 +722,8 @@ class Status:
     problems: tuple[Problem, ...] = ()
     slow_disk: str = ""
     recently_refused: Mapping[str, int] = field(default_factory=dict, hash=False)
+    max_machine_version: int = 0
+    has_next_peer_secret: bool = False
 
 
 class Role(StrEnum):

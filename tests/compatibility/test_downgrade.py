@@ -60,8 +60,8 @@ def test_quotas_cannot_be_used_together_with_a_node_version_that_predates_them(
         node = cluster.nodes[1]
         assert node.process is not None
         assert node.process.wait(TIMEOUT_S) > 0
-        # The node names the first record that it does not know, which is the marker of the newer machine version.
-        assert "upgrade this node: it does not know machine version" in node.log.read_text()
+        # The node names the first record that it does not know, which is the marker of a newer machine version.
+        assert "upgrade this node: it does not know" in node.log.read_text()
         fleet.change(1, to_released=False)
         cluster.wait_until_healthy()
         with cluster.client(1, timeout=TIMEOUT_S) as client:
@@ -99,7 +99,8 @@ def test_node_of_the_newest_release_holds_back_a_later_machine_version_and_canno
         cluster.start(3)
         if released_version < VERSION:
             assert cluster.wait_for_exit(3) != 0
-            assert "upgrade this node" in cluster.nodes[3].log.read_text().lower()
+            assert "Upgrade this node" in cluster.nodes[3].log.read_text()
+            assert "damaged" not in cluster.nodes[3].log.read_text()
         else:
             cluster.wait_until_healthy()
         with wire_to(cluster, cluster.wait_for_leader(1, 2)) as wire:

@@ -15,7 +15,7 @@ from lockd.machine.state import State
 from lockd.machine.transaction import holders
 from lockd.machine.versions import MODES, RUNS, STOPS
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.codec import MODES_MARKER, STATE, STOPS_MARKER, decode_records
+from lockd.raft.codec import MODES_MARKER, STATE, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, CI, READER, bearer, hashed
@@ -103,8 +103,8 @@ async def test_a_restored_cluster_still_tells_a_session_that_its_hold_was_taken(
     assert backup.header.machine == STOPS
     rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
     records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
-    assert STOPS_MARKER[0] in records
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
+    assert state.scalars.version == STOPS
     assert state.leases[session].taken == (grant.token,)
     assert (state.holds, state.stop_deadlines.first) == (original.holds, original.stop_deadlines.first)
 

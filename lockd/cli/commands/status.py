@@ -29,6 +29,7 @@ from lockd.diagnosis.health import (
     health,
     pending_upgrade,
     reported_problems,
+    second_peer_secret,
     several_clusters,
     why_no_leader,
 )
@@ -114,7 +115,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
         exits.fail("\n".join([why_no_leader(answers), *unreachable]), exits.UNAVAILABLE)
     used_up = [finding.what for finding in quotas(statuses)]
-    for line in (*unreachable, *expiring(answers, cluster.cluster), *pending_upgrade(answers), *used_up):
+    unfinished = [*pending_upgrade(answers), *second_peer_secret(answers)]
+    for line in (*unreachable, *expiring(answers, cluster.cluster), *unfinished, *used_up):
         print_stderr(f"lockd: {line}")
     if missing:
         exits.fail("\n".join([f"the cluster is not ready after {duration(wait or 0)}:", *missing]), exits.ANSWER_IS_NO)

@@ -10,6 +10,9 @@ A frame is a 4-byte big-endian length followed by the body. Every connection ope
     dialler     Hello       both node IDs, the purpose, a nonce, and an HMAC of the secret over these and both nonces
     acceptor    Welcome     an HMAC of the secret with a different tag, or the reason for a refusal
 
+While the secret is being replaced, a node has two. Its Hello then carries an HMAC for each, and one that the acceptor
+knows is enough. The acceptor prefers the next secret, and uses the one that it chose for the Welcome.
+
 Until its Hello is verified, a connection can cost one socket, a kilobyte of parsing and two seconds. The HMACs prove
 who opened the connection, but do not protect later frames. On a network where others can write into a TCP stream, that
 requires TLS (`Security`). With TLS both ends present a certificate before the Challenge, and it must name the member

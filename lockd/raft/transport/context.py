@@ -55,12 +55,13 @@ class LinkLimits:
 class LinkContext:
     """Holds the settings and callbacks that all connections of a link share.
 
-    When `security` is replaced, only later connections use the new value.
+    When `security` or the secrets are replaced, only later connections use the new values.
     """
 
     me: int
     addresses: Mapping[int, Address]
     secret: bytes
+    next_secret: bytes
     limits: LinkLimits
     random: random.Random
     security: Security | None
@@ -71,6 +72,11 @@ class LinkContext:
     process: int = field(default_factory=lambda: 1 + secrets.randbits(63))
     """A random number that tells this process from others with the same node ID."""
     resolver: Resolver = field(default_factory=Resolver)
+
+    @property
+    def accepted_secrets(self) -> tuple[bytes, ...]:
+        """The one or two secrets that authenticate a peer."""
+        return (self.secret, self.next_secret) if self.next_secret else (self.secret,)
 
 
 def tune(sock: socket.socket, silence_s: float) -> None:

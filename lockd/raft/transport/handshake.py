@@ -3,6 +3,7 @@
 import hashlib
 import hmac
 import secrets
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,6 +16,8 @@ RAFT: Final = "raft"
 RAFT_NEXT: Final = "raft, next"
 """The purpose of a connection that replaces a Raft connection which the dialler is about to close."""
 SNAPSHOT: Final = "snapshot"
+
+SECRET_REMOVED: Final = "its peer secret is no longer accepted"  # noqa: S105  # a message, not a password
 
 _NONCE_BYTES: Final = 32
 # Each direction has its own tag, so a proof cannot be reflected back to its sender.
@@ -63,16 +66,28 @@ class Claim:
         # Each field is prefixed with its length, so two different claims never have the same encoding.
         return hmac.digest(secret, b"".join(map(framed, fields)), hashlib.sha256)
 
+    def proven_secret(self, known: Iterable[bytes], tag: bytes, *proofs: bytes) -> bytes:
+        """Returns the first of the known secrets that one of the proofs was made with, or empty bytes."""
+        for secret in filter(None, known):
+            expected = self.proof(secret, tag)
+            if any(hmac.compare_digest(proof, expected) for proof in proofs):
+                return secret
+        return b""
+
 
 class DiallerHandshake:
     """Runs the dialler's side of one handshake. Both methods raise LinkError for an unacceptable frame."""
 
-    def __init__(self, *, me: int, peer: int, secret: bytes, purpose: str, process: int = 0) -> None:
+    def __init__(
+        self, *, me: int, peer: int, secret: bytes, purpose: str, process: int = 0, next_secret: bytes = b""
+    ) -> None:
         self._me, self._process = me, process
         self.peer_process = 0
         """The random number that identifies the peer's process. It is set by a successful verify()."""
+        self.shared_secret = b""
+        """The secret that the peer has proven. It is set by a successful verify()."""
         self._peer = peer
-        self._secret = secret
+        self._secret, self._next_secret = secret, next_secret
         self._purpose = purpose
         self._claim: Claim | None = None
 
@@ -96,6 +111,7 @@ class DiallerHandshake:
             purpose=claim.purpose,
             nonce=claim.dialler_nonce,
             proof=claim.proof(self._secret, _DIALLER_TAG),
+            next_proof=self._next_secret and claim.proof(self._next_secret, _DIALLER_TAG),
             process=self._process,
         ).SerializeToString()
 
@@ -103,9 +119,10 @@ class DiallerHandshake:
         welcome = parse(peers_pb2.Welcome, welcome_frame)
         if welcome.refused:
             raise (DuplicateError if welcome.duplicate else LinkError)(f"peer refuses: {welcome.refused}")
-        if self._claim is None or not hmac.compare_digest(
-            welcome.proof, self._claim.proof(self._secret, _ACCEPTOR_TAG)
-        ):
+        if self._claim is not None:
+            known = self._next_secret, self._secret
+            self.shared_secret = self._claim.proven_secret(known, _ACCEPTOR_TAG, welcome.proof)
+        if not self.shared_secret:
             raise LinkError("peer does not know the secret")
         self.peer_process = welcome.process
 
@@ -113,10 +130,14 @@ class DiallerHandshake:
 class AcceptorHandshake:
     """Runs the acceptor's side of one handshake."""
 
-    def __init__(self, *, me: int, members: frozenset[int], secret: bytes, process: int = 0) -> None:
+    def __init__(
+        self, *, me: int, members: frozenset[int], secret: bytes, process: int = 0, next_secret: bytes = b""
+    ) -> None:
         self._me, self._process = me, process
         self._members = members
-        self._secret = secret
+        self._known = next_secret, secret
+        self.shared_secret = secret
+        """The secret for the Welcome. verify() sets it to the one that the dialler has proven."""
         self._nonce = secrets.token_bytes(_NONCE_BYTES)
 
     def challenge(self) -> bytes:
@@ -146,11 +167,12 @@ class AcceptorHandshake:
             acceptor_nonce=self._nonce,
             dialler_nonce=hello.nonce,
         )
-        proven = hmac.compare_digest(hello.proof, claim.proof(self._secret, _DIALLER_TAG))
+        proven = claim.proven_secret(self._known, _DIALLER_TAG, hello.proof, hello.next_proof)
         if not proven or len(hello.nonce) != _NONCE_BYTES:
             raise RefusedError("no proof of the secret", node)
+        self.shared_secret = proven
         return claim
 
     def welcome(self, claim: Claim) -> bytes:
-        proof = claim.proof(self._secret, _ACCEPTOR_TAG)
+        proof = claim.proof(self.shared_secret, _ACCEPTOR_TAG)
         return peers_pb2.Welcome(proof=proof, process=self._process).SerializeToString()

@@ -12,7 +12,7 @@ from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import LinkContext, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, framed, parse
-from lockd.raft.transport.handshake import RAFT_NEXT, SNAPSHOT, AcceptorHandshake, Claim, RefusedError
+from lockd.raft.transport.handshake import RAFT_NEXT, SECRET_REMOVED, SNAPSHOT, AcceptorHandshake, Claim, RefusedError
 from lockd.raft.transport.tls import NO_TLS
 from lockd.raft.transport.tls_stream import TlsStream, has_certificate_of, mark_authenticated
 
@@ -26,7 +26,11 @@ class InboundConnection(FramedConnection):
         self._acceptor = acceptor
         self._context = context
         self._handshake = AcceptorHandshake(
-            me=context.me, members=frozenset(context.addresses), secret=context.secret, process=context.process
+            me=context.me,
+            members=frozenset(context.addresses),
+            secret=context.secret,
+            next_secret=context.next_secret,
+            process=context.process,
         )
         self._loop = asyncio.get_running_loop()
         self._deadline: asyncio.TimerHandle | None = None
@@ -39,10 +43,17 @@ class InboundConnection(FramedConnection):
         """The dialler's identity, or None until it has been verified."""
         self.security = context.security
         """The TLS settings that were current when this connection was accepted."""
+        self.secrets = context.accepted_secrets
+        """The secrets that were current when this connection was accepted."""
         self.number = 0
         self.previous: InboundConnection | None = None
         """The same peer's earlier connection, which must be read to its end before this one."""
         self.closed: asyncio.Future[None] = self._loop.create_future()
+
+    @property
+    def has_accepted_secret(self) -> bool:
+        """Whether this node still accepts the secret that the dialler has proven."""
+        return self._handshake.shared_secret in self._context.accepted_secrets
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -139,6 +150,8 @@ class InboundConnection(FramedConnection):
 
     def _on_hello(self, frame: bytes) -> None:
         claim = self._handshake.verify(frame)
+        if not self.has_accepted_secret:  # it was removed during the handshake
+            raise RefusedError("no proof of the secret", claim.from_node)
         if not has_certificate_of(self._transport, claim.from_node):
             raise RefusedError(f"the certificate does not name node {claim.from_node}", claim.from_node)
         self._refuse_second_process(claim)
@@ -260,8 +273,8 @@ class Acceptor:
             if previous is not None:
                 previous.end()
             connection.begin()
-        if connection.security is not self.context.security:  # certificates were reloaded during its handshake
-            connection.request_reconnect()
+        if connection.security is not self.context.security or connection.secrets != self.context.accepted_secrets:
+            connection.request_reconnect()  # they were reloaded during its handshake
 
     def remove(self, connection: InboundConnection) -> None:
         self._unauthenticated.pop(connection, None)
@@ -298,6 +311,13 @@ class Acceptor:
         loop = asyncio.get_running_loop()
         self._grace_timers = [closing for closing in self._grace_timers if closing.when() > loop.time()]
         self._grace_timers.append(loop.call_later(self.context.limits.renewal_grace_s, self._close_outdated, outdated))
+
+    def apply_secrets(self) -> None:
+        """Closes the connections whose secret was removed, and asks the other peers to reconnect."""
+        for connection in [each for each in self._authenticated if not each.has_accepted_secret]:
+            connection.fail(SECRET_REMOVED)
+        for connection in self._raft.values():
+            connection.request_reconnect()
 
     def _close_outdated(self, outdated: list[InboundConnection]) -> None:
         for connection in outdated:

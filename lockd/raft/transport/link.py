@@ -19,7 +19,8 @@ class TcpLink:
     """Connects this node to its peers over TCP. It is started and stopped once, and reports no events after stop().
 
     `addresses` holds the peer address of every member, including this node. `listen` overrides the address that this
-    node binds to. All nodes must share the same `secret`, and either all or none must use TLS (`security`).
+    node binds to. Any two nodes must have a secret in common, as `secret` or as `next_secret`. Either all or none must
+    use TLS (`security`).
 
     link_down is reported once for each lost connection, and once if the first attempt to connect fails.
     """
@@ -30,6 +31,7 @@ class TcpLink:
         addresses: Mapping[int, Address],
         secret: bytes,
         *,
+        next_secret: bytes = b"",
         limits: LinkLimits | None = None,
         rng: random.Random | None = None,
         security: Security | None = None,
@@ -43,7 +45,7 @@ class TcpLink:
             raise ValueError("peers need a shared secret; it is empty")
         self._me = me
         self._addresses = dict(addresses)
-        self._secret = secret
+        self._secret, self._next_secret = secret, next_secret
         self._limits = limits or LinkLimits()
         self._random = rng or random.Random()
         self._security = security
@@ -62,6 +64,7 @@ class TcpLink:
             me=self._me,
             addresses=self._addresses,
             secret=self._secret,
+            next_secret=self._next_secret,
             limits=self._limits,
             random=self._random,
             security=self._security,
@@ -107,6 +110,25 @@ class TcpLink:
         self._acceptor.renew()
         for dialler in self._diallers.values():
             dialler.renew()
+
+    def replace_secrets(self, secret: bytes, next_secret: bytes = b"") -> None:
+        """Switches to these secrets, and closes at once every connection that was authenticated with another one.
+
+        The other Raft connections are replaced as in renew(). They thereby move to the next secret as soon as both ends
+        have it, and are not interrupted when the old one is removed.
+        """
+        if not secret:
+            raise ValueError("peers need a shared secret; it is empty")
+        self._secret, self._next_secret = secret, next_secret
+        if self._context is None or self._acceptor is None:
+            return
+        has_removed_one = not {*self._context.accepted_secrets} <= {secret, next_secret}
+        self._context.secret, self._context.next_secret = secret, next_secret
+        self._acceptor.apply_secrets()
+        for dialler in self._diallers.values():
+            dialler.apply_secrets()
+        for fetch in self._fetches if has_removed_one else ():  # A download resumes where it stopped.
+            fetch.abort()
 
     def update_addresses(self, addresses: Mapping[int, Address]) -> None:
         """Updates the peers' addresses and dials new peers.

@@ -10,7 +10,7 @@ from typing import Any, cast
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, Outbound, framed
-from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, DiallerHandshake, DuplicateError
+from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, SECRET_REMOVED, DiallerHandshake, DuplicateError
 from lockd.raft.transport.tls import Security, UntrustedCertificateError
 from lockd.raft.transport.tls_stream import TlsStream, mark_authenticated, require_certificate_of
 
@@ -77,7 +77,12 @@ class OutboundConnection(FramedConnection):
         super().__init__(context.limits, self._on_challenge)
         self._context, self._peer = context, peer
         self._handshake = DiallerHandshake(
-            me=context.me, peer=peer, secret=context.secret, purpose=purpose, process=context.process
+            me=context.me,
+            peer=peer,
+            secret=context.secret,
+            next_secret=context.next_secret,
+            purpose=purpose,
+            process=context.process,
         )
         self._loop = asyncio.get_running_loop()
         self._reason = ""
@@ -95,6 +100,10 @@ class OutboundConnection(FramedConnection):
     def peer_process(self) -> int:
         """The process that accepted this connection, or 0 if it did not say."""
         return self._handshake.peer_process
+
+    def close_if_secret_was_removed(self) -> None:
+        if self._handshake.shared_secret not in self._context.accepted_secrets:
+            self.fail(SECRET_REMOVED)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -211,6 +220,13 @@ class Dialler:
         if self._connection is not None:
             self._connection.outdate()
 
+    def apply_secrets(self) -> None:
+        """Closes the connections whose secret was removed, and replaces the current one otherwise."""
+        for connection in [*self._retired, *filter(None, [self._connection])]:
+            connection.close_if_secret_was_removed()
+        if self._connection is not None and self._connection.open:
+            self._connection.outdate()
+
     async def stop(self) -> None:
         self._task.cancel()
         await asyncio.wait([self._task])
@@ -239,7 +255,7 @@ class Dialler:
         """Opens and authenticates a connection to the peer. Raises OSError or LinkError."""
         addresses = await locate(self._context, self._peer)
         context, peer, security = self._context, self._peer, self._context.security
-        connection = OutboundConnection(context, peer, purpose)
+        connection, secrets = OutboundConnection(context, peer, purpose), context.accepted_secrets
         async with asyncio.timeout(context.limits.handshake_s):
             transport = await connect(context, peer, addresses, connection, security)
             try:
@@ -247,10 +263,12 @@ class Dialler:
             except asyncio.CancelledError:
                 transport.abort()
                 raise
+        if connection.open:
+            connection.close_if_secret_was_removed()
         if not connection.open:
             reason = await connection.closed
             raise UntrustedCertificateError(reason) if connection.is_untrusted else LinkError(reason)
-        if security is not context.security:
+        if security is not context.security or secrets != context.accepted_secrets:
             connection.outdate()
         return connection
 

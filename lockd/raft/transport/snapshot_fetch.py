@@ -31,7 +31,9 @@ class SnapshotFetch:
         """Connects, authenticates and requests the snapshot from `offset`. Raises OSError or LinkError."""
         context, peer = self._context, self._peer
         addresses = await locate(context, peer)
-        handshake = DiallerHandshake(me=context.me, peer=peer, secret=context.secret, purpose=SNAPSHOT)
+        handshake = DiallerHandshake(
+            me=context.me, peer=peer, secret=context.secret, next_secret=context.next_secret, purpose=SNAPSHOT
+        )
         async with asyncio.timeout(context.limits.handshake_s):
             loop = asyncio.get_running_loop()
             self._reader = asyncio.StreamReader(limit=READ_BYTES, loop=loop)

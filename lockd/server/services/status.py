@@ -47,6 +47,7 @@ class ClusterService:
         self._state_bytes_max, self._expires = state_bytes_max, expires
         self._replica, self.addresses, self._version = replica, addresses, version
         self._policy, self._refusals = policy, refusals
+        self.has_next_peer_secret = False
 
     @property
     def leader_address(self) -> str:
@@ -84,7 +85,7 @@ class ClusterService:
 
     def shared_status(self) -> pb.StatusResponse:
         """Builds the part of the status that is the same for every caller, including the totals."""
-        replica, expires = self._replica, self._expires()
+        replica, gate, expires = self._replica, self._replica.version_gate, self._expires()
         engine, journal, scalars = replica.engine, replica.journal, replica.state.scalars
         return pb.StatusResponse(
             node_id=replica.me,
@@ -102,6 +103,8 @@ class ClusterService:
             revision=scalars.revision,
             machine_version=VERSION,
             version_in_force=scalars.version,
+            max_machine_version=gate.offered if gate.offered < gate.supported else 0,
+            has_next_peer_secret=self.has_next_peer_secret,
             state_bytes_max=self._state_bytes_max,
             certificate_expires_ms=int(expires.timestamp() * 1000) if expires else 0,
             peers=[
@@ -110,7 +113,7 @@ class ClusterService:
                     address=self.addresses.get(peer, ""),
                     connected=peer in replica.connected,
                     match_index=engine.match_index(peer),
-                    machine_version=replica.version_gate.supported_by(peer) if replica.is_leader else 0,
+                    machine_version=gate.supported_by(peer) if replica.is_leader else 0,
                     http_address=self._web.get(peer, ""),
                 )
                 for peer in sorted(replica.others)

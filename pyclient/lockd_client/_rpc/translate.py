@@ -246,6 +246,8 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         state_bytes_max=message.state_bytes_max,
         certificate_expires=message.certificate_expires_ms / 1000,
         version_in_force=message.version_in_force,
+        max_machine_version=message.max_machine_version,
+        has_next_peer_secret=message.has_next_peer_secret,
         unix_time=message.unix_ms / 1000,
         disk_free=message.disk_free_bytes,
         disk_size=message.disk_bytes,
