@@ -140,7 +140,8 @@ class Reloader:
             log.info("peer secrets reloaded", accepted=2 if config.next_peer_secret else 1)
 
     def _renew_tokens(self) -> None:
-        assert self._config.auth is not None
+        if self._config.auth is None:
+            return
         try:
             auth = reread_tokens(self._config.auth)
         except ConfigError as error:
@@ -159,8 +160,7 @@ class _FileGroup:
     """
 
     def __init__(self, paths: Sequence[Path]) -> None:
-        self._watcher = FileWatcher(paths)
-        self._watcher.changed()
+        self._watcher = FileWatcher(paths)  # Its first check reports a change, in case there was one since loading.
         self._failures = 0
 
     def have_changed(self) -> bool:

@@ -3,11 +3,12 @@
 import time
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from lockd.cli.commands.status import _row
-from lockd.diagnosis.findings import machine_version
+from lockd.diagnosis.findings import machine_version, peer_secrets
 from lockd.diagnosis.health import StatusResult, expiring, health, pending_upgrade
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
@@ -94,6 +95,32 @@ def test_doctor_explains_how_to_enable_a_pending_state_machine_version() -> None
     assert finding.do.startswith("Upgrade and start nodes 2, 3.")
     for in_force in 0, 7:
         assert not list(machine_version((node(1, knows=7, in_force=in_force, peers={2: 7, 3: 0}),)))
+
+
+def changed(answer: StatusResult, **fields: Any) -> StatusResult:
+    assert answer.status is not None
+    return replace(answer, status=replace(answer.status, **fields))
+
+
+@pytest.mark.parametrize(
+    ("in_force", "line"),
+    [
+        (8, "the machine version is held at 8 by {}, so the upgrade can still be rolled back"),
+        (9, "machine version 9 is already in force, so {} cannot hold it at 8"),
+    ],
+)
+def test_status_and_doctor_name_the_nodes_that_hold_the_machine_version(in_force: int, line: str) -> None:
+    held = [changed(node(id, knows=9, in_force=in_force), max_machine_version=8) for id in (2, 3)]
+    answers = (node(1, knows=9, in_force=in_force, peers={2: 8, 3: 8}), *held)
+    (finding,) = machine_version(answers)
+    assert pending_upgrade(answers) == [finding.what] == [line.format("LOCKD_MAX_MACHINE_VERSION on nodes 2, 3")]
+    assert "remove LOCKD_MAX_MACHINE_VERSION" in finding.do
+
+
+def test_doctor_reports_an_unfinished_replacement_of_the_peer_secret() -> None:
+    answers = node(1, knows=9), changed(node(2, knows=9), has_next_peer_secret=True)
+    assert [finding.what for finding in peer_secrets(answers)] == ["two peer secrets are accepted by node 2"]
+    assert not list(peer_secrets(answers[:1]))
 
 
 def test_a_learner_does_not_count_towards_the_quorum() -> None:

@@ -12,6 +12,7 @@ from lockd.config.cluster_file import parse
 from lockd.config.hosts import HostLookups
 from lockd.config.load import resolve
 from lockd.config.secret import users_secret
+from lockd.machine.constants import VERSION
 
 HOME = {"HOME": "/home/me"}
 THREE = "nodes: [{id: 1, host: 10.0.0.1}, {id: 2, host: 10.0.0.2}, {id: 3, host: 10.0.0.3}]\n"
@@ -220,6 +221,22 @@ def test_missing_peer_secret_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "secret").unlink()
     with pytest.raises(ConfigError, match="peer_secret_file: .*secret: No such file"):
         load(flags, HOME)
+
+
+def test_invalid_next_peer_secret_file_is_refused_under_its_own_name(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="next_peer_secret_file: .*other: No such file"):
+        load(with_secret(tmp_path, "0123456789abcdef", 0o600, "next_peer_secret_file: other\n"), HOME)
+
+
+@pytest.mark.parametrize(("text", "limit"), [("", 0), (" 8 ", 8), (str(VERSION), VERSION)])
+def test_limit_on_the_machine_version_is_read_from_the_environment(text: str, limit: int) -> None:
+    assert load(Flags(), {**HOME, "LOCKD_MAX_MACHINE_VERSION": text}).max_machine_version == limit
+
+
+@pytest.mark.parametrize("text", ["0", "4", "0.8", "yes", str(VERSION + 1)])
+def test_invalid_limit_on_the_machine_version_is_refused(text: str) -> None:
+    with pytest.raises(ConfigError, match=f"LOCKD_MAX_MACHINE_VERSION: must be a machine version from 5 to {VERSION}"):
+        load(Flags(), {**HOME, "LOCKD_MAX_MACHINE_VERSION": text})
 
 
 def test_loopback_nodes_share_a_generated_per_user_peer_secret(tmp_path: Path) -> None:

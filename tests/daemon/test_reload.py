@@ -13,6 +13,8 @@ from lockd.config.values import Tls
 from lockd.daemon.reload import Reloader, needs_restart
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
+from lockd.private_files import NewFile
+from lockd.private_files import replace as replace_file
 from tests.support.certificates import CertificateAuthority
 
 
@@ -22,6 +24,10 @@ def config(tmp_path: Path) -> Config:
     cert, key = authority.node(1)
     alone = load(Flags(persistence="memory"), {})
     return replace(alone, tls=Tls(ca=authority.ca, cert=cert, key=key))
+
+
+def ignore(*_: object) -> None:
+    pass
 
 
 def test_reload_keeps_old_certificates_if_new_ones_are_unusable(config: Config, tmp_path: Path) -> None:
@@ -34,7 +40,7 @@ def test_reload_keeps_old_certificates_if_new_ones_are_unusable(config: Config, 
             raise CertificateError("tls", "they cannot be used")
         taken.append(material)
 
-    renewal = Reloader(config, take, lambda auth: None)
+    renewal = Reloader(config, take, ignore, ignore)
     before = renewal.material
     CertificateAuthority(tmp_path / "new").node(1)
     for name in ("ca.crt", "node-1.crt", "node-1.key"):
@@ -63,7 +69,7 @@ def test_expiring_certificate_is_logged_once_a_day(config: Config, tmp_path: Pat
     authority = CertificateAuthority(tmp_path)
     authority.node(1, days=39.5)
     config, now = replace(config, source="/etc/lockd/cluster.yml"), datetime.now(UTC)
-    renewal = Reloader(config, lambda material: None, lambda auth: None, lambda: now)
+    renewal = Reloader(config, ignore, ignore, ignore, lambda: now)
     expires = renewal.expires()
     assert expires is not None
     assert abs(expires - now - timedelta(days=39.5)) < timedelta(minutes=10)
@@ -83,7 +89,7 @@ def test_expiring_certificate_is_logged_once_a_day(config: Config, tmp_path: Pat
 
 def test_node_without_tls_reports_no_certificate_expiry(config: Config) -> None:
     now = datetime.now(UTC)
-    renewal = Reloader(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
+    renewal = Reloader(replace(config, tls=None), ignore, ignore, ignore, lambda: now)
     now += timedelta(days=5)
     assert (renewal.expires(), said(renewal)) == (None, [])
 
@@ -92,7 +98,8 @@ def test_every_setting_is_either_reloadable_or_reported_as_needing_a_restart(con
     changed: Any = object()
     names = {field.name for field in fields(Config)} - {"me", "nodes", "tls"}
     reported = {name for name in names if needs_restart(config, replace(config, **{name: changed})) == [name]}
-    assert names - reported == {"http_origins", "warnings", "source", "http_is_default", "slow_leader_steps_aside"}
+    reloaded = {"http_origins", "slow_leader_steps_aside", "peer_secret", "next_peer_secret", "peer_secret_files"}
+    assert names - reported == {*reloaded, "warnings", "source", "http_is_default"}
     assert needs_restart(config, replace(config, me=replace(config.me, port=1))) == ["me"]
     assert needs_restart(config, replace(config, me=replace(config.me, priority=1))) == []
 
@@ -100,9 +107,44 @@ def test_every_setting_is_either_reloadable_or_reported_as_needing_a_restart(con
 def test_config_reload_revokes_an_access_token_even_if_another_change_needs_a_restart(config: Config) -> None:
     declared: list[Auth] = []
     token = DeclaredToken(name="leaked", role="admin", sha256=bytes(32))
-    renewal = Reloader(replace(config, auth=Auth(tokens=(token,))), lambda material: None, declared.append)
+    renewal = Reloader(replace(config, auth=Auth(tokens=(token,))), ignore, declared.append, ignore)
     with capture_logs() as lines:
         renewal.reload(replace(config, tls=None, auth=Auth()))
     assert lines[0]["fields"] == ["tls"]
     assert declared == [Auth()]
     assert renewal.material is not None
+
+
+OLD, NEW = b"the old peer secret", b"the new peer secret"
+
+
+def with_peer_secrets(folder: Path, settings: str) -> Config:
+    file = folder / "cluster.yml"
+    file.write_text(f"nodes: [{{id: 1, host: 127.0.0.1}}, {{id: 2, host: 127.0.0.1, port: 2090}}]\n{settings}")
+    return load(Flags(cluster=file, id=1), {"HOME": str(folder)})
+
+
+def test_reload_adds_and_removes_peer_secrets(tmp_path: Path) -> None:
+    replace_file(NewFile(tmp_path / "new", NEW))
+    applied: list[tuple[bytes, ...]] = []
+    inline = f"peer_secret: {OLD.decode()}\n"
+    renewal = Reloader(with_peer_secrets(tmp_path, inline), ignore, ignore, lambda *secrets: applied.append(secrets))
+    for settings in (
+        inline,
+        f"{inline}next_peer_secret_file: new",
+        "peer_secret_file: new\nnext_peer_secret_file: new",
+        "peer_secret_file: new",
+    ):
+        renewal.reload(with_peer_secrets(tmp_path, settings))
+    assert applied == [(OLD, NEW), (NEW, b"")]
+
+
+def test_changed_peer_secret_file_is_applied_once_it_is_valid(tmp_path: Path) -> None:
+    replace_file(NewFile(tmp_path / "secret", OLD))
+    applied: list[tuple[bytes, ...]] = []
+    config = with_peer_secrets(tmp_path, "peer_secret_file: secret")
+    replace_file(NewFile(tmp_path / "secret", b"short"))
+    renewal = Reloader(config, ignore, ignore, lambda *secrets: applied.append(secrets))
+    assert [event for _ in range(3) for event in said(renewal)] == ["peer secrets were not reloaded"]
+    replace_file(NewFile(tmp_path / "secret", NEW))
+    assert (said(renewal), applied) == (["peer secrets reloaded"], [(NEW, b"")])

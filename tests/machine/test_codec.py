@@ -141,7 +141,8 @@ def test_every_stored_request_outcome_round_trips_through_the_codec(outcome):
 @pytest.mark.parametrize("value_type", [*COMMANDS, *VALUES])
 def test_each_state_machine_class_has_the_same_fields_as_its_protobuf_message(value_type):
     message = pb.RegistryEntry if value_type is t.RegistryEntry else getattr(pb, value_type.__name__)
-    assert list(message.DESCRIPTOR.fields_by_name) == list(fields_of(value_type))
+    stored = [name for name in message.DESCRIPTOR.fields_by_name if name != "newer_outcome"]  # a form of `outcome`
+    assert stored == list(fields_of(value_type))
 
 
 def test_codec_covers_every_command_and_table():

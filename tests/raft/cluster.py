@@ -99,6 +99,7 @@ class Member:
         self.judge: Authorizer = allow_all
         self.machine_version = VERSION
         """The newest state machine version that the node supports after its next start."""
+        self.max_machine_version = 0
         self.file = frozenset[int]()
         """The nodes that its cluster.yml names, if they are not all nodes of the cluster."""
         self.states: dict[int, list[object]] = {}
@@ -115,7 +116,11 @@ class Member:
             clock=self,
             rng=random.Random(self.cluster.world.rng.getrandbits(64)),
             offload=self._offload,
-            settings=replace(self.cluster.settings, machine_version=self.machine_version),
+            settings=replace(
+                self.cluster.settings,
+                machine_version=self.machine_version,
+                max_machine_version=self.max_machine_version,
+            ),
             authorizer=lambda credential, command: self.judge(credential, command),
         )
         self.replica.states = self.states

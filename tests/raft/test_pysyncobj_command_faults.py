@@ -420,6 +420,49 @@ def test_fault_17_heartbeats_do_not_delay_the_election_of_a_transfer_target(cloc
     assert ours.engine.role == "candidate"
 
 
+@pytest.mark.parametrize("obstacle", ["abstains", "is disconnected"])
+def test_fault_17_transfer_that_could_not_begin_expires_after_an_election_timeout(clock: ManualClock, obstacle: str):
+    ours = Ours(clock)
+    ours.engine.uses_pre_vote = True
+    ours.receives(2, append(1, 1, 0, []))
+    ours.receives(2, {"type": "timeout_now", "term": 1})
+    ours.engine.abstains = obstacle == "abstains"
+    for peer in (2, 3) if obstacle == "is disconnected" else ():
+        ours.engine.link_down(peer)
+    ours.ticks()
+    clock.go(Timing().election_min)
+    ours.engine.abstains = False
+    ours.engine.link_up(2)
+    ours.ticks()
+    ours.receives(2, append(1, 1, 0, []))
+    ours.ticks()
+    assert (ours.engine.role, ours.engine.term, ours.engine.appointed_term) == ("follower", 1, 0)
+
+
+def test_fault_17_transfer_ends_when_the_leader_appends_again(clock: ManualClock):
+    ours = Ours(clock)
+    ours.receives(2, append(1, 1, 0, []))
+    ours.receives(2, {"type": "timeout_now", "term": 1})
+    ours.receives(2, append(1, 1, 0, entries(2, 2, 1)))
+    ours.ticks()
+    assert (ours.engine.role, ours.engine.term, ours.engine.appointed_term) == ("follower", 1, 0)
+
+
+@pytest.mark.parametrize("gives_up", [True, False])
+def test_fault_17_paused_target_takes_over_only_if_the_leader_still_asks(gives_up: bool):
+    cluster = Cluster()
+    cluster.run(3.0)
+    leader, target = cluster.leader, cluster.followers[0]
+    term = leader.replica.engine.term
+    target.process.pause(3.0)
+    leader.process.call(leader.replica.transfer_leadership, frozenset({target.id}))
+    cluster.run(2.0)
+    if gives_up:
+        leader.process.call(leader.replica.transfer_leadership, frozenset())
+    cluster.run(3.0)
+    assert (cluster.leader, cluster.leader.replica.engine.term) == ((leader, term) if gives_up else (target, term + 1))
+
+
 # -- 19: a stalled follower
 
 

@@ -9,8 +9,11 @@ import pytest
 from lockd.machine import apply, versions
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Passed
+from lockd.machine.tables import Change, Scalars
+from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.errors import Fatal, RaftError
+from lockd.raft.snapshot import load_state
 from tests.raft.cluster import Cluster, Member
 
 FIRST, NEXT = versions.FIRST, versions.FIRST + 1
@@ -107,6 +110,48 @@ def test_node_can_be_downgraded_before_the_new_state_machine_version_is_enabled(
     assert in_force(cluster) == {FIRST}, "what a node knew in its former life does not count"
 
 
+def hold(member: Member, limit: int) -> None:
+    """Restarts a node with a limit on the machine version, or with none."""
+    member.max_machine_version = limit
+    change(member, apply.VERSION)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_held_version_lets_all_nodes_be_upgraded_and_downgraded_again(size: int):
+    before = apply.VERSION - 1
+    cluster = cluster_of(*[before] * size)
+    cluster.do(range(1))
+    for member in cluster.members.values():
+        hold(member, before)
+        cluster.run(3.0)
+    assert in_force(cluster) == {before}
+    for member in cluster.members.values():
+        change(member, before)
+        cluster.do(range(member.id, member.id + 1), through=member)
+
+
+def test_version_rises_only_when_the_last_node_lifts_its_limit():
+    before = apply.VERSION - 1
+    cluster = cluster_of(before, before, before)
+    cluster.do(range(1))
+    for limit in before, 0:
+        for member in cluster.members.values():
+            assert in_force(cluster) == {before}
+            hold(member, limit)
+            with member.replica.version_gate.wanting(apply.VERSION):
+                cluster.run(3.0)
+    assert in_force(cluster) == {apply.VERSION}
+
+
+def test_node_whose_limit_is_below_the_version_in_force_keeps_working():
+    cluster = cluster_of(*[apply.VERSION] * 3)
+    cluster.do(range(1))
+    for member in cluster.members.values():
+        hold(member, versions.IDENTITY)
+        cluster.do(range(member.id, member.id + 1), through=member)
+    assert in_force(cluster) == {apply.VERSION}
+
+
 def test_offline_node_blocks_a_new_state_machine_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.run(0.01)
@@ -159,6 +204,13 @@ def test_older_release_refuses_a_snapshot_with_a_newer_state_machine_version():
     behind.lose_disk()
     change(behind, FIRST)
     assert "Upgrade this node" in stopped(behind)
+
+
+def test_newer_state_with_unknown_records_asks_for_an_upgrade_instead_of_reporting_damage():
+    key, value = codec.encode_change(Change("scalars", None, Scalars(version=apply.VERSION + 1)))
+    assert value is not None
+    with pytest.raises(Fatal, match=f"^this state has machine version {apply.VERSION + 1}.*Upgrade this node"):
+        load_state(MemoryStore({codec.STATE + b"a new table": b"", key: value}))
 
 
 def test_empty_node_gets_the_enabled_state_machine_version_from_a_snapshot():

@@ -97,6 +97,7 @@ class Engine:
         self._transfer_asked_at, self._transfers = -math.inf, 0
         self._transfer_term = 0
         """The term of the leader that last asked this node to take over from it."""
+        self._transfer_expires_at = self._ignores_transfers_until = -math.inf
         self.appointed_term = 0
         """The term for which an operator's transfer has chosen this node as the leader, or 0."""
         self._is_transfer_automatic = True
@@ -144,6 +145,8 @@ class Engine:
     def tick(self) -> None:
         """Lets PySyncObj start an election, advance the commit index and send heartbeats, as far as each is due."""
         raft = self._raft
+        if raft._SyncObj__transferInProgress and self._clock.monotonic() >= self._transfer_expires_at:
+            self._cancel_transfer()
         if not self.is_leader and self.journal.joined and not self.abstains:
             self._grant_pre_votes()
         is_held_back = not self.is_leader and not self._may_campaign()
@@ -176,6 +179,13 @@ class Engine:
             request = pre_vote.start()
             self.outbox += [(int(peer), self.journal.term, request) for peer in sorted(raft.otherNodes)]
         return False
+
+    def _cancel_transfer(self) -> None:
+        """Forgets a request to take over that the leader has given up (fault 17).
+
+        Otherwise this node would campaign without a pre-vote as soon as it could, and depose a healthy leader.
+        """
+        self._raft._SyncObj__transferInProgress, self.appointed_term = False, 0
 
     def _grant_pre_votes(self) -> None:
         raft, pre_vote, now = self._raft, self._pre_vote, self._clock.monotonic()
@@ -283,6 +293,8 @@ class Engine:
             case "append_entries":
                 self._pre_vote.note_leader(self._clock.monotonic())
                 filtered = filters.filter_append(message, self.journal)
+                if self._raft._SyncObj__transferInProgress and filtered.message["entries"]:
+                    self._cancel_transfer()  # a leader appends nothing while it waits for a transfer
                 self._ack_index = filtered.match_index
                 return filtered.message
             case "next_node_idx":
@@ -298,8 +310,9 @@ class Engine:
                 return None
             case "response_vote" if message["term"] == self.journal.term:
                 return message if self._votes.admits(peer, self.journal.term) else None
-            case "timeout_now":
+            case "timeout_now" if self._clock.monotonic() >= self._ignores_transfers_until:
                 self._transfer_term = message["term"]
+                self._transfer_expires_at = self._clock.monotonic() + self._timing.election_min
                 self.appointed_term = 0 if message.get("automatic") else message["term"] + 1
                 return message
             case _:
@@ -323,9 +336,12 @@ class Engine:
     def postpone_election(self, seconds: float) -> None:
         """Postpones the election deadline by the time that this process was stalled.
 
-        Heartbeats missed during a stall do not show that the leader is dead (fault 19).
+        Heartbeats missed during a stall do not show that the leader is dead (fault 19). A request to take over that
+        has waited that long may have been given up (fault 17). If it has not, the leader repeats it.
         """
         raft = self._raft
+        if seconds >= self._timing.election_min:
+            self._ignores_transfers_until = self._clock.monotonic() + self._timing.heartbeat
         latest = self._clock.monotonic() + raft.conf.raftMaxTimeout
         raft._SyncObj__raftElectionDeadline = min(raft._SyncObj__raftElectionDeadline + seconds, latest)
 

@@ -1,5 +1,5 @@
-"""Tests reloading certificates on running links: frames stay in order, links stay up, and untrusted peers are cut
-off.
+"""Tests reloading certificates and secrets on running links: frames stay in order, links stay up, and untrusted peers
+are cut off.
 """
 
 import asyncio
@@ -11,9 +11,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.raft.errors import LinkError
-from lockd.raft.transport import TcpLink
+from lockd.raft.transport import LinkLimits, TcpLink
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, AcceptorHandshake, DiallerHandshake
+from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, SNAPSHOT, AcceptorHandshake, DiallerHandshake
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import (
     CHUNK,
@@ -30,7 +30,7 @@ from tests.raft.transport.wire import (
     started,
 )
 from tests.support.certificates import CertificateAuthority
-from tests.support.eventually import async_eventually
+from tests.support.eventually import TIMEOUT_S, async_eventually
 
 
 @pytest.fixture(scope="module")
@@ -441,3 +441,86 @@ def test_stopping_the_raft_transport_during_certificate_renewal_leaks_no_asyncio
             assert nodes[1][1].told == told
 
     run_on(loop, scenario())
+
+
+# -- secrets
+
+NEW_SECRET = b"the secret that replaces it"
+
+
+def proven_secrets(nodes):
+    """Returns the secrets with which the open connections were authenticated, or None while one is missing."""
+    outgoing = list(dialled(nodes).values())
+    incoming = [connection for link, _ in nodes.values() for connection in link._acceptor._authenticated]
+    return {connection and connection._handshake.shared_secret for connection in outgoing + incoming}
+
+
+@on_each_loop
+def test_replacing_the_secret_on_one_node_at_a_time_loses_no_frames(loop):
+    async def scenario():
+        async with links(3) as nodes, traffic(nodes) as flow:
+            for secrets in (SECRET, NEW_SECRET), (NEW_SECRET,):
+                for link, _events in nodes.values():
+                    link.replace_secrets(*secrets)
+                    await async_eventually(lambda sent=flow.sent: flow.sent > sent + 10)
+                await async_eventually(lambda: proven_secrets(nodes) == {NEW_SECRET})
+        for me, peer in flow.pairs():
+            assert flow.seen(me, peer) == list(range(flow.sent))
+        assert losses(nodes) == {}
+
+    run_on(loop, scenario())
+
+
+@pytest.mark.parametrize("purpose", [RAFT, SNAPSHOT])
+async def test_incoming_connection_is_closed_when_its_secret_is_removed(purpose):
+    async with links(1, members=2, handshake_s=10 * TIMEOUT_S) as nodes:
+        link, events = nodes[1]
+        raw = await Raw.authenticated(link, 2, purpose)
+        link.replace_secrets(NEW_SECRET)
+        raw.write(framed(b"too late"))
+        await raw.ended()
+        assert events.frames == []
+
+
+async def test_secret_that_is_removed_during_an_incoming_handshake_is_refused():
+    async with links(1, members=2, handshake_s=TIMEOUT_S) as nodes:
+        link, handshake = nodes[1][0], DiallerHandshake(me=2, peer=1, secret=SECRET, purpose=RAFT)
+        raw = await Raw.dial(link)
+        hello = handshake.hello(await raw.frame())
+        link.replace_secrets(NEW_SECRET)
+        raw.write(framed(hello))
+        with pytest.raises(LinkError, match="no proof of the secret"):
+            handshake.verify(await raw.frame())
+        await raw.close()
+
+
+@pytest.mark.parametrize("when", ["during the handshake", "afterwards"])
+async def test_outgoing_connection_is_closed_when_its_secret_is_removed(when):
+    async with raw_listener() as (address, accepted):
+        link = TcpLink(1, {**addresses_of(1), 2: address}, SECRET, limits=LinkLimits(handshake_s=TIMEOUT_S))
+        async with started(link, Events()):
+            raw = await accepted()
+            if when == "during the handshake":
+                link.replace_secrets(NEW_SECRET)
+            await raw.welcome(AcceptorHandshake(me=2, members=frozenset({1, 2}), secret=SECRET))
+            if when == "afterwards":
+                await async_eventually(lambda: link.connected(2))
+                link.replace_secrets(NEW_SECRET)
+            link.send(2, b"confidential")
+            assert await raw.ended() == b""
+
+
+async def test_snapshot_download_ends_when_its_secret_is_removed():
+    async with links(2, body=body_of(bytes(64 * CHUNK))) as nodes:
+        chunks = nodes[1][0].fetch(2, b"sha", 0)
+        await anext(chunks)
+        nodes[1][0].replace_secrets(NEW_SECRET)
+        with pytest.raises(LinkError):
+            await exhaust(chunks)
+
+
+async def test_snapshot_can_be_fetched_from_a_peer_that_has_only_the_next_secret():
+    async with links(2, body=body_of(b"snapshot")) as nodes:
+        nodes[1][0].replace_secrets(SECRET, NEW_SECRET)
+        nodes[2][0].replace_secrets(NEW_SECRET)
+        assert await exhaust(nodes[1][0].fetch(2, b"sha", 0)) == b"snapshot"
