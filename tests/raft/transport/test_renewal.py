@@ -66,6 +66,10 @@ class Traffic:
             while any(self.sent - self.last(me, peer) > IN_FLIGHT for me, peer in self.pairs()):
                 await asyncio.sleep(0)
 
+    async def progress(self):
+        sent = self.sent
+        await async_eventually(lambda: self.sent > sent + 10)
+
     def pairs(self):
         return [(me, peer) for me in self.nodes for peer in self.nodes if peer != me]
 
@@ -462,7 +466,7 @@ def test_replacing_the_secret_on_one_node_at_a_time_loses_no_frames(loop):
             for secrets in (SECRET, NEW_SECRET), (NEW_SECRET,):
                 for link, _events in nodes.values():
                     link.replace_secrets(*secrets)
-                    await async_eventually(lambda sent=flow.sent: flow.sent > sent + 10)
+                    await flow.progress()
                 await async_eventually(lambda: proven_secrets(nodes) == {NEW_SECRET})
         for me, peer in flow.pairs():
             assert flow.seen(me, peer) == list(range(flow.sent))
