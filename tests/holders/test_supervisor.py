@@ -79,7 +79,8 @@ def test_run_whose_watchdog_is_killed_during_the_wait_exits_without_running_the_
 
 def test_signal_to_the_commands_group_is_still_seen_after_a_forwarded_sigprof(sh, worker, lockd_client):
     traps = "trap 'touch profiled' PROF; trap 'exit 0' TERM"
-    (sh.folder / "job").write_text(f"{traps}; echo $$ > pid.new; mv pid.new pid; until await end; do :; done")
+    loop = "until [ -e end ]; do sleep 0.05; done"  # A shell runs a trap only between two commands.
+    (sh.folder / "job").write_text(f"{traps}; echo $$ > pid.new; mv pid.new pid; {loop}")
     process, work = sh.start("exec lockd run a --once key -- sh job"), worker()
     process.send_signal(signal.SIGPROF)
     eventually((sh.folder / "profiled").exists)
