@@ -24,6 +24,7 @@ from lockd_client._core.lock_items import in_mode, lock_items
 from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.minimum_hold import state_class
+from lockd_client._core.run_state import warn_of_clean_exit
 from lockd_client._core.session_state import SessionState
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
@@ -182,12 +183,15 @@ class AsyncLock(_Lock):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        run = self._holding.run
         try:
-            await (self.release() if self._holding.run is None else self.release(succeeded=error is None))
+            await (self.release() if run is None else self.release(succeeded=error is None))
         except LockdError as failure:
             if error is None:
                 raise
             add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+        if run is not None:
+            warn_of_clean_exit(error, run.name)
 
     async def run_in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a blocking function in a thread, keep the lock until it has returned, and return its result.

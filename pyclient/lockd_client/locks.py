@@ -19,6 +19,7 @@ from lockd_client._core.lock_items import in_mode, lock_items
 from lockd_client._core.lock_state import LockSpec
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.minimum_hold import state_class
+from lockd_client._core.run_state import warn_of_clean_exit
 from lockd_client._core.session_state import SessionState
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
@@ -221,8 +222,9 @@ class Lock(_Lock):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         with defer_signals:
+            run = self._holding.run
             try:
-                if self._holding.run is None:
+                if run is None:
                     self.release()
                 else:
                     self.release(succeeded=error is None)
@@ -230,6 +232,8 @@ class Lock(_Lock):
                 if error is None:
                     raise
                 add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
+        if run is not None:
+            warn_of_clean_exit(error, run.name)
 
     def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""

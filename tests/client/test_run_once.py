@@ -1,6 +1,7 @@
 """Tests `at_least` and `run_once()` against an in-process node."""
 
 import asyncio
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
@@ -119,3 +120,41 @@ def test_run_once_decorator_skips_a_repeated_async_call_from_another_event_loop(
     assert asyncio.run(report())
     with pytest.raises(InvalidArgument, match="use AsyncLockdClient's run_once"):
         lockd_server.client().run_once("report", at_least=5)(report)
+
+
+CLEAN_EXIT = "The run of 'a' ended with sys.exit(0), so it is not recorded as done"
+EXITS = [(0, 1), (None, 1), (3, 0), ("failed", 0)]
+
+
+@pytest.mark.parametrize(("code", "warnings"), EXITS)
+def test_run_that_exits_is_not_recorded_as_done_and_warns_of_a_clean_exit(
+    lockd_client: LockdClient, caplog: pytest.LogCaptureFixture, code: Any, warnings: int
+) -> None:
+    with pytest.raises(SystemExit), lockd_client.run_lock("a", "key"):
+        sys.exit(code)
+    assert caplog.text.count(CLEAN_EXIT) == warnings
+    with pytest.raises(SystemExit):
+        lockd_client.run_once("a", key="key")(lambda: sys.exit(code))()
+    with pytest.raises(SystemExit), lockd_client.lock("a"):  # It has no record, so there is nothing to warn of.
+        sys.exit(code)
+    assert caplog.text.count(CLEAN_EXIT) == 2 * warnings
+    record = lockd_client.run_record("a", "key")
+    assert record is not None
+    assert (record.attempts, record.succeeded) == (2, False)
+
+
+@pytest.mark.parametrize(("code", "warnings"), EXITS)
+async def test_asyncio_run_that_exits_warns_of_a_clean_exit(
+    lockd_server: InProcessLockd, caplog: pytest.LogCaptureFixture, code: Any, warnings: int
+) -> None:
+    async def work() -> None:
+        sys.exit(code)
+
+    async with lockd_server.async_client() as client:
+        with pytest.raises(SystemExit):
+            async with client.run_lock("a", "key"):
+                await work()
+        assert caplog.text.count(CLEAN_EXIT) == warnings
+        with pytest.raises(SystemExit):
+            await client.run_once("a", key="key")(work)()
+        assert caplog.text.count(CLEAN_EXIT) == 2 * warnings

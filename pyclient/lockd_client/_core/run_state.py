@@ -76,12 +76,12 @@ class RecordingLockState(LockState):
             raise LockLost(names)
 
 
-def warn_of_clean_exit(stop: SystemExit, name: str) -> None:
+def warn_of_clean_exit(error: BaseException | None, name: str) -> None:
     """Warns if a run ended with `sys.exit(0)`, which looks like a success but is not recorded as one.
 
     It cannot count as a success, because many programs call it from a signal handler to abandon their work.
     """
-    if stop.code in (None, 0):
+    if isinstance(error, SystemExit) and error.code in (None, 0):
         logging.getLogger("lockd_client").warning(
             "The run of %r ended with sys.exit(0), so it is not recorded as done and will be repeated. If the work is "
             "finished, return instead, and exit after the lock is released.",

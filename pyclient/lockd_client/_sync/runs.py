@@ -22,7 +22,6 @@ from lockd_client._core.options import (
     run_once_ttl,
 )
 from lockd_client._core.run_spec import RunSpec
-from lockd_client._core.run_state import warn_of_clean_exit
 from lockd_client._rpc import runs
 from lockd_client._sync.transport import Transport
 from lockd_client.errors import AlreadyDone, LockTimeout
@@ -121,10 +120,6 @@ class _Runs:
                         with running_under(lock), allowing_retries(lock._holding):
                             result = function(*arguments, **keywords)
                             return checked_result(function, result, is_async=False, is_recorded=at_least is None)
-                except SystemExit as stop:
-                    if has_started and at_least is None:
-                        warn_of_clean_exit(stop, lock.names[0][0])
-                    raise
                 except skipping as reason:
                     if has_started:
                         raise

@@ -18,7 +18,6 @@ from lockd_client import (
     now,
 )
 from lockd_client._core.periodic_hold import PeriodicState
-from lockd_client._core.run_state import warn_of_clean_exit
 from lockd_client._rpc.arguments import seconds, time_limit
 from lockd_client.django.clients import get_client, prefix
 
@@ -97,10 +96,7 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
                     raise
                 _wait_out(lock, until)
             except BaseException as error:
-                is_recorded = bool(lock.key)
                 lock.__exit__(type(error), error, error.__traceback__)
-                if is_recorded and isinstance(error, SystemExit):
-                    warn_of_clean_exit(error, name)
                 raise
             self._release(lock, name, options)
         except LockLost as error:
