@@ -48,6 +48,12 @@ def test_nothing_imports_from_a_test_module():
     assert imports == [], "move the shared code to a support module or a fixture"
 
 
+def test_only_the_client_and_its_test_server_read_the_state_behind_a_lock_object():
+    files = [path for path in python_files("lockd") if not path.is_relative_to(ROOT / "lockd" / "testing")]
+    readers = [path for path in files if re.search(r"\._holding\b", path.read_text())]
+    assert readers == [], "add an accessor to _Lock"
+
+
 def test_no_catch_all_exception_handler_swallows_the_error():
     """A handler for every exception raises, or hands the exception on as a value; to log it is not enough."""
     swallowed = [

@@ -285,8 +285,6 @@ def run_command(
 
 def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quiet: bool) -> int:
     """Reports why the command does not run, and returns the exit code or exits with it."""
-    from lockd_client._core.periodic_hold import PeriodicState
-
     record = attempt.record
     if record and record.succeeded:
         if not quiet:
@@ -298,7 +296,7 @@ def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quie
             f"To try again, raise --attempts or forget the record: {forget_line(record)}",
             exits.ANSWER_IS_NO,
         )
-    missed = lock._holding.missed if isinstance(lock._holding, PeriodicState) else ""
+    missed = lock._missed_period
     if missed:  # Even --quiet prints this, because a hung job must reach cron's mail.
         exits.fail(f"{what} was not run, because {missed}\n{attempt.refusal()}", conflict_code)
     if attempt.deadlock or not quiet:
@@ -377,7 +375,7 @@ def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
 
 def _outcome(supervisor: Supervisor, *, trust_exit_code: bool) -> int:
     """Returns the exit code of work that ended by itself. With a run record, it is 0 only if the work is finished."""
-    code, record = supervisor.code(), supervisor.lock._holding.run
+    code, record = supervisor.code(), supervisor.lock._run_record
     failure, why = (0, "") if code or trust_exit_code else supervisor.unfinished()
     if failure and record:
         supervisor.messages.say(
@@ -428,7 +426,7 @@ def _finish(
             was_held = True
             if minimum.leave_or_wait():
                 return code
-        is_broken = lock._holding.time_to_stop() is not None  # The release then confirms that the work has stopped.
+        is_broken = lock._time_to_stop() is not None  # The release then confirms that the work has stopped.
         if termination is None or (supervisor.has_ended_work if is_broken else not minimum.left()):
             lock.release()
             nesting.holds_nothing = True

@@ -127,7 +127,7 @@ def _check_combination(names: tuple[str, ...], given: list[str]) -> None:
 
 def configure_run(lock: "Lock", timeout: float) -> None:
     """Makes a scheduled run obey an explicit --timeout, and suggest commands that reach the same cluster."""
-    if run := lock._holding.wants.run:
+    if run := lock._spec.run:
         run.outage_limit = timeout if is_given("timeout") else None
         run.forget_command = command_line("runs forget")
 

@@ -118,7 +118,7 @@ class Supervisor:
 
     def _enforce(self) -> float:
         """Signals the command if the lock is about to pass to someone else. Returns how soon to check again."""
-        if self._break_ends is None and self.lock._holding.time_to_stop() is not None:
+        if self._break_ends is None and self.lock._time_to_stop() is not None:
             self._break_ends = clock() + self.break_grace
         pause = self.child.enforce(self._time_left, self.grace if self._break_ends is None else math.inf)
         self._note_termination()
@@ -126,8 +126,8 @@ class Supervisor:
 
     def _time_left(self) -> float:
         """Returns the seconds until the command must be dead."""
-        if (to_stop := self.lock._holding.time_to_stop()) is None:
-            return self.lock.remaining() - min(MARGIN_MAX_S, self.lock._holding.wants.ttl / MARGIN_DIVISOR)
+        if (to_stop := self.lock._time_to_stop()) is None:
+            return self.lock.remaining() - min(MARGIN_MAX_S, self.lock._spec.ttl / MARGIN_DIVISOR)
         return min(to_stop - CONFIRM_S, (self._break_ends or math.inf) - clock())
 
     def _note_termination(self) -> None:

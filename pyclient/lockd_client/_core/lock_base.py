@@ -9,9 +9,12 @@ from lockd_client._core.copies import shallow_copy
 from lockd_client._core.engine import Engine
 from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.lock_items import pair_of
+from lockd_client._core.lock_state import LockSpec
+from lockd_client._core.periodic_hold import PeriodicState
 from lockd_client._core.session_state import SessionState
 from lockd_client._core.wanted import WantedMonitor
 from lockd_client.errors import InvalidArgument
+from lockd_client.runs import RunRecord
 from lockd_client.values import Asked, State
 
 
@@ -163,6 +166,25 @@ class _Lock:
             self._agent = lambda: agent
         if is_patient:
             self._holding.wants.is_patient = True
+
+    @property
+    def _spec(self) -> LockSpec:
+        """What this object asks the cluster for."""
+        return self._holding.wants
+
+    @property
+    def _run_record(self) -> RunRecord | None:
+        """The record of the hold's run as it was granted, if it has one."""
+        return self._holding.run
+
+    @property
+    def _missed_period(self) -> str:
+        """If the last wait of a scheduled job failed and a whole period has passed without a run, this says so."""
+        return self._holding.missed if isinstance(self._holding, PeriodicState) else ""
+
+    def _time_to_stop(self) -> float | None:
+        """Returns the seconds until someone else may get a lock that is being taken away, or None if it is not."""
+        return self._holding.time_to_stop()
 
     def _to_change(self) -> ChangeableLockState:
         """Returns the state of the hold that a conversion or a hand-over applies to."""
