@@ -19,8 +19,8 @@ PACKAGES = "debootstrap e2fsprogs iproute2 openssh-client qemu-system-x86 qemu-u
 INSIDE = "systemd-sysv,udev,linux-image-cloud-amd64,openssh-server,iproute2,python3,procps"
 NETWORK = "10.77.0"
 BRIDGE = "lockd-hosts"
-BOOT_S = 300.0
-COMMAND_S = 600.0
+BOOT_S = 1200.0
+COMMAND_S = 2400.0
 MEMORY_MIB = 1024
 
 
