@@ -6,6 +6,7 @@ and no mail. A third user's job fails, which shows that mail would be noticed.
 """
 
 import argparse
+import re
 import shutil
 import subprocess
 import sys
@@ -61,6 +62,8 @@ def make_chroot(folder: Path) -> Path:
     shutil.copy(newest_package("lockd-client"), root / "client.deb")
     inside(root, "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends cron /client.deb 2>&1")
     inside(root, "install -m 666 /dev/null /tmp/runs")
+    imports = inside(root, "PYTHONVERBOSE=1 lockd run --help 2>&1")
+    assert not re.search(r"code object from /usr/lib/lockd/.*\.py$", imports, re.MULTILINE), "the bytecode is stale"
     return root
 
 
