@@ -143,6 +143,10 @@ trial: $(STAMP)  ## perform operators' tasks in random order while callers take 
 simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --seeds N --nodes 5 --mutant FAULT
 	@$(BIN)/python -m tests.simulation.run --seeds 500 $(ARGS)
 
+.PHONY: schedules
+schedules: $(STAMP)  ## simulate a year of 20 cron jobs on three hosts that reboot, in three time zones, about two minutes
+	@WHOLE_YEAR=1 $(BIN)/python -m pytest -rP --timeout 0 tests/schedules/test_year.py $(ARGS)
+
 .PHONY: mutants
 mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator notices
 	@$(BIN)/python -m tests.simulation.run --hunt --seeds 1000 $(ARGS)
