@@ -1,6 +1,5 @@
 """Defines the lock and session objects of the blocking client."""
 
-import logging
 import math
 import os
 import threading
@@ -28,6 +27,7 @@ from lockd_client._runtime import greenlets
 from lockd_client._runtime.frameworks import database_in_transaction
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync import reentrant_holds
+from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client._sync.hold_watch import follow_hold_in_thread
 from lockd_client._sync.transport import Transport
@@ -39,21 +39,6 @@ _RUN_IN_TRANSACTION = (
     "work that runs once cannot start in a transaction of the database {!r}, because a rollback would leave it "
     "recorded as done: use atomic() inside the work, or transaction.on_commit()"
 )
-
-_WARNED_NAMES_MAX = 20
-_warned_names: set[str] = set()
-
-
-def _warn_of_release_before_commit(name: str, alias: str) -> None:
-    """Warns once for each lock, up to a limit, because one line of code can lock any number of names."""
-    if name not in _warned_names and len(_warned_names) < _WARNED_NAMES_MAX:
-        _warned_names.add(name)
-        logging.getLogger("lockd_client").warning(
-            "the lock %r was released before the transaction of the database %r was committed, so the next holder can "
-            "read old data: use lockd_client.django.atomic_lock(), or begin the transaction inside the lock",
-            name,
-            alias,
-        )
 
 
 class _LostEvent(threading.Event):
@@ -188,8 +173,8 @@ class Lock(_Lock):
             token = self.token  # It is 0 after `detach()`.
             self._release(succeeded=succeeded)
             stays_held = self._holding.wants.at_least or (self._reentrant and reentrant_holds.has_token(token))
-            if token and not stays_held and (alias := database_in_transaction()):
-                _warn_of_release_before_commit(self._first_name(), alias)
+            if token and not stays_held:
+                warn_if_before_commit(self._first_name())
 
     def _release(self, *, succeeded: bool = False) -> None:
         """Releases the lock without looking for a transaction, for a lock that is not meant to protect one."""

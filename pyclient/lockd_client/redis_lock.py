@@ -29,6 +29,7 @@ from lockd_client._rpc import calls
 from lockd_client._rpc.arguments import seconds, time_left
 from lockd_client._rpc.calls import Flow, OnAbandon
 from lockd_client._runtime.signals import defer_signals
+from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client.clock import now
 from lockd_client.errors import (
     ClientClosed,
@@ -359,6 +360,7 @@ class Lock(_BaseLock[LockdClient]):
                 self._forget(token)
                 raise
             self._forget(token)
+            warn_if_before_commit(self._key)
 
     def extend(self, additional_time: float | timedelta, replace_ttl: bool = False) -> bool:
         """Add seconds to the lock's remaining time, and return True.

@@ -1,7 +1,9 @@
 """Tests locks that are lost while they are held, and backends that fail in the meantime."""
 
+import logging
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -145,6 +147,33 @@ def test_expired_zookeeper_session_raises_lock_lost(zookeeper: Peer, tmp_path: P
         expire(get_locking_client(), zookeeper)
     with lock:
         pass
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_logging_handler_that_blocks_or_raises_does_not_stop_zookeepers_connection(
+    zookeeper: Peer, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, raises: bool
+) -> None:
+    """The thread that sends the session's heartbeats also sends and logs every request."""
+    reached, removed = threading.Event(), threading.Event()
+
+    def obstacle(_record: logging.LogRecord) -> bool:
+        reached.set()
+        if raises:
+            raise KeyError
+        return removed.wait()
+
+    monkeypatch.setattr(threading, "excepthook", lambda _: None)
+    with get_lock(tmp_path / "x"), caplog.at_level(logging.DEBUG, "lockd_client.distributed_lock.zookeeper"):
+        client = get_locking_client()
+        caplog.handler.addFilter(obstacle)
+        try:
+            assert client.exists_async("/").get(timeout=TIMEOUT_S)
+            assert reached.wait(TIMEOUT_S)
+            assert client.exists_async("/").get(timeout=TIMEOUT_S)
+        finally:
+            caplog.handler.removeFilter(obstacle)
+            removed.set()
+            client.logger._background.flush()
 
 
 def test_release_waits_for_a_paused_zookeeper(zookeeper: Peer, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import threading
 import types
 import unittest
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ import pytest
 import tooz
 from tooz import coordination
 
+from lockd.testing import InProcessLockd
 from lockd_client import LockdClient, tooz_driver
 from lockd_client.tooz_driver import LockdDriver, LockdLock
 from tests.support.cluster import Cluster, running
@@ -286,6 +287,24 @@ def test_tooz_coordinator_can_be_stopped_while_the_cluster_is_down(tmp_path: Pat
 
 
 # ---- elections
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_election_callback_that_blocks_for_three_ttls_or_raises_costs_no_lock(
+    lockd_server: InProcessLockd, raises: bool
+) -> None:
+    def elected(_event: coordination.LeaderElected) -> None:
+        if raises:
+            raise KeyError
+        lockd_server.advance(90)
+
+    with started(f"lockd://{lockd_server.endpoint}?lock_timeout=30") as coordinator:
+        assert coordinator.get_lock(b"a").acquire()
+        coordinator.watch_elected_as_leader(b"g", elected)
+        with pytest.raises(KeyError) if raises else nullcontext():
+            coordinator.run_watchers()
+        lockd_server.advance(90)
+        assert len(list(coordinator.client.list("tooz/"))) == 2
 
 
 def test_lost_leadership_is_reported_and_regained(coordinator: LockdDriver, client: LockdClient) -> None:

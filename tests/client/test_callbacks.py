@@ -11,12 +11,15 @@ from typing import Any
 
 import pytest
 
-from lockd_client import AsyncLockdClient, Lock, LockdClient, Session, State
+from lockd_client import AsyncLock, AsyncLockdClient, AsyncSession, Lock, LockdClient, Session, State, redis_lock
 from lockd_client._async import transport as async_transport
 from lockd_client._async import watchdog
+from lockd_client._async.semaphores import AsyncSemaphore
 from lockd_client._runtime import callbacks
 from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client._sync import transport
+from lockd_client._sync.semaphores import Semaphore
+from lockd_client.distributed_lock.locks import DistributedLock
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.client_time import LONG_TTL_S, ClientClock
@@ -26,7 +29,10 @@ TTL_S = 9
 
 LOCK_CALLBACKS = ["on_lost", "on_state", "on_wanted", "on_asked"]
 SESSION_CALLBACKS = ["on_lost", "on_state"]
-CALLBACKS = [*(f"lock.{name}" for name in LOCK_CALLBACKS), *(f"session.{name}" for name in SESSION_CALLBACKS)]
+CALLBACKS = [
+    *(f"{kind}.{name}" for kind in ("lock", "semaphore") for name in LOCK_CALLBACKS),
+    *(f"session.{name}" for name in SESSION_CALLBACKS),
+]
 
 
 class AskingNode(FakeNode):
@@ -90,7 +96,11 @@ class Program:
             self._stack.callback(logger.removeHandler, handler)
             self.hold("unreferenced")
             return
-        self.subject = self.hold("subject") if kind == "lock" else self.wait(self.client.open_session(ttl=TTL_S))
+        if kind == "semaphore":
+            self.subject = self.client.semaphore("subject", slots=2, ttl=TTL_S)
+            assert self.wait(self.subject.acquire())
+        else:
+            self.subject = self.hold("subject") if kind == "lock" else self.wait(self.client.open_session(ttl=TTL_S))
         getattr(self.subject, method)(callback)
         if kind == "session":
             self.node.lapse(self.subject.id)
@@ -131,8 +141,12 @@ blocking_only = pytest.mark.parametrize("program", [LockdClient], indirect=True)
 
 
 def test_list_of_tested_callbacks_is_complete() -> None:
-    assert {name for name in dir(Lock) if name.startswith("on_")} == set(LOCK_CALLBACKS)
-    assert {name for name in dir(Session) if name.startswith("on_")} == set(SESSION_CALLBACKS)
+    def callbacks_of(*classes: type) -> set[str]:
+        return {name for each in classes for name in dir(each) if name.startswith("on_")}
+
+    assert callbacks_of(Lock, AsyncLock, Semaphore, AsyncSemaphore) == set(LOCK_CALLBACKS)
+    assert callbacks_of(Session, AsyncSession) == set(SESSION_CALLBACKS)
+    assert callbacks_of(LockdClient, AsyncLockdClient, redis_lock.Lock, redis_lock.AsyncLock, DistributedLock) == set()
 
 
 @pytest.mark.parametrize("what", [*CALLBACKS, "logging"])

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from datetime import timedelta
 from typing import Any
 
@@ -158,3 +159,21 @@ async def test_asyncio_run_that_exits_warns_of_a_clean_exit(
         with pytest.raises(SystemExit):
             await client.run_once("a", key="key")(work)()
         assert caplog.text.count(CLEAN_EXIT) == 2 * warnings
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_name_function_that_blocks_for_three_ttls_or_raises_costs_no_lock(
+    lockd_server: InProcessLockd, lockd_client: LockdClient, raises: bool
+) -> None:
+    def name() -> str:
+        if raises:
+            raise KeyError
+        lockd_server.advance(90)
+        return "a"
+
+    with lockd_client.lock("kept", ttl=30) as kept:
+        for decorate in (lockd_client.synchronized(name), lockd_client.run_once(name, key=name)):
+            with pytest.raises(KeyError) if raises else nullcontext():
+                decorate(kept.check)()
+        lockd_server.advance(90)
+        assert lockd_server.holders("kept")

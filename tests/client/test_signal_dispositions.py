@@ -9,24 +9,16 @@ from lockd_client import LockdClient
 from lockd_client._runtime import dispositions
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
+from tests.client.signal_flags import restarts_system_calls
 from tests.support.interrupting import NUMBER, handling, interrupted_at
 
 pytestmark = pytest.mark.linux
-
-FLAGS = slice(136, 140)
-"""The position of `sa_flags` in the `struct sigaction` of Linux."""
-SA_RESTART = 0x10000000
 
 
 @pytest.fixture
 def node() -> Iterator[FakeNode]:
     with FakeNode() as node:
         yield node
-
-
-def restarts_system_calls(number: int) -> bool:
-    saved = bytes(dispositions.save(number))  # type: ignore[call-overload]  # It is a ctypes array.
-    return bool(int.from_bytes(saved[FLAGS], "little") & SA_RESTART)
 
 
 @pytest.mark.parametrize("restarts", [True, False])

@@ -20,8 +20,18 @@ from django.db import IntegrityError, connection, connections, transaction
 from django.test import override_settings
 
 from lockd.testing import InProcessLockd
-from lockd_client import DeadlockError, InvalidArgument, LockdClient, LockLost, LockTimeout, Unavailable
+from lockd_client import (
+    DeadlockError,
+    InvalidArgument,
+    LockdClient,
+    LockLost,
+    LockTimeout,
+    Unavailable,
+    distributed_lock,
+    redis_lock,
+)
 from lockd_client.celery import UniqueTask
+from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
@@ -196,7 +206,7 @@ def test_a_lost_lock_prevents_the_commit(server: InProcessLockd, where: str) -> 
 
 @pytest.mark.parametrize("kind", ["lock", "reentrant", "semaphore"])
 def test_plain_lock_that_ends_inside_a_transaction_warns_once(kind: str, caplog, monkeypatch) -> None:
-    monkeypatch.setattr("lockd_client.locks._warned_names", set())
+    monkeypatch.setattr("lockd_client._sync.early_release._warned_names", set())
     client = get_client()
     lock = client.semaphore("a", slots=1) if kind == "semaphore" else client.lock("a", reentrant=kind == "reentrant")
     for _ in range(2):
@@ -205,8 +215,39 @@ def test_plain_lock_that_ends_inside_a_transaction_warns_once(kind: str, caplog,
     assert caplog.text.count("'a' was released before the transaction of the database 'archive'") == 1
 
 
+@pytest.mark.parametrize("adapter", ["redis_lock", "distributed_lock"])
+def test_lock_of_an_adapter_that_ends_inside_a_transaction_warns(adapter: str, caplog, monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr("lockd_client._sync.early_release._warned_names", set())
+    name = str(tmp_path / "a")
+    lock = redis_lock.Lock(get_client(), name) if adapter == "redis_lock" else distributed_lock.get_lock(name)
+    distributed_lock.update_config([{"type": "file"}])
+    try:
+        with lock, transaction.atomic():
+            pass
+        assert "was released before" not in caplog.text
+        with transaction.atomic(), lock:
+            pass
+    finally:
+        CHOICE.forget()
+    assert caplog.text.count(f"{name!r} was released before the transaction") == 1
+
+
+def test_unique_task_that_is_queued_and_revoked_in_a_transaction_does_not_warn(caplog, monkeypatch) -> None:
+    monkeypatch.setattr("lockd_client._sync.early_release._warned_names", set())
+    app = Celery(broker="memory://", set_as_current=False, fixups=[])
+    app.conf.task_default_queue = "revoked in a transaction"
+    task = app.task(base=UniqueTask, shared=False, lazy=False)(rows)
+    with transaction.atomic():
+        first = task.delay()
+        app.control.revoke(first.id)
+        second = task.delay()
+        task._marker_for((), {}).free(second.id)
+    assert second.id != first.id
+    assert "was released before" not in caplog.text
+
+
 def test_lock_that_outlasts_its_transaction_does_not_warn(caplog, monkeypatch) -> None:
-    monkeypatch.setattr("lockd_client.locks._warned_names", set())
+    monkeypatch.setattr("lockd_client._sync.early_release._warned_names", set())
     client = get_client()
     with client.lock("a", reentrant=True), transaction.atomic(), client.lock("a", reentrant=True):
         insert()

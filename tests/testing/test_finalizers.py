@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from lockd_client import redis_lock
 from tests.support.eventually import async_eventually, eventually
 
 WARNING = "will expire within 30 s, because its object was garbage-collected"
@@ -38,6 +39,13 @@ async def test_held_asyncio_lock_without_a_reference_logs_a_warning_before_it_ex
         await lockd_server.advance_async(11)
         assert "'import'" in (await async_eventually(lambda: warnings_in(caplog)))[0]
         assert lockd_server.holders("import")
+
+
+def test_held_redis_py_lock_without_a_reference_stays_held(lockd_server, lockd_client):
+    assert redis_lock.Lock(lockd_client, "import").acquire()
+    gc.collect()
+    lockd_server.advance(3 * redis_lock.Lock.renewed_ttl)
+    assert lockd_server.holders("import")
 
 
 def test_lock_whose_session_has_no_reference_logs_a_warning(lockd_server, lockd_client, caplog):

@@ -62,17 +62,17 @@ class Watch:
 
     def report_blocked(self, seconds: float) -> None:
         """Calls `on_blocked` if the engine needs its loop, and cannot afford to wait for it any longer."""
-        with self._try_mutex() as is_locked:
-            time = now()
-            if not is_locked or self.due() > time:
-                return
-            if seconds < min(PATIENCE_MAX_S, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
-                return
-            self.stop()
-            try:
+        try:
+            with self._try_mutex() as is_locked:
+                time = now()
+                if not is_locked or self.due() > time:
+                    return
+                if seconds < min(PATIENCE_MAX_S, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
+                    return
+                self.stop()
                 self._on_blocked()
-            except RuntimeError:  # The process has reached its thread limit. Other clients still need this thread.
-                _log.exception("The event loop is blocked, and renewals could not move to a background thread")
+        except RuntimeError:  # No thread can be started. The engine is unlocked first, because a handler may block.
+            _log.exception("The event loop is blocked, and renewals could not move to a background thread")
 
     @contextmanager
     def _try_mutex(self) -> Iterator[bool]:

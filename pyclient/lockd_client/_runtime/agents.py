@@ -62,11 +62,13 @@ _anyio_job: ContextVar[_Job | None] = ContextVar("lockd_job", default=None)
 
 
 class _ThreadAgent:
-    """The label of one thread, which may work for a pool of `concurrent.futures` (and thus asyncio) or of AnyIO."""
+    """The label of one thread, which may be in a pool of `concurrent.futures`, `multiprocessing` or AnyIO."""
 
     def __init__(self) -> None:
         self._is_in_executor = _work_item() is not None
-        self._is_in_anyio = type(threading.current_thread()).__module__.startswith("anyio.")
+        module = type(threading.current_thread()).__module__
+        self._is_in_anyio, self._is_in_thread_pool = module.startswith("anyio."), module == "multiprocessing.dummy"
+        self._job_numbers: tuple[object, object] | None = None
         self._job: weakref.ref[object] | None = None
         self._label = ""
 
@@ -78,6 +80,9 @@ class _ThreadAgent:
 
     def _has_new_job(self) -> bool:
         """Returns whether the thread has started another job since the last call."""
+        if self._is_in_thread_pool:
+            previous, self._job_numbers = self._job_numbers, _job_numbers()
+            return previous != self._job_numbers
         job = _work_item() if self._is_in_executor else None
         if self._is_in_anyio and (job := _anyio_job.get()) is None:  # Each job runs in a new copy of a context.
             _anyio_job.set(job := _Job())
@@ -94,6 +99,16 @@ def _work_item() -> object:
         if caller.f_code.co_name == "_worker" and caller.f_globals.get("__name__") == "concurrent.futures.thread":
             return frame.f_locals.get("self") if frame.f_globals is caller.f_globals else frame.f_code  # an initializer
         frame = caller
+    return None
+
+
+def _job_numbers() -> tuple[object, object] | None:
+    """Returns the numbers of the running job of a `multiprocessing.pool.ThreadPool`, which has no API for it either."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_code.co_name == "worker" and frame.f_globals.get("__name__") == "multiprocessing.pool":
+            return frame.f_locals.get("job"), frame.f_locals.get("i")
+        frame = frame.f_back
     return None
 
 

@@ -32,6 +32,11 @@ class BackgroundLog:
         with self._changed:
             self._pool.submit(partial(_warn, message), self)
 
+    def handle(self, record: logging.LogRecord) -> None:
+        """Passes a record to the logger that it names, without waiting for any handler."""
+        with self._changed:
+            self._pool.submit(partial(_handle, record), self)
+
     def flush(self) -> None:
         """Waits up to FLUSH_S for the handlers to receive all warnings."""
         if self._process == os.getpid():
@@ -42,6 +47,24 @@ class BackgroundLog:
 
 def _warn(message: str) -> None:
     _logger.warning("%s", message)
+
+
+def _handle(record: logging.LogRecord) -> None:
+    logging.getLogger(record.name).handle(record)
+
+
+class BackgroundLogger(logging.Logger):
+    """Stands in for a logger, for a library that logs in the thread that keeps its locks alive."""
+
+    def __init__(self, logger: logging.Logger) -> None:
+        super().__init__(logger.name)
+        self._target, self._background = logger, BackgroundLog()
+
+    def isEnabledFor(self, level: int) -> bool:
+        return self._target.isEnabledFor(level)
+
+    def handle(self, record: logging.LogRecord) -> None:
+        self._background.handle(record)
 
 
 _ALL: weakref.WeakSet[BackgroundLog] = weakref.WeakSet()

@@ -1,7 +1,8 @@
 """Manages the marker, the lock that shows that a call of a `UniqueTask` is queued or running.
 
 The sender detaches the marker and puts the ticket into the message, and the worker takes it over. Mutual exclusion
-never depends on it, so in case of doubt it is freed: the worst result is a duplicate that runs later.
+never depends on it, so in case of doubt it is freed: the worst result is a duplicate that runs later. It protects
+no data either, so its release inside a sender's transaction needs no warning.
 """
 
 import logging
@@ -49,7 +50,7 @@ class Marker:
     def release(self, held: Lock) -> None:
         if held.owned:
             with self.logging_errors("release"):
-                held.release()
+                held._release()
 
     def free(self, task_id: str) -> None:
         """Frees the marker if it belongs to the given call, whether that was queued or was running."""
@@ -58,7 +59,7 @@ class Marker:
                 if holder.metadata.get(TASK_ID) != task_id:
                     continue
                 if held := self.take_over(holder.token, {}):  # A ticket may belong to another identity.
-                    held.release()
+                    held._release()
                 else:
                     self.client.unlock(holder.token, name=self.name)
 

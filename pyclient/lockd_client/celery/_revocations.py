@@ -99,7 +99,7 @@ def _record(app: Any, task_ids: Any) -> None:
                 require_records(client)
                 record = client.run_lock(name, KEY, keep=KEEP_S)
                 if record.acquire(blocking=False):  # Otherwise another process is recording it.
-                    record.release(succeeded=True)
+                    record._release(succeeded=True)  # The caller may be in a transaction, which needs no warning.
     except LockdError as error:
         level = logging.DEBUG if isinstance(error, Unsupported) else logging.WARNING
         _log.log(level, "Could not record a revocation, so calls may be dropped as duplicates of the task: %s", error)

@@ -24,6 +24,7 @@ from lockd_client import (
     SuccessNotRecorded,
     Unsupported,
 )
+from lockd_client._runtime import dispositions
 from lockd_client.celery._delivery import MESSAGE_ID
 from lockd_client.celery._last_runs import LastRuns
 from lockd_client.celery.clients import TEMPORARY, get_client, prefix
@@ -215,11 +216,13 @@ def _delaying_shutdown() -> Iterator[None]:
     """Delays SIGTERM and Ctrl-C until the block ends, so that a beat that is stopped records what it has sent."""
     numbers = (signal.SIGTERM, signal.SIGINT) if threading.current_thread() is threading.main_thread() else ()
     received: list[int] = []
+    saved = {number: dispositions.save(number) for number in numbers}
     handlers = {number: signal.signal(number, lambda number, _: received.append(number)) for number in numbers}
     try:
         yield
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
+            dispositions.restore(number, saved[number])
         if received:
             signal.raise_signal(received[0])

@@ -18,6 +18,7 @@ from kazoo.exceptions import (  # type: ignore[import-untyped]  # the same
 from kazoo.retry import KazooRetry  # type: ignore[import-untyped]  # the same
 
 from lockd_client._rpc.calls import default_owner
+from lockd_client._runtime.background_log import BackgroundLogger
 from lockd_client.distributed_lock.servers import PROBE_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 
@@ -111,7 +112,7 @@ def _started(arguments: Mapping[str, Any]) -> KazooClient:
     ZooKeeper starts a session before it authenticates the client. A failure after that point is therefore a rejection,
     and the next backend in the list must not be tried.
     """
-    client = KazooClient(**arguments, logger=_LOG)
+    client = KazooClient(**arguments, logger=BackgroundLogger(_LOG))
     states: list[str] = []
     client.add_listener(states.append)
     _LOG.setLevel(logging.CRITICAL)  # the exception reports an unreachable server

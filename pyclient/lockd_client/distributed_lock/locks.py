@@ -11,6 +11,7 @@ from types import TracebackType
 from lockd_client._compat import Self, add_note
 from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import defer_signals
+from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import Hold
@@ -82,6 +83,7 @@ class DistributedLock:
                 raise
             finally:
                 self._unlock_mutex()
+            warn_if_before_commit(self.name)
 
     @property
     def token(self) -> int:

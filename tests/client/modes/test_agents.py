@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 
 import anyio.to_thread
 import pytest
@@ -99,6 +100,19 @@ async def test_pool_job_cannot_reenter_a_lock_that_an_earlier_job_took(client, r
     await run(first.release)
     assert await run(reenter)
     assert caplog.text.count("cannot re-enter a lock that an earlier job acquired") == 1
+
+
+def test_multiprocessing_thread_pool_job_can_reenter_only_its_own_lock(client):
+    def reenter():
+        with second, first:
+            return first.token == second.token
+
+    first, second = (client.lock("a", reentrant=True) for _ in range(2))
+    with ThreadPool(1) as pool:
+        assert pool.map(lambda lock: lock.acquire(False), [first, second], chunksize=1) == [True, False]
+        assert not pool.apply(first.acquire, [False])
+        pool.apply(first.release)
+        assert pool.apply(reenter)
 
 
 @pytest.mark.anyio

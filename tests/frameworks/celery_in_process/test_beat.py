@@ -10,6 +10,7 @@ from celery.schedules import crontab
 
 from lockd_client import LimitReached, Unsupported
 from lockd_client.celery import SingleScheduler, UniqueTask
+from tests.client.signal_flags import restarts_system_calls
 from tests.frameworks.celery_in_process.broker import break_publishing, make_unreachable, refuse_records
 
 MONTH = 30 * 24 * 60  # in minutes
@@ -130,6 +131,15 @@ def test_task_runs_once_if_celery_beat_exits_right_after_publishing_it(beats, br
     broker.deliver_all()
     beats.stop(one)
     assert (beats.sent(61, two), beats.sent(121, two), runs) == ([1 if how == "crash" else 0], [1], [60, 121])
+
+
+@pytest.mark.linux
+def test_celery_beat_does_not_make_sigterm_interrupt_system_calls(beats, request):
+    handler = signal.signal(signal.SIGTERM, lambda *_: None)
+    request.addfinalizer(lambda: signal.signal(signal.SIGTERM, handler))
+    signal.siginterrupt(signal.SIGTERM, False)
+    assert beats.sent(60, beats.start(0)) == [1]
+    assert restarts_system_calls(signal.SIGTERM)
 
 
 @pytest.mark.parametrize("error", [Unsupported, LimitReached])

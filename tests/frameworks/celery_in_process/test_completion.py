@@ -18,11 +18,12 @@ from lockd_client.celery import LockedTask, UniqueTask
 
 HANDLERS = ("on_success", "after_return", "on_failure", "on_retry")
 SIGNALS = ("task_success", "task_postrun")
+AFTER_SUCCESS = ("store_result", "on_success", "task_success", "after_return", "task_postrun", "process_cleanup")
 STEPS = {
-    "task": ("store_result", "on_success", "task_success", "after_return", "task_postrun", "process_cleanup"),
-    "chain": ("send_task", "store_result", "on_success", "task_postrun"),
+    "task": AFTER_SUCCESS,
+    "chain": ("send_task", *AFTER_SUCCESS),
     "link": ("send_task", "store_result"),
-    "chord": ("store_result", "on_chord_part_return", "restore", "incr", "send_task", "after_return"),
+    "chord": ("on_chord_part_return", "restore", "incr", "send_task", *AFTER_SUCCESS),
     "failure": ("store_result", "send_task", "on_failure", "after_return"),
     "retry": ("send_task", "store_result", "on_retry"),
 }
