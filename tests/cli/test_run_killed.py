@@ -10,7 +10,7 @@ import pytest
 from lockd_client import LockdClient
 from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually
-from tests.support.processes import has_ended
+from tests.support.processes import has_ended, kill_all
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")
 
@@ -47,9 +47,7 @@ def test_killing_run_kills_all_descendants_but_daemons_before_the_lock_expires(
         assert lockd_client.is_locked("a")
         assert not has_ended(daemon)
     finally:
-        for each in [daemon, *workers]:
-            if not has_ended(each):
-                each.kill()
+        kill_all([daemon, *workers])
 
 
 @pytest.mark.slow

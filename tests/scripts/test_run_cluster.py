@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
-from tests.support.processes import has_ended
+from tests.support.processes import has_ended, kill_all
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -82,8 +82,7 @@ def script(tmp_path: Path) -> Iterator[Script]:
     script = Script(tmp_path)
     yield script
     if script.process is not None and script.process.poll() is None:
-        for child in script.children():
-            child.kill()
+        kill_all(script.children())
         script.process.kill()
         script.process.wait()
 

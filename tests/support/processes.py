@@ -1,5 +1,8 @@
 """Inspects processes that are not children of the test."""
 
+import contextlib
+from collections.abc import Iterable
+
 import psutil
 
 
@@ -9,3 +12,10 @@ def has_ended(process: psutil.Process) -> bool:
         return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return True
+
+
+def kill_all(processes: Iterable[psutil.Process]) -> None:
+    """Kills those of the processes that still exist."""
+    for process in processes:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.kill()

@@ -16,6 +16,7 @@ from lockd.workflows import subprocesses
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.cli.running import ENDLESS, is_alive
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.processes import kill_all
 
 wait = threading.Event().wait
 SLEEPERS = "sleep 1000 & setsid sleep 1000 & echo $! > {}; "
@@ -168,8 +169,7 @@ def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_report
             killed.extend({"supervisor": supervisor, "watchdog": watchdog}[name] for name in victims)
             for process in killed:
                 process.suspend()
-            for process in killed:
-                process.kill()
+            kill_all(killed)
         wait(seconds)
 
     with pytest.raises(Failed, match="killed from outside"):

@@ -291,10 +291,10 @@ def test_peer_that_does_not_reconnect_in_time_after_a_certificate_reload_is_disc
         async with links(1, members=3, security=security.get, renewal_grace_s=0.3) as nodes:
             link, events = nodes[1]
             raw = await Raw.authenticated(link, 2, tls=security[2].client)
-            link.renew(security_of(authority.ca, pair=authority.node(1)))
-            after = await Raw.authenticated(link, 3, tls=security[3].client)
-            assert await raw.frame() == b""
             with capture_logs() as lines:
+                link.renew(security_of(authority.ca, pair=authority.node(1)))
+                after = await Raw.authenticated(link, 3, tls=security[3].client)
+                assert await raw.frame() == b""
                 await raw.ended()
             assert [line["peer"] for line in lines if line["event"] == "connection closed"] == [2]
             after.write(framed(b"stays"))
