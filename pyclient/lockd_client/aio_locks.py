@@ -201,7 +201,9 @@ class AsyncLock(_Lock):
         the cancellation takes effect when the function has ended. A release by any other task waits for it too.
 
         Args:
-            function: The function, which is called with the remaining arguments. It can call `check()`.
+            function: The function to call. It can call `check()`.
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments.
 
         Raises:
             NotOwned: This object does not hold the lock. The function was not called.

@@ -15,12 +15,16 @@ _BROKER_HEADERS = ("x-death", "x-first-death-", "x-last-death-", "x-delivery-cou
 """RabbitMQ before 4.0.1 discards a message whose headers say that it has been in the same delay queue before."""
 
 
+def are_used(app: Any) -> bool:
+    """Returns whether the application has a quorum queue, so that Celery sends countdowns through its delay queues."""
+    return any((queue.queue_arguments or {}).get("x-queue-type") == "quorum" for queue in app.amqp.queues.values())
+
+
 def prepare(app: Any, options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options of `apply_async()` in a form that reaches the right queue, however often it is delayed."""
-    queues = list(app.amqp.queues.values())
-    if not any((queue.queue_arguments or {}).get("x-queue-type") == "quorum" for queue in queues):
+    if not are_used(app):
         return options
-    options = dict(options)
+    options, queues = dict(options), list(app.amqp.queues.values())
     if headers := options.get("headers"):
         options["headers"] = {key: value for key, value in headers.items() if not key.startswith(_BROKER_HEADERS)}
     if options.get("countdown"):

@@ -12,7 +12,7 @@ from celery import signals, states, uuid
 from celery.exceptions import TimeLimitExceeded, WorkerLostError
 
 from lockd_client import Holder, Lock, LockLost, LockTimeout, PermissionDenied, Slots, Unsupported
-from lockd_client.celery import _revocations, _waiting
+from lockd_client.celery import _quorum_queues, _revocations, _waiting
 from lockd_client.celery._calls import Args, Call, Kwargs, current_call
 from lockd_client.celery._delivery import MESSAGE_ID, STAND_IN, Delivery, record_name
 from lockd_client.celery._markers import Marker
@@ -229,10 +229,13 @@ class UniqueTask(LockedTask):
                 return False
         headers = {MESSAGE_ID: earlier.message_id, TICKET: str(holder.token), TICKET_NAME: holder.name}
         headers[STAND_IN] = str(message.expires + HEAD_START_S)
+        left = max(earlier.eta - time.time(), 0)
+        # The delay queues exist only once a worker has started, and a call without a countdown must not need them.
+        countdown = None if not left and _quorum_queues.are_used(self.app) else left + HEAD_START_S
         changes = {
             "task_id": earlier.task_id,
             "headers": options["headers"] | headers,
-            "countdown": max(earlier.eta - time.time(), 0) + HEAD_START_S,
+            "countdown": countdown,
             "eta": None,
             "expires": None,  # A copy that expired would revoke the original too.
         }

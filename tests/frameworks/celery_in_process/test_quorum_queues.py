@@ -5,7 +5,7 @@ from celery.app import base
 from celery.worker.request import Request
 from kombu import Exchange, Producer, Queue
 
-from lockd_client.celery import LockedTask
+from lockd_client.celery import LockedTask, UniqueTask
 
 
 @pytest.mark.parametrize("how", ["postponed", "retried"])
@@ -33,3 +33,17 @@ def test_delayed_message_keeps_its_routing_key_and_loses_the_brokers_headers(bro
             assert [name for name in published["headers"] if name.startswith("x-")] == []
             message.headers = published["headers"] | {"x-death": [{"count": 1}], "x-first-death-queue": "delayed"}
             message.delivery_info.update(exchange="celery_delayed_delivery", routing_key=one_second + key)
+
+
+def test_duplicate_call_without_a_countdown_needs_no_delay_queue(broker):
+    runs = []
+    job = broker.task(UniqueTask)(lambda self: runs.append(1))
+    broker.app.amqp.queues.add(Queue("prices", queue_arguments={"x-queue-type": "quorum"}))
+    first = job.delay()
+    (original,) = broker.take()
+    assert job.delay().id == first.id
+    (stand_in,) = broker.take()
+    assert stand_in.headers["eta"] is None
+    broker.deliver(stand_in)
+    broker.deliver(original)
+    assert runs == [1]
