@@ -293,7 +293,7 @@ def test_tooz_coordinator_can_be_stopped_while_the_cluster_is_down(tmp_path: Pat
 def test_election_callback_that_blocks_for_three_ttls_or_raises_costs_no_lock(
     lockd_server: InProcessLockd, raises: bool
 ) -> None:
-    def elected(_event: coordination.LeaderElected) -> None:
+    def elected(event: coordination.LeaderElected) -> None:
         if raises:
             raise KeyError
         lockd_server.advance(90)

@@ -8,7 +8,7 @@ import math
 import re
 from typing import Any
 
-from kombu import Exchange, Queue
+from kombu.entity import Exchange, Queue
 
 _DELAY_PREFIX = re.compile(r"^(?:(?:[01]\.){28})+")
 _BROKER_HEADERS = ("x-death", "x-first-death-", "x-last-death-", "x-delivery-count")

@@ -34,7 +34,7 @@ class Experiment:
     """Runs one piece of work, whose last delivery meets a fault and is then repeated."""
 
     def __init__(self, broker, base, monkeypatch):
-        self.broker, self.monkeypatch, self.done = broker, monkeypatch, Counter()
+        self.broker, self.monkeypatch, self.done = broker, monkeypatch, Counter[str]()
         self.fault = None
         handlers = {name: lambda *_, name=name: self.step(name) for name in HANDLERS}
         self.job = broker.task(base, f"job-{uuid.uuid4()}", acks_late=True, **handlers)(

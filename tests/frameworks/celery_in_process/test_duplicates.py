@@ -126,11 +126,12 @@ def test_unique_task_sends_no_stand_in_if_resend_if_unsure_is_off(broker):
 
 
 def test_stand_in_that_arrives_while_its_task_runs_is_dropped_instead_of_postponed(broker):
-    job = broker.task(UniqueTask)(lambda self: broker.deliver_in_thread(stand_in).state)
+    stand_ins = list[object]()
+    job = broker.task(UniqueTask)(lambda self: broker.deliver_in_thread(*stand_ins).state)
     first = job.delay()
     (message,) = broker.take()
     job.delay()
-    (stand_in,) = broker.take()
+    stand_ins += broker.take()
     broker.deliver(message)
     assert (first.result, broker.take()) == ("PENDING", [])
 

@@ -57,7 +57,7 @@ def test_class_based_task_without_a_run_method_is_locked(broker, other):
         name = "report"
 
         def __call__(self):
-            return self.lock.owned
+            return self.lock is not None and self.lock.owned
 
     result = broker.app.register_task(Report()).delay()
     with other.lock("celery/task/report"):

@@ -3,7 +3,8 @@
 import pytest
 from celery.app import base
 from celery.worker.request import Request
-from kombu import Exchange, Producer, Queue
+from kombu.entity import Exchange, Queue
+from kombu.messaging import Producer
 
 from lockd_client.celery import LockedTask, UniqueTask
 
