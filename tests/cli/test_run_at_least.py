@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from lockd.testing import InProcessLockd
-from lockd_client import Holder, LockdClient
+from lockd_client import EventKind, Holder, LockdClient
 from tests.cli.command import Process
 from tests.cli.running import ENDLESS, ended_by
 from tests.client.fake_node import FakeNode
@@ -146,3 +146,14 @@ def test_lockd_run_rejects_a_minimum_hold_time_above_the_cluster_limit(
         "  lockd run --at-least 86400 job -- echo ran\n"
     )
     assert not hold(lockd_client)
+
+
+def test_lock_that_is_left_to_expire_does_not_count_as_a_dead_holder(
+    lockd_server: InProcessLockd, lockd_client: LockdClient
+) -> None:
+    with runs(lockd_server, "--at-least", "50", "job", "--", "true") as process:
+        assert process.end() == (0, "", "")
+    with lockd_server.client() as client, client.lock("function", ttl=10, at_least=50):
+        pass
+    lockd_server.advance(51)
+    assert [lockd_client.history(name).entries[0].end for name in ("job", "function")] == [EventKind.RELEASED] * 2

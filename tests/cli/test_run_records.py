@@ -186,3 +186,26 @@ def test_lockd_run_rejects_invalid_run_once_options_before_connecting(options, c
     result = run(None, "run", "job", *shlex.split(options), "--", "true")
     assert result.exit_code == code
     assert message in result.stderr
+
+
+def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, lockd_server):
+    for name, command in ("fails", "false"), ("works", "true"):
+        lockd("run", name, "--cron", "0 0 1 1 *", "--timezone", "UTC", "--", command)
+    table = lockd("runs", "jobs").stdout
+    assert re.search(r"^fails +0 0 1 1 \* UTC +failed +1 +never +20", table, re.MULTILINE)
+    assert re.search(r"^works +0 0 1 1 \* UTC +succeeded +1 +20", table, re.MULTILINE)
+    jobs = json.loads(lockd("runs", "jobs", "--json").stdout)["jobs"]
+    assert [(job["failed"], job["overdue_at"] - job["due_at"]) for job in jobs] == [(True, 43_200), (False, 43_200)]
+
+
+def test_runs_forget_with_a_prefix_removes_its_records_and_reports_those_that_are_running(lockd, lockd_client):
+    for name in "file/1", "file/2", "other":
+        with lockd_client.run_lock(name, "k"):
+            pass
+    with lockd_client.run_lock("file/3", "k"):
+        partly = lockd("runs", "forget", "--prefix", "file/")
+    assert (partly.exit_code, partly.stderr.splitlines()[0]) == (1, "forgot 2 run records")
+    assert "kept 1 run record of work that is running" in partly.stderr
+    arguments = (["file/"], ["file/"], [""], ["other", "other"])
+    assert [lockd("runs", "forget", "--prefix", *each).exit_code for each in arguments] == [0, 1, 64, 64]
+    assert [record.name for record in lockd_client.runs()] == ["other"]

@@ -136,6 +136,9 @@ def _periodic_jobs_go_on(wire: Wire, tokens: dict[str, int]) -> None:
 
     held = tokens["job_held"]
     assert jobs() == {"runs/backup": (tokens["job_failed"], tokens["job_done"]), "runs/report": (held, 0)}
+    stored = wire.ask("ListPeriodicJobs", prefix="runs/").jobs
+    assert [(job.failed, job.overdue) for job in stored] == [(True, False), (False, False)]
+    assert [job.due_unix_ms - job.last_attempt.began_unix_ms for job in stored] == [rich.DAY_MS, 7 * rich.DAY_MS]
     for name in ("runs/backup", "runs/retired"):
         assert _start_run(wire, name, "2026-03-28/1d", period_ms=rich.DAY_MS).outcome == pb.DONE
     retry = _start_run(wire, "runs/backup", "2026-03-29/1d", period_ms=rich.DAY_MS)

@@ -17,7 +17,7 @@ CALL_S = 60.0
 PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness", "overdue"}
 """The fields that depend on the time of the call, and are therefore left out of comparisons."""
 
-ADDED = {"arrival", "in_use"}
+ADDED = {"arrival", "in_use", "due_unix_ms", "failed"}
 """The response fields that the tested releases did not report, and which are therefore left out too."""
 
 

@@ -34,3 +34,17 @@ async def test_job_metrics_over_the_series_limit_keep_the_most_overdue_jobs_the_
         assert found.by("lockd_periodic_job_overdue_seconds", "name").keys() == {"b"}
         assert restricted.by("lockd_periodic_job_overdue_seconds", "name").keys() == {"db/team/c"}
         assert "lockd_run_records" not in restricted.samples
+
+
+async def test_failed_job_has_metrics_at_once_even_if_others_fill_the_series_limit():
+    async with running_with_http() as (_, http):
+        await http.post("/v1/lock", json={"name": "a", "mode": "ONCE", "key": "k", "periodMs": 3_600_000})
+        weekly = {"name": "b", "mode": "ONCE", "key": "k", "schedule": "@weekly", "dueInMs": 604_800_000}
+        token = (await http.post("/v1/lock", json=weekly | {"dueUnixMs": 7_000})).json()["token"]
+        await http.post("/v1/unlock", json={"token": token})
+        with patch.object(runs, "JOBS_MAX", 1):
+            found = await metrics(http)
+        assert found.value("lockd_periodic_jobs_failed") == 1
+        assert [found.value("lockd_periodic_job_failed", name=name) for name in "ab"] == [0, 1]
+        assert found.value("lockd_periodic_job_next_due_timestamp_seconds", name="b") == 7
+        assert (await http.delete("/v1/runs?prefix=b")).json()["count"] == 1

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from lockd.machine import apply as machine
 from lockd.machine import commands as c
-from lockd.machine import dedup, expiry, queries, quotas, transaction
+from lockd.machine import dedup, expiry, queries, quotas, runs, transaction
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
@@ -137,6 +137,7 @@ PATCHED = [
     (expiry, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (expiry, "RECORDS_PER_ENTRY", LIMITS.records),
     (expiry, "RUNS_PER_ENTRY", LIMITS.runs),
+    (runs, "RUNS_PER_ENTRY", LIMITS.runs),
     (queries, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
     (queries, "NAMES_PER_PAGE", LIMITS.names_per_page),
     (dedup, "MARK_RANGES_MAX", LIMITS.mark_ranges),
@@ -620,10 +621,6 @@ class ComparisonWithSchedules(ComparisonWithRuns):
         super().__init__(pick)
         self.version = pick([RUNS, SCHEDULES, SCHEDULES])
         self.kinds += ["unused"] * 4 + ["finished"] * 2 + ["forget_prefix", "reenter"]
-
-    def begin_epoch(self) -> None:
-        self.version = SCHEDULES
-        super().begin_epoch()
 
     def new_lock(self, call: c.CallId) -> c.Acquire:
         ask = super().new_lock(call)

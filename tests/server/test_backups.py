@@ -13,7 +13,7 @@ from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken
 from lockd.machine.state import State
 from lockd.machine.transaction import holders
-from lockd.machine.versions import MODES, RUNS, STOPS
+from lockd.machine.versions import MODES, RUNS, SCHEDULES, STOPS
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.codec import MODES_MARKER, STATE, STOPS_MARKER, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
@@ -90,6 +90,25 @@ async def test_a_restored_cluster_keeps_run_records_and_periodic_jobs():
     records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert (state.runs, state.jobs) == (original.runs, original.jobs)
+
+
+@pytest.mark.parametrize(
+    ("job", "needed"),
+    [({"period_ms": 1_000}, RUNS), ({"schedule": "@daily", "due_in_ms": 1_000}, SCHEDULES)],
+    ids=["period", "schedule"],
+)
+async def test_a_restored_cluster_keeps_due_times_and_can_undo_an_unused_grant(job: dict[str, Any], needed: int):
+    async with running() as node:
+        await node.unlock(token=(await node.lock("a", mode=pb.ONCE, key="monday", **job)).token)
+        grant = await node.lock("a", mode=pb.ONCE, key="monday", ttl_ms=600_000, **job)
+        await node.call("Renew", token=grant.token, finished=True)
+        backup, original = await taken(node), node.replica.state
+    assert backup.header.machine == needed
+    rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
+    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
+    assert (state.scalars.version, state.jobs, state.holds) == (SCHEDULES, original.jobs, original.holds)
+    assert state.holds[grant.token].undo is not None
 
 
 @pytest.mark.parametrize("stop_ms", [0, 600_000], ids=["broken", "stopping"])

@@ -3,11 +3,13 @@
 import asyncio
 import time
 from typing import Any
+from unittest.mock import patch
 
 from structlog.testing import capture_logs
 
 from lockd.machine.constants import DAY_MS
 from lockd.machine.versions import RUNS
+from lockd.raft.settings import Settings
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
 from tests.server.modes import AUTH, LEAD, OPS, TEAM, TTL_MS
@@ -15,11 +17,20 @@ from tests.support.eventually import async_eventually
 from tests.support.node import Node, running
 
 ONCE: dict[str, Any] = {"name": "a", "mode": pb.ONCE, "key": "k"}
+DAILY: dict[str, Any] = ONCE | {"schedule": "@daily", "due_in_ms": DAY_MS}
 
 
 async def succeed(node: Node, *secret: str, **fields: Any) -> Any:
     grant = await ask(node, "Lock", *secret, **ONCE | fields)
     return (await ask(node, "Unlock", *secret, token=grant.token, succeeded=True)).run
+
+
+async def jobs_when_one_is_overdue(node: Node) -> Any:
+    async def listed() -> Any:
+        jobs = (await node.call("ListPeriodicJobs")).jobs
+        return jobs if any(job.overdue for job in jobs) else None
+
+    return await async_eventually(listed)
 
 
 async def test_run_once_waiters_get_the_done_outcome_after_the_second_attempt_succeeds():
@@ -58,11 +69,30 @@ async def test_overdue_periodic_job_is_listed_until_forget_run_removes_it():
     async with running() as node:
         assert (await succeed(node, name="often", period_ms=1)).keep_ms == DAY_MS
         assert (await succeed(node, name="weekly", period_ms=7 * DAY_MS)).keep_ms == 14 * DAY_MS
-        await async_eventually(lambda: 1000 * time.time() > node.replica.state.jobs["often"].overdue_unix_ms + 1)
-        jobs = (await node.call("ListPeriodicJobs")).jobs
+        jobs = await jobs_when_one_is_overdue(node)
         assert [(job.name, job.overdue) for job in jobs] == [("often", True), ("weekly", False)]
         assert (await node.call("ForgetRun", name="often", job=True)).forgotten
         assert [job.name for job in (await node.call("ListPeriodicJobs")).jobs] == ["weekly"]
+
+
+async def test_job_with_a_schedule_is_listed_with_its_due_time_and_its_failure():
+    async with running() as node:
+        due_ms = int(1000 * time.time()) + DAY_MS
+        grant = await node.call("Lock", **DAILY, due_unix_ms=due_ms, allowance_ms=7)
+        await node.unlock(token=grant.token)
+        (job,) = (await node.call("ListPeriodicJobs")).jobs
+    assert (job.schedule, job.due_unix_ms, job.overdue_unix_ms) == ("@daily", due_ms, due_ms + 7)
+    assert (job.failed, job.overdue, job.last_attempt.keep_ms) == (True, False, 2 * DAY_MS)
+
+
+async def test_job_that_succeeded_while_the_wall_clock_was_ahead_becomes_overdue_in_time():
+    async with running() as node:
+        tomorrow = time.time() + 86_400
+        with patch.object(Settings, "wall", property(lambda _: lambda: tomorrow)):
+            run = await succeed(node, period_ms=1)
+        assert run.ended_unix_ms == int(1000 * tomorrow)
+        (job,) = await jobs_when_one_is_overdue(node)
+        assert max(job.due_unix_ms, job.overdue_unix_ms) <= 1000 * time.time()
 
 
 BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
@@ -79,6 +109,17 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("Lock", {"name": "a", "max_attempts": 1}, "max_attempts is set, but"),
     ("Lock", {"wants": [{"name": "a"}], "key": "k"}, "key is set, but the request has wants"),
     ("Lock", {"wants": [{"name": "a", "mode": pb.ONCE}]}, "wants[0].mode is ONCE"),
+    ("Lock", DAILY | {"mode": pb.EXCLUSIVE, "key": ""}, "schedule is set, but the mode is EXCLUSIVE"),
+    ("Lock", DAILY | {"schedule": "*" * 257}, "schedule has 257 bytes; the limit is 256"),
+    ("Lock", DAILY | {"schedule": "\x1b"}, "schedule has the control character"),
+    ("Lock", DAILY | {"schedule": ""}, "schedule is empty"),
+    ("Lock", DAILY | {"period_ms": DAY_MS}, "schedule cannot be combined with period_ms"),
+    ("Lock", DAILY | {"due_in_ms": 0}, "due_in_ms is 0"),
+    ("Lock", DAILY | {"due_in_ms": 2**64 - 1}, "due_in_ms is 18446744073709551615; the limit is"),
+    ("Lock", DAILY | {"due_unix_ms": 2**64 - 1}, "due_unix_ms is 18446744073709551615; the limit is"),
+    ("Lock", DAILY | {"allowance_ms": 2**64 - 1}, "allowance_ms is 18446744073709551615; the limit is"),
+    ("Lock", DAILY | {"keep_ms": 9}, "keep_ms is 9; it must be at least due_in_ms"),
+    ("Unlock", {"token": 1, "unused": True, "succeeded": True}, "unused cannot be combined with succeeded"),
     ("Unlock", {"token": 1, "force": True, "succeeded": True}, "succeeded cannot be combined with force"),
     ("Convert", {"token": 1, "wants": [{"name": "held"}]}, "token belongs to a hold with a key"),
     ("ListRuns", {"key": "k"}, "name is empty"),
@@ -87,6 +128,9 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("ListPeriodicJobs", {"limit": 1001}, "limit is 1001"),
     ("ForgetRun", {"name": "a"}, "key and job are both missing"),
     ("ForgetRun", {"name": "a", "key": "k", "job": True}, "key and job are both set"),
+    ("ForgetRun", {"prefix": "a", "key": "k"}, "prefix cannot be combined with name, key or job"),
+    ("ForgetRun", {"prefix": "a", "after": "a"}, "after is not valid"),
+    ("ForgetRun", {"name": "a", "key": "k", "after": "1:a"}, "after requires prefix"),
 ]
 
 
@@ -126,6 +170,25 @@ async def test_short_lived_run_once_records_cannot_use_the_capacity_reserved_for
         assert (await succeed(node, keep_ms=TTL_MS, period_ms=1_000)).succeeded
 
 
+async def test_established_job_is_admitted_although_other_keys_fill_the_table():
+    async with running(runs_max=3) as node:
+        await succeed(node, **DAILY | {"key": "monday"})
+        for number in range(2):
+            await succeed(node, name=f"file/{number}")
+        assert (await refused(node, "Lock", **DAILY | {"name": "new job"})).reason == "LIMIT_REACHED"
+        for key in "tuesday", "wednesday":
+            assert (await succeed(node, **DAILY | {"key": key})).succeeded
+        assert "this job alone has 3 run records" in (await refused(node, "Lock", **DAILY)).message
+
+
+async def test_established_job_is_admitted_although_other_keys_fill_the_memory_for_records():
+    async with running(state_bytes_max=2**20) as node:
+        await succeed(node, **DAILY | {"key": "monday"})
+        node.replica.state.run_bytes = 2**19
+        assert (await refused(node, "Lock", **ONCE)).reason == "LIMIT_REACHED"
+        assert (await succeed(node, **DAILY)).succeeded
+
+
 async def test_run_once_records_leave_half_of_the_memory_limit_to_locks():
     async with running(state_bytes_max=2**20) as node:
         await succeed(node)
@@ -161,3 +224,16 @@ async def test_run_once_record_can_be_deleted_only_by_its_creator_or_an_admin_of
             assert (await ask(node, "ForgetRun", TEAM, name="db/team/own", key="k")).forgotten
             assert (await ask(node, "ForgetRun", LEAD, name="db/team/ops", key="k")).forgotten
         assert [each["outcome"] for each in logs if each["event"] == "run forgotten"] == ["refused", "done", "done"]
+
+
+async def test_forgetting_by_prefix_keeps_the_records_of_other_identities_unless_an_admin_asks():
+    async with running(auth=AUTH) as node:
+        for secret, name in (OPS, "db/secret"), (OPS, "db/team/ops"), (TEAM, "db/team/own"):
+            await succeed(node, secret, name=name)
+        for prefix in "db/", "db/team":
+            assert (await refused(node, "ForgetRun", LEAD, prefix=prefix)).reason == "PERMISSION_DENIED"
+        with capture_logs() as logs:
+            answers = [await ask(node, "ForgetRun", secret, prefix="db/team/") for secret in (TEAM, LEAD)]
+        assert [(answer.count, answer.kept, answer.next) for answer in answers] == [(1, 1, ""), (1, 0, "")]
+        assert [each["count"] for each in logs if each["event"] == "runs forgotten"] == [1, 1]
+        assert list(node.replica.state.runs) == [("db/secret", "k")]

@@ -1,15 +1,17 @@
 """Switches off single rules of run records, one at a time."""
 
 import contextlib
+from typing import Any
 from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, locking
+from lockd.machine import attempts, jobs, locking
 from lockd.machine import commands as c
 from lockd.machine.dedup import record_run_outcome
 from lockd.machine.outcomes import EventKind, NotHeld, Outcome, Released
-from lockd.machine.tables import Hold, Waiter
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Run, Waiter
 from lockd.machine.transaction import Transaction
 from tests.simulation.mutants_of_rules import Off, patch_handler
 
@@ -70,10 +72,38 @@ def a_backlog_ignores_success() -> Off:
         yield
 
 
+@contextlib.contextmanager
+def an_unused_grant_counts() -> Off:
+    """A grant that was given back still counts as an attempt."""
+    end_hold = Transaction.end_hold
+
+    def as_used(self: Transaction, hold: Hold, kind: EventKind, **how: Any) -> None:
+        end_hold(self, hold, kind, **how | {"is_unused": False})
+
+    with patch.object(Transaction, "end_hold", as_used):
+        yield
+
+
+@contextlib.contextmanager
+def a_failure_postpones_the_report() -> Off:
+    """Every attempt moves the time at which its job is overdue, not only one that succeeds."""
+    begin = jobs.begin
+
+    def postponing(state: State, run: Run, schedule: c.Schedule | None, since_ms: int) -> None:
+        begin(state, run, schedule, since_ms)
+        job = state.jobs[run.name]
+        state.put_job(replace(job, expected=job.next))
+
+    with patch.object(jobs, "begin", postponing):
+        yield
+
+
 RUNS = {
     "expired-hold-succeeds": (an_expired_hold_records_success, 3),
     "success-in-two-steps": (success_takes_two_steps, 3),
     "waiters-ignore-success": (waiters_ignore_success, 3),
     "backlog-ignores-success": (a_backlog_ignores_success, 3),
+    "unused-grant-counts": (an_unused_grant_counts, 3),
+    "failure-postpones-report": (a_failure_postpones_the_report, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

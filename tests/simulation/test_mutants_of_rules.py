@@ -24,6 +24,8 @@ FIRST_SEEDS = {
     "success-in-two-steps": 2,
     "waiters-ignore-success": 2,
     "backlog-ignores-success": 9,
+    "unused-grant-counts": 1,
+    "failure-postpones-report": 1,
     "stop-ends-early": 1,
     "stopping-hold-renewed": 6,
     "any-release-confirms": 1,

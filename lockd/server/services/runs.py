@@ -83,23 +83,24 @@ def _list_jobs(message: pb.ListPeriodicJobsRequest, call: c.CallId, _context: Re
 
 
 def _jobs_response(outcome: o.Outcome, clock_ms: int, *, wall: Callable[[], float] = time.time) -> Fields:
-    """Builds the response to ListPeriodicJobs.
-
-    The cluster clock never runs fast. So if it puts the moment at which a job is overdue earlier than the stored Unix
-    time does, that time came from a wall clock that was ahead.
-    """
     assert isinstance(outcome, o.JobPage)
     page, unix_ms = paging.jobs(outcome), int(1000 * wall())
+
+    def corrected(stored_unix_ms: int, time_ms: int) -> int:
+        """Corrects a Unix time that has passed on the cluster clock, but came from a wall clock that was ahead."""
+        is_wrong = time_ms < clock_ms and stored_unix_ms > unix_ms
+        return max(0, unix_ms + time_ms - clock_ms) if is_wrong else stored_unix_ms
+
     jobs = [
         {
             "name": job.name,
             "period_ms": job.last.period_ms,
             "last_attempt": translate.run(job.last),
             "last_success": translate.run(job.success),
-            "overdue_unix_ms": min(job.overdue_unix_ms, max(0, unix_ms + overdue_ms - clock_ms)),
+            "overdue_unix_ms": corrected(job.overdue_unix_ms, overdue_ms),
             "overdue": overdue_ms < clock_ms,
             "schedule": job.last.schedule,
-            "due_unix_ms": job.due_unix_ms,
+            "due_unix_ms": corrected(job.due_unix_ms, job.next.clock_ms if job.next else overdue_ms),
             "failed": job.has_failed,
         }
         for job, overdue_ms in zip(page.jobs, page.overdue_ms, strict=True)
