@@ -1,8 +1,9 @@
-"""Tests `lockd run --once`, `lockd run --every` and `lockd runs` against an in-process node."""
+"""Tests `lockd run` with `--once`, `--every` and `--cron`, and `lockd runs`, against an in-process node."""
 
 import json
 import re
 import shlex
+import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -75,16 +76,26 @@ def test_periodic_job_is_listed_until_it_is_retired(lockd):
     assert json.loads(lockd("runs", "jobs", "--json").stdout) == {"jobs": []}
 
 
-def test_periodic_run_exits_1_if_its_period_ends_while_it_waits_for_the_lock(
-    lockd, lockd_server, lockd_client, monkeypatch
+@pytest.mark.parametrize(
+    ("schedule", "key"), [("--every 1h", "2024-01-01T00:00Z/1h"), ("--cron @hourly --timezone UTC", "2024-01-01T00:00")]
+)
+def test_quiet_scheduled_run_names_the_holder_and_exits_1_if_its_period_ends_during_the_wait(
+    lockd, lockd_server, lockd_client, monkeypatch, schedule, key
 ):
-    monkeypatch.setattr(clock, "_unix_offset", 55 - clock.now())
-    with lockd_client.lock("job", owner="ann"), ThreadPoolExecutor(1) as pool:
+    monkeypatch.setattr(clock, "_unix_offset", 1_704_070_680 - clock.now())
+    with lockd_client.lock("job", ttl=600, owner="ann"), ThreadPoolExecutor(1) as pool:
         pool.submit(lockd_server.until_waiting, "job")
-        pool.submit(lockd_server.advance, 6)
-        result = lockd("run", "job", "--every", "1m", "--", "true")
+        pool.submit(lockd_server.advance, 121)
+        result = lockd("run", "job", *schedule.split(), "--quiet", "--", "true")
     assert result.exit_code == 1
-    assert "the period 1970-01-01T00:00Z/1m ended during the wait\njob is held by ann" in result.stderr
+    assert f"the period {key} ended during the wait\njob is held by ann for 2m" in result.stderr
+
+
+def test_scheduled_run_obeys_an_explicit_timeout_if_the_cluster_is_down():
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        endpoint = f"127.0.0.1:{refusing.getsockname()[1]}"
+        assert run(endpoint, "run", "job", "--cron", "@yearly", "--timeout", "0.1", "--", "true").exit_code == 69
 
 
 def test_quiet_scheduled_run_names_a_holder_that_has_blocked_a_whole_period(
@@ -167,6 +178,11 @@ def test_run_once_inside_a_run_on_the_same_lock_reports_a_deadlock_unless_the_jo
         ("--every 0", 65, "--every must be more than 0"),
         ("--every 1d --timezone Mars", 65, "--timezone must be UTC or a name"),
         ("--every 1d --keep 1d", 65, "--keep is 1d; it must be at least two periods of 1d"),
+        ("--cron '0 24 * * *'", 65, "--cron has an invalid hour, '24'"),
+        ("--cron '0 4 30 2 *'", 65, "--cron is '0 4 30 2 *', which never matches"),
+        ("--cron 0 4 1 1 1", 64, "put the expression in quotes"),
+        ("--cron @daily --every 1d", 64, "--every and --cron cannot be combined"),
+        ("--cron @daily --overdue-after 0", 65, "--overdue-after must be more than 0"),
         ("--once --quiet", 64, "--once requires a key, but is followed by the option --quiet"),
         ("--once a --attempts 0", 65, "--attempts must be from 1"),
         ("--once a --when-wanted TERM", 64, "--once and --when-wanted cannot be combined"),

@@ -232,6 +232,53 @@ def test_cron_job_runs_once_for_each_scheduled_time_of_the_test_clock(lockd_serv
 
 
 @pytest.mark.usefixtures("monday")
+async def test_asyncio_cron_job_runs_on_weekdays_of_the_test_clock_without_warnings(lockd_server, caplog):
+    async with lockd_server.async_client() as client:
+
+        @client.run_once("job", cron="0 0 * * mon-fri", timezone="UTC")
+        async def job():
+            return current_run().key[8:10]
+
+        days = []
+        for _ in range(8):
+            days.append(await job())
+            await lockd_server.advance_async(DAY_S)
+    assert days == ["01", "02", "03", "04", "05", None, None, "08"]
+    assert "lockd runs forget" not in caplog.text
+
+
+@pytest.mark.usefixtures("monday")
+@pytest.mark.parametrize(
+    ("schedule", "hours"),
+    [
+        ({"cron": "0 0 * * 1,4"}, 3 * 24 + 12),
+        ({"cron": "0 0,2,8 * * *"}, 2 + 3),
+        ({"cron": "@monthly", "overdue_after": 3600}, 31 * 24 + 1),
+        ({"every": DAY_S, "overdue_after": 3600}, 24 + 1),
+    ],
+)
+def test_job_is_overdue_after_its_next_run_and_its_allowance(lockd_server, lockd_client, schedule, hours):
+    lockd_client.run_once("job", timezone="UTC", **schedule)(lambda: None)()
+    lockd_server.advance(hours * 3600 - 600)
+    assert not lockd_client.periodic_jobs()[0].overdue
+    lockd_server.advance(1200)
+    assert lockd_client.periodic_jobs()[0].overdue
+
+
+@pytest.mark.usefixtures("monday")
+@pytest.mark.parametrize("limit", [{"cron": "*/5 * * * *"}, {"every": 300}, {"cron": "@daily", "wait": 300}])
+def test_scheduled_job_gives_up_on_an_outage_when_its_period_or_its_wait_ends(lockd_server, pool, limit):
+    client = lockd_server.client()
+    lockd_server.partition(client)
+    job = pool.submit(client.run_once("job", timezone="UTC", **limit)(lambda: "ran"))
+    lockd_server.until_asking(client)
+    lockd_server.advance(200)
+    assert not job.done()
+    lockd_server.advance(120)
+    assert isinstance(job.exception(TIMEOUT_S), Unavailable)
+
+
+@pytest.mark.usefixtures("monday")
 def test_scheduled_job_warns_if_its_period_is_ahead_of_the_clusters_clock(lockd_client, monkeypatch, caplog):
     monkeypatch.setattr("lockd_client._core.run_spec.unix_time", lambda: clock.unix_time() + 3 * DAY_S)
     assert lockd_client.run_once("job", every=DAY_S, timezone="UTC")(lambda: "ran")() == "ran"
@@ -288,6 +335,11 @@ def test_documented_run_once_examples_run_once_per_key_or_period(lockd_server, c
         ({"key": "a", "keep": 4000 * DAY_S}, "at most 3650d"),
         ({"every": 420}, "every must divide a day, .* not 7m"),
         ({"every": 2 * DAY_S}, "or be a week"),
+        ({"every": 60, "cron": "@daily"}, "every and cron cannot be combined"),
+        ({"key": "a", "cron": "@daily"}, "key and cron cannot be combined"),
+        ({"cron": "0 4 * * 8"}, "cron has an invalid day of the week"),
+        ({"cron": "@daily", "keep": 3600}, "it must be at least 1d"),
+        ({"key": "a", "overdue_after": 60}, "overdue_after requires every or cron"),
         ({"every": 0.5}, "whole number of seconds"),
         ({"every": 60, "keep": 119}, "at least two periods of 1m"),
         ({"every": DAY_S, "timezone": "Europe"}, "timezone must be UTC or a name"),
