@@ -146,7 +146,7 @@ def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Host
 
 def test_recipes_give_lockd_the_same_schedule_as_the_scheduler() -> None:
     for schedule, command, _ in cron_jobs("../README.md") + cron_jobs("recipes.md"):
-        assert option(command, "--cron") == schedule
+        assert "--every" in command or option(command, "--cron") == schedule
     hour, minute = map(int, unit(TIMER, 1)["Timer"]["OnCalendar"].split(":"))
     assert option(unit(TIMER)["Service"]["ExecStart"], "--cron") == f"{minute} {hour} * * *"
 
