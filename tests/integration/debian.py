@@ -212,12 +212,14 @@ def change_to_client(host: Host, folder: Path) -> None:
 def check_recipes(host: Host) -> None:
     """Starts and stops the manual's services. Each program must get one SIGTERM, and no unit may fail."""
     for unit in blocks("recipes.md", "", "ini"):
-        host.run(f"cat >{unit.splitlines()[0].removeprefix('# ')}", unit.encode())
+        # The long election timeout of this cluster raises its shortest TTL to 20 seconds.
+        host.run(f"cat >{unit.splitlines()[0].removeprefix('# ')}", unit.replace("--ttl 10", "--ttl 30").encode())
     host.run("systemctl daemon-reload && systemctl enable --now report.timer")
     for name in ("report", "scheduler"):
         host.run(f"cat >/usr/local/bin/{name} && chmod +x /usr/local/bin/{name}", COUNTS_SIGTERM.encode())
         host.run(f"systemctl start --no-block {name}")
-        host.run(f"until [ -s /tmp/{name}.log ]; do sleep 1; done")
+        wait = f"timeout {EMULATED_TIMEOUT_S} sh -c 'until [ -s /tmp/{name}.log ]; do sleep 1; done'"
+        host.run(f"{wait} || ! journalctl -u {name}")
         host.run(f"systemctl stop {name}")
         outcome = host.run(f"cat /tmp/{name}.log; systemctl show -P ActiveState {name}").split()
         assert outcome == ["started", "TERM", "inactive"], (outcome, host.run(f"journalctl -u {name}"))
