@@ -64,7 +64,7 @@ def test_scheduled_job_runs_once_in_a_mixed_cluster_and_is_listed_after_the_upgr
             with wire_to(cluster, 1) as new, wire_to(cluster, 3) as old:
                 key = f"under {leader}"
                 token = new.ask("Lock", **daily, key=key).token
-                assert new.ask("Renew", token=token, finished=True).renewed
+                assert new.ask("Renew", token=token, finished=True).lease_remaining_ms > 0
                 assert new.ask("Unlock", token=token, unused=True).released
                 assert (
                     new.ask("Unlock", token=new.ask("Lock", **daily, key=key).token, succeeded=True).run.attempts == 2

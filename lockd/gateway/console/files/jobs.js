@@ -63,10 +63,11 @@ function line({ name, periodMs, schedule, lastAttempt, lastSuccess, overdue, ove
   const late = [h("span", { class: "badge bad" }, "overdue"), note(`since ${briefMoment(overdueUnixMs)}`)];
   const at = lastSuccess?.endedUnixMs;
   const left = dueUnixMs - node.unixMs;
+  const often = schedule ? h("code", {}, said(schedule)) : `every ${duration(periodMs)}`;
   return h(
     "tr",
     { key: name },
-    h("th", { scope: "row" }, lockLink(name), note(schedule ? said(schedule) : `every ${duration(periodMs)}`)),
+    h("th", { scope: "row" }, lockLink(name), note(often)),
     cell("Status", overdue ? late : [runBadge(lastAttempt), failed && lastAttempt.held && note("after a failure")]),
     cell("Next due", [briefMoment(dueUnixMs), note(left > 0 ? `in ${duration(left)}` : `${duration(-left)} ago`)]),
     cell("Last success", lastSuccess ? [briefMoment(at), note(`${duration(node.unixMs - at)} ago`)] : "none recorded"),
