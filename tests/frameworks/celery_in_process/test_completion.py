@@ -18,11 +18,12 @@ from lockd_client.celery import LockedTask, UniqueTask
 
 HANDLERS = ("on_success", "after_return", "on_failure", "on_retry")
 SIGNALS = ("task_success", "task_postrun")
+AFTER_SUCCESS = ("store_result", "on_success", "task_success", "after_return", "task_postrun", "process_cleanup")
 STEPS = {
-    "task": ("store_result", "on_success", "task_success", "after_return", "task_postrun", "process_cleanup"),
-    "chain": ("send_task", "store_result", "on_success", "task_postrun"),
+    "task": AFTER_SUCCESS,
+    "chain": ("send_task", *AFTER_SUCCESS),
     "link": ("send_task", "store_result"),
-    "chord": ("store_result", "on_chord_part_return", "restore", "incr", "send_task", "after_return"),
+    "chord": ("on_chord_part_return", "restore", "incr", "send_task", *AFTER_SUCCESS),
     "failure": ("store_result", "send_task", "on_failure", "after_return"),
     "retry": ("send_task", "store_result", "on_retry"),
 }
@@ -33,7 +34,7 @@ class Experiment:
     """Runs one piece of work, whose last delivery meets a fault and is then repeated."""
 
     def __init__(self, broker, base, monkeypatch):
-        self.broker, self.monkeypatch, self.done = broker, monkeypatch, Counter()
+        self.broker, self.monkeypatch, self.done = broker, monkeypatch, Counter[str]()
         self.fault = None
         handlers = {name: lambda *_, name=name: self.step(name) for name in HANDLERS}
         self.job = broker.task(base, f"job-{uuid.uuid4()}", acks_late=True, **handlers)(
