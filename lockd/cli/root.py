@@ -41,6 +41,7 @@ COMMANDS = {
     "slots": "commands.slots",
     "status": "commands.status",
     "doctor": "commands.doctor",
+    "resolve": "commands.resolve",
     "transfer": "commands.transfer",
     "serve": "commands.serve",
     "backup": "commands.backup",

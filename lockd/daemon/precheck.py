@@ -11,6 +11,7 @@ from lockd.server.services.sizes import SET_SIZE
 _METHODS = METHODS | ACCESS_METHODS | REGISTRY_METHODS | {"SetQuota": SET_QUOTA, "SetSize": SET_SIZE}
 
 ROLES = {name: method.rule.role for name, method in _METHODS.items()} | {
+    "Resolve": Role.ADMIN,
     "Transfer": Role.ADMIN,
     "ChangeMember": Role.ADMIN,
 }

@@ -41,6 +41,7 @@ from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
 from lockd.server.services.reports import ReportService
+from lockd.server.services.resolve import ResolveService
 from lockd.server.services.runs import RunService
 from lockd.server.services.search import SearchService
 from lockd.server.services.sizes import SizeService
@@ -125,6 +126,7 @@ class Services:
                 TransferService(replica, policy),
                 BackupService(replica, policy, self._addresses, __version__),
                 MemberService(self.admission),
+                ResolveService(replica, policy),
             ),
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }

@@ -10,6 +10,7 @@ from lockd.diagnosis.health import (
     StatusResult,
     endpoints_by_cluster,
     expiring,
+    is_in_grace,
     pending_version,
     reported_problems,
     several_clusters,
@@ -18,6 +19,7 @@ from lockd.diagnosis.health import (
 )
 from lockd.escape import escaped
 from lockd.machine.versions import HOLDERS
+from lockd.raft.safeguards.problems import UNDECIDED
 from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
 
 if TYPE_CHECKING:
@@ -66,6 +68,7 @@ def diagnose(
     """Yields all problems that the nodes' statuses reveal. `file` is the path of cluster.yml, if it is known."""
     yield from identity(answers)
     answers = _largest_cluster(answers)
+    yield from undecided(answers, suggest)
     statuses = [answer.status for answer in answers if answer.status is not None]
     yield from nodes(answers, suggest)
     yield from links(statuses)
@@ -94,8 +97,31 @@ def identity(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
         do = "Remove the endpoints that do not belong, or restart those nodes with the right data directory."
         yield Finding("clusters", several, f"The same lock can be granted in each cluster. {do}")
     for problem in reported_problems(answer.status for answer in answers if answer.status):
+        if UNDECIDED in problem.message:
+            continue
         what, _, do = escaped(problem.message).partition(". ")
         yield Finding(escaped(problem.kind), what, do or f"See the log of node {problem.node_id}.")
+
+
+def undecided(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -> Iterator[Finding]:
+    """Reports diverged states between which the nodes cannot decide, with the command that chooses one."""
+    pairs = {
+        (min(answer.status.node_id, problem.node_id), max(answer.status.node_id, problem.node_id))
+        for answer in answers
+        if answer.status
+        for problem in answer.status.problems
+        if UNDECIDED in problem.message
+    }
+    if pairs:
+        between = ", ".join(f"nodes {one} and {other}" for one, other in sorted(pairs))
+        yield Finding(
+            "diverged",
+            f"the state is in dispute between {between}, and {UNDECIDED}",
+            "These nodes give no backups or snapshots, and may disagree about who holds a lock. Do not empty any of "
+            "them yet. Start the nodes that are down, which may settle it. Otherwise compare their locks "
+            "(lockd list --endpoint ADDRESS), and choose the node whose state is right: "
+            f"{suggest('resolve', options='--keep NODE')}",
+        )
 
 
 def nodes(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -> Iterator[Finding]:
@@ -110,13 +136,13 @@ def nodes(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -
         if answer.status is None:
             error = escaped(shorten_grpc_error(answer.error))
             yield Finding("nodes", f"a node does not answer: {error}", _connection_advice(error))
-        elif answer.status.role == "joining" and answer.status.node_id not in waiting:
+        elif answer.status.role == "joining" and answer.status.node_id not in waiting and not is_in_grace(answers):
             yield Finding(
                 "nodes",
                 f"node {answer.status.node_id} has not joined the cluster yet, and grants no locks",
                 "Start all other nodes, because it must hear from each of them. Its log lists the missing ones.",
             )
-    if statuses and not any(status.leader_id for status in statuses):
+    if statuses and not any(status.leader_id for status in statuses) and not is_in_grace(answers):
         do = "Start the nodes that are down. No lock is lost in the meantime."
         if all(answer.status for answer in answers):
             do = "If this persists, the network between the nodes is slow or partitioned. Check their logs."

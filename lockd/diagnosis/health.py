@@ -54,11 +54,19 @@ def waiting_nodes(statuses: Iterable["Status"]) -> set[int]:
     return {member.node_id for status in statuses for member in status.members if member.part == "waits"}
 
 
+def is_in_grace(answers: tuple[StatusResult, ...]) -> bool:
+    """Returns whether the cluster was restored from a backup, and is waiting for its grace period to end."""
+    problems = reported_problems(answer.status for answer in answers if answer.status)
+    return any(problem.kind == "grace_period" for problem in problems)
+
+
 def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
     """Returns a message that explains why no node reports a leader."""
     up, total = _count(answers)
     if not total:
         return "no node answered: check that lockd is running, and that the addresses are right"
+    if is_in_grace(answers):
+        return "there is no leader until the grace period of the restore is over"
     return (
         no_quorum(up, total) or f"there is no leader, but {nodes_up(up, total)}: they should elect one within seconds"
     )

@@ -78,6 +78,7 @@ ROUTES = (
     DIAGNOSIS,
     Route("POST", "/v1/transfer", "ClusterService", "Transfer", errors=(409,), example={"toNode": 2}),
     Route("POST", "/v1/members", "ClusterService", "ChangeMember", example={"nodeId": 4, "change": "LET_IN"}),
+    Route("POST", "/v1/resolve", "ClusterService", "Resolve", example={"keepNode": 1}),
     Route("POST", "/v1/registry", "RegistryService", "Register", example={"kind": "CLIENT", "name": "me"}),
     Route("GET", "/v1/registry", "RegistryService", "ListRegistered", is_large=True),
     Route("DELETE", "/v1/registry", "RegistryService", "Unregister", "id"),

@@ -160,7 +160,7 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness")
+    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -170,6 +170,7 @@ class PeerStatus(_message.Message):
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     FITNESS_FIELD_NUMBER: _ClassVar[int]
+    TESTIMONY_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     heard_life: int
     rolled_back: bool
@@ -179,7 +180,24 @@ class PeerStatus(_message.Message):
     voters: _containers.RepeatedScalarFieldContainer[int]
     health: bytes
     fitness: Fitness
-    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ...) -> None: ...
+    testimony: Testimony
+    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ...) -> None: ...
+
+class Testimony(_message.Message):
+    __slots__ = ("sources", "copied_at", "confirmed_at", "outvoted", "disputed", "wanted_checkpoint")
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
+    COPIED_AT_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_AT_FIELD_NUMBER: _ClassVar[int]
+    OUTVOTED_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_FIELD_NUMBER: _ClassVar[int]
+    WANTED_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    sources: _containers.RepeatedScalarFieldContainer[int]
+    copied_at: int
+    confirmed_at: int
+    outvoted: bool
+    disputed: bool
+    wanted_checkpoint: int
+    def __init__(self, sources: _Optional[_Iterable[int]] = ..., copied_at: _Optional[int] = ..., confirmed_at: _Optional[int] = ..., outvoted: bool = ..., disputed: bool = ..., wanted_checkpoint: _Optional[int] = ...) -> None: ...
 
 class Fitness(_message.Message):
     __slots__ = ("priority", "sync_us", "slow", "can_lead")
@@ -240,18 +258,20 @@ class Gone(_message.Message):
     def __init__(self, disk: _Optional[int] = ...) -> None: ...
 
 class Manifest(_message.Message):
-    __slots__ = ("commit_index", "index", "term", "size", "sha256")
+    __slots__ = ("commit_index", "index", "term", "size", "sha256", "sources")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     index: int
     term: int
     size: int
     sha256: bytes
-    def __init__(self, commit_index: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., size: _Optional[int] = ..., sha256: _Optional[bytes] = ...) -> None: ...
+    sources: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, commit_index: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., size: _Optional[int] = ..., sha256: _Optional[bytes] = ..., sources: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class FetchSnapshot(_message.Message):
     __slots__ = ("sha256", "offset")

@@ -74,10 +74,13 @@ class Compaction:
         self._view_requests.append(request)
         return request
 
-    def start(self, store: Store, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
+    def start(
+        self, store: Store, spawn: Callable[[Coroutine[None, None, None]], None], sources: frozenset[int]
+    ) -> None:
         """Opens the requested views and starts the requested snapshot.
 
         Call this right after a write that included the state, when the store holds exactly the applied state.
+        `sources` goes into the snapshot's manifest.
         """
         self.wants_state = False
         index = self.journal.applied
@@ -87,4 +90,4 @@ class Compaction:
                 request.set_result(StateView(store.view(), index))
         if self._wants_snapshot:
             self._wants_snapshot = False
-            spawn(self.snapshots.create(store.view(), index, self.journal.term_of(index)))
+            spawn(self.snapshots.create(store.view(), index, self.journal.term_of(index), sources))

@@ -45,6 +45,8 @@ class Leader:
         self.pipeline = Pipeline()
         self.transferees = frozenset[int]()
         """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
+        self.successors = frozenset[int]()
+        """The voters that should lead instead, because this node's state is not trusted. Each tick updates it."""
         self.is_operators_transfer = False
         self._drain_until = -math.inf
         self.succession = Planner(members, settings)
@@ -131,7 +133,8 @@ class Leader:
         minimum election timeout it serves again, until any transferee has the whole log.
         """
         members, succession = self._members, self.succession
-        transferees = self.transferees or (members.others if now < members.transfer_until else succession.transferees)
+        unasked = members.others if now < members.transfer_until else self.successors or succession.transferees
+        transferees = self.transferees or unasked
         if not transferees:
             self._transfer_began_at = math.inf
             return False

@@ -59,6 +59,8 @@ class SnapshotManifest:
     term: int = 0
     size: int = 0
     sha256: bytes = b""
+    sources: frozenset[int] = frozenset()
+    """The sender and the sources of its state (safeguards/lineage.py). Earlier releases leave this empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +75,21 @@ class LogReport:
     """Whether the sender's log contains a list of the members."""
     members: frozenset[int] = frozenset()
     """The voters according to the sender. Earlier releases leave this empty."""
+
+
+class Testimony(NamedTuple):
+    """Describes how far a node's state and its digest can be trusted (safeguards/divergence.py)."""
+
+    sources: frozenset[int] = frozenset()
+    """The sources that the state had when it was hashed."""
+    copied_at: int = 0
+    """The index of the last snapshot that the node installed."""
+    confirmed_at: int = 0
+    """The last checkpoint at which an independent witness had the same state."""
+    is_outvoted: bool = False
+    is_disputed: bool = False
+    wanted_checkpoint: int = 0
+    """The lowest index at which the node wants the leader to make a checkpoint, or 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +109,8 @@ class PeerStatus:
     health: bytes = b""
     """The sender's encoded status, from which the receiver diagnoses the cluster. Raft does not read it."""
     fitness: Fitness | None = None
+    testimony: Testimony | None = None
+    """It is None if the sender runs a release before 0.9.0."""
 
 
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
@@ -164,6 +183,7 @@ def encode(envelope: Envelope) -> bytes:
                     voters=sorted(status.voters),
                     health=status.health,
                     fitness=_encode_fitness(status.fitness) if status.fitness else None,
+                    testimony=_encode_testimony(status.testimony) if status.testimony else None,
                 )
             )
     return message.SerializeToString()
@@ -174,8 +194,25 @@ def _encode_fitness(fitness: Fitness) -> pb.Fitness:
     return pb.Fitness(priority=fitness.priority, sync_us=sync_us, slow=fitness.is_slow, can_lead=fitness.can_lead)
 
 
+def _encode_testimony(testimony: Testimony) -> pb.Testimony:
+    return pb.Testimony(
+        sources=sorted(testimony.sources),
+        copied_at=testimony.copied_at,
+        confirmed_at=testimony.confirmed_at,
+        outvoted=testimony.is_outvoted,
+        disputed=testimony.is_disputed,
+        wanted_checkpoint=testimony.wanted_checkpoint,
+    )
+
+
 def _encode_manifest(manifest: SnapshotManifest) -> pb.Manifest:
-    return pb.Manifest(index=manifest.index, term=manifest.term, size=manifest.size, sha256=manifest.sha256)
+    return pb.Manifest(
+        index=manifest.index,
+        term=manifest.term,
+        size=manifest.size,
+        sha256=manifest.sha256,
+        sources=sorted(manifest.sources),
+    )
 
 
 def _encode_raft(message: pb.Envelope, raft: Message) -> None:
@@ -258,6 +295,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 frozenset(body.voters),
                 body.health,
                 _decode_fitness(body.fitness) if body.HasField("fitness") else None,
+                _decode_testimony(body.testimony) if body.HasField("testimony") else None,
             )
         case "pre_vote":
             return {
@@ -281,6 +319,11 @@ def _decode_fitness(body: pb.Fitness) -> Fitness:
     return Fitness(body.priority, body.sync_us / 1e6, body.slow, body.can_lead)
 
 
+def _decode_testimony(body: pb.Testimony) -> Testimony:
+    sources = frozenset(body.sources)
+    return Testimony(sources, body.copied_at, body.confirmed_at, body.outvoted, body.disputed, body.wanted_checkpoint)
+
+
 def _decode_manifest(term: int, body: pb.Manifest) -> SnapshotManifest:
     if not body.index:
         return SnapshotManifest()
@@ -290,7 +333,7 @@ def _decode_manifest(term: int, body: pb.Manifest) -> SnapshotManifest:
             f"a snapshot of {body.size} bytes, term {body.term} and {len(body.sha256)} bytes of checksum is offered in "
             f"term {term}"
         )
-    return SnapshotManifest(body.index, body.term, body.size, body.sha256)
+    return SnapshotManifest(body.index, body.term, body.size, body.sha256, frozenset(body.sources))
 
 
 def _decode_restored(term: int, body: pb.Manifest) -> SnapshotManifest:

@@ -7,8 +7,8 @@ matches.
 
 import hashlib
 import struct
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from dataclasses import dataclass, replace
 from functools import partial
 
 import structlog
@@ -33,12 +33,16 @@ class LoadedSnapshot:
     manifest: SnapshotManifest
     state: State
     records: dict[bytes, bytes]
+    peer: int
+    """The node that sent it."""
 
 
 class Snapshots:
     """Manages this node's snapshot files: the newest one that it created, and the one that it is fetching."""
 
     def __init__(self, files: SnapshotFiles, offload: Offload) -> None:
+        self.may_serve: Callable[[], bool] = lambda: True
+        """Returns whether this node's state may be given to a peer. The replica sets it."""
         self._files, self._offload = files, offload
         self.newest: SnapshotManifest | None = None
         self.is_creating = False
@@ -53,15 +57,18 @@ class Snapshots:
 
     # -- creating
 
-    def create(self, view: View, index: int, term: int) -> Coroutine[None, None, None]:
+    def create(
+        self, view: View, index: int, term: int, sources: frozenset[int] = frozenset()
+    ) -> Coroutine[None, None, None]:
         """Returns a coroutine that writes the state after entry `index` to a snapshot, and then closes the view."""
         assert not self.is_creating
         self.is_creating = True  # set here because the task starts later
-        return self._create(view, index, term)
+        return self._create(view, index, term, sources)
 
-    async def _create(self, view: View, index: int, term: int) -> None:
+    async def _create(self, view: View, index: int, term: int, sources: frozenset[int]) -> None:
         try:
-            self.newest = manifest = await self._offload(lambda: self._write(view, index, term))
+            manifest = await self._offload(lambda: self._write(view, index, term))
+            self.newest = replace(manifest, sources=sources)
             await self._offload(lambda: self._remove_created(but=_created_name(index, term)))
             log.info("snapshot created", index=index, term=term, bytes=manifest.size)
         finally:
@@ -95,7 +102,7 @@ class Snapshots:
         before its file is removed.
         """
         name = _created_name(manifest.index, manifest.term)
-        while offset < manifest.size and self.newest == manifest:
+        while offset < manifest.size and self.newest == manifest and self.may_serve():
             chunk = await self._offload(partial(self._files.read, name, offset, CHUNK_BYTES))
             offset += len(chunk)
             yield chunk
@@ -122,7 +129,7 @@ class Snapshots:
             if abandoned and abandoned.sha256 != manifest.sha256:
                 await self._remove_fetched(abandoned)
             await self._receive(link, peer, manifest, name)
-            snapshot: LoadedSnapshot = await self._offload(lambda: self._read(manifest, name))
+            snapshot: LoadedSnapshot = await self._offload(lambda: self._read(manifest, name, peer))
             return snapshot
         except LinkError as error:
             self._partial = manifest
@@ -156,7 +163,7 @@ class Snapshots:
         if offset < manifest.size:
             raise LinkError(f"received only {offset} of {manifest.size} bytes")
 
-    def _read(self, manifest: SnapshotManifest, name: str) -> LoadedSnapshot:
+    def _read(self, manifest: SnapshotManifest, name: str, peer: int) -> LoadedSnapshot:
         """Decodes a fetched file and removes it. Raises CodecError if it does not match its manifest."""
         data = self._files.read(name, 0, manifest.size + 1)
         self._files.remove(name)
@@ -167,7 +174,7 @@ class Snapshots:
             state = State.restored(decode_records(iter(records.items())))
         except ValueError as error:
             raise CodecError(f"the snapshot is inconsistent: {error}") from error
-        return LoadedSnapshot(manifest, state, records)
+        return LoadedSnapshot(manifest, state, records, peer)
 
 
 def load_state(store: Store) -> State:

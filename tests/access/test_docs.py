@@ -50,6 +50,7 @@ CALLS: dict[str, dict[str, Any]] = {
     "Watch": {"prefix": "a/"},
     "Status": {},
     "Diagnose": {},
+    "Resolve": {"keep_node": 1},
     "Transfer": {"to_node": 1},
     "Backup": {},
     "ChangeMember": {"node_id": 9, "change": pb.REMOVE},

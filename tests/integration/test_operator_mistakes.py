@@ -1,6 +1,5 @@
 """Starts real nodes on the wrong data directory or with the wrong cluster.yml."""
 
-import asyncio
 import json
 import shutil
 from collections.abc import Iterator
@@ -8,12 +7,9 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from lockd.machine import commands as c
-from lockd.machine.tables import Change, RegistryEntry
-from lockd.persistence.open_store import open_store
-from lockd.raft import codec
 from tests.compatibility.data import wire_to
 from tests.integration.checks import held_through
+from tests.integration.damage import add_stray_record
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 
@@ -34,13 +30,7 @@ def problems(cluster: Cluster, id: int) -> list[tuple[str, int]]:
 @pytest.mark.slow
 def test_diverged_node_is_reported_by_all_nodes(cluster: Cluster):
     assert cluster.stop(3) == [0]
-    store = open_store(cluster.nodes[3].data / "store", node_id=3)
-    asyncio.run(
-        store.write(
-            dict([codec.encode_change(Change("registry", 7, RegistryEntry(7, c.RegistryKind.CLIENT, "stray")))])
-        )
-    )
-    store.close()
+    add_stray_record(cluster, 3)
     cluster.start(3)
     eventually(lambda: cluster.nodes[3].log_events("The state of node 3 has diverged from that of the majority"))
     eventually(lambda: all(problems(cluster, id) == [("diverged", 3)] for id in cluster.nodes))

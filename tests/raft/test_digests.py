@@ -15,7 +15,7 @@ def compared(cluster: Cluster, after: int = 0) -> int:
     """Runs until all nodes have exchanged their digests of one checkpoint after this index."""
 
     def indices() -> set[int]:
-        return {member.replica.digests.latest.log_index for member in cluster.alive}
+        return {member.replica.divergence.latest.log_index for member in cluster.alive}
 
     cluster.until(lambda: len(indices()) == 1 and min(indices()) > after, within=90.0)
     cluster.run(1.1)
@@ -34,7 +34,7 @@ def test_replicas_have_equal_state_digests_even_if_they_saved_state_at_different
     cluster.do(range(30, 35))
     compared(cluster)
     assert len({member.replica.journal.state_index for member in cluster.alive}) > 1
-    assert len({member.replica.digests.latest for member in cluster.alive}) == 1
+    assert len({member.replica.divergence.latest for member in cluster.alive}) == 1
     assert not any(map(problems, cluster.alive))
 
 

@@ -232,7 +232,7 @@ def test_snapshot_that_became_outdated_during_its_fetch_is_not_installed():
     follower = cluster.followers[0]
     before, first = list(follower.replica.state.all_records()), follower.replica.journal.first
     applied = follower.replica.journal.applied
-    follower.replica.catch_up.fetched = LoadedSnapshot(SnapshotManifest(applied - 1, 1, 0, b"?"), State(), {})
+    follower.replica.catch_up.fetched = LoadedSnapshot(SnapshotManifest(applied - 1, 1, 0, b"?"), State(), {}, 1)
     cluster.run(0.1)
     assert follower.replica.journal.applied == applied
     assert follower.replica.journal.first == first

@@ -212,7 +212,7 @@ class Mistakes:
         self._world.later(3.0, self._check_leader, leader, leader.replica.journal.term)
 
     def _check_leader(self, leader: SimNode, term: int) -> None:
-        has_handed_over = leader.replica.digests.is_outvoted  # as a leader does that has diverged
+        has_handed_over = leader.replica.divergence.is_outvoted  # as a leader does that has diverged
         if leader.replica.journal.term != term and not has_handed_over:
             raise Violation(f"a node that does not hear the leader has deposed it: term {term} is over")
         self._close()
@@ -231,13 +231,13 @@ class Mistakes:
         """Empties the directory of a node that says it has diverged."""
         if not self._is_open and all(node.has_joined for node in self._nodes):
             for node in self._nodes:
-                if node.replica.digests.is_outvoted:
+                if node.replica.divergence.is_outvoted:
                     self._counts["diverged"] += 1
                     self._sim._replace_disk(node)
                     break
         elif not self._is_open:
             for node in self._nodes:
-                if node.process.alive and node.replica.digests.is_outvoted and not node.replica.journal.joined:
+                if node.process.alive and node.replica.divergence.is_outvoted and not node.replica.journal.joined:
                     # It copied a diverged leader's state. It has no vote yet, so the cluster loses nothing.
                     self._counts["diverged while joining"] += 1
                     node.kill()

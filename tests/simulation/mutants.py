@@ -136,7 +136,7 @@ def a_snapshot_is_labelled_ahead() -> Off:
 
     async def too_soon(self: Replica) -> None:
         if self.compaction.wants_state:
-            self.compaction.start(self._store, self._tasks.start)
+            self.compaction.start(self._store, self._tasks.start, frozenset({self.me}))
         await write(self)
 
     with patch.object(Replica, "_write", too_soon):

@@ -7,7 +7,7 @@ from unittest.mock import patch
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.journal import Journal
 from lockd.raft.peer_messages import Origin
-from lockd.raft.safeguards.digests import Digests
+from lockd.raft.safeguards.divergence import Divergence
 from lockd.raft.safeguards.identity import Claim, Identity
 from lockd.raft.safeguards.peer_monitor import PeerMonitor
 from lockd.raft.safeguards.rollback import RollbackDetector
@@ -102,7 +102,7 @@ def there_is_no_pre_vote() -> Off:
 @contextlib.contextmanager
 def digests_are_not_compared() -> Off:
     """State digests are not compared, so a diverged node goes unnoticed."""
-    with patch.object(Digests, "_compare", lambda _: None):
+    with patch.object(Divergence, "_compare", lambda _: None):
         yield
 
 

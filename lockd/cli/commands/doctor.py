@@ -12,7 +12,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis.queries import query_nodes
+from lockd.cli.diagnosis.queries import query_cluster
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -41,6 +41,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     """Check a cluster for problems, and suggest a fix for each. This command changes nothing.
 
     It shows the cluster ID, and reports nodes from another cluster, duplicate node IDs and replicas that have diverged.
+    If the nodes cannot decide which state is right, it shows how to compare them and how to choose one.
 
     It also checks that the nodes can reach each other, use the same cluster.yml and version, have enough disk space and
     fast disks, agree on the time and have certificates that do not expire soon. It reports limits that have refused
@@ -56,18 +57,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
       lockd doctor --cluster /etc/lockd/cluster.yml
     """
     with connected(cluster, timeout) as client:
-        answers = query_nodes(client, client.endpoints)
-        reported = {answer.status.node_id for answer in answers if answer.status}
-        others = {
-            peer.address: None
-            for answer in answers
-            if answer.status
-            for peer in answer.status.peers
-            if peer.node_id not in reported and peer.address not in client.endpoints
-        }
-        answers += query_nodes(client, tuple(others))
-        if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
-            raise refusal
+        answers = query_cluster(client)
     found = [
         *findings.diagnose(answers, cluster.cluster, command_line),
         *(_check_file(cluster.cluster, answers) if cluster.cluster else ()),

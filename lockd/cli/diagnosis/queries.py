@@ -18,6 +18,23 @@ def query_nodes(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[Stat
         return tuple(pool.map(lambda endpoint: _query_node(client, endpoint), endpoints))
 
 
+def query_cluster(client: "LockdClient") -> tuple[StatusResult, ...]:
+    """Queries the client's endpoints, and then their other peers. Raises LockdError if a node rejects the caller."""
+    answers = query_nodes(client, client.endpoints)
+    reported = {answer.status.node_id for answer in answers if answer.status}
+    others = {
+        peer.address: None
+        for answer in answers
+        if answer.status
+        for peer in answer.status.peers
+        if peer.node_id not in reported and peer.address not in client.endpoints
+    }
+    answers += query_nodes(client, tuple(others))
+    if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
+        raise refusal
+    return answers
+
+
 def _query_node(client: "LockdClient", endpoint: str) -> StatusResult:
     from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
 

@@ -8,6 +8,7 @@ from lockd.raft.membership.members import Members
 from lockd.raft.membership.restore_bootstrap import RestoreBootstrap, Send
 from lockd.raft.peer_messages import Content, LogQuery, LogReport, SnapshotManifest
 from lockd.raft.ports import Link
+from lockd.raft.safeguards.divergence import Divergence
 from lockd.raft.safeguards.peer_monitor import PeerMonitor
 from lockd.raft.snapshot import LoadedSnapshot
 from lockd.raft.tasks import Tasks
@@ -22,13 +23,14 @@ class CatchUp:
         joiner: Joiner,
         compaction: Compaction,
         monitor: PeerMonitor,
+        divergence: Divergence,
         link: Link,
         send: Send,
         tasks: Tasks,
         now: float,
     ) -> None:
         self._members, self._engine, self._journal = members, members.engine, members.journal
-        self._joiner, self._snapshots = joiner, compaction.snapshots
+        self._joiner, self._snapshots, self._divergence = joiner, compaction.snapshots, divergence
         self._link, self._send, self._tasks = link, send, tasks
         self.restore_bootstrap = RestoreBootstrap(members, joiner.reports, compaction, monitor, now)
         self.fetched: LoadedSnapshot | None = None
@@ -65,7 +67,8 @@ class CatchUp:
             return
         commit = self._journal.commit
         self._engine.acknowledge(peer, commit + 1, success=True)
-        if manifest.index > commit and not self._snapshots.is_fetching and self.fetched is None:
+        is_wanted = manifest.index > commit and not self._snapshots.is_fetching and self.fetched is None
+        if is_wanted and self._divergence.accepts_copy_from(peer, manifest.sources):
             self._fetch(peer, manifest)
 
     def _fetch(self, peer: int, manifest: SnapshotManifest) -> None:

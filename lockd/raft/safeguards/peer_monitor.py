@@ -1,7 +1,7 @@
 """Screens every message from a peer for operators' mistakes, and keeps the list of what is wrong.
 
 The checks themselves are in identity.py (a node of another cluster), rollback.py (a store that went back in time) and
-digests.py (diverged state). This module sends the status messages that they need, and acts on what they find.
+divergence.py (diverged state). This module sends the status messages that they need, and acts on what they find.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from lockd.machine.versions import IDENTITY
 from lockd.raft.errors import RolledBack
 from lockd.raft.membership.members import Members
 from lockd.raft.peer_messages import Envelope, Origin, PeerStatus
-from lockd.raft.safeguards.digests import Digest, Digests
+from lockd.raft.safeguards.divergence import Digest, Divergence
 from lockd.raft.safeguards.identity import Identity
 from lockd.raft.safeguards.problems import Problem, ProblemKind
 from lockd.raft.safeguards.rollback import RollbackDetector
@@ -37,14 +37,14 @@ class PeerMonitor:
         self,
         members: Members,
         version_gate: VersionGate,
-        digests: Digests,
+        divergence: Divergence,
         incarnation: int,
         timing: Timing,
     ) -> None:
         """Creates the monitor. `incarnation` is a random number that identifies this process."""
         self._members, self._journal, self._timing = members, members.journal, timing
         self._incarnation = incarnation if version_gate.supported >= IDENTITY else 0
-        self.identity, self.digests, self._rollbacks = Identity(members), digests, RollbackDetector()
+        self.identity, self._divergence, self._rollbacks = Identity(members), divergence, RollbackDetector()
         self.statuses: dict[int, PeerStatus] = {}
         """The last status from each peer that has received a message from this process."""
         self.ignored = set[int]()
@@ -60,6 +60,7 @@ class PeerMonitor:
         self._receivers: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
         self._status_at: dict[int, float] = {}
+        self._hurried = 0, 0
         self._duplicates: dict[int, tuple[float, str]] = {}
         self._logged_at: dict[Problem, float] = {}
 
@@ -87,7 +88,7 @@ class PeerMonitor:
         if self.ignored or self.identity.foreign or rollbacks.rolled_back:
             self._update_ignored()
         if type(content) is PeerStatus:
-            self._note_status(peer, content)
+            self._note_status(peer, envelope.storage_id or peer, content)
             return None
         return None if peer in self.ignored else admitted
 
@@ -99,7 +100,7 @@ class PeerMonitor:
         self.ignored.clear()  # the outbox shares this set
         self.ignored |= ignored
 
-    def _note_status(self, peer: int, status: PeerStatus) -> None:
+    def _note_status(self, peer: int, storage_id: int, status: PeerStatus) -> None:
         if status.seen_incarnation == self._incarnation:
             self.statuses[peer] = status
             if status.is_rolled_back and not (peer in self.identity.foreign and self.identity.own.since):
@@ -109,7 +110,7 @@ class PeerMonitor:
                 )
         if peer not in self.ignored:
             self.note_health(peer, status.health)
-            self.digests.note(peer, Digest(status.digest_index, status.digest))
+            self._divergence.note(peer, storage_id, status)
             self._members.note_voters({node: each.voters for node, each in self.statuses.items()})
 
     def link_up(self, peer: int) -> None:
@@ -126,6 +127,7 @@ class PeerMonitor:
         if not self._incarnation:
             return due
         self.identity.step()
+        self._hurry(connected)
         has_id = bool(self._members.scalars.cluster_id)
         for peer in sorted(connected):
             # An earlier release would log each status message as an error.
@@ -134,14 +136,22 @@ class PeerMonitor:
                 self._status_at[peer] = now
                 due.append((peer, self._status_for(peer)))
         self._members.engine.abstains = self._is_unchecked(now)
-        self.is_quarantined = self.digests.is_outvoted or bool(self.identity.foreign and self.identity.outnumbered_by)
-        if self.digests.is_outvoted:
-            self._members.transfer_until = now + STATUS_EVERY_S
+        is_outnumbered = bool(self.identity.foreign and self.identity.outnumbered_by)
+        self.is_quarantined = self._divergence.is_outvoted or is_outnumbered
         self._report(now)
         return due
 
+    def _hurry(self, connected: set[int]) -> None:
+        """Makes the status messages due at once if this node wants a checkpoint, or has a digest that a peer wants."""
+        divergence = self._divergence
+        news = divergence.wanted_checkpoint, divergence.latest.log_index
+        (wanted, sent), self._hurried = self._hurried, news
+        is_awaited = any(sent < divergence.wanted_by(peer) <= divergence.latest.log_index for peer in connected)
+        if is_awaited or wanted != divergence.wanted_checkpoint:
+            self._status_at.clear()
+
     def _status_for(self, peer: int) -> PeerStatus:
-        journal, digest = self._journal, Digest() if peer in self.ignored else self.digests.latest
+        journal, digest = self._journal, Digest() if peer in self.ignored else self._divergence.digest_for(peer)
         return PeerStatus(
             commit=journal.commit,
             seen_incarnation=self._rollbacks.incarnation_of(peer),
@@ -151,6 +161,7 @@ class PeerMonitor:
             digest=digest.value,
             voters=frozenset(self._members.config.voters if journal.joined else ()),
             health=b"" if peer in self.ignored else self.own_health(),
+            testimony=self._divergence.testimony(),
         )
 
     def _is_unchecked(self, now: float) -> bool:
@@ -167,7 +178,7 @@ class PeerMonitor:
         return bool(members.configured_nodes - {members.me} - self.statuses.keys())
 
     def _report(self, now: float) -> None:
-        problems = [*self.identity.problems(), *self.digests.problems()]
+        problems = [*self.identity.problems(), *self._divergence.problems(now)]
         for peer in sorted(self._rollbacks.rolled_back):
             message = f"The data directory of node {peer} has gone back in time. It is ignored until it rejoins empty."
             problems.append(Problem(ProblemKind.ROLLED_BACK, peer, message))

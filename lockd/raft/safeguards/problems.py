@@ -4,6 +4,9 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
+UNDECIDED = "the nodes cannot decide which state is right"
+"""These words mark the message of a divergence that an operator has to resolve."""
+
 
 class ProblemKind(StrEnum):
     """The kinds of problems, as Status and the metrics name them."""

@@ -14,6 +14,7 @@ from lockd.access.limits.slots import FairSlots
 from lockd.backup.format import BackupHeader, encode_backup, header_fields
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
+from lockd.raft.safeguards.state_check import StateCheck
 from lockd.server.rpc import Send
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -22,6 +23,12 @@ BACKUPS_MAX = 2
 
 CATCH_UP_S = 3.0
 """Before a backup, the node waits this long to catch up with the leader."""
+
+CHECK_FIRST_S = 3.0
+"""The node waits this long for its state to be compared before it sends anything, so that a caller can try another."""
+
+CHECK_LAST_S, CHECK_RECORDS_PER_S = 20, 10_000
+"""It then holds back the backup's last line for up to this long, plus one second per this many records."""
 
 T = TypeVar("T")
 
@@ -46,9 +53,14 @@ class BackupService:
 
     async def _send_all(self, send: Send) -> None:
         replica = self._replica
+        self._require_trust()
         is_complete = await self._catch_up()
         snapshot, now = await replica.state_view(), time()
         try:
+            check = StateCheck(replica, snapshot.index) if is_complete else None
+            if check:
+                await check.wait(CHECK_FIRST_S)
+            self._require_trust()
             head = BackupHeader(
                 lockd=self._version,
                 taken=f"{datetime.fromtimestamp(now, UTC):%Y-%m-%d %H:%M:%S} UTC",
@@ -60,11 +72,35 @@ class BackupService:
                 **await self._in_worker(partial(header_fields, snapshot.view)),
             )
             parts = encode_backup(head, snapshot.view)
-            while part := await self._in_worker(partial(next, parts, None)):
-                data, records = part
-                await send(pb.BackupResponse(data=data, records=records, records_all=head.records).SerializeToString())
+            part = await self._in_worker(partial(next, parts))
+            while following := await self._in_worker(partial(next, parts, None)):
+                await send(_response(*part, head))
+                part = following
+            if check:
+                await self._finish_check(check, head, send)
+            self._require_trust()
+            await send(_response(*part, head))
         finally:
             snapshot.view.close()
+
+    async def _finish_check(self, check: StateCheck, head: BackupHeader, send: Send) -> None:
+        """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused if no peer answers."""
+        for _ in range(CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S):
+            await check.wait(1.0)
+            if check.is_finished:
+                return
+            await send(_response(b"", head.records, head))
+        if not check.is_compared:
+            message = f"node {head.node} could not compare its state with that of another node; run `lockd doctor`"
+            raise Refused(Reason.NO_LEADER, message)
+
+    def _require_trust(self) -> None:
+        """Raises Refused if this node's state is known or suspected to have diverged."""
+        divergence = self._replica.divergence
+        if not divergence.is_trusted:
+            how = "has diverged" if divergence.is_outvoted else "may have diverged"
+            message = f"node {self._replica.me} gives no backup, because its state {how}; run `lockd doctor`"
+            raise Refused(Reason.NO_LEADER, message)
 
     async def _catch_up(self) -> bool:
         """Tries to apply everything committed so far, and returns whether that succeeded.
@@ -81,3 +117,7 @@ class BackupService:
 
     async def _in_worker(self, work: Callable[[], T]) -> T:
         return cast(T, await self._replica.history.offload(work))
+
+
+def _response(data: bytes, records: int, head: BackupHeader) -> bytes:
+    return pb.BackupResponse(data=data, records=records, records_all=head.records).SerializeToString()

@@ -1,4 +1,4 @@
-"""Implements the calls behind `lockd backup` and `lockd transfer`, which are not part of the public client."""
+"""Implements the calls behind `lockd backup`, `transfer` and `resolve`, which are not part of the public client."""
 
 import threading
 from collections.abc import Generator, Iterator
@@ -85,5 +85,21 @@ def transfer(client: LockdClient, leader: str, to: int) -> int:
             decode=lambda answer, _: int(answer.leader_id),
             repeat=Repeat.READ,  # repeating the call is harmless
             endpoint=leader,
+        )
+    )
+
+
+def resolve(client: LockdClient, endpoint: str, keep: int) -> bool | None:
+    """Tells one node that the state of the node `keep` is the right one, and returns whether it has that state.
+
+    The result is None if the two nodes have not compared their states.
+    """
+    return client._transport.ask(
+        Call(
+            method=methods.RESOLVE,
+            message=methods.RESOLVE.request(keep_node=keep),
+            decode=lambda answer, _: bool(answer.kept) if answer.kept or answer.rejected else None,
+            repeat=Repeat.READ,  # repeating the call is harmless
+            endpoint=endpoint,
         )
     )

@@ -1769,6 +1769,20 @@ class ChangeMemberResponse(_message.Message):
     clock_ms: int
     def __init__(self, changed: bool = ..., refused: _Optional[str] = ..., passing: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
+class ResolveRequest(_message.Message):
+    __slots__ = ("keep_node",)
+    KEEP_NODE_FIELD_NUMBER: _ClassVar[int]
+    keep_node: int
+    def __init__(self, keep_node: _Optional[int] = ...) -> None: ...
+
+class ResolveResponse(_message.Message):
+    __slots__ = ("kept", "rejected")
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    REJECTED_FIELD_NUMBER: _ClassVar[int]
+    kept: bool
+    rejected: bool
+    def __init__(self, kept: bool = ..., rejected: bool = ...) -> None: ...
+
 class Peer(_message.Message):
     __slots__ = ("node_id", "address", "connected", "match_index", "http_address", "machine_version")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]

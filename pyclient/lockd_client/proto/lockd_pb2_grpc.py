@@ -1072,6 +1072,11 @@ class ClusterServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberResponse.FromString,
                 )
+        self.Resolve = channel.unary_unary(
+                '/lockd.v1.ClusterService/Resolve',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResolveRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResolveResponse.FromString,
+                )
 
 
 class ClusterServiceServicer(object):
@@ -1117,6 +1122,15 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Resolve(self, request, context):
+        """Tells this node which of several diverged states to keep. If its own state differs from that one, it stops serving
+        clients. Send this call to every node, and to the chosen one last. It works without a leader, and deletes nothing.
+        Requires an admin without prefixes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1144,6 +1158,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ChangeMember,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberResponse.SerializeToString,
+            ),
+            'Resolve': grpc.unary_unary_rpc_method_handler(
+                    servicer.Resolve,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResolveRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResolveResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1238,6 +1257,23 @@ class ClusterService(object):
         return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/ChangeMember',
             lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Resolve(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/Resolve',
+            lockd__client_dot_proto_dot_lockd__pb2.ResolveRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ResolveResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -1,0 +1,50 @@
+"""Has a node's state compared with that of the other voters now, instead of at the next routine checkpoint."""
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from lockd.machine.versions import IDENTITY
+
+if TYPE_CHECKING:
+    from lockd.raft.replica import Replica
+
+POLL_S = 0.02
+
+ASK_AGAIN_S = 2.0
+"""A node skips a checkpoint while it hashes an earlier one, so another is requested after this long."""
+
+
+class StateCheck:
+    """Tracks whether this node's state has been compared at `index` or later."""
+
+    def __init__(self, replica: "Replica", index: int) -> None:
+        self._replica, self._divergence, self._index = replica, replica.divergence, index
+        self._asked_at = float("-inf")
+        leader = replica.engine.leader
+        has_checkpoints = replica.state.scalars.version >= IDENTITY and not (leader and self._divergence.is_old(leader))
+        self._is_possible = has_checkpoints and bool(replica.others)
+
+    @property
+    def is_compared(self) -> bool:
+        """Whether any peer's digest has been compared, or this cluster cannot compare them on request."""
+        return not self._is_possible or bool(self._divergence.compared_since(self._index))
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the verdict is in, so that further answers would not change it."""
+        replica, divergence = self._replica, self._divergence
+        if not self._is_possible or divergence.is_outvoted or divergence.is_confirmed_since(self._index):
+            return True
+        awaited = (replica.others & replica.connected) - replica.ignored
+        return self.is_compared and awaited <= divergence.compared_since(self._index)
+
+    async def wait(self, seconds: float) -> None:
+        """Requests checkpoints until the check is finished or the time is up."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+        while not self.is_finished and loop.time() < end:
+            if loop.time() - self._asked_at >= ASK_AGAIN_S and not self._replica.digests.is_hashing:
+                self._asked_at = loop.time()
+                self._divergence.wanted_checkpoint = self._replica.journal.applied + 1
+                self._replica.wake()
+            await asyncio.sleep(POLL_S)
