@@ -34,7 +34,7 @@ def test_replicas_have_equal_state_digests_even_if_they_saved_state_at_different
     cluster.do(range(30, 35))
     compared(cluster)
     assert len({member.replica.journal.state_index for member in cluster.alive}) > 1
-    assert len({member.replica.divergence.latest for member in cluster.alive}) == 1
+    assert len({member.replica.divergence.latest.value for member in cluster.alive}) == 1
     assert not any(map(problems, cluster.alive))
 
 

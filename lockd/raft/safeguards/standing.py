@@ -50,4 +50,4 @@ def load_standing(store: Store, journal: Journal) -> Standing:
 
 
 def encode_standing(standing: Standing) -> bytes:
-    return json.encode(standing, order="deterministic")
+    return json.encode(standing)
