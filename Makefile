@@ -106,6 +106,10 @@ integration: $(STAMP)  ## crash, pause and restart real nodes, and print figures
 losses: $(STAMP)  ## check that 100 paused and 100 disconnected holders notice their loss in time; ARGS: --runs N
 	@$(BIN)/python -m tests.integration.losses $(ARGS)
 
+.PHONY: blocked-logs
+blocked-logs: $(STAMP)  ## check a failover and the memory of three nodes whose logs are blocked for 5 minutes; ARGS: --seconds N
+	@$(BIN)/python -m tests.integration.blocked_logs $(ARGS)
+
 .PHONY: holders
 holders: $(STAMP)  ## check each kind of holder under each failure for overlap and false success; ARGS: --holder NAME --failure GLOB --seed N
 	@$(BIN)/python -m tests.holders.run $(ARGS)

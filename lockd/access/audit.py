@@ -12,12 +12,13 @@ import structlog
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
+from lockd.logs import AUDIT_LOGGER
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.errors import RaftError
 from lockd.rate_limited_log import RateLimitedLog
 
-log = structlog.get_logger("lockd.audit")
+log = structlog.get_logger(AUDIT_LOGGER)
 
 _DENIED = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 

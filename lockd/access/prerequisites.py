@@ -34,7 +34,7 @@ async def catch_up(replica: Replica, timeout_s: float | None) -> None:
     try:
         await replica.calls.pass_barrier(timeout_s)
     except RaftError as error:
-        raise Refused(Reason.NO_LEADER) from error
+        raise Refused(Reason.NO_LEADER, replica.calls.why_no_leader()) from error
 
 
 async def enable_version(replica: Replica, version: int, timeout_s: float | None) -> None:

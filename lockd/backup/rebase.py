@@ -48,7 +48,7 @@ class Rebased:
     first_token: int
     """The lowest fencing token that the new cluster can issue."""
     longest_ttl_ms: int
-    """The longest TTL of any lease. A client may rely on a grant from the old cluster for this long."""
+    """The longest TTL of any lease in the backup. It exceeds the configured limit if that has been lowered."""
 
 
 def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Rebased:

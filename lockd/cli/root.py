@@ -45,6 +45,7 @@ COMMANDS = {
     "serve": "commands.serve",
     "backup": "commands.backup",
     "restore": "commands.backup",
+    "grace": "commands.grace",
     "certs": "commands.certs",
     "member": "commands.member",
     "token": "commands.token",

@@ -64,7 +64,7 @@ POLL_INTERVAL_S = 1.0
 RECONNECT_BATCH = 20
 """After certificates change, this many streams and watches are asked to reconnect every HEALTH_INTERVAL_S."""
 
-JOIN_REMINDER_S = 10.0
+JOIN_REMINDER_S, GRACE_REMINDER_S = 10.0, 60.0
 
 COLLECTOR_THRESHOLDS = (10_000, 10, 1_000)
 """The thresholds of Python's cyclic garbage collector, chosen to make full collections rare.
@@ -372,7 +372,7 @@ class Node:
                 serving = not serving
                 self.listeners.health.set_status(serving=serving)
             self._end_revoked_streams()
-            self._systemd.poll(loop.time())
+            self._systemd.poll(loop.time(), grace=replica.grace.message if replica.grace else "")
             if loop.time() >= poll_at:
                 poll_at = loop.time() + POLL_INTERVAL_S
                 self._reloader.poll()
@@ -387,7 +387,10 @@ class Node:
             if not replica.has_joined and loop.time() >= remind_at:
                 remind_at = loop.time() + JOIN_REMINDER_S
                 store = "comes from a backup" if replica.journal.restored else "is new"
-                if replica.joiner.awaits_admission and replica.journal.last > 1:
+                if grace := replica.grace:
+                    remind_at = loop.time() + GRACE_REMINDER_S
+                    log.warning(grace.message, remaining_ms=grace.remaining_ms)
+                elif replica.joiner.awaits_admission and replica.journal.last > 1:
                     log.info("this node was added to the cluster and is catching up", applied=replica.journal.applied)
                 elif replica.joiner.awaits_admission:
                     log.info(

@@ -12,6 +12,7 @@ _METHODS = METHODS | ACCESS_METHODS | REGISTRY_METHODS | {"SetQuota": SET_QUOTA,
 
 ROLES = {name: method.rule.role for name, method in _METHODS.items()} | {
     "Transfer": Role.ADMIN,
+    "ShortenGrace": Role.ADMIN,
     "ChangeMember": Role.ADMIN,
 }
 """The lowest role that may make each call that has a body. The call itself checks everything else."""

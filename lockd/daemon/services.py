@@ -35,6 +35,7 @@ from lockd.server.rpc import FrontEnd
 from lockd.server.services.backup import BackupService
 from lockd.server.services.diagnosis import DiagnosisService
 from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
+from lockd.server.services.grace import GraceService
 from lockd.server.services.history import HistoryService
 from lockd.server.services.lockapi import Locking
 from lockd.server.services.members import MemberService
@@ -124,6 +125,7 @@ class Services:
                 diagnosis,
                 TransferService(replica, policy),
                 BackupService(replica, policy, self._addresses, __version__),
+                GraceService(replica, policy),
                 MemberService(self.admission),
             ),
             _LOCKAPI["Locking"]: (Locking(self.admission),),

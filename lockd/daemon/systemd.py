@@ -26,10 +26,13 @@ class SystemdNotifier:
         self._pinged_at = float("-inf")
         self._status, self._is_ready = "", False
 
-    def poll(self, now: float) -> None:
+    def poll(self, now: float, *, grace: str = "") -> None:
         """Sends the notifications that are due. `now` is monotonic time, in seconds.
 
         Call this regularly from the event loop, so that the watchdog fires if the loop hangs.
+
+        `grace` describes a restored cluster's grace period. A node that waits for one counts as started, because
+        systemd would otherwise restart it after its start timeout, and the period would begin again.
         """
         if not self._socket_path:
             return
@@ -37,10 +40,10 @@ class SystemdNotifier:
             self._pinged_at = now
             self._notify("WATCHDOG=1")
         failures = [f"{name}: {message}" for name, message in self._ready().items() if message]
-        if not failures and not self._is_ready:
+        if (grace or not failures) and not self._is_ready:
             self._is_ready = True
             self._notify("READY=1")
-        status = "; ".join(failures) or "serving"
+        status = grace or "; ".join(failures) or "serving"
         if status != self._status:
             self._status = status
             self._notify(f"STATUS={status}")

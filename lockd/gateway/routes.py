@@ -77,6 +77,7 @@ ROUTES = (
     Route("GET", "/v1/status", "ClusterService", "Status"),
     DIAGNOSIS,
     Route("POST", "/v1/transfer", "ClusterService", "Transfer", errors=(409,), example={"toNode": 2}),
+    Route("POST", "/v1/grace", "ClusterService", "ShortenGrace", example={"remainingMs": 600000}),
     Route("POST", "/v1/members", "ClusterService", "ChangeMember", example={"nodeId": 4, "change": "LET_IN"}),
     Route("POST", "/v1/registry", "RegistryService", "Register", example={"kind": "CLIENT", "name": "me"}),
     Route("GET", "/v1/registry", "RegistryService", "ListRegistered", is_large=True),

@@ -12,7 +12,7 @@ from prometheus_client.core import InfoMetricFamily as Info
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
-from lockd import __version__
+from lockd import __version__, logs
 from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
 from lockd.access.errors import Reason
@@ -118,6 +118,7 @@ class NodeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         self._sources.replica.event_buffer.flush()
         yield from self._node()
+        yield dropped_log_lines()
         if not self._is_restricted:
             yield from self._calls()
             yield from self._totals()
@@ -271,6 +272,15 @@ def counter(name: str, help: str, labels: tuple[str, ...], counts: Iterable[tupl
     for values, count in counts:
         family.add_metric(values, count)
     return family
+
+
+def dropped_log_lines() -> Metric:
+    return counter(
+        "lockd_log_lines_dropped",
+        "Log lines that were dropped because the log was blocked, by kind: audit or other.",
+        ("kind",),
+        (((kind,), count) for kind, count in logs.dropped_lines().items()),
+    )
 
 
 def histogram(name: str, help: str, label: str, distributions: Mapping[str, Histogram]) -> HistogramMetricFamily:

@@ -160,7 +160,7 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness")
+    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "grace_ms")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -170,6 +170,7 @@ class PeerStatus(_message.Message):
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     FITNESS_FIELD_NUMBER: _ClassVar[int]
+    GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     heard_life: int
     rolled_back: bool
@@ -179,7 +180,8 @@ class PeerStatus(_message.Message):
     voters: _containers.RepeatedScalarFieldContainer[int]
     health: bytes
     fitness: Fitness
-    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ...) -> None: ...
+    grace_ms: int
+    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., grace_ms: _Optional[int] = ...) -> None: ...
 
 class Fitness(_message.Message):
     __slots__ = ("priority", "sync_us", "slow", "can_lead")

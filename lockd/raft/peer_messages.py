@@ -92,6 +92,8 @@ class PeerStatus:
     health: bytes = b""
     """The sender's encoded status, from which the receiver diagnoses the cluster. Raft does not read it."""
     fitness: Fitness | None = None
+    grace_ms: int = 0
+    """What is left of the grace period, if the backup was restored on the sender."""
 
 
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
@@ -159,6 +161,7 @@ def encode(envelope: Envelope) -> bytes:
                     heard_life=status.seen_incarnation,
                     rolled_back=status.is_rolled_back,
                     restoring=status.is_restoring,
+                    grace_ms=status.grace_ms,
                     digest_index=status.digest_index,
                     digest=status.digest,
                     voters=sorted(status.voters),
@@ -258,6 +261,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 frozenset(body.voters),
                 body.health,
                 _decode_fitness(body.fitness) if body.HasField("fitness") else None,
+                grace_ms=body.grace_ms,
             )
         case "pre_vote":
             return {

@@ -102,6 +102,8 @@ class PendingCalls:
     wake: Callable[[], None]
     state: Callable[[], State]
     renewal_delay: RenewalDelay
+    why_no_leader: Callable[[], str] = str
+    """Returns the reason why there is no leader, or an empty string if none is known."""
     _number: int = 0
     batches: dict[int, PendingBatch] = field(default_factory=dict)
     """The pending batch of each unanswered call, by call number."""
@@ -285,7 +287,7 @@ class PendingCalls:
                 if batch.sent_to:
                     results.append((number, OutcomeUnknown("no answer came in time")))
                 else:
-                    results.append((number, NoLeader("no leader was found in time")))
+                    results.append((number, NoLeader(self.why_no_leader() or "no leader was found in time")))
             if results:
                 batch.on_results(results)
 

@@ -37,7 +37,7 @@ ANSWERED_BY_A_NODE = [
 ]
 """Every authenticated caller may make these calls, which do not go through the log."""
 
-OF_OPERATORS = ["Transfer", "Backup"]
+OF_OPERATORS = ["Transfer", "Backup", "ShortenGrace"]
 """These calls require an unrestricted admin, and do not go through the log."""
 
 BREAKS = "Unlock with `force`, which breaks the holds of others"

@@ -52,6 +52,7 @@ CALLS: dict[str, dict[str, Any]] = {
     "Diagnose": {},
     "Transfer": {"to_node": 1},
     "Backup": {},
+    "ShortenGrace": {},
     "ChangeMember": {"node_id": 9, "change": pb.REMOVE},
     "CreateToken": {"name": "new", "role": pb.READ, "secret_sha256": b"h" * 32},
     "ListTokens": {},

@@ -5,8 +5,11 @@ import time
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from lockd.backup.format import read
+from lockd.cli import main
+from lockd.cli.output import terminal
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
@@ -30,7 +33,7 @@ def test_restore_creates_a_usable_data_directory(data: Path):
     code, said, _ = restore(data, "-o", "json")
     assert code == 0
     made = json.loads(said)
-    assert made["grace_ms"] == 12 * 3_600_000
+    assert made["grace_ms"] == 24 * 3_600_000
     assert made["first_token"] > 10**9
     store = open_store(data / "store", node_id=1)
     assert len(list(store.scan(b"s/h"))) == made["backup"]["locks"]
@@ -42,7 +45,29 @@ def test_restore_prints_next_steps(data: Path):
     code, said, _ = restore(data, "--grace", "0")
     assert code == 0
     assert "start the node" in said
-    assert "starts serving" not in said.partition("Next steps:")[2]
+    assert "no grace period" in said
+
+
+@pytest.mark.parametrize(("ttl_max_h", "grace_h"), [(72, 72), (1, 12)], ids=["the limit", "a longer TTL in the backup"])
+def test_default_grace_period_is_the_longest_possible_ttl(data: Path, tmp_path: Path, ttl_max_h: int, grace_h: int):
+    file = tmp_path / "cluster.yml"
+    file.write_text(f"nodes: [{{id: 1, host: 127.0.0.1}}]\nlimits: {{ttl_max_ms: {ttl_max_h * 3_600_000}}}\n")
+    code, said, why = restore(data, "--cluster", str(file), "-o", "json")
+    assert (code, json.loads(said)["grace_ms"]) == (0, grace_h * 3_600_000)
+    assert "lockd grace --end" in why
+
+
+def test_restore_says_how_long_the_cluster_waits_and_why_and_how_to_shorten_that(data: Path):
+    said = " ".join(restore(data)[1].split())
+    assert all(part in said for part in ("nothing for 1d00h", "acquired after the backup", "`lockd grace --end`"))
+
+
+@pytest.mark.parametrize(("typed", "grace_ms"), [("\n", 86_400_000), ("0\n", 0), ("soon\n10m\n", 600_000)])
+def test_restore_on_a_terminal_asks_for_the_grace_period(data: Path, monkeypatch, typed: str, grace_ms: int):
+    monkeypatch.setattr(terminal, "is_terminal", lambda _: True)
+    result = CliRunner().invoke(main, ["restore", str(SAMPLE), "--data-dir", str(data), "-o", "json"], input=typed)
+    assert "Grace period [1d00h]" in result.stderr
+    assert f'"grace_ms": {grace_ms},' in result.stdout
 
 
 def test_restore_refuses_an_existing_data_directory_and_leaves_it_unchanged(data: Path):

@@ -63,7 +63,7 @@ def test_backup_without_a_leader_saves_the_newest_data_and_keeps_all_previous_ba
         for _ in range(3):
             os.utime(file, (0, 0))
             result = backup([behind, ahead], file, "-o", "json")
-            assert result.exit_code == 0
+            assert result.exit_code == 75
             kept.append(Path(json.loads(result.stdout)["kept"]))
             assert "may lack the cluster's latest changes" in result.stderr
             assert f"kept as {kept[-1]}" in result.stderr
@@ -79,14 +79,15 @@ def test_backup_without_a_leader_keeps_the_previous_backup_if_hard_links_are_uns
 
     monkeypatch.setattr(os, "link", unsupported)
     with Node(leader_id=0) as node:
-        assert backup([node], file).exit_code == 0
+        assert backup([node], file).exit_code == 75
     assert contents(file.parent) == [node.backup, b"yesterday"]
 
 
-def test_an_incomplete_backup_on_stdout_comes_with_a_warning():
+@pytest.mark.parametrize(("options", "code"), [((), 75), (("--allow-incomplete",), 0)])
+def test_incomplete_backup_is_written_with_a_warning_and_succeeds_only_if_allowed(options: tuple[str, ...], code: int):
     with Node(leader_id=0) as node:
-        result = backup([node], "-")
-    assert (result.exit_code, result.stdout_bytes) == (0, node.backup)
+        result = backup([node], "-", *options)
+    assert (result.exit_code, result.stdout_bytes) == (code, node.backup)
     assert "warning: no node reached a leader" in result.stderr
 
 
@@ -143,7 +144,7 @@ def test_backup_accepts_a_file_name_of_maximum_length(tmp_path: Path):
     file = tmp_path / ("é" * 127)
     file.write_bytes(b"yesterday")
     with Node(leader_id=0) as node:
-        assert backup([node], file).exit_code == 0
+        assert backup([node], file).exit_code == 75
     assert contents(tmp_path) == [node.backup, b"yesterday"]
 
 

@@ -10,6 +10,9 @@ import pytest
 import structlog
 
 from lockd import logs
+from lockd.access import audit
+from lockd.access.caller import Caller
+from lockd.access.errors import Reason, Refused
 
 
 class Terminal(io.StringIO):
@@ -26,6 +29,7 @@ def restored() -> Iterator[None]:
     structlog.reset_defaults()
     root.handlers[:], _ = before
     root.setLevel(before[1])
+    logging.getLogger(logs.AUDIT_LOGGER).setLevel(logging.NOTSET)
 
 
 def json_lines(stream: io.StringIO) -> list[dict[str, object]]:
@@ -101,3 +105,12 @@ def test_messages_below_the_log_level_are_dropped() -> None:
     structlog.get_logger().debug("now")
     logging.getLogger("pysyncobj").debug("it speaks always")
     assert [line["event"] for line in json_lines(stream)] == ["yes", "now"]
+
+
+@pytest.mark.parametrize("level", logs.LEVELS)
+def test_audit_log_is_written_at_every_level(level: logs.Level) -> None:
+    stream = io.StringIO()
+    logs.configure(level, "json", stream)
+    audit.log_action("backup taken", "done", Caller("ann"))
+    audit.Refusals().record(Refused(Reason.PERMISSION_DENIED), "ipv4:127.0.0.1:4711")
+    assert [line["event"] for line in json_lines(stream)] == ["backup taken", "access denied"]

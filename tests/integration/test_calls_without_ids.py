@@ -64,4 +64,5 @@ def test_a_node_whose_removal_is_refused_takes_calls_again(tmp_path: Path) -> No
         with grpc.insecure_channel(cluster.nodes[stays].endpoint) as channel:
             lock = channel.unary_unary("/lockapi.Locking/Lock", LockName.SerializeToString, LockResult.FromString)
             assert lock(LockName(name="a"), timeout=TIMEOUT_S).success
-        assert '"event": "member removed", "outcome": "refused"' in (tmp_path / f"node{stays}.log").read_text()
+        log = tmp_path / f"node{stays}.log"
+        eventually(lambda: '"event": "member removed", "outcome": "refused"' in log.read_text())

@@ -111,9 +111,9 @@ def test_secrets_do_not_leak_into_data_logs_or_responses(tmp_path: Path) -> None
         cluster.start(late)
         cluster.wait_until_healthy()
         cluster.wait_for_log(late, "snapshot installed")
+        cluster.stop(*cluster.nodes)
         for event in ("token created", "token revoked", "lock broken"):
             assert any(node.log_events(event) for node in cluster.nodes.values()), event
-        cluster.stop(*cluster.nodes)
 
         secrets = {**tokens, "peers": secured.peer_secret.read_text()}
         secrets |= {path.name: path.read_text() for path in secured.folder.glob("*.key")}

@@ -17,6 +17,7 @@ from lockd.raft.snapshot import Snapshots
 from tests.raft.cluster import Cluster, Member
 
 HEAD = BackupHeader(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
+DAY_MS = 86_400_000
 
 
 def backup_of(member: Member) -> bytes:
@@ -114,13 +115,56 @@ def test_restored_cluster_waits_for_old_leases_to_expire(backup: bytes):
     cluster.do(range(5, 6))
 
 
-def test_restored_node_refuses_to_join_a_cluster_that_has_data(backup: bytes):
+def test_all_nodes_know_the_grace_period_until_it_is_shortened(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[2], backup, quiet_ms=DAY_MS)
+    boot(cluster)
+    cluster.run(3.0)
+    for member in cluster.members.values():
+        assert member.replica.grace.node == 2
+        blocked = cluster.acquire(9, member)
+        cluster.run(6.0)
+        assert "for up to 1d00h more" in str(blocked.outcome)
+    cluster.members[2].replica.shorten_grace(10_000)
+    cluster.run(9.0)
+    assert not any(member.replica.journal.joined for member in cluster.members.values())
+    cluster.do(range(5, 6))
+    cluster.settle()
+    assert [member.replica.grace for member in cluster.members.values()] == [None] * 3
+
+
+def test_shortened_grace_period_begins_again_after_a_restart(backup: bytes):
+    cluster = fresh()
+    restored = cluster.members[1]
+    restore(restored, backup, quiet_ms=DAY_MS)
+    boot(cluster)
+    restored.replica.shorten_grace(10_000)
+    cluster.run(5.0)
+    restored.kill()
+    restored.boot()
+    assert restored.replica.grace.remaining_ms == pytest.approx(10_000, abs=100)
+
+
+def test_grace_period_is_not_repeated_after_a_crash_during_the_fetch(backup: bytes):
+    cluster = fresh()
+    restored = cluster.members[1]
+    restore(restored, backup, quiet_ms=5_000)
+    boot(cluster)
+    cluster.until(lambda: cluster.members[2].replica.journal.restored is not None)
+    restored.kill()
+    restored.boot()
+    assert restored.replica.grace is None
+    cluster.do(range(5, 6))
+
+
+@pytest.mark.parametrize("quiet_ms", [0, DAY_MS])
+def test_restored_node_refuses_to_join_a_cluster_that_has_data(backup: bytes, quiet_ms: int):
     cluster = Cluster(seed=3)
     cluster.do(range(20, 23))
     cluster.settle()
     lost = cluster.followers[0]
     lost.kill()
-    restore(lost, backup)
+    restore(lost, backup, quiet_ms)
     lost.boot()
     cluster.run(5.0)
     assert isinstance(lost.failure, Fatal)

@@ -38,15 +38,17 @@ STDIN = "-"
 
 @click.command("backup", short_help="Save the cluster's state to a file.")
 @click.argument("file", type=click.Path(allow_dash=True, readable=False))
+@click.option("--allow-incomplete", is_flag=True, help="Exit with 0 even if the backup may lack the latest changes.")
 @output_option
 @cluster_options_without_timeout
 @timeout_option(TIMEOUT_S, "How long to wait for a node to respond, or to send the next part of the backup.")
-def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> None:
+def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Cluster, timeout: float) -> None:
     """Save a consistent snapshot of the locks, waiters, sessions, run records and access tokens to FILE. The nodes keep
     serving. Requires the admin role.
 
     The backup comes from the first node that can reach the leader. If none can, the backup may lack the latest changes.
-    The command then prints a warning, and keeps the previous FILE under another name.
+    It is still written, but the command prints a warning, keeps the previous FILE under another name, and exits with
+    75.
 
     A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
     devices are written to directly, and - means stdout.
@@ -71,12 +73,14 @@ def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> 
         print_stderr(f"lockd: warning: {warning}")
         if kept:
             print_stderr(f"lockd: the previous backup was kept as {escaped(kept)}")
-    if target.is_stdout:
-        return
-    if output == "json":
-        click.echo(as_json({"file": str(Path(file)), "bytes": size, "kept": kept, **asdict(head)}))
-    else:
-        click.echo(f"{escaped(file)}: {_counts(head)}, as of {head.taken}, from node {head.node}")
+    if not target.is_stdout:
+        summary = f"{escaped(file)}: {_counts(head)}, as of {head.taken}, from node {head.node}"
+        parts = {"file": str(Path(file)), "bytes": size, "kept": kept, **asdict(head)}
+        click.echo(as_json(parts) if output == "json" else summary)
+    if not head.is_complete and not allow_incomplete:
+        exits.fail(
+            "the backup was written, but may be incomplete. To accept that, pass --allow-incomplete", exits.TEMPFAIL
+        )
 
 
 def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[BackupHeader, int]":
@@ -120,8 +124,8 @@ def _read(file: str, shown: str) -> "Backup":
 @node_options
 @click.option(
     "--grace",
-    type=DurationRange(max_days=7),
-    help="How long the new cluster waits on its first start. Default: the longest TTL in the backup.",
+    type=DurationRange(max_days=365),
+    help="How long the new cluster waits on its first start. Default: ask on a terminal, or else limits.ttl_max_ms.",
 )
 @click.option("--without-tokens", is_flag=True, help="Do not restore the access tokens made with `lockd token create`.")
 @click.option("--check", is_flag=True, help="Only verify FILE and show what it contains.")
@@ -145,8 +149,9 @@ def restore_command(
     Locks that were held at the time of the backup are still held, with the same owners and fencing tokens. Every lease
     and session starts afresh. New fencing tokens are far higher than any that the old cluster can have issued.
 
-    Locks acquired after the backup are not in it, so on its first start the new cluster waits until their leases would
-    have expired. If you have stopped all clients of the old cluster, skip the wait with --grace 0.
+    Locks acquired after the backup are not in it, so the new cluster grants nothing until their leases must have
+    expired. This grace period is the longest TTL that cluster.yml allows, which is one day by default. If you have
+    stopped all clients of the old cluster, skip it with --grace 0, or end it later with `lockd grace --end`.
 
     \b
     Examples:
@@ -171,7 +176,8 @@ def restore_command(
         require_empty(config.data_dir)
         now_ms = int(time.time() * 1000)
         change = rebase_state(found.state, now_ms - found.header.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
-        grace_ms = change.longest_ttl_ms if grace is None else int(grace * 1000)
+        safe_ms = max(config.limits.ttl_max_ms, change.longest_ttl_ms)
+        grace_ms = _choose_grace_ms(safe_ms) if grace is None else round(grace * 1000)
         make_directory(config.data_dir, found, config.me.id, grace_ms)
     except ConfigError as error:
         exits.fail(escaped(str(error)), exits.CONFIG)
@@ -188,16 +194,53 @@ def restore_command(
         parts = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
         parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.header)}
         click.echo(as_json(parts))
+        print_stderr(f"lockd: {_explain_grace(grace_ms, safe_ms)}")
         return
     terminal.print_wrapped(
         f"{escaped(str(config.data_dir))} has {_summary(found)}",
-        *_next_steps(found, others, change.first_token, grace_ms / 1000, without_tokens),
+        *_next_steps(found, others, change.first_token, without_tokens),
+        "",
+        _explain_grace(grace_ms, safe_ms),
     )
 
 
-def _next_steps(
-    found: "Backup", others: list[int], first_token: int, grace_s: float, without_tokens: bool
-) -> Iterator[str]:
+def _choose_grace_ms(safe_ms: int) -> int:
+    """Returns the grace period for a restore without --grace. An operator at a terminal is asked for it."""
+    if not (terminal.is_terminal(sys.stdin) and terminal.is_terminal(sys.stderr)):
+        return safe_ms
+    safe = duration(safe_ms / 1000)
+    print_stderr(
+        "Locks acquired after the backup are not in it, and their holders may still be working. The new cluster must\n"
+        f"wait until those locks have expired, and a TTL can be up to {safe}. Enter the longest TTL that your\n"
+        "programs use, or 0 if you have stopped them all. You can also shorten the wait later, with `lockd grace`."
+    )
+
+    def parse(text: str) -> int:
+        return safe_ms if text == safe else round(1000 * DurationRange(max_days=365).convert(text, None, None))
+
+    return int(click.prompt("Grace period", default=safe, value_proc=parse, err=True))
+
+
+def _explain_grace(grace_ms: int, safe_ms: int) -> str:
+    """Says how long the new cluster waits, why, and how to shorten the wait."""
+    if not grace_ms:
+        return (
+            "The new cluster has no grace period. Before you start it, stop all clients of the old cluster, because "
+            "they may hold locks that were acquired after the backup."
+        )
+    limit = (
+        "No TTL can be longer than that (limits.ttl_max_ms)."
+        if grace_ms >= safe_ms
+        else f"That does not cover a lock with a longer TTL, which can be up to {duration(safe_ms / 1000)}."
+    )
+    return (
+        f"The new cluster grants nothing for {duration(grace_ms / 1000)} after this node starts, because locks that "
+        f"were acquired after the backup may still be in use. {limit} Once all their holders have been stopped, end "
+        "the wait with `lockd grace --end`."
+    )
+
+
+def _next_steps(found: "Backup", others: list[int], first_token: int, without_tokens: bool) -> Iterator[str]:
     yield f"Held locks stay held, and their leases restart. New fencing tokens start at {first_token}."
     if found.header.runs:
         yield "Work that succeeded after the backup has no run record, and may run again: see `lockd runs list`."
@@ -210,11 +253,6 @@ def _next_steps(
         which = f"nodes {', '.join(map(str, others))}" if len(others) > 1 else f"node {others[0]}"
         yield f"  empty the data director{'ies' if len(others) > 1 else 'y'} of {which}, and do not restore there"
     yield f"  start {'all nodes' if others else 'the node'}"
-    if grace_s:
-        yield (
-            f"The new cluster starts serving {duration(grace_s)} later. Until then, a client may still believe that it "
-            "holds a lock acquired after the backup. If you have stopped all clients, restore with --grace 0."
-        )
 
 
 def _summary(found: "Backup") -> str:

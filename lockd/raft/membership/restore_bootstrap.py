@@ -5,9 +5,13 @@ No node votes until all members have that state and nothing newer, which proves 
 the new cluster. This is the rule for a new cluster (peer_reports.py) with another starting point. A node that finds
 that the others have already moved on joins like a node that lost its store.
 
+The restored node withholds the state until its grace period is over, so the cluster cannot start before then. The
+period begins again if that node restarts, because the old cluster may have been running in between.
+
 A restored node never joins members that have a log of their own, because the backup would overwrite their locks.
 """
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -16,6 +20,7 @@ import structlog
 from lockd.raft.compaction import Compaction
 from lockd.raft.errors import Fatal
 from lockd.raft.journal import RestorePoint
+from lockd.raft.membership.grace import Grace
 from lockd.raft.membership.members import Members
 from lockd.raft.membership.peer_reports import QUERY_EVERY_S, PeerReports
 from lockd.raft.peer_messages import Content, LogQuery, LogReport, SnapshotManifest
@@ -42,10 +47,31 @@ class RestoreBootstrap:
         self._queried_at = float("-inf")
         self._reports: dict[int, tuple[int, LogReport]] = {}
         """The latest (term, report) from each peer."""
-        self._last_topic = ""
+        self._last_logged = ""
+
+    def remaining_ms(self, now: float) -> int:
+        """Returns what is left of the grace period that this node times, or 0 if it times none."""
+        return 0 if self._journal.joined else max(0, math.ceil(1000 * (self._ready_at - now)))
+
+    def grace(self, now: float, connected: set[int]) -> Grace | None:
+        """Returns the grace period that keeps this node from starting, whether it or a peer times that period."""
+        if self._journal.joined:
+            return None
+        if remaining_ms := self.remaining_ms(now):
+            return Grace(self._members.me, remaining_ms)
+        statuses = sorted(self._monitor.statuses.items())
+        return next(
+            (Grace(peer, each.grace_ms) for peer, each in statuses if each.grace_ms and peer in connected), None
+        )
+
+    def shorten_grace(self, remaining_ms: int, now: float) -> None:
+        """Makes the grace period end after `remaining_ms`. If the node restarts, it waits for that long again."""
+        assert self._journal.restored is not None
+        self._ready_at = now + remaining_ms / 1000
+        self._journal.set_restored(replace(self._journal.restored, quiet_ms=remaining_ms))
 
     def answer(self, peer: int, report: LogReport, now: float, send: Send) -> None:
-        """Answers a peer's LogQuery, adding the restore point if there is one. A node in its quiet period stays
+        """Answers a peer's LogQuery, adding the restore point if there is one. A node in its grace period stays
         silent.
         """
         journal, restored, origin = self._journal, self._journal.restored, None
@@ -74,15 +100,11 @@ class RestoreBootstrap:
         restored = self._journal.restored
         if restored is None and not any(_is_restoring(report) for _, report in self._reports.values()):
             return False
-        if now < self._ready_at:
-            wait_s = round(self._ready_at - now)
-            self._log_once(f"restored: starts in {wait_s} s, when locks granted after the backup have expired", "quiet")
-            return True
         if now - self._queried_at >= QUERY_EVERY_S:
             self._queried_at = now
             for peer in sorted(self._others):
                 send(peer, LogQuery())
-        return self._step_empty(fetch) if restored is None else self._step_restored(restored)
+        return self._step_empty(fetch) if restored is None else self._step_restored(restored, now)
 
     def on_snapshot_installed(self, manifest: SnapshotManifest) -> None:
         """Marks this node as restored if the snapshot just installed is the backup's state.
@@ -107,8 +129,11 @@ class RestoreBootstrap:
                     fetch(peer, manifest)
         return True
 
-    def _step_restored(self, restored: RestorePoint) -> bool:
-        """Starts the cluster on a node with the backup's state, once every peer has reported the same state."""
+    def _step_restored(self, restored: RestorePoint, now: float) -> bool:
+        """Starts the cluster on a node with the backup's state, once every peer has reported the same state.
+
+        Conflicts are also looked for during the grace period, so that the operator does not learn of them a day later.
+        """
         # Only a peer that has heard from this node counts, so that two restored nodes both stop.
         foreign = self._monitor.identity.foreign & self._others & self._monitor.statuses.keys()
         if foreign and not any(not report.blank and _restore_point(report) for _, report in self._reports.values()):
@@ -123,6 +148,10 @@ class RestoreBootstrap:
         empty = {peer for peer in self._others - same if _is_empty(self._reports[peer][1])}
         if conflicting := sorted(self._others - same - empty):
             raise Fatal(self._conflict_message(conflicting))
+        if now < self._ready_at:
+            return True
+        if restored.quiet_ms:  # A restart while the others fetch the state must not repeat the wait.
+            self.shorten_grace(0, now)
         if empty:
             if self._compaction.snapshots.newest is None:
                 self._compaction.request_snapshot()
@@ -145,10 +174,10 @@ class RestoreBootstrap:
             "nodes and empty the data directories of the others. To keep the locks that they have, empty this node's"
         )
 
-    def _log_once(self, text: str, topic: str = "") -> None:
-        """Logs a message unless the previous one had the same topic, which defaults to its text."""
-        if self._last_topic != (topic or text):
-            self._last_topic = topic or text
+    def _log_once(self, text: str) -> None:
+        """Logs a message unless the previous one was the same."""
+        if self._last_logged != text:
+            self._last_logged = text
             log.info(text)
 
 

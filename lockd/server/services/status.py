@@ -123,11 +123,16 @@ class ClusterService:
             members_complaint=replica.members.config_warning,
             cluster_id=replica.cluster_id,
             restored_from=[format_id(each) for each in scalars.restored_from if each],
-            problems=[
-                pb.Problem(kind=kind, node_id=node, message=message) for kind, node, message in replica.monitor.problems
-            ],
+            problems=self._problems(),
             **self._totals(),
         )
+
+    def _problems(self) -> list[pb.Problem]:
+        replica = self._replica
+        found = [pb.Problem(kind=kind, node_id=node, message=text) for kind, node, text in replica.monitor.problems]
+        if grace := replica.grace:
+            found.append(pb.Problem(kind="grace_period", node_id=grace.node, message=grace.message))
+        return found
 
     def _disk_fields(self) -> dict[str, Any]:
         space = self._disk.space()

@@ -5,6 +5,7 @@ them, so a duplicate or lost message does no harm. Jobs do not run inside Celery
 connection of a worker that holds a message for half an hour, and jobs can take days.
 """
 
+import atexit
 import logging
 import os
 import signal
@@ -13,15 +14,17 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Sequence
+from types import FrameType
 
 import structlog
 from amqp.exceptions import AMQPError, MessageNacked
 from celery import Celery
-from celery.signals import setup_logging, worker_shutting_down
+from celery.signals import setup_logging, worker_ready, worker_shutting_down
 from kombu.entity import Exchange, Queue
 from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
 
+from lockd import logs
 from lockd.workflows.jobs.claims import PrepareReport
 from lockd.workflows.jobs.pool import STOP_S, WorkerPool
 from lockd.workflows.jobs.retry import backoff_delay, describe_error
@@ -72,6 +75,7 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))  # until Celery installs its own handler
     app.task(name=TASK)(workers.wake)
     setup_logging.connect(_leave_logs_alone)
+    worker_ready.connect(_release_streams_before_restart)
     worker_shutting_down.connect(stop, weak=False)
     workers.start()
     try:
@@ -82,6 +86,18 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
         worker_shutting_down.disconnect(stop)
         has_ended = workers.stop()
     return has_ended
+
+
+def _release_streams_before_restart(**_: object) -> None:
+    """Extends Celery's handler of SIGHUP, which executes the worker again at exit, so that the new one has a log."""
+    restart = signal.getsignal(signal.SIGHUP)
+    if callable(restart):
+
+        def on_hangup(number: int, frame: FrameType | None) -> None:
+            restart(number, frame)
+            atexit.register(logs.release_streams)  # The function that was registered last runs first.
+
+        signal.signal(signal.SIGHUP, on_hangup)
 
 
 def _leave_logs_alone(**_: object) -> None:

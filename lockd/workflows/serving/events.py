@@ -13,6 +13,7 @@ import structlog
 from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
+from lockd.logs import AUDIT_LOGGER
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import event
@@ -54,7 +55,7 @@ _STATE_NAMES = {number: name for name, number in pb.State.items()}
 _REPORTED_DEPTH_MAX = 20
 _REPORTED_TEXT_MAX = 300
 
-log = structlog.get_logger("lockd.workflows")
+log = structlog.get_logger(AUDIT_LOGGER)
 
 
 class EventService:

@@ -12,6 +12,7 @@ from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import FairSlots
+from lockd.logs import AUDIT_LOGGER
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
@@ -30,7 +31,7 @@ from lockd_client.proto import handover_pb2 as pb
 
 DRY_RUNS_MAX = 16  # at a time; each occupies one of the threads that also check submissions
 
-log = structlog.get_logger("lockd.workflows")
+log = structlog.get_logger(AUDIT_LOGGER)
 
 
 class HandoverService:

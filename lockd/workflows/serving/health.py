@@ -20,7 +20,7 @@ from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.metrics.calls import CallMetrics
 from lockd.metrics.health import Checks
-from lockd.metrics.prometheus import counter, histogram
+from lockd.metrics.prometheus import counter, dropped_log_lines, histogram
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
 from lockd.workflows.serving.callers import Callers
 
@@ -123,6 +123,7 @@ class _Families(Collector):
             "1 while jobs cannot run, for example because lockd is down.",
             bool(health.problem),
         )
+        yield dropped_log_lines()
         if not self._has_totals:
             return
         jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by state.", labels=["state"])

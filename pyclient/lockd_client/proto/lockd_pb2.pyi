@@ -1719,6 +1719,18 @@ class TransferResponse(_message.Message):
     leader_id: int
     def __init__(self, leader_id: _Optional[int] = ...) -> None: ...
 
+class ShortenGraceRequest(_message.Message):
+    __slots__ = ("remaining_ms",)
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    remaining_ms: int
+    def __init__(self, remaining_ms: _Optional[int] = ...) -> None: ...
+
+class ShortenGraceResponse(_message.Message):
+    __slots__ = ("remaining_ms",)
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    remaining_ms: int
+    def __init__(self, remaining_ms: _Optional[int] = ...) -> None: ...
+
 class BackupRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -1067,6 +1067,11 @@ class ClusterServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.BackupRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.BackupResponse.FromString,
                 )
+        self.ShortenGrace = channel.unary_unary(
+                '/lockd.v1.ClusterService/ShortenGrace',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceResponse.FromString,
+                )
         self.ChangeMember = channel.unary_unary(
                 '/lockd.v1.ClusterService/ChangeMember',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberRequest.SerializeToString,
@@ -1109,6 +1114,14 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ShortenGrace(self, request, context):
+        """Shortens the grace period of a cluster that was restored from a backup. Send this call to the node that the
+        `grace_period` problem in Status names. Requires an admin without prefixes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ChangeMember(self, request, context):
         """Adds or removes a member. Keep a removed node running until Status reports `members_settled`. Requires an admin
         without prefixes.
@@ -1139,6 +1152,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Backup,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.BackupRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.BackupResponse.SerializeToString,
+            ),
+            'ShortenGrace': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShortenGrace,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceResponse.SerializeToString,
             ),
             'ChangeMember': grpc.unary_unary_rpc_method_handler(
                     servicer.ChangeMember,
@@ -1221,6 +1239,23 @@ class ClusterService(object):
         return grpc.experimental.unary_stream(request, target, '/lockd.v1.ClusterService/Backup',
             lockd__client_dot_proto_dot_lockd__pb2.BackupRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.BackupResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ShortenGrace(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/ShortenGrace',
+            lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -1,0 +1,159 @@
+"""Blocks the logs of three loaded nodes, kills the leader, and checks what the nodes report once the logs are read.
+
+Run it with `make blocked-logs`.
+"""
+
+import argparse
+import json
+import os
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import httpx
+import psutil
+
+from lockd.log_queue import BYTES_MAX
+from lockd_client import AsyncLockdClient, LockdClient, LockdError
+from tests.support.cluster import Cluster
+from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.load import Load
+from tests.support.ports import free_port
+from tests.support.tally import Tally
+from tests.support.workloads import mixed
+
+LONG_NAME = "é" * 250
+"""JSON escapes this name to 1,500 bytes, so that a modest rate of audited calls fills the queue."""
+
+LOCK_INTERVAL_S, AUDIT_INTERVAL_S = 0.25, 0.03
+WRITING_BYTES = 8192
+"""An upper bound for the lines that a node has taken from its queue when it blocks."""
+
+
+class Collector:
+    """A named pipe that is full until read() is called."""
+
+    def __init__(self, path: Path) -> None:
+        os.mkfifo(path)
+        self.fd = os.open(path, os.O_RDWR | os.O_NONBLOCK)
+        self.data = b""
+        self.block()
+
+    def block(self) -> None:
+        with suppress(BlockingIOError):
+            while True:
+                os.write(self.fd, b"\n" * 4096)
+
+    def read(self) -> list[dict[str, Any]]:
+        """Reads what is in the pipe, and returns all lines so far."""
+        with suppress(BlockingIOError):
+            while True:
+                self.data = (self.data + os.read(self.fd, 2**20)).lstrip(b"\n")
+        return [json.loads(line) for line in self.data.split(b"\n")[:-1]]
+
+
+class BlockedCluster(Cluster):
+    """Three nodes that log to full pipes, and whose log queues have room for `queue_bytes`."""
+
+    def __init__(self, folder: Path, queue_bytes: int) -> None:
+        super().__init__(folder, under=lambda id: ["sh", "-c", 'exec "$@" >"$0" 2>&1', str(folder / f"pipe{id}")])
+        self._queue_bytes = queue_bytes
+        self.collectors = {id: Collector(folder / f"pipe{id}") for id in self.nodes}
+        self._http = {id: f"127.0.0.1:{free_port()}" for id in self.nodes}
+
+    def command(self, id: int) -> list[str]:
+        program = f"from lockd import cli, log_queue; log_queue.BYTES_MAX = {self._queue_bytes}; cli.main()"
+        return [sys.executable, "-c", program, *super().command(id)[3:], "--http", self._http[id]]
+
+    def dropped(self, id: int) -> dict[str, int]:
+        """Returns a node's counts of dropped lines, according to its metrics."""
+        text = httpx.get(f"http://{self._http[id]}/metrics", timeout=TIMEOUT_S, trust_env=False).text
+        found = re.findall(r'^lockd_log_lines_dropped_total\{kind="(\w+)"\} (\S+)', text, re.MULTILINE)
+        return {kind: int(float(count)) for kind, count in found}
+
+    def reported(self, id: int) -> dict[str, int]:
+        """Reads a node's log, and returns the counts of dropped lines that it reports."""
+        reports = [line for line in self.collectors[id].read() if line["event"] == "log lines dropped"]
+        return {kind: sum(line[kind] for line in reports) for kind in ("audit", "other")}
+
+    def memory_mib(self) -> list[int]:
+        return [psutil.Process(node.pid).memory_info().rss >> 20 for node in self.nodes.values()]
+
+
+def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterator[str]:
+    """Keeps the logs blocked for at least `seconds`, and until every node has dropped lines. Yields the figures."""
+    with BlockedCluster(folder, queue_bytes) as cluster, ExitStack() as stack:
+        for collector in cluster.collectors.values():
+            stack.callback(os.close, collector.fd)
+        began = time.monotonic()
+        cluster.start()
+        cluster.wait_until_healthy()
+        answered = dict.fromkeys(cluster.nodes, 0)
+
+        def act(id: int, client: LockdClient, _tally: Tally) -> None:
+            with suppress(LockdError):  # This client's only node may be the one that is killed.
+                client.set_size(LONG_NAME, 1 + answered[id] % 2)
+                answered[id] += 1
+
+        actors = {f"admin{id}": partial(act, id, stack.enter_context(cluster.client(id))) for id in cluster.nodes}
+        patient = partial(cluster.client, timeout=TIMEOUT_S)
+        workload = mixed(patient, lambda: AsyncLockdClient(endpoints=cluster.endpoints(), timeout=TIMEOUT_S))
+        with Load(workload, interval_s=LOCK_INTERVAL_S) as load, Load(actors, interval_s=AUDIT_INTERVAL_S):
+            load.wait_for_progress()
+            yield f"memory at the start: {cluster.memory_mib()} MiB"
+            _pause_until(began + seconds / 5)
+            killed = cluster.wait_for_leader()
+            killed_at = time.monotonic()
+            cluster.kill(killed)
+            cluster.wait_for_leader(*cluster.others(killed))
+            yield f"leader {killed} killed; a new one was seen after {time.monotonic() - killed_at:.2f} s"
+            load.wait_for_progress()
+            cluster.start(killed)
+            cluster.wait_until_healthy()
+            for fifth in (3, 4, 5) if seconds else ():
+                _pause_until(began + seconds * fifth / 5)
+                dropped = [cluster.dropped(id)["audit"] for id in cluster.nodes]
+                yield f"after {seconds * fifth / 5:.0f} s: {cluster.memory_mib()} MiB, {dropped} audit lines dropped"
+            eventually(lambda: all(cluster.dropped(id)["audit"] for id in cluster.nodes))
+            load.wait_for_progress()
+        yield f"{load.rounds.total()} rounds of locking and {sum(answered.values())} audited calls"
+        assert load.failures == []
+
+        for id, collector in cluster.collectors.items():
+            eventually(partial(lambda id: cluster.reported(id) == cluster.dropped(id), id))
+            assert len(collector.data) <= queue_bytes + WRITING_BYTES
+            if id != killed:  # Each audited call is either in the log or counted.
+                eventually(partial(_is_accounted_for, cluster, id, answered[id]))
+            yield f"node {id} wrote {len(collector.data)} bytes afterwards, and had dropped {cluster.reported(id)}"
+
+        cluster.collectors[killed].block()
+        stopped_at = time.monotonic()
+        assert cluster.stop(killed) == [0]
+        yield f"SIGTERM stopped a node with a blocked log in {time.monotonic() - stopped_at:.1f} s"
+
+
+def _is_accounted_for(cluster: BlockedCluster, id: int, calls: int) -> bool:
+    written = sum(line["event"] == "semaphore size set" for line in cluster.collectors[id].read())
+    return written + cluster.reported(id)["audit"] >= calls
+
+
+def _pause_until(moment: float) -> None:
+    time.sleep(max(0.0, moment - time.monotonic()))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=float, default=300, help="how long the logs stay blocked")
+    with tempfile.TemporaryDirectory(prefix="lockd-blocked-logs-") as folder:
+        for line in check(Path(folder), parser.parse_args().seconds):
+            print(line, flush=True)
+
+
+if __name__ == "__main__":
+    main()
