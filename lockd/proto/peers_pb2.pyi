@@ -162,7 +162,7 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony")
+    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony", "grace_ms")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -173,6 +173,7 @@ class PeerStatus(_message.Message):
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     FITNESS_FIELD_NUMBER: _ClassVar[int]
     TESTIMONY_FIELD_NUMBER: _ClassVar[int]
+    GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     heard_life: int
     rolled_back: bool
@@ -183,7 +184,8 @@ class PeerStatus(_message.Message):
     health: bytes
     fitness: Fitness
     testimony: Testimony
-    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ...) -> None: ...
+    grace_ms: int
+    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ...) -> None: ...
 
 class Testimony(_message.Message):
     __slots__ = ("sources", "copied_at", "confirmed_at", "outvoted", "disputed", "wanted_checkpoint")

@@ -111,6 +111,8 @@ class PeerStatus:
     fitness: Fitness | None = None
     testimony: Testimony | None = None
     """It is None if the sender runs a release before 0.9.0."""
+    grace_ms: int = 0
+    """What is left of the grace period, if the backup was restored on the sender."""
 
 
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
@@ -178,6 +180,7 @@ def encode(envelope: Envelope) -> bytes:
                     heard_life=status.seen_incarnation,
                     rolled_back=status.is_rolled_back,
                     restoring=status.is_restoring,
+                    grace_ms=status.grace_ms,
                     digest_index=status.digest_index,
                     digest=status.digest,
                     voters=sorted(status.voters),
@@ -296,6 +299,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 body.health,
                 _decode_fitness(body.fitness) if body.HasField("fitness") else None,
                 _decode_testimony(body.testimony) if body.HasField("testimony") else None,
+                grace_ms=body.grace_ms,
             )
         case "pre_vote":
             return {
