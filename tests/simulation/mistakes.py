@@ -9,17 +9,16 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
-from lockd.machine.tables import RegistryEntry
 from lockd.machine.versions import IDENTITY
-from lockd.persistence.memory import MemorySnapshots, MemoryStore
+from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import RolledBack, VotersDropped
 from lockd.raft.journal import NO_OP, Journal, WriteBatch
 from tests.simulation.node import SimNode
 from tests.simulation.referee import Violation
+from tests.simulation.repair import Repairer
 
 if TYPE_CHECKING:
     from tests.simulation.run import Simulation
@@ -223,27 +222,8 @@ class Mistakes:
         """Gives one node a record that no entry made, as a fault of lockd or an edit of its store would."""
         node = self._rng.choice(self._nodes)
         if node.process.alive:
-            self._sim.referee.may_diverge = True
-            node.replica.state.put_entry(RegistryEntry(10**9, c.RegistryKind.CLIENT, "stray"))
-            self._watch_digests()
-
-    def _watch_digests(self) -> None:
-        """Empties the directory of a node that says it has diverged."""
-        if not self._is_open and all(node.has_joined for node in self._nodes):
-            for node in self._nodes:
-                if node.replica.divergence.is_outvoted:
-                    self._counts["diverged"] += 1
-                    self._sim._replace_disk(node)
-                    break
-        elif not self._is_open:
-            for node in self._nodes:
-                if node.process.alive and node.replica.divergence.is_outvoted and not node.replica.journal.joined:
-                    # It copied a diverged leader's state. It has no vote yet, so the cluster loses nothing.
-                    self._counts["diverged while joining"] += 1
-                    node.kill()
-                    node.disk.records, node.disk.snapshot_files = {}, MemorySnapshots()
-                    node.boot()
-        self._world.later(0.3, self._watch_digests)
+            self._sim.referee.taint.damage_memory(node)
+            Repairer(self._sim, lambda: not self._is_open)
 
 
 def _journal(records: dict[bytes, bytes]) -> Journal:

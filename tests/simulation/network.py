@@ -9,6 +9,7 @@ from lockd.persistence.errors import StoreFailed
 from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
+from tests.simulation.referee import Violation
 from tests.simulation.world import World
 
 if TYPE_CHECKING:
@@ -153,6 +154,7 @@ class SimLink:
             passes = self._network.passes(target.name, self._node.name)
             if not passes or not process.alive or process.paused_until > self._network.now:
                 raise LinkError("the connection broke")
+            was_outvoted = target.replica.divergence.is_outvoted
             try:
                 chunk = await anext(body, b"")
             except StoreFailed as error:
@@ -160,4 +162,6 @@ class SimLink:
                 raise LinkError("the connection broke") from error
             if not chunk:
                 return
+            if was_outvoted:
+                raise Violation(f"the outvoted node {peer} sends its state to node {self._node.id}")
             yield chunk

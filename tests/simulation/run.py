@@ -43,7 +43,6 @@ from tests.simulation.steering import STEERING
 from tests.simulation.stops_client import StopOperator, StopsClient
 from tests.simulation.world import Process, World
 
-SETTLE_S = 16.0
 PATIENCE_S = 60.0
 WITH_QUOTAS = 5
 """One of this many seeds uses quotas."""
@@ -125,7 +124,7 @@ FAULTS = (
 class Simulation:
     """Simulates a cluster with its clients and faults, all derived from one seed."""
 
-    faults_s = 25.0
+    faults_s, settle_s = 25.0, 8.0
 
     def __init__(self, seed: int, nodes: int = 3) -> None:
         self.seed, self.world = seed, World(seed)
@@ -174,7 +173,7 @@ class Simulation:
         self.world.later(2.0, self._begin_faults)
         self.world.run(self.faults_s)
         self._end_faults()
-        self.world.run(self.faults_s + SETTLE_S / 2)
+        self.world.run(self.faults_s + self.settle_s)
         for client in [*self.clients, *operators]:
             client.stopping = True
         self._await_clients([*self.clients, *operators])
@@ -230,7 +229,7 @@ class Simulation:
             if self.world.now > until:
                 late = [client.name for client in clients if client.process.alive and not client.is_done]
                 raise Violation(f"{late} do not come to an end")
-        self.world.run(self.world.now + SETTLE_S / 2)
+        self.world.run(self.world.now + self.settle_s)
 
     def _stop_time(self) -> None:
         """Stops at a moment when no entry is under way, so that the states of the nodes can be compared."""

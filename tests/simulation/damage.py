@@ -1,0 +1,80 @@
+"""Simulates damage to one node's state among crashes, compactions, snapshots and changes of membership.
+
+Run it with `make simulate-damage`. It prints the first seed that fails. taint.py has the checks.
+"""
+
+from dataclasses import replace
+
+from tests.simulation.mutants_of_damage import MUTANTS
+from tests.simulation.node import SimNode
+from tests.simulation.operated import OperatedSimulation
+from tests.simulation.repair import Repairer
+from tests.simulation.run import PATIENCE_S, Result, mutated, program, run_simulation
+
+WITHOUT_DAMAGE = 5
+"""One of this many seeds damages nothing, and must raise no alarm."""
+
+FAULTS = "crash", "crash", "crash_leader", "restart", "lose_disk", "cut_off", "pause", "crash_all", "heal"
+
+
+class DamagedSimulation(OperatedSimulation):
+    """Has a short log, so that most absences end with a snapshot, and a single client, so that a seed is cheap."""
+
+    faults_s, settle_s = 15.0, 3.0
+
+    def __init__(self, seed: int, nodes: int = 3) -> None:
+        super().__init__(seed, nodes)
+        rng = self.rng
+        self.fault_mix = replace(self.fault_mix, clients=1, faults=FAULTS, between_faults_s=rng.choice((0.5, 1.5)))
+        for node in self.all:
+            node.settings = replace(node.settings, compact_entries=rng.choice((4, 8, 30)))
+        self.sizes = rng.choice(((nodes,), (nodes, nodes + 1), (3, 4, 5)))
+        self.wanted = rng.choice(self.sizes)
+        if seed % WITHOUT_DAMAGE:
+            self.world.later(rng.uniform(1.0, 10.0), self._damage)
+
+    def _begin_faults(self) -> None:
+        self._operate()
+        self._begin_all_faults()
+
+    def _damage(self) -> None:
+        rng, taint = self.rng, self.referee.taint
+        node = rng.choice([self._leader() or self.nodes[0], rng.choice(self.nodes)])
+        if not node.has_joined:
+            self.world.later(0.1, self._damage)
+            return
+        if rng.random() < 0.3:
+            taint.heals_at = self.referee.last_index + rng.randint(5, 60)
+        if rng.random() < 0.7:
+            taint.damage_memory(node)
+        else:
+            self._crash_node(node)
+            taint.damage_store(node)
+        repairs_from = rng.choice((self.world.now, self.faults_s))
+        Repairer(self, lambda: self.world.now >= repairs_from)
+
+    def _lose_host(self, node: SimNode) -> None:
+        """Only crashes the node. Two remaining voters could not repair one of them without a restore."""
+        self._crash_node(node)
+
+    def _stop_time(self) -> None:
+        """Waits until the damage has been noticed and repaired, as far as the nodes can tell."""
+        until = self.world.now + PATIENCE_S
+        while not self._is_repaired() and self.world.now < until:
+            self.world.run(self.world.now + 0.5)
+        super()._stop_time()
+
+    def _is_repaired(self) -> bool:
+        replicas = [node.replica for node in self.nodes if node.id in self.roster.voters | self.roster.learners]
+        is_quiet = all(each.reaches_leader and each.members.is_member and not each.monitor.problems for each in replicas)
+        return is_quiet and len({(len(each.state.registry), each.divergence.latest[:2]) for each in replicas}) == 1
+
+
+def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
+    """Runs one seed, with the rule that `mutant` names disabled."""
+    with mutated(MUTANTS, mutant, is_control=is_control):
+        return run_simulation(DamagedSimulation, seed, nodes)
+
+
+if __name__ == "__main__":
+    program(MUTANTS, simulate)()
