@@ -70,7 +70,10 @@ class BackupHeader:
     nodes: dict[str, str] = field(default_factory=dict)
     """The client address of each member of the cluster, by node ID."""
     is_complete: bool = True
-    """Whether the backup is known to contain every change acknowledged before it began. That requires a leader."""
+    """Whether the backup is known to contain every change acknowledged before it began.
+
+    That requires a leader, and a witness that has the same state.
+    """
     clock_ms: int = 0
     index: int = 0
     """The index of the last log entry that the backup includes."""

@@ -3,8 +3,11 @@
 Run it with `make simulate-damage`. It prints the first seed that fails. taint.py has the checks.
 """
 
+import contextlib
 from dataclasses import replace
+from unittest.mock import patch
 
+from lockd.raft.errors import RaftError
 from tests.simulation.mutants_of_damage import MUTANTS
 from tests.simulation.node import SimNode
 from tests.simulation.operated import OperatedSimulation
@@ -20,26 +23,52 @@ FAULTS = "crash", "crash", "crash_leader", "restart", "lose_disk", "cut_off", "p
 class DamagedSimulation(OperatedSimulation):
     """Has a short log, so that most absences end with a snapshot, and a single client, so that a seed is cheap."""
 
-    faults_s, settle_s = 15.0, 3.0
+    faults_s, settle_s = 12.0, 2.0
 
     def __init__(self, seed: int, nodes: int = 3) -> None:
         super().__init__(seed, nodes)
         rng = self.rng
         self.fault_mix = replace(self.fault_mix, clients=1, faults=FAULTS, between_faults_s=rng.choice((0.5, 1.5)))
         for node in self.all:
-            node.settings = replace(node.settings, compact_entries=rng.choice((4, 8, 30)))
+            node.settings = replace(node.settings, compact_entries=rng.choice((4, 4, 10)))
         self.sizes = rng.choice(((nodes,), (nodes, nodes + 1), (3, 4, 5)))
         self.wanted = rng.choice(self.sizes)
         if seed % WITHOUT_DAMAGE:
-            self.world.later(rng.uniform(1.0, 10.0), self._damage)
+            self.world.later(rng.uniform(1.0, 7.0), self._damage if rng.random() < 0.4 else self._begin_outage)
 
     def _begin_faults(self) -> None:
         self._operate()
         self._begin_all_faults()
 
+    def _begin_outage(self) -> None:
+        """Stops some followers until just after the damage, when they need a snapshot and others go down instead."""
+        leader = self._leader()
+        followers = [node for node in self.nodes if node is not leader and node.process.alive]
+        if self.calm:
+            return
+        if leader is None or len(followers) < 2:
+            self.world.later(0.1, self._begin_outage)
+            return
+        self.rng.shuffle(followers)
+        absent, others = followers[: len(followers) // 2], followers[len(followers) // 2 :]
+        for node in absent:
+            node.kill()
+        leader.process.call(lambda: leader.process.start(_fill_log(leader)))
+        outage_s = self.rng.uniform(0.5, 2.5)
+        back_in = outage_s + self.rng.choice((0.0, 0.3, 2.0))
+        self.quiet_until = self.world.now + back_in
+        self.world.later(outage_s, self._damage)
+        for node in absent:
+            self.world.later(back_in, self._reboot, node)
+        for node in self.rng.sample(others, self.rng.randint(0, len(others))):
+            self.world.later(back_in, self._crash_node, node)
+
     def _damage(self) -> None:
         rng, taint = self.rng, self.referee.taint
-        node = rng.choice([self._leader() or self.nodes[0], rng.choice(self.nodes)])
+        leader = self._leader()
+        node = leader if leader and rng.random() < 0.7 else rng.choice(self.nodes)
+        if self.calm:
+            return
         if not node.has_joined:
             self.world.later(0.1, self._damage)
             return
@@ -70,9 +99,15 @@ class DamagedSimulation(OperatedSimulation):
         return is_quiet and len({(len(each.state.registry), each.divergence.latest[:2]) for each in replicas}) == 1
 
 
+async def _fill_log(leader: SimNode) -> None:
+    with contextlib.suppress(RaftError):
+        for _ in range(leader.settings.compact_entries + 2):
+            await leader.replica.calls.pass_barrier(1.0)
+
+
 def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
     """Runs one seed, with the rule that `mutant` names disabled."""
-    with mutated(MUTANTS, mutant, is_control=is_control):
+    with mutated(MUTANTS, mutant, is_control=is_control), patch("lockd.raft.compaction.RETAIN_S", 0.3):
         return run_simulation(DamagedSimulation, seed, nodes)
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from lockd.persistence.errors import StoreFailed
 from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError
+from lockd.raft.history.export import HISTORY_ID
 from lockd.raft.ports import LinkEvents
 from tests.simulation.referee import Violation
 from tests.simulation.world import World
@@ -154,7 +155,7 @@ class SimLink:
             passes = self._network.passes(target.name, self._node.name)
             if not passes or not process.alive or process.paused_until > self._network.now:
                 raise LinkError("the connection broke")
-            was_outvoted = target.replica.divergence.is_outvoted
+            was_outvoted = target.replica.divergence.is_outvoted and sha256 != HISTORY_ID
             try:
                 chunk = await anext(body, b"")
             except StoreFailed as error:

@@ -46,9 +46,9 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     """Save a consistent snapshot of the locks, waiters, sessions, run records and access tokens to FILE. The nodes keep
     serving. Requires the admin role.
 
-    The backup comes from the first node that can reach the leader. If none can, the backup may lack the latest changes.
-    It is still written, but the command prints a warning, keeps the previous FILE under another name, and exits with
-    75.
+    The backup comes from the first node that reaches the leader and whose state another node confirms. If there is
+    none, the backup may lack the latest changes. It is still written, but the command prints a warning, keeps the
+    previous FILE under another name, and exits with 75. A node whose state has diverged gives no backup.
 
     A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
     devices are written to directly, and - means stdout.
@@ -67,8 +67,8 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     kept = str(target.kept) if target.kept else None
     if not head.is_complete:
         warning = (
-            f"no node reached a leader, so the backup may lack the cluster's latest changes. It has the data of node "
-            f"{head.node}; {see('status')}."
+            "no node reached a leader and had its state confirmed, so the backup may lack the cluster's latest changes. "
+            f"It has the data of node {head.node}; {see('status')}."
         )
         print_stderr(f"lockd: warning: {warning}")
         if kept:
@@ -257,7 +257,7 @@ def _next_steps(found: "Backup", others: list[int], first_token: int, without_to
 
 def _summary(found: "Backup") -> str:
     head = found.header
-    missing = "" if head.is_complete else "; no leader was reachable, so the latest changes may be missing"
+    missing = "" if head.is_complete else "; the cluster could not confirm it, so the latest changes may be missing"
     return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
 
 

@@ -70,7 +70,7 @@ class Digests:
     def start(self, index: int, state: State, now: float) -> None:
         """Begins to hash the state. Call this right after the checkpoint at `index` was applied."""
         self._checkpoint, self._checkpoint_at = index, now
-        if self.is_hashing:
+        if self.is_hashing or index < self._divergence.standing.independent_from:  # the latter follows a restart
             return
         unstored = {key: value for key, value in self._batch.records.items() if key.startswith(codec.STATE)}
         unstored.update(map(codec.encode_change, state.pending_changes()))

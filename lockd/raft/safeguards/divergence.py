@@ -114,19 +114,24 @@ class Divergence:
         return {peer for peer, compared_at in self._compared_at.items() if compared_at >= index}
 
     def is_confirmed_since(self, index: int) -> bool:
-        """Returns whether an independent witness had the same state as this node at this index or later."""
-        return self._confirmed_at >= index
+        """Returns whether the state that this node had at this index was confirmed, there or at a later checkpoint."""
+        return self.standing.copied_at <= index <= self._confirmed_at
+
+    def can_be_confirmed_by(self, peers: set[int]) -> bool:
+        """Returns whether a match with these peers would confirm this node's state, to judge by their last digests."""
+        me = Witness(self._members.me, self.standing.sources)
+        counted = {peer for peer in peers if not self._report_of(peer).testimony.is_outvoted}
+        voters = [Witness(peer, self._report_of(peer).digest.sources) for peer in counted & self._members.others]
+        return counted >= self._members.followers or not all(map(me.is_related_to, voters))
 
     def successors(self, connected: set[int]) -> frozenset[int]:
         """Returns the voters that should lead instead of this node, because less speaks against their state."""
         if self.is_trusted:
             return frozenset()
-        testimonies = {peer: self._report_of(peer).testimony for peer in self._members.others & connected}
-        return frozenset(
-            peer
-            for peer, testimony in testimonies.items()
-            if not testimony.is_outvoted and (self.is_outvoted or not testimony.is_disputed)
-        )
+        voters = self._members.others & connected
+        if self.is_outvoted:
+            return frozenset(peer for peer in voters if not self._report_of(peer).testimony.is_outvoted)
+        return frozenset(filter(self.accepts_copy_from, voters))
 
     # -- messages
 
@@ -205,15 +210,16 @@ class Divergence:
         rivals = list(sides.values())
         has_witness = not all(map(me.is_related_to, allies))
         prevails = has_witness and all(votes([me, *allies]) > votes(side) for side in rivals)
-        if prevails:
-            self._confirmed_at = max(self._confirmed_at, own.log_index)
         for peer, report in reports.items():
             self._note_comparison(peer, report, own, prevails=prevails)
         alike = {peer for peer, report in reports.items() if report.digest.value == own.value}
         outvoted = {peer for peer in alike if reports[peer].testimony.is_outvoted}
         # If all members have this state, no other one is left that its copies could outvote.
-        if has_witness or alike - outvoted == members.followers:
-            self._save(replace(self.standing, sources=frozenset(), outvoted_source=0))
+        is_unanimous = alike - outvoted == members.followers
+        if prevails or is_unanimous:
+            self._confirmed_at = max(self._confirmed_at, own.log_index)
+        if self.standing.sources and (has_witness or is_unanimous):
+            self._save(replace(self.standing, sources=frozenset(), independent_from=own.log_index, outvoted_source=0))
         elif sources := outvoted & self.standing.sources:
             self._save(replace(self.standing, outvoted_source=min(sources)))
         ours = [me, *allies] if me.node in voters else allies
@@ -237,10 +243,8 @@ class Divergence:
 
     def _save(self, standing: Standing) -> None:
         if standing != self.standing:
-            # If a crash brings back the sources, the next checkpoint removes them again.
-            is_urgent = standing != replace(self.standing, sources=frozenset())
             self.standing = standing
-            self._batch.put(KEY, encode_standing(standing), urgent=is_urgent)
+            self._batch.put(KEY, encode_standing(standing), urgent=True)
 
     def _void_digests(self) -> None:
         self._own.clear()
@@ -290,12 +294,13 @@ class Divergence:
             self._save(replace(standing, overruled_by=keep))
             self._journal.set_diverged(is_diverged=True)
             return Resolution.REJECTED
-        if keep != self._members.me and keep not in self._compared_at:
+        differed_at = max((mismatch.index for mismatch in self.mismatches.values()), default=1)
+        if keep != self._members.me and keep not in self.compared_since(differed_at):
             return Resolution.NOT_COMPARED
         settled = {peer: replace(mismatch, is_settled=True) for peer, mismatch in standing.mismatches.items()}
         if not self.is_trusted:
             self._void_digests()  # the last checkpoint would bring the same verdict again
-            self._save(Standing(copied_at=standing.copied_at, mismatches=settled))
+            self._save(Standing(copied_at=standing.copied_at, independent_from=self._journal.applied, mismatches=settled))
             self._journal.set_diverged(is_diverged=False)
         return Resolution.KEPT
 

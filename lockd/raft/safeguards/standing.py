@@ -29,6 +29,8 @@ class Standing(Struct, frozen=True, omit_defaults=True):
     """The nodes that are related to this one by a copy (lineage.py). It is emptied when the state is confirmed."""
     copied_at: int = 0
     """The index of the last snapshot that this node installed."""
+    independent_from: int = 0
+    """The index at which `sources` was emptied. Before it the state may have shared damage that has since gone."""
     mismatches: dict[int, Mismatch] = field(default_factory=dict)
     outvoted_source: int = 0
     """A source that was outvoted and has the same state as this node, or 0."""

@@ -25,18 +25,26 @@ class StateCheck:
         self._is_possible = has_checkpoints and bool(replica.others)
 
     @property
-    def is_compared(self) -> bool:
-        """Whether any peer's digest has been compared, or this cluster cannot compare them on request."""
-        return not self._is_possible or bool(self._divergence.compared_since(self._index))
+    def has_passed(self) -> bool:
+        """Whether the state has been confirmed, or this cluster cannot compare states on request."""
+        return not self._is_possible or self._divergence.is_confirmed_since(self._index)
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether the check has passed, or the peers that are up could still make it pass."""
+        replica = self._replica
+        return self.has_passed or self._divergence.can_be_confirmed_by(replica.connected - replica.ignored)
 
     @property
     def is_finished(self) -> bool:
         """Whether the verdict is in, so that further answers would not change it."""
         replica, divergence = self._replica, self._divergence
-        if not self._is_possible or divergence.is_outvoted or divergence.is_confirmed_since(self._index):
+        if self.has_passed or divergence.is_outvoted:
             return True
-        awaited = (replica.others & replica.connected) - replica.ignored
-        return self.is_compared and awaited <= divergence.compared_since(self._index)
+        if divergence.is_trusted and self.may_pass:
+            return False
+        awaited = (replica.members.followers & replica.connected) - replica.ignored
+        return awaited <= divergence.compared_since(self._index)
 
     async def wait(self, seconds: float) -> None:
         """Requests checkpoints until the check is finished or the time is up."""

@@ -57,9 +57,10 @@ class BackupService:
         is_complete = await self._catch_up()
         snapshot, now = await replica.state_view(), time()
         try:
-            check = StateCheck(replica, snapshot.index) if is_complete else None
-            if check:
+            check = StateCheck(replica, snapshot.index)
+            if is_complete:
                 await check.wait(CHECK_FIRST_S)
+                is_complete = check.may_pass
             self._require_trust()
             head = BackupHeader(
                 lockd=self._version,
@@ -76,7 +77,7 @@ class BackupService:
             while following := await self._in_worker(partial(next, parts, None)):
                 await send(_response(*part, head))
                 part = following
-            if check:
+            if is_complete:
                 await self._finish_check(check, head, send)
             self._require_trust()
             await send(_response(*part, head))
@@ -84,14 +85,15 @@ class BackupService:
             snapshot.view.close()
 
     async def _finish_check(self, check: StateCheck, head: BackupHeader, send: Send) -> None:
-        """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused if no peer answers."""
+        """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused unless it passes."""
         for _ in range(CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S):
             await check.wait(1.0)
             if check.is_finished:
-                return
+                break
             await send(_response(b"", head.records, head))
-        if not check.is_compared:
-            message = f"node {head.node} could not compare its state with that of another node; run `lockd doctor`"
+        self._require_trust()
+        if not check.has_passed:
+            message = f"no other node has confirmed the state of node {head.node}; run `lockd doctor`"
             raise Refused(Reason.NO_LEADER, message)
 
     def _require_trust(self) -> None:
