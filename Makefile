@@ -151,10 +151,16 @@ simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --s
 schedules: $(STAMP)  ## simulate a year of 20 cron jobs on three hosts that reboot, in three time zones, about two minutes
 	@WHOLE_YEAR=1 $(BIN)/python -m pytest -rP --timeout 0 tests/schedules/test_year.py $(ARGS)
 
+.PHONY: simulate-damage
+simulate-damage: $(STAMP)  ## simulate 500 clusters in which one node's state is damaged; ARGS: --first SEED --jobs N
+	@$(BIN)/python -m tests.simulation.damage --seeds 350 --nodes 3 $(ARGS)
+	@$(BIN)/python -m tests.simulation.damage --seeds 150 --nodes 5 $(ARGS)
+
 .PHONY: mutants
 mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator notices
 	@$(BIN)/python -m tests.simulation.run --hunt --seeds 1000 $(ARGS)
 	@$(BIN)/python -m tests.simulation.members --hunt --seeds 1000
+	@$(BIN)/python -m tests.simulation.damage --hunt --seeds 1000
 
 .PHONY: fuzz
 fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|peers|disk|connections --seconds N --seed N

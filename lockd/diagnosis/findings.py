@@ -21,7 +21,7 @@ from lockd.diagnosis.health import (
 )
 from lockd.escape import escaped
 from lockd.machine.versions import HOLDERS, LIMIT_VARIABLE
-from lockd.raft.safeguards.problems import UNDECIDED
+from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, ProblemKind
 from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
 
 if TYPE_CHECKING:
@@ -99,8 +99,16 @@ def identity(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     if several := several_clusters(answers):
         do = "Remove the endpoints that do not belong, or restart those nodes with the right data directory."
         yield Finding("clusters", several, f"The same lock can be granted in each cluster. {do}")
-    for problem in reported_problems(answer.status for answer in answers if answer.status):
-        if UNDECIDED in problem.message:
+    statuses = [answer.status for answer in answers if answer.status]
+    # A node that doubts its own state gives better advice than its peers, which do not know if it can be emptied yet.
+    in_doubt = {
+        status.node_id
+        for status in statuses
+        for problem in status.problems
+        if problem.kind == ProblemKind.DIVERGED and (problem.node_id == status.node_id or UNDECIDED in problem.message)
+    }
+    for problem in reported_problems(statuses):
+        if UNDECIDED in problem.message or (REPAIR in problem.message and problem.node_id in in_doubt):
             continue
         what, _, do = escaped(problem.message).partition(". ")
         yield Finding(escaped(problem.kind), what, do or f"See the log of node {problem.node_id}.")

@@ -81,7 +81,7 @@ class Testimony(NamedTuple):
     """Describes how far a node's state and its digest can be trusted (safeguards/divergence.py)."""
 
     sources: frozenset[int] = frozenset()
-    """The sources that the state had when it was hashed."""
+    """The sources that the state had when it was hashed, or that it has now if there is no digest yet."""
     copied_at: int = 0
     """The index of the last snapshot that the node installed."""
     confirmed_at: int = 0

@@ -95,7 +95,9 @@ class DamagedSimulation(OperatedSimulation):
 
     def _is_repaired(self) -> bool:
         replicas = [node.replica for node in self.nodes if node.id in self.roster.voters | self.roster.learners]
-        is_quiet = all(each.reaches_leader and each.members.is_member and not each.monitor.problems for each in replicas)
+        is_quiet = all(
+            each.reaches_leader and each.members.is_member and not each.monitor.problems for each in replicas
+        )
         return is_quiet and len({(len(each.state.registry), each.divergence.latest[:2]) for each in replicas}) == 1
 
 

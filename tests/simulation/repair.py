@@ -28,7 +28,8 @@ class Repairer:
         self._world.later(LOOK_EVERY_S, self._look)
         nodes, now = self._sim.nodes, self._world.now
         is_up = self._may_act() and all(node.process.alive for node in nodes)
-        if not is_up or all(node.replica.divergence.is_trusted for node in nodes):
+        verdicts = (node.replica.divergence for node in nodes)
+        if not is_up or not any(each.is_outvoted or each.is_disputed for each in verdicts):
             self._waiting_since = now
         elif any(self._empty(node) for node in nodes if node.replica.divergence.is_outvoted):
             self._waiting_since = now

@@ -23,7 +23,7 @@ from lockd.raft.membership.members import Members
 from lockd.raft.peer_messages import PeerStatus, SnapshotManifest, Testimony
 from lockd.raft.ports import Store
 from lockd.raft.safeguards.lineage import UNRECORDED, Witness, outvotes, votes
-from lockd.raft.safeguards.problems import UNDECIDED, Problem, ProblemKind
+from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, Problem, ProblemKind
 from lockd.raft.safeguards.standing import KEY, Mismatch, Standing, encode_standing, load_standing
 
 DIGESTS_KEPT = 4
@@ -118,7 +118,7 @@ class Divergence:
         return self.standing.copied_at <= index <= self._confirmed_at
 
     def can_be_confirmed_by(self, peers: set[int]) -> bool:
-        """Returns whether a match with these peers would confirm this node's state, to judge by their last digests."""
+        """Returns whether a match with these peers would confirm this node's state, to judge by their last reports."""
         me = Witness(self._members.me, self.standing.sources)
         counted = {peer for peer in peers if not self._report_of(peer).testimony.is_outvoted}
         voters = [Witness(peer, self._report_of(peer).digest.sources) for peer in counted & self._members.others]
@@ -157,7 +157,7 @@ class Divergence:
 
     def testimony(self) -> Testimony:
         return Testimony(
-            sources=self.latest.sources,
+            sources=self.latest.sources if self.latest.log_index else self.standing.sources,
             copied_at=self.standing.copied_at,
             confirmed_at=self._confirmed_at,
             is_outvoted=self.is_outvoted,
@@ -300,7 +300,9 @@ class Divergence:
         settled = {peer: replace(mismatch, is_settled=True) for peer, mismatch in standing.mismatches.items()}
         if not self.is_trusted:
             self._void_digests()  # the last checkpoint would bring the same verdict again
-            self._save(Standing(copied_at=standing.copied_at, independent_from=self._journal.applied, mismatches=settled))
+            self._save(
+                Standing(copied_at=standing.copied_at, independent_from=self._journal.applied, mismatches=settled)
+            )
             self._journal.set_diverged(is_diverged=False)
         return Resolution.KEPT
 
@@ -317,7 +319,7 @@ class Divergence:
         for peer, mismatch in sorted(self.mismatches.items()):
             what = f"The state of node {peer} has diverged from that of node {me}"
             if mismatch.is_settled:
-                message = f"{what}, although both applied the same log. Repair node {peer} (docs/divergence.md)."
+                message = f"{what}, although both applied the same log. {REPAIR} {peer} (docs/divergence.md)."
             else:
                 message = f"{what}, and {UNDECIDED}. {decide}"
             yield Problem(ProblemKind.DIVERGED, peer, message)

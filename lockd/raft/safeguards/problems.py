@@ -7,6 +7,9 @@ from typing import NamedTuple
 UNDECIDED = "the nodes cannot decide which state is right"
 """These words mark the message of a divergence that an operator has to resolve."""
 
+REPAIR = "Repair node"
+"""These words mark the message of a node that knows that a peer's state is the wrong one."""
+
 
 class ProblemKind(StrEnum):
     """The kinds of problems, as Status and the metrics name them."""
