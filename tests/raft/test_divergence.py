@@ -210,6 +210,16 @@ def test_choice_of_a_node_that_matched_only_before_the_damage_does_not_clear_an_
     assert conditions(damaged) == ["outvoted"]
 
 
+def test_rejected_node_of_two_voters_is_not_told_to_empty_its_store():
+    cluster = start(2)
+    sound, (damaged,) = cluster.leader, cluster.followers
+    set_owner(damaged, WRONG_OWNER)
+    cluster.until(lambda: conditions(damaged, sound) == ["disputed"] * 2)
+    resolve(cluster, sound)
+    cluster.run(0.2)
+    assert "Do not empty it" in damaged.replica.monitor.problems[0].message
+
+
 def test_node_does_not_start_with_a_damaged_record_of_its_sources():
     member = start(1).leader
     stop(member)

@@ -5,8 +5,10 @@ Run it with `make simulate-damage`. It prints the first seed that fails. taint.p
 
 import contextlib
 from dataclasses import replace
+from functools import partial
 from unittest.mock import patch
 
+from lockd.machine.tables import REMOVED
 from lockd.raft.errors import RaftError
 from tests.simulation.mutants_of_damage import MUTANTS
 from tests.simulation.node import SimNode
@@ -53,7 +55,7 @@ class DamagedSimulation(OperatedSimulation):
         absent, others = followers[: len(followers) // 2], followers[len(followers) // 2 :]
         for node in absent:
             node.kill()
-        leader.process.call(lambda: leader.process.start(_fill_log(leader)))
+        _fill_log(leader)
         outage_s = self.rng.uniform(0.5, 2.5)
         back_in = outage_s + self.rng.choice((0.0, 0.3, 2.0))
         self.quiet_until = self.world.now + back_in
@@ -61,7 +63,7 @@ class DamagedSimulation(OperatedSimulation):
         for node in absent:
             self.world.later(back_in, self._reboot, node)
         for node in self.rng.sample(others, self.rng.randint(0, len(others))):
-            self.world.later(back_in, self._crash_node, node)
+            self.world.later(back_in, self._crash_unless_calm, node)
 
     def _damage(self) -> None:
         rng, taint = self.rng, self.referee.taint
@@ -81,10 +83,34 @@ class DamagedSimulation(OperatedSimulation):
             taint.damage_store(node)
         repairs_from = rng.choice((self.world.now, self.faults_s))
         Repairer(self, lambda: self.world.now >= repairs_from)
+        if rng.random() < 0.5:
+            self._when(lambda: node.replica.divergence.is_outvoted, partial(self._leave_log_to, node), 6.0)
+
+    def _leave_log_to(self, outvoted: SimNode) -> None:
+        """Imitates a rolling restart after which only the outvoted node has the entries that the others lack."""
+        others = [node for node in self.nodes if node is not outvoted]
+        self.rng.shuffle(others)
+        absent, rest = others[: len(others) // 2], others[len(others) // 2 :]
+        for node in absent:
+            node.kill()
+            self.world.later(2.0, self._reboot, node)
+        for node in rest:
+            self.world.later(1.0, _fill_log, node)
+            self.world.later(2.0, self._crash_unless_calm, node)
+        self.quiet_until = self.world.now + 4.0
+
+    def _crash_unless_calm(self, node: SimNode) -> None:
+        if not self.calm:
+            self._crash_node(node)
 
     def _lose_host(self, node: SimNode) -> None:
         """Only crashes the node. Two remaining voters could not repair one of them without a restore."""
         self._crash_node(node)
+
+    def _ask(self, leader: SimNode, part: int, id: int) -> None:
+        """Requests a change of the members, unless it could leave only two voters."""
+        if part != REMOVED or (not self.unanswered and len(self.roster.voters.keys() - {id}) >= 3):
+            super()._ask(leader, part, id)
 
     def _stop_time(self) -> None:
         """Waits until the damage has been noticed and repaired, as far as the nodes can tell."""
@@ -101,10 +127,15 @@ class DamagedSimulation(OperatedSimulation):
         return is_quiet and len({(len(each.state.registry), each.divergence.latest[:2]) for each in replicas}) == 1
 
 
-async def _fill_log(leader: SimNode) -> None:
-    with contextlib.suppress(RaftError):
-        for _ in range(leader.settings.compact_entries + 2):
-            await leader.replica.calls.pass_barrier(1.0)
+def _fill_log(node: SimNode) -> None:
+    """Proposes enough entries through a node for the log to be compacted."""
+
+    async def propose() -> None:
+        with contextlib.suppress(RaftError):
+            for _ in range(node.settings.compact_entries + 2):
+                await node.replica.calls.pass_barrier(1.0)
+
+    node.process.call(lambda: node.process.start(propose()))
 
 
 def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:

@@ -44,7 +44,8 @@ class Repairer:
         if leader is None or leader.replica.divergence.is_outvoted or self._lagging(leader) - {node}:
             return False
         if node.replica.journal.joined:
-            sim._replace_disk(node)
+            if all(each.has_joined for each in sim.nodes):
+                sim._replace_disk(node)
         else:  # it has copied a diverged leader's state, but has no vote yet
             self._counts["diverged while joining"] += 1
             node.kill()
@@ -59,13 +60,14 @@ class Repairer:
         return {node for node in self._sim.nodes if node.id in followers and node.replica.journal.last < first}
 
     def _decide(self) -> None:
-        """Keeps a sound state. If no sound node can catch up any more, the leader's damaged state has to do."""
+        """Keeps a sound state. If no sound voter can catch up any more, the leader's damaged state has to do."""
         leader = self._sim._leader()
         if leader is None:
             return
         lagging, members = self._lagging(leader), leader.replica.members.followers | {leader.id}
         nodes = [node for node in self._sim.nodes if node.id in members]
-        sound = [node for node in nodes if node not in lagging and node.replica.is_tainted == self._taint.is_accepted]
+        voters = [node for node in nodes if node.replica.engine.is_voter]
+        sound = [node for node in voters if node not in lagging and node.replica.is_tainted == self._taint.is_accepted]
         if sound and not any(node.replica.divergence.is_disputed for node in nodes):
             return
         keep = sound[0] if sound else leader

@@ -126,12 +126,10 @@ class Divergence:
 
     def successors(self, connected: set[int]) -> frozenset[int]:
         """Returns the voters that should lead instead of this node, because less speaks against their state."""
-        if self.is_trusted:
-            return frozenset()
         voters = self._members.others & connected
         if self.is_outvoted:
             return frozenset(peer for peer in voters if not self._report_of(peer).testimony.is_outvoted)
-        return frozenset(filter(self.accepts_copy_from, voters))
+        return frozenset(filter(self.accepts_copy_from, voters) if self.is_disputed else ())
 
     # -- messages
 
@@ -333,6 +331,11 @@ class Divergence:
                 f"{what} Do not empty it yet, because it has log entries that another node lacks. Start the nodes that "
                 "are down. If their data is lost, restore a backup, or accept this node's state with "
                 f"`lockd resolve --keep {me} --force`."
+            )
+        if self._members.engine.is_voter and len(self._members.others) == 1:
+            return (
+                f"{what} Do not empty it, because two voters cannot replace a data directory. Take a backup from the "
+                "other voter, and restore it."
             )
         return (
             f"{what} Once all other nodes are up, stop it, move its data directory aside, and start it again: it "
