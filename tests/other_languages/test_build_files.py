@@ -4,6 +4,9 @@ import base64
 import gzip
 import json
 import re
+import shutil
+import subprocess
+from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
@@ -57,3 +60,25 @@ def test_the_clients_have_the_version_of_lockd() -> None:
     assert f'__version__ = "{lockd.__version__}"' in (CLIENTS / "python" / "lockd_http.py").read_text()
     assert ElementTree.parse(CLIENTS / "java" / "pom.xml").findtext("{*}version") == lockd.__version__
     assert f"lockd:lockd-client:{lockd.__version__}`" in (CLIENTS / "java" / "README.md").read_text()
+
+
+@pytest.mark.external
+@pytest.mark.skipif(not shutil.which("node"), reason="Node is not installed")
+def test_node_package_is_prepared_without_a_posix_shell(tmp_path: Path) -> None:
+    """On Windows, npm runs scripts with cmd.exe."""
+    ignored = shutil.ignore_patterns("node_modules", "*.proto")
+    package = shutil.copytree(CLIENTS / "node", tmp_path / "packaging" / "clients" / "node", ignore=ignored)
+    program, *arguments = json.loads((package / "package.json").read_text())["scripts"]["prepare"].split()
+    assert program == "node"
+
+    def prepares() -> bool:
+        return subprocess.run([program, *arguments], cwd=package, capture_output=True).returncode == 0
+
+    assert not prepares()
+    original = tmp_path / "lockd" / "proto" / "lockd.proto"
+    original.parent.mkdir(parents=True)
+    original.write_text("the protocol")
+    assert prepares()
+    original.unlink()
+    assert prepares()
+    assert (package / "lockd.proto").read_text() == "the protocol"

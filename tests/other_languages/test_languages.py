@@ -390,6 +390,8 @@ def test_release_does_not_free_a_lock_with_the_same_fencing_token_in_a_new_clust
             assert other.token == token
             assert program.ask("release job") == "LockLost"
             assert python.check_token("job", token).is_current
+        assert program.ask("lock job 30 0") == "Refused CLUSTER_MISMATCH"
+        program.open(*cluster.endpoints())
         token_of(program.ask("lock job 30 0"))
         assert program.ask("release job") == "released"
 
@@ -419,10 +421,39 @@ def test_a_lock_is_renewed_and_released_in_a_restored_cluster(program: Program, 
     assert program.ask("release job") == "released"
 
 
-def test_lock_granted_by_a_replacement_cluster_can_be_released(program: Program, fake: FakeNode) -> None:
+def test_unanswered_lock_request_is_not_retried_in_a_new_cluster(program: Program, fake: FakeNode) -> None:
     replace_cluster_at_next_call(fake)
-    token_of(program.ask("lock job 30 for-ever"))
-    assert program.ask("release job") == "released"
+    assert program.ask("lock job 30 for-ever") == "OutcomeUnknown"
+    assert not fake.calls(lockd_pb2.LockRequest)
+
+
+@pytest.mark.parametrize("restored_from", [[], ["original"]], ids=["unrelated", "copy"])
+def test_client_does_not_fail_over_to_another_cluster(program: Program, restored_from: list[str]) -> None:
+    """The other cluster may be a copy for staging, which was restored from a backup of the client's own."""
+    with FakeNode() as own, FakeNode(leader_id=0) as other:
+        other.cluster_id, other.restored_from = "other", restored_from
+        program.open(own.endpoint, other.endpoint)
+        token_of(program.ask("lock job 3600 0"))
+        own.leader_id, other.leader_id = 0, 1
+        own.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER"))
+        other.seen.clear()
+        program.tell("lock another 3600 0")
+        eventually(lambda: other.holds or len(other.calls(lockd_pb2.StatusRequest)) > 1)
+        assert not other.holds
+        own.leader_id = 1
+        assert token_of(program.says()) == own.holds["another"].token
+        assert program.ask("release job") == "released"
+
+
+def test_client_follows_a_restored_cluster_at_most_of_its_endpoints(program: Program) -> None:
+    with FakeNode() as one, FakeNode(2, state=one.state) as two:
+        program.open(one.endpoint, two.endpoint, NOWHERE)
+        token_of(program.ask("lock job 3600 0"))
+        for node in (one, two):
+            node.cluster_id, node.restored_from = "restored", ["original"]
+            node.break_connections()
+        assert program.ask("release job") == "released"
+        token_of(program.ask("lock job 30 0"))
 
 
 def test_client_sends_no_lock_request_until_a_new_node_has_a_cluster_id(program: Program, fake: FakeNode) -> None:

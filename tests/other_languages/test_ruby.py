@@ -15,7 +15,7 @@ pytestmark = [
 KILLS_READERS = """
 require 'lockd'
 
-def failing_stream = Lockd::Stream.new('127.0.0.1:1', :this_channel_is_insecure, {})
+def failing_stream = Lockd::Stream.new('127.0.0.1:1', :this_channel_is_insecure, {}, Lockd::Cluster.new([]))
 
 first = failing_stream # This starts gRPC's own threads.
 Thread.pass until first.ended_at

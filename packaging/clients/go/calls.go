@@ -28,6 +28,7 @@ type calls struct {
 	endpoints []string
 	options   []grpc.DialOption
 	timeout   time.Duration
+	own       *ownCluster
 
 	mu       sync.Mutex
 	stream   *stream
@@ -73,6 +74,8 @@ func (c *calls) do(ctx context.Context, timeout time.Duration, cluster string,
 			isInDoubt = isInDoubt || failed.isInDoubt && message.GetStatus() == nil
 		}
 		switch {
+		case failed.Reason == mismatch && cluster != anyCluster:
+			return reply{}, nil
 		case final[failed.Reason], !failed.canRetry && !isInDoubt:
 			return reply{}, &Refused{failed.Reason, failed.Message}
 		case failed.canRetry && s != nil && ctx.Err() == nil && now() < end:
@@ -151,7 +154,7 @@ func (c *calls) streamOrPause(end time.Duration) (*stream, time.Duration) {
 		}
 		c.failures = failures
 	}
-	c.stream = openStream(c.open, c.endpoints[c.place], c.options)
+	c.stream = openStream(c.open, c.endpoints[c.place], c.options, c.own)
 	c.place, c.jitter = (c.place+1)%len(c.endpoints), jitter()
 	return c.stream, 0
 }

@@ -104,7 +104,9 @@ func (l *Lock) Release(ctx context.Context) error {
 
 func (l *Lock) unlock() error {
 	id, err := l.calls.request(context.Background())
-	if err != nil {
+	if refused, ok := err.(*Refused); ok && refused.Reason == mismatch {
+		return fmt.Errorf("%s: %w (%s)", l.Name, ErrLost, refused.Message)
+	} else if err != nil {
 		return err
 	}
 	result, err := l.calls.do(context.Background(), l.calls.timeout, l.cluster, func(uint32) *lockdpb.Operation {

@@ -59,6 +59,7 @@ func Open(config Config) (*Client, error) {
 		j := random(i + 1)
 		c.endpoints[i], c.endpoints[j] = c.endpoints[j], c.endpoints[i]
 	}
+	c.own = newOwnCluster(c.endpoints)
 	open, cancel := context.WithCancel(context.Background())
 	if c.open = open; config.Token != "" {
 		c.open = metadata.AppendToOutgoingContext(open, "authorization", "Bearer "+strings.TrimSpace(config.Token))

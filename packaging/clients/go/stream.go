@@ -25,7 +25,7 @@ type stream struct {
 	opened  time.Duration
 	cancel  context.CancelFunc
 	wake    chan struct{} // tells the writer that the outbox is not empty
-	ready   chan struct{} // closed once the node has reported a leader
+	ready   chan struct{} // closed once the node has reported a leader of the client's cluster
 	ended   chan struct{} // closed once cause and endedAt are set
 	cause   *failure
 	endedAt time.Duration
@@ -41,12 +41,12 @@ type stream struct {
 }
 
 // openStream starts to connect to a node in the background. The stream ends when ctx is done.
-func openStream(ctx context.Context, address string, options []grpc.DialOption) *stream {
+func openStream(ctx context.Context, address string, options []grpc.DialOption, own *ownCluster) *stream {
 	ctx, cancel := context.WithCancel(ctx)
 	s := &stream{address: address, opened: now(), cancel: cancel, wake: make(chan struct{}, 1),
 		ready: make(chan struct{}), ended: make(chan struct{}), pending: map[uint64]chan *lockdpb.Result{}}
 	s.send(statusOperation(0))
-	go func() { s.end(s.run(ctx, options)) }()
+	go func() { s.end(s.run(ctx, options, own)) }()
 	return s
 }
 
@@ -171,7 +171,7 @@ func (s *stream) messagesReceived() uint64 {
 }
 
 // run connects to the node and delivers results until the stream fails.
-func (s *stream) run(ctx context.Context, options []grpc.DialOption) *failure {
+func (s *stream) run(ctx context.Context, options []grpc.DialOption, own *ownCluster) *failure {
 	conn, err := grpc.Dial(s.address, options...)
 	if err != nil {
 		return unanswered(err.Error(), false)
@@ -187,7 +187,6 @@ func (s *stream) run(ctx context.Context, options []grpc.DialOption) *failure {
 		if err != nil {
 			return streamFailure(status.Convert(err), call.Trailer().Get("lockd-reason"))
 		}
-		s.deliver(response.Results)
 		if isFirst {
 			for _, result := range response.Results {
 				if failed := failureIn(result); failed != nil {
@@ -195,6 +194,12 @@ func (s *stream) run(ctx context.Context, options []grpc.DialOption) *failure {
 				}
 				s.node = result.GetStatus()
 			}
+			if failed := own.admit(s.address, s.node); failed != nil {
+				return failed
+			}
+		}
+		s.deliver(response.Results)
+		if isFirst {
 			close(s.ready)
 		}
 	}
@@ -245,12 +250,7 @@ func (s *stream) write(call lockdpb.LockService_StreamClient) {
 
 // serves reports whether the node is in the given cluster, or in one restored from it. An empty ID matches any node.
 func (s *stream) serves(cluster string) bool {
-	for _, id := range s.node.GetRestoredFrom() {
-		if id == cluster {
-			return true
-		}
-	}
-	return cluster == "" || cluster == s.node.GetClusterId()
+	return cluster == "" || cluster == s.node.GetClusterId() || isRestoredFrom(s.node, cluster)
 }
 
 // isReady reports whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.

@@ -4,6 +4,7 @@ import { randomBytes, randomInt } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import grpc from '@grpc/grpc-js'
 import { clamp, jitter, now } from './clock.js'
+import { Cluster, MISMATCH } from './cluster.js'
 import { LockdError, OutcomeUnknown, Unavailable } from './errors.js'
 import { Failure, FINAL, Stream } from './stream.js'
 
@@ -25,6 +26,7 @@ export class Calls {
   isClosed = false
 
   #endpoints = [] // The current node is first.
+  #cluster
   #credentials
   #metadata = new grpc.Metadata()
   #timeout
@@ -38,6 +40,7 @@ export class Calls {
   constructor({ endpoints, token, tls, timeout }) {
     // Shuffling spreads clients over the nodes.
     for (const address of endpoints) this.#endpoints.splice(randomInt(this.#endpoints.length + 1), 0, address)
+    this.#cluster = new Cluster(endpoints)
     this.#credentials = tls
       ? grpc.credentials.createSsl(tls.ca ?? null, tls.key ?? null, tls.cert ?? null)
       : grpc.credentials.createInsecure()
@@ -83,6 +86,7 @@ export class Calls {
         } catch (failure) {
           if (!(failure instanceof Failure)) throw failure
           const { message: text, reason, canRetry } = failure
+          if (cluster && reason === MISMATCH) return { answer: { outcome: 'NOT_HELD' }, sent: now() }
           if (failure.wasQueued) end = now() + timeout
           isInDoubt ||= failure.isInDoubt && kind !== 'status'
           if (FINAL.has(reason) || !(canRetry || isInDoubt)) throw new LockdError(text, reason)
@@ -147,8 +151,9 @@ export class Calls {
   }
 
   #open() {
-    this.#channel ??= new grpc.Client(this.#endpoints[0], this.#credentials, OPTIONS)
-    this.#stream = new Stream(this.#channel, this.#metadata)
+    const [address] = this.#endpoints
+    this.#channel ??= new grpc.Client(address, this.#credentials, OPTIONS)
+    this.#stream = new Stream(this.#channel, this.#metadata, (status) => this.#cluster.admit(address, status))
     this.#jitter = jitter()
     return this.#stream
   }

@@ -1,6 +1,7 @@
 // Renews a granted lock, and detects its loss.
 
 import { clamp, deadline, jitter, now } from './clock.js'
+import { MISMATCH } from './cluster.js'
 import { LockLost } from './errors.js'
 
 const MAX_SLEEP = 1 // Timers may stop while the machine sleeps, so the deadline is checked this often, in seconds.
@@ -75,7 +76,10 @@ export class Lock {
   async #unlock() {
     this.check()
     this.#end()
-    const message = { token: this.token, name: this.name, request: await this.#calls.request() }
+    const request = await this.#calls.request().catch((error) => {
+      throw error.reason === MISMATCH ? new LockLost(`${this.name} is lost: ${error.message}`) : error
+    })
+    const message = { token: this.token, name: this.name, request }
     const { answer } = await this.#calls.call('unlock', message, { cluster: this.#cluster })
     if (!answer.released) throw new LockLost(`${this.name} was lost before it was released`)
   }

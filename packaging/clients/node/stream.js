@@ -50,14 +50,15 @@ export class Stream {
   #clock
   #handshake
 
-  constructor(channel, metadata) {
+  /** Opens the stream. `admit` gets the node's first status, and returns a Failure if the node must not be used. */
+  constructor(channel, metadata, admit) {
     this.#call = channel.makeBidiStreamRequest(METHOD.path, (bytes) => bytes, METHOD.responseDeserialize, metadata)
     this.#call.on('data', ({ results }) => this.#deliver(results))
     this.#call.on('error', (error) => this.end(streamFailure(error)))
     this.#call.on('end', () => setImmediate(() => this.end(new Failure('the node ended the stream'))))
     this.#handshake = new Promise((resolve) => {
       this.#send({ status: {} }, (result) => {
-        const failure = result ? failureIn(result) : this.cause
+        const failure = result ? (failureIn(result) ?? admit(result.status)) : this.cause
         if (failure) this.end(failure)
         else this.clusters = [result.status.cluster_id, ...result.status.restored_from]
         resolve()

@@ -385,13 +385,39 @@ class _Call:
                     self.body["inUse"] = True
 
 
+class _Cluster:
+    """The first cluster that a client has reached, or its successor after a restore."""
+
+    def __init__(self, urls: list[SplitResult]) -> None:
+        self._ids: dict[str, str] = {}  # setdefault() lets threads agree on the first ID without a mutex.
+        self._reported = dict.fromkeys(urls, "")  # This has the latest cluster ID at each endpoint.
+
+    def admit(self, url: SplitResult, status: dict[str, Any], call: _Call) -> None:
+        """Raises an error if the node is in another cluster. The error is final if most endpoints lead there.
+
+        Only then does a restored cluster take the place of the original, because it may be a mere copy.
+        """
+        found = self._reported[url] = status["clusterId"]
+        has_majority = 2 * list(self._reported.values()).count(found) > len(self._reported)
+        first = self._ids.setdefault("first", found)
+        if has_majority and first in status["restoredFrom"]:
+            self._ids["restored"] = found
+        current = self._ids.get("restored", first)
+        if found == current:
+            return
+        message = f"the node is in cluster {found}, but this client uses only cluster {current}"
+        if not has_majority:
+            raise Unavailable(message)
+        raise LockLost(message) if "token" in call.body else Refused(message, "CLUSTER_MISMATCH")
+
+
 class _Transport:
     """Sends calls to whichever node responds. It has no mutex and keeps no connection, so a fork can copy it."""
 
     def __init__(self, urls: list[SplitResult], tls: ssl.SSLContext | None, token: str, timeout: float) -> None:
         self.timeout = timeout
         self.closed = False
-        self._urls, self._tls = urls, tls
+        self._urls, self._tls, self._cluster = urls, tls, _Cluster(urls)
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         self._preferred = _random.randrange(len(urls))
         self._has_connected = False
@@ -455,6 +481,7 @@ class _Transport:
         url = self._urls[index]
         with closing(self._connection(url, patience)) as connection:
             status = self._status(url, connection)
+            self._cluster.admit(url, status, call)
             call.prepare(status)
             self._preferred, self._has_connected, self._outage = index, True, ""
             # A proxy may send the two requests to different nodes, so the node checks the cluster ID as well.

@@ -2,6 +2,7 @@
 
 require 'securerandom'
 require 'lockd/clock'
+require 'lockd/cluster'
 require 'lockd/errors'
 require 'lockd/stream'
 
@@ -18,6 +19,7 @@ module Lockd
 
     def initialize(endpoints, token, credentials, timeout)
       @endpoints = endpoints.shuffle # This spreads clients over the nodes.
+      @own_cluster = Cluster.new(endpoints)
       @credentials = credentials || :this_channel_is_insecure
       @metadata = token ? { 'authorization' => "Bearer #{token.strip}" } : {}
       @timeout = timeout
@@ -50,6 +52,8 @@ module Lockd
         result = stream.exchange(V1::Operation.new(kind => message), patience, last, wait) { was_queued = true }
         return [result[kind.to_s], sent, stream.clusters.first]
       rescue Failure => e
+        return [nil, Lockd.now] if e.reason == Cluster::MISMATCH && !cluster.empty?
+
         last = Lockd.now + timeout if was_queued
         in_doubt ||= e.in_doubt && kind != :status
         raise Refused.new(e.message, e.reason) if Failure::FINAL.include?(e.reason) || !(e.can_retry || in_doubt)
@@ -94,7 +98,7 @@ module Lockd
         @failures = failures
       end
       @jitter = Lockd.jitter
-      [@stream = Stream.new(@endpoints.rotate!.first, @credentials, @metadata)]
+      [@stream = Stream.new(@endpoints.rotate!.first, @credentials, @metadata, @own_cluster)]
     end
   end
 end

@@ -72,6 +72,8 @@ module Lockd
       message = V1::UnlockRequest.new(token: token, name: name, request: @calls.request)
       answer, = @calls.call(:unlock, message, cluster: @cluster)
       raise LockLost, "#{name} was lost before it was released" unless answer&.released
+    rescue Refused => e
+      raise e.reason == Cluster::MISMATCH ? LockLost.new("#{name} is lost: #{e.message}") : e
     end
 
     private

@@ -55,8 +55,9 @@ module Lockd
       status.leader_id.positive? && (!status.cluster_id.empty? || is_old)
     end
 
-    def initialize(address, credentials, metadata)
+    def initialize(address, credentials, metadata, own_cluster)
       @address = address
+      @own_cluster = own_cluster
       @opened = Lockd.now
       @guard = Mutex.new
       @outbox = Queue.new
@@ -179,13 +180,14 @@ module Lockd
     def deliver(results)
       @received += 1
       results.each do |result|
+        failure = Failure.in(result) || @own_cluster.admit(@address, result.status) if result.id.zero?
+        return stop(failure) if failure
+
         if result.status && Stream.ready?(result.status)
           @clusters = [result.status.cluster_id, *result.status.restored_from]
           @clock = result.status.clock_ms
           @clock_read = Lockd.now
           @ready.broadcast
-        elsif result.id.zero?
-          stop(Failure.in(result))
         end
         next unless (pending = @pending[result.id])
 

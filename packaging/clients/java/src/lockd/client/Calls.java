@@ -42,6 +42,7 @@ final class Calls {
     final long timeout;
 
     private final List<String> endpoints;
+    private final Cluster own;
     private final ChannelCredentials credentials;
     private final String token;
     private final Executor writer;
@@ -56,6 +57,7 @@ final class Calls {
         endpoints.forEach(address -> Grpc.newChannelBuilder(address, credentials).build().shutdownNow());
         this.endpoints = new ArrayList<>(endpoints);
         Collections.shuffle(this.endpoints); // This spreads clients over the nodes.
+        this.own = new Cluster(endpoints);
         this.credentials = credentials;
         this.token = token;
         this.timeout = timeout;
@@ -102,6 +104,9 @@ final class Calls {
                 Result result = current.exchange(operation, patience, end, wait, () -> wasQueued.set(true));
                 return new Answer(result, sent, current.cluster());
             } catch (Failure failure) {
+                if (failure.reason.equals(Cluster.MISMATCH) && !cluster.isEmpty()) {
+                    return new Answer(Result.getDefaultInstance(), Clock.now(), "");
+                }
                 if (wasQueued.get()) {
                     end = Clock.now() + timeout;
                 }
@@ -166,7 +171,7 @@ final class Calls {
         Collections.rotate(endpoints, 1);
         jitter = Clock.jitter();
         // The stream outlives this call, so it must not inherit the deadline of a gRPC request that the thread serves.
-        Context.ROOT.run(() -> stream = new Stream(endpoints.get(0), credentials, token, writer));
+        Context.ROOT.run(() -> stream = new Stream(endpoints.get(0), credentials, token, writer, own));
         return stream;
     }
 }

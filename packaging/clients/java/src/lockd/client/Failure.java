@@ -32,7 +32,7 @@ final class Failure extends Exception {
         this(message, "", true, wasSent);
     }
 
-    private Failure(String message, String reason, boolean canRetry, boolean isInDoubt) {
+    Failure(String message, String reason, boolean canRetry, boolean isInDoubt) {
         super(message, null, false, false);
         this.reason = reason;
         this.canRetry = canRetry;

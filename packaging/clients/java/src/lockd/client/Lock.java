@@ -112,6 +112,8 @@ public final class Lock implements AutoCloseable {
             if (!answer.result.getUnlock().getReleased()) {
                 throw new LockdException.Lost(name);
             }
+        } catch (LockdException error) {
+            throw error.reason.equals(Cluster.MISMATCH) ? new LockdException.Lost(name) : error;
         } finally {
             if (wasInterrupted) {
                 Thread.currentThread().interrupt();

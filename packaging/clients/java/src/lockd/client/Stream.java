@@ -47,6 +47,7 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     private final ManagedChannel channel;
     private final ClientCall<StreamRequest, StreamResponse> call;
     private final Executor writer;
+    private final Cluster own;
     private final CountDownLatch handshake = new CountDownLatch(1);
     private final Map<Long, BlockingQueue<Result>> pending = new HashMap<>();
     private final Queue<Operation> outbox = new ArrayDeque<>();
@@ -58,8 +59,9 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     private volatile Failure cause;
     private volatile StatusResponse node; // This is set once the stream is ready.
 
-    Stream(String address, ChannelCredentials credentials, String token, Executor writer) {
+    Stream(String address, ChannelCredentials credentials, String token, Executor writer, Cluster own) {
         this.address = address;
+        this.own = own;
         this.writer = writer;
         channel = Grpc.newChannelBuilder(address, credentials)
                 .keepAliveTime(10, TimeUnit.SECONDS)
@@ -175,13 +177,19 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     public synchronized void onMessage(StreamResponse response) {
         received++;
         for (Result result : response.getResultsList()) {
+            if (result.getId() == STATUS.getId()) {
+                Failure failure =
+                        isReady(result.getStatus()) ? own.admit(address, result.getStatus()) : Failure.in(result);
+                if (failure != null) {
+                    end(failure);
+                    return;
+                }
+            }
             if (isReady(result.getStatus())) {
                 node = result.getStatus();
                 clock = result.getStatus().getClockMs();
                 clockRead = Clock.now();
                 handshake.countDown();
-            } else if (result.getId() == STATUS.getId()) {
-                end(Failure.in(result));
             }
             if (pending.containsKey(result.getId())) {
                 pending.get(result.getId()).add(result);
