@@ -187,7 +187,7 @@ class Node:
         self.services = Services(
             config, self.replica, self._policy, self._is_node, self._reloader.expires, client_certs, wall
         )
-        self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.ready)
+        self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.serving)
         self._reconnecting: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
         http = HttpListener(
@@ -368,7 +368,7 @@ class Node:
         leaderless = LeaderlessWarning(self.replica, self._config.timing.election_timeout_max_ms, loop.time())
         while True:
             replica = self.replica
-            if serving != replica.reaches_leader:
+            if serving != (replica.reaches_leader and not self.services.health.needlessly_slow()):
                 serving = not serving
                 self.listeners.health.set_status(serving=serving)
             self._end_revoked_streams()
@@ -380,7 +380,7 @@ class Node:
                 leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:
                     self._tls.client_certs.sweep()
-            leader = replica.engine.leader if serving else None
+            leader = replica.engine.leader if replica.reaches_leader else None
             if leader != logged_leader:
                 logged_leader = leader
                 log.info("leader", node=leader, term=replica.engine.term)

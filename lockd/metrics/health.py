@@ -26,7 +26,24 @@ class NodeHealth:
         return {"event loop": "", "disk": self._disk(STUCK_S)}
 
     def ready(self) -> Checks:
-        """Returns the readiness checks. If one of them fails, the node cannot serve clients at the moment."""
+        """Returns the readiness checks. If one of them fails, clients should use another node."""
+        checks = self.serving()
+        return {**checks, "disk": checks["disk"] or self.needlessly_slow()}
+
+    def needlessly_slow(self) -> str:
+        """Describes this node's slow disk if a quorum of healthy voters can take its clients, and otherwise returns "".
+
+        Without such a quorum, calls through any node wait for a slow disk.
+        """
+        replica = self._admission.replica
+        if not replica.succession.disk.is_slow:
+            return ""
+        reports = (report for node, report in replica.succession.reports.items() if node in replica.others)
+        healthy = sum(report.can_lead and not report.is_slow for report in reports)
+        return replica.succession.slow_disk if 2 * healthy > len(replica.members.config.voters) else ""
+
+    def serving(self) -> Checks:
+        """Returns the checks without which the node cannot serve clients at all."""
         expires = self._expires()
         is_expired = expires is not None and expires <= datetime.now(UTC)
         return {

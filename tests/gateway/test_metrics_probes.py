@@ -3,12 +3,16 @@
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import grpc
 import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from lockd.config import Auth
+from lockd.machine.members import Configuration
 from lockd.metrics.health import all_pass
-from tests.support.eventually import async_eventually
-from tests.support.node import running_with_http
+from lockd.raft.succession.policy import Fitness
+from tests.support.eventually import TIMEOUT_S, async_eventually
+from tests.support.node import HOST, running_with_http
 
 
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])
@@ -53,3 +57,47 @@ async def test_node_with_an_expired_certificate_is_not_ready():
         for days, is_ready in ((1, True), (-1, False)):
             health._expires = lambda days=days: datetime.now(UTC) + timedelta(days=days)
             assert all_pass(health.ready()) == is_ready
+
+
+GOOD, SLOW, LAGGING = Fitness(), Fitness(is_slow=True), Fitness(can_lead=False)
+
+
+@pytest.mark.parametrize(
+    ("voters", "reports", "is_ready"),
+    [
+        (3, {2: GOOD, 3: GOOD}, False),
+        (3, {2: GOOD}, True),
+        (3, {2: GOOD, 3: SLOW}, True),
+        (3, {2: GOOD, 3: LAGGING}, True),
+        (3, {2: GOOD, 4: GOOD}, True),  # Node 4 is a learner.
+        (5, {2: GOOD, 3: GOOD, 4: GOOD, 5: SLOW}, False),
+        (5, {2: GOOD, 3: GOOD, 4: SLOW}, True),
+    ],
+)
+async def test_node_with_a_slow_disk_is_unready_only_while_a_quorum_of_the_others_is_healthy(
+    voters: int, reports: dict[int, Fitness], is_ready: bool
+):
+    async with running_with_http() as (node, _):
+        members, succession, ids = node.replica.members, node.replica.succession, frozenset(range(1, voters + 1))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(members, "config", Configuration(dict.fromkeys(ids, 0)))
+            patch.setattr(members, "others", ids - {1})
+            patch.setattr(node.replica, "connected", set(reports))
+            patch.setattr(succession, "reports", {1: SLOW, **reports})
+            assert not node.services.health.ready()["disk"]
+            patch.setattr(succession.disk, "is_slow", True)
+            assert ("slow disk" not in node.services.health.ready()["disk"]) == is_ready
+            assert not node.services.health.serving()["disk"], "systemd would time out while it starts the node"
+            assert all_pass(node.services.health.live())
+
+
+async def test_http_and_grpc_probes_both_fail_for_a_slow_disk(monkeypatch: pytest.MonkeyPatch):
+    async with running_with_http() as (node, http), grpc.aio.insecure_channel(f"{HOST}:{node.port}") as channel:
+        monkeypatch.setattr(node.services.health, "needlessly_slow", lambda: "it is slow")
+        answer = await http.get("/readyz")
+        assert (answer.status_code, answer.json()["checks"]["disk"]) == (503, "it is slow")
+        watch = health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)
+        while (await watch.read()).status != health_pb2.HealthCheckResponse.NOT_SERVING:
+            pass
+        monkeypatch.undo()
+        assert (await watch.read()).status == health_pb2.HealthCheckResponse.SERVING
