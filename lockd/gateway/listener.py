@@ -115,7 +115,12 @@ class HttpListener:
 
 
 def _bind(host: str, port: int) -> socket.socket:
-    """Returns a non-blocking socket bound to the first address that `host` resolves to. Raises OSError on failure."""
+    """Returns a non-blocking socket bound to the first address that `host` resolves to. Raises OSError on failure.
+
+    The host `::` stands for all addresses of both families, or of IPv4 on a system without IPv6.
+    """
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"  # noqa: S104  # the configuration asks for all addresses
     family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:

@@ -143,7 +143,8 @@ class TcpLink:
 
     async def _listen(self, acceptor: Acceptor) -> asyncio.Server:
         host, port = self._listens_at
+        bound = None if host == "::" else host  # asyncio would take "::" to mean IPv6 alone.
         try:
-            return await asyncio.get_running_loop().create_server(acceptor.connection, host, port)
+            return await asyncio.get_running_loop().create_server(acceptor.connection, bound, port)
         except OSError as error:
             raise OSError(error.errno, f"cannot listen for peers on {host}:{port}: {describe(error)}") from error
