@@ -7,6 +7,9 @@ they run, so that help and shell completion start quickly.
 from typing import TYPE_CHECKING
 
 from lockd.cli.imports import import_quickly
+from lockd.cli.termination import emulate_default_action
+
+emulate_default_action()  # This comes first, because a container may be stopped during the imports.
 
 if TYPE_CHECKING:
     from lockd.cli.root import main

@@ -4,6 +4,8 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,6 +15,7 @@ from lockd.cli.options import (
     log_options,
     node_options,
 )
+from lockd.cli.termination import exit_at_once
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -23,6 +26,18 @@ DNS_WAIT_S = 120.0
 """How long a starting node waits for its host name to resolve. Then it exits with a code that allows a restart."""
 
 DNS_RETRY_S = 1.0
+
+
+@contextmanager
+def _start_up_signals() -> Iterator[None]:
+    """Makes SIGTERM a clean exit, and keeps SIGHUP from killing the node, until the daemon installs its handlers."""
+    on_term = signal.signal(signal.SIGTERM, exit_at_once(0))
+    on_hangup = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, on_term)
+        signal.signal(signal.SIGHUP, on_hangup)
 
 
 @click.command("serve")
@@ -42,6 +57,7 @@ DNS_RETRY_S = 1.0
 )
 @click.option("--insecure", is_flag=True, help="Allow listening beyond loopback without TLS or without authentication.")
 @log_options
+@_start_up_signals()
 def serve_command(log_level: "Level", log_format: "Format", **options: Any) -> None:
     """Run a node.
 
@@ -83,18 +99,11 @@ def _load_when_names_resolve(flags: "Flags") -> "Config":
 
     complaints = RateLimitedLog(structlog.get_logger("lockd"))
     deadline = time.monotonic() + DNS_WAIT_S
-    # The daemon installs its own handlers later. Process 1 of a container would ignore SIGTERM without one.
-    on_term = signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    on_hangup = signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    try:
-        while True:
-            try:
-                return load_to_serve(flags)
-            except UnresolvedHost as error:
-                if time.monotonic() >= deadline:
-                    exits.fail(f"{escaped(str(error))}; gave up after {DNS_WAIT_S:.0f} s", exits.UNAVAILABLE)
-                complaints.warning("waiting for this node's host name to resolve", reason=str(error))
-            time.sleep(DNS_RETRY_S)
-    finally:
-        signal.signal(signal.SIGTERM, on_term)
-        signal.signal(signal.SIGHUP, on_hangup)
+    while True:
+        try:
+            return load_to_serve(flags)
+        except UnresolvedHost as error:
+            if time.monotonic() >= deadline:
+                exits.fail(f"{escaped(str(error))}; gave up after {DNS_WAIT_S:.0f} s", exits.UNAVAILABLE)
+            complaints.warning("waiting for this node's host name to resolve", reason=str(error))
+        time.sleep(DNS_RETRY_S)
