@@ -7,6 +7,7 @@ from typing import Any, Literal
 import pytest
 
 from lockd.config import Auth, DeclaredToken
+from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.compat import info, said
 from tests.gateway.web import serving
 
@@ -29,6 +30,17 @@ async def test_locking_an_already_locked_terraform_state_returns_423_with_its_ho
         assert await said(http, lock, STATE, json=info("two")) == (200, {})
 
 
+async def test_refusal_without_a_holder_has_an_id_so_that_terraform_retries() -> None:
+    async with serving() as (http, node):
+        await node.lock("prod/other")
+        freeze = pb.LockRequest(name="prod/", mode=pb.EXCLUSIVE_TREE, wait_ms=-1)
+        async with node.stream(pb.Operation(id=1, lock=freeze)) as stream:
+            assert (await stream.result()).lock.outcome == pb.QUEUED
+            status, refusal = await said(http, "LOCK", STATE, json=info("one"))
+        assert status == 423
+        assert refusal["ID"].startswith("none, the lock is free")
+
+
 @pytest.mark.parametrize("body", [b'{"ID": "one", "Who": "", "Created": "0001-01-01T00:00:00Z"}', b""])
 async def test_terraform_force_unlock_accepts_a_bare_lock_id_or_an_empty_body(body: bytes) -> None:
     async with serving() as (http, node):
@@ -39,7 +51,7 @@ async def test_terraform_force_unlock_accepts_a_bare_lock_id_or_an_empty_body(bo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("metadata", [{}, {"terraform": "{"}, {"terraform": "[]"}, {"terraform": '{"ID": 7}'}])
+@pytest.mark.parametrize("metadata", [{}, *({"terraform": text} for text in ("{", "[]", '{"ID": 7}', '{"ID": ""}'))])
 async def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str, str]) -> None:
     async with serving() as (http, node):
         await node.lock("prod/network", owner="eve", metadata=metadata)

@@ -16,7 +16,6 @@ from starlette.types import Receive, Scope, Send
 from lockd.access.authentication import HEADER
 from lockd.gateway.calls import HttpContext
 from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode, describe_holder, invalid
-from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -25,6 +24,7 @@ INFO = "terraform"
 """The metadata key under which a hold stores Terraform's lock info, as JSON."""
 
 _INFO_FIELDS = ("ID", "Operation", "Info", "Who", "Version", "Created", "Path")
+_UNHELD = "the lock is free, but others are waiting for it, or a lock delay or a restore's grace period applies"
 
 
 def routes(context: HttpContext) -> list[BaseRoute]:
@@ -56,7 +56,8 @@ async def _lock(request: CompatRequest) -> Response:
     if result.acquired or any(_info_of(holder).get("ID") == info["ID"] for holder in result.holders):
         return JSONResponse({})
     if not result.holders:
-        raise Problem(HTTPStatus.LOCKED, "the lock is free, but others are waiting for it or a lock delay applies")
+        # Terraform keeps trying for its -lock-timeout only if the refusal has an ID.
+        return JSONResponse({"ID": f"none, {_UNHELD}", "error": _UNHELD}, HTTPStatus.LOCKED)
     return JSONResponse(_conflict_info(result.holders[0]), HTTPStatus.LOCKED)
 
 
@@ -105,7 +106,7 @@ def _info_of(holder: pb.Holder) -> dict[str, str]:
         result = json.loads(holder.metadata[INFO]) if INFO in holder.metadata else None
     except ValueError:  # Any client can write anything into the metadata.
         return {}
-    return result if isinstance(result, dict) and isinstance(result.get("ID"), str) else {}
+    return result if isinstance(result, dict) and isinstance(result.get("ID"), str) and result["ID"] else {}
 
 
 def _conflict_info(holder: pb.Holder) -> dict[str, str]:
