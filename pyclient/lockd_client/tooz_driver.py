@@ -86,7 +86,7 @@ def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
         raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; the options are {', '.join(sorted(_OPTIONS))}")
     if "@" in netloc:
         raise tooz.ToozError("lockd:// takes no user and password; use the option token_file, or token")
-    endpoints = [item for part in (netloc, *options.get("hosts", ())) for item in part.split(",") if item]
+    endpoints = _hosts([netloc, options.get("hosts")])
     timeout = _seconds(options, "timeout", DEFAULT_CALL_TIMEOUT_S)
     client = {name: options[name] for name in _TEXTS if name in options} | {
         "endpoints": endpoints or None,
@@ -96,6 +96,17 @@ def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
     default_ttl = timeout if "timeout" in options else DEFAULT_LOCK_TIMEOUT_S
     namespace = str(options.get("namespace", DEFAULT_NAMESPACE))
     return _Settings(client, namespace, _seconds(options, "lock_timeout", default_ttl))
+
+
+def _hosts(value: object) -> list[str]:
+    """Flattens comma-separated strings and collections of them. tooz wraps each keyword argument in a further list."""
+    if value is None:
+        return []
+    if isinstance(value, str):
+        return [host for item in value.split(",") if (host := item.strip())]
+    if isinstance(value, list | tuple | set | frozenset):
+        return [host for item in value for host in _hosts(item)]
+    raise tooz.ToozError(f"hosts must be a string or a list of strings, not {value!r}")
 
 
 def _seconds(options: Mapping[str, Any], name: str, default: float) -> float:

@@ -347,6 +347,17 @@ def test_tooz_driver_connects_with_a_url_that_lists_several_hosts(cluster: Clust
         assert len(coordinator.client.endpoints) == 2
 
 
+@pytest.mark.parametrize("hosts", [["b:2", "c:3"], ("b:2, c:3",), "b:2,c:3"])
+def test_hosts_can_be_given_as_a_keyword_argument(hosts: object) -> None:
+    coordinator: Any = coordination.get_coordinator("lockd://a:1", b"me", hosts=hosts)
+    assert coordinator._settings.client["endpoints"] == ["a:1", "b:2", "c:3"]
+
+
+def test_hosts_of_another_type_are_refused() -> None:
+    with pytest.raises(tooz.ToozError, match="hosts must be a string or a list of strings, not 2080"):
+        coordination.get_coordinator("lockd://", b"me", hosts=["db1", 2080])
+
+
 def test_url_without_a_host_uses_lockd_endpoints(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_ENDPOINTS", url.removeprefix("lockd://"))
     with started("lockd://") as coordinator:
