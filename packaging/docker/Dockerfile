@@ -5,12 +5,12 @@ COPY . .
 RUN python -m venv /opt/lockd \
     && /opt/lockd/bin/pip install --no-cache-dir --require-hashes --requirement requirements/build.txt \
     && /opt/lockd/bin/pip install --no-cache-dir --require-hashes --no-build-isolation --requirement requirements/run.txt \
-    && /opt/lockd/bin/pip install --no-cache-dir --no-deps --no-build-isolation .
+    && /opt/lockd/bin/pip install --no-cache-dir --no-deps --no-build-isolation . \
+    && install -m 755 packaging/docker/ready /opt/lockd/bin/ready
 
 FROM python:3.12-slim-bookworm
 RUN useradd --system --uid 10001 --home-dir /var/lib/lockd --create-home lockd
 COPY --from=build /opt/lockd /opt/lockd
-COPY packaging/docker/ready /usr/local/bin/ready
 ENV PATH=/opt/lockd/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1

@@ -2,6 +2,7 @@
 #   head -c 32 /dev/urandom | base64 > peer.secret
 #   chmod 644 peer.secret cluster.yml
 #   docker compose up --build --wait
+#   export LOCKD_ENDPOINTS=127.0.0.1:2080,127.0.0.1:2090,127.0.0.1:2100
 #   lockd status
 # Compose mounts both files with the owner and mode that they have on the host, and the nodes run as user 10001.
 # If you stop the leader, as with `docker compose stop lockd2`, it transfers leadership first.
@@ -24,10 +25,12 @@ services:
   lockd2:
     <<: *node
     environment: {LOCKD_ID: "2"}
+    ports: ["127.0.0.1:2090:2080", "127.0.0.1:2091:2081"]
     volumes: [data2:/var/lib/lockd]
   lockd3:
     <<: *node
     environment: {LOCKD_ID: "3"}
+    ports: ["127.0.0.1:2100:2080", "127.0.0.1:2101:2081"]
     volumes: [data3:/var/lib/lockd]
 
 configs:

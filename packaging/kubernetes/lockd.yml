@@ -1,25 +1,28 @@
-# Three nodes, each with its own volume. Kubernetes may evict only one at a time.
+# Three nodes in the namespace `lockd`, each with its own volume. Kubernetes may evict only one at a time.
 #
 # Build the image from packaging/docker/Dockerfile, push it to your registry, and put its name in `image` below. Then
 # copy this file to an empty directory, and run these commands there:
 #   sed -n '/^  cluster.yml:/,/^---/s/^    //p' lockd.yml > cluster.yml
 #   lockd certs init --cluster cluster.yml
-#   kubectl create secret generic lockd --from-file=secrets/ca.crt --from-file=secrets/peer.secret \
-#     --from-file=secrets/admin.token \
+#   kubectl create namespace lockd
+#   kubectl create secret generic lockd --namespace lockd \
+#     --from-file=secrets/ca.crt --from-file=secrets/peer.secret --from-file=secrets/admin.token \
 #     --from-file=secrets/node-1.crt --from-file=secrets/node-2.crt --from-file=secrets/node-3.crt \
 #     --from-file=secrets/node-1.key --from-file=secrets/node-2.key --from-file=secrets/node-3.key
 #   kubectl apply --filename lockd.yml
 # The paths in cluster.yml are relative to it, so they work both there and in the pods. Keep secrets/ca.key, which
 # renews the certificates and is not uploaded.
+#
+# The hosts have the form POD.SERVICE.NAMESPACE.svc. For another namespace, change them as well as each `namespace`.
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: lockd}
+metadata: {name: lockd, namespace: lockd}
 data:
   cluster.yml: |
     nodes:
-      - {id: 1, host: lockd-0.lockd, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
-      - {id: 2, host: lockd-1.lockd, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
-      - {id: 3, host: lockd-2.lockd, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
+      - {id: 1, host: lockd-0.lockd.lockd.svc, http_port: 2081, listen: "::", peer_listen: "::"}
+      - {id: 2, host: lockd-1.lockd.lockd.svc, http_port: 2081, listen: "::", peer_listen: "::"}
+      - {id: 3, host: lockd-2.lockd.lockd.svc, http_port: 2081, listen: "::", peer_listen: "::"}
     data_dir: /var/lib/lockd
     peer_secret_file: secrets/peer.secret
     tls:
@@ -32,7 +35,7 @@ data:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: lockd, labels: {app: lockd}}
+metadata: {name: lockd, namespace: lockd, labels: {app: lockd}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true  # nodes must find each other before they are ready
@@ -44,18 +47,20 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata: {name: lockd}
+metadata: {name: lockd, namespace: lockd}
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {app: lockd}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: lockd}
+metadata: {name: lockd, namespace: lockd}
 spec:
   serviceName: lockd
   replicas: 3
   podManagementPolicy: Parallel  # the first nodes wait for each other
+  # A rolling update ignores the disruption budget, and can take the quorum away. Run ./restart to apply changes.
+  updateStrategy: {type: OnDelete}
   selector: {matchLabels: {app: lockd}}
   template:
     metadata: {labels: {app: lockd}}
@@ -92,7 +97,7 @@ spec:
             limits: {memory: 1Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/lockd}
-            - {name: cluster, mountPath: /etc/lockd/cluster.yml, subPath: cluster.yml}
+            - {name: cluster, mountPath: /etc/lockd, readOnly: true}  # a file mounted with subPath is never updated
             - {name: secrets, mountPath: /etc/lockd/secrets, readOnly: true}
       volumes:
         - {name: cluster, configMap: {name: lockd}}

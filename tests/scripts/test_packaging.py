@@ -6,12 +6,14 @@ import shutil
 import stat
 import subprocess
 import sys
+import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
 
 from lockd.config import Flags, load
 from lockd.config.cluster_file import parse, read_cluster
@@ -60,7 +62,9 @@ def test_each_pod_finds_itself_in_the_cluster_file() -> None:
             ["bash", "-c", finds_id], env={"HOSTNAME": name, "PATH": "/bin:/usr/bin"}, capture_output=True
         )
         assert nodes[pod]["id"] == int(told.stdout)
-        assert nodes[pod]["host"] == f"{name}.{objects['Service']['metadata']['name']}"
+        assert nodes[pod]["host"] == "{}.{name}.{namespace}.svc".format(name, **objects["Service"]["metadata"])
+        assert nodes[pod]["listen"] == nodes[pod]["peer_listen"] == "::"
+    assert len({each["metadata"]["namespace"] for each in objects.values()}) == 1
 
 
 def test_a_container_is_healthy_while_its_node_can_serve(tmp_path: Path) -> None:
@@ -99,14 +103,97 @@ def test_kubernetes_instructions_give_each_pod_its_tls_key_but_not_the_ca_key(tm
     (container,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     mounts = {mount["name"]: pod / mount["mountPath"].lstrip("/") for mount in container["volumeMounts"]}
     mounts["secrets"].mkdir(parents=True)
-    mounts["cluster"].write_text(objects["ConfigMap"]["data"]["cluster.yml"])
+    assert not any("subPath" in mount for mount in container["volumeMounts"]), "such a file is never updated"
+    (mounts["cluster"] / "..1").mkdir()  # The kubelet updates a volume by pointing ..data to a new directory.
+    (mounts["cluster"] / "..1" / "cluster.yml").write_text(objects["ConfigMap"]["data"]["cluster.yml"])
+    (mounts["cluster"] / "..data").symlink_to("..1")
+    (mounts["cluster"] / "cluster.yml").symlink_to("..data/cluster.yml")
     for file in re.findall(r"--from-file=(\S+)", (mine / "kubectl.log").read_text()):
         Path(shutil.copy(mine / file, mounts["secrets"])).chmod(0o440)  # kubectl names each key after its file.
     assert not (mounts["secrets"] / "ca.key").exists()
     for id in (1, 2, 3):
-        config = load(Flags(cluster=mounts["cluster"], id=id), {})
+        config = load(Flags(cluster=mounts["cluster"] / "cluster.yml", id=id), {})
         assert config.tls is not None
         assert config.tls.key == mounts["secrets"] / f"node-{id}.key"
+
+
+def test_compose_instructions_name_a_published_port_of_every_node() -> None:
+    """The nodes' own host names do not resolve outside their network."""
+    text = (PACKAGING / "docker" / "compose.yml").read_text()
+    ports = [port for service in yaml.safe_load(text)["services"].values() for port in service["ports"]]
+    endpoints = [port.removesuffix(":2080") for port in ports if port.endswith(":2080")]
+    assert len(set(endpoints)) == 3
+    assert f"export LOCKD_ENDPOINTS={','.join(endpoints)}\n" in text
+
+
+def test_docker_context_has_the_sources_of_the_wheel_and_no_secrets() -> None:
+    patterns = [line for line in (ROOT / ".dockerignore").read_text().splitlines() if not line.startswith("#")]
+    included = {pattern[1:] for pattern in patterns if pattern.startswith("!")}
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    sources = project["tool"]["hatch"]["build"]["targets"]["wheel"]["only-include"]
+    described = ["pyproject.toml", project["project"]["readme"], *project["project"]["license-files"]]
+    assert patterns[0] == "*"
+    assert included == {*sources, *described, "requirements", "packaging/docker/ready"}
+
+
+@pytest.mark.external
+def test_image_has_an_executable_health_check_even_if_the_clone_is_private(tmp_path: Path) -> None:
+    (command,) = re.findall(r"&& (.*packaging/docker/ready.*)", (PACKAGING / "docker" / "Dockerfile").read_text())
+    shutil.copytree(PACKAGING / "docker", tmp_path / "packaging" / "docker").joinpath("ready").chmod(0o700)
+    subprocess.run(command.replace("/opt/lockd/bin", str(tmp_path)).split(), cwd=tmp_path, check=True)
+    assert stat.S_IMODE((tmp_path / "ready").stat().st_mode) == 0o755
+
+
+KUBECTL = """#!/bin/sh
+case "$*" in
+    *statefulset*) echo 3 ;;
+    *eviction*)
+        pod=$(grep -o 'lockd-[0-9]')
+        [ "$pod" != "$PROTECTED" ] || { echo "it would violate the disruption budget" >&2; exit 1; }
+        echo "$pod" >> evicted ;;
+    *Ready*) echo "new $READY" ;;
+    *uid*) echo old ;;
+    *) exit 2 ;;
+esac
+"""
+"""This stand-in refuses to evict the pod $PROTECTED, and reports $READY as the readiness of each new pod."""
+
+
+@pytest.mark.external
+@pytest.mark.parametrize(
+    ("protected", "ready", "evicted", "error"),
+    [
+        ("", "True", "lockd-2 lockd-1 lockd-0", ""),
+        ("lockd-1", "True", "lockd-2", "gave up on lockd-1 after 0 s: it would violate the disruption budget"),
+        ("", "False", "lockd-2", "gave up on lockd-2 after 0 s: its replacement is not ready"),
+    ],
+    ids=["healthy", "eviction refused", "replacement not ready"],
+)
+def test_pods_restart_only_through_evictions_and_one_at_a_time(
+    tmp_path: Path, protected: str, ready: str, evicted: str, error: str
+) -> None:
+    assert kubernetes()["StatefulSet"]["spec"]["updateStrategy"] == {"type": "OnDelete"}
+    (tmp_path / "kubectl").write_text(KUBECTL)
+    (tmp_path / "kubectl").chmod(0o755)
+    env = {"PATH": f"{tmp_path}{os.pathsep}{os.defpath}", "PROTECTED": protected, "READY": ready}
+    command = [str(PACKAGING / "kubernetes" / "restart"), "lockd", "0"]
+    done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == ((1, f"restart: {error}\n") if error else (0, ""))
+    assert (tmp_path / "evicted").read_text().split() == evicted.split()
+
+
+def test_systemd_unit_leaves_the_files_visible_that_process_metrics_need() -> None:
+    """prometheus_client reports no process_* metrics if it cannot read /proc/stat."""
+    unit = (PACKAGING / "debian" / "lockd.service").read_text()
+    assert re.findall(r"^ProcSubset=(\w+)", unit, re.M) in ([], ["all"])
+
+
+def test_intel_macs_get_a_version_of_cryptography_that_has_a_wheel_for_them() -> None:
+    """Homebrew's formula installs requirements/run.txt without a Rust compiler."""
+    lines = re.findall(r"^(cryptography==.*) \\$", (ROOT / "requirements" / "run.txt").read_text(), re.M)
+    mac = {"sys_platform": "darwin", "platform_machine": "x86_64"}
+    (pinned,) = (each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(mac))
+    assert int(next(iter(pinned.specifier)).version.partition(".")[0]) < 49
 
 
 HOMEBREW = """
