@@ -24,15 +24,28 @@ groups:
             The cluster works as long as it has a quorum, but now tolerates one failure fewer. The end of the node's log
             shows why it stopped. If its disk is lost, start it with an empty data directory.
 
+      - alert: LockdNoTargets
+        expr: >-
+          (group by (job) (max_over_time(up{job=~"lockd.*"}[1d])) unless group by (job) (up{job=~"lockd.*"}))
+          or on () absent(up{job=~"lockd.*"})
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: 'Prometheus has no targets for {{ or $labels.job "lockd" }}, so its other alerts cannot fire'
+          description: >-
+            The nodes were deleted, or service discovery no longer finds them. Check the targets in Prometheus, and that
+            the job's name starts with "lockd". If you have retired one of several clusters, silence this for a day.
+
       - alert: LockdNotReady
         expr: lockd_ready == 0
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} is running but cannot serve requests"
+          summary: "{{ $labels.instance }} is running but should get no requests"
           description: >-
             Find the failing check with curl http://{{ $labels.instance }}/readyz. If it is "leader", the node cannot
-            reach its peers. Check the network, the peer_port and the certificates.
+            reach its peers. Check the network, the peer_port and the certificates. If it is "disk", the node's disk
+            hangs, or is far slower than those of the others.
 
       - alert: LockdReplicasDiverged
         expr: max by (job) (lockd_problems{kind="diverged"}) > 0
@@ -40,8 +53,8 @@ groups:
         annotations:
           summary: "The nodes of {{ $labels.job }} have different state after the same log entry"
           description: >-
-            They may disagree about who holds a lock. Run lockd doctor, which names the node that differs from the
-            majority. Stop that node, move its data directory aside, and start it again.
+            They may disagree about who holds a lock. Run lockd doctor, which names the node to repair or, if the nodes
+            cannot decide, gives the command with which you choose. Do not empty a data directory before that.
 
       - alert: LockdWrongNode
         expr: max by (job, kind) (lockd_problems{kind!="diverged"}) > 0
@@ -88,7 +101,12 @@ groups:
             one core), and whether one caller is sending an unusual number of requests.
 
       - alert: LockdManyElections
-        expr: max by (job) (delta(lockd_raft_term[15m])) > 3
+        # A node that has restarted may cause two elections: one as it stops, and one if it has the highest priority.
+        expr: >-
+          max by (job) (lockd_raft_term) - min_over_time(max by (job) (lockd_raft_term)[15m:30s])
+          > 3 + 2 * (
+            sum by (job) (time() - process_start_time_seconds < bool 20 * 60) or 0 * max by (job) (lockd_raft_term)
+          )
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.job }} has had {{ $value | humanize }} elections in 15 minutes"

@@ -119,3 +119,78 @@ tests:
           - {labels: '{alertname="LockdSlowDisk"}', value: 1}
           - {labels: '{alertname="LockdStateFull"}', value: 1}
           - {labels: '{alertname="LockdWrongNode"}', value: 1}
+
+  - name: three elections are not too many
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4 5 6x60'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: []
+
+  - name: four elections without a restart are too many
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4 5 6 7x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db1"}', values: '0x120'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: a rolling restart of five nodes, after which the preferred leader returns
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4 5 6 7 8 9x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db1"}', values: '0x61 1830x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db2"}', values: '0x62 1860x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db3"}', values: '0x63 1890x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db4"}', values: '0x64 1920x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db5"}', values: '0x65 1950x60'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: []
+
+  - name: a leader that keeps crashing
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4+1x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db1"}', values: '0x60 1830+30x60'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: a new node catches up with the term
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '50x120'}
+      - {series: 'lockd_raft_term{job="lockd", instance="db2"}', values: '_x60 0 50x60'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: []
+
+  - name: the targets of one cluster disappear
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db1"}', values: '1x120'}
+      - {series: 'up{job="lockd-test", instance="db1"}', values: '1x60 stale'}
+    promql_expr_test:
+      - expr: 'count by (job) (ALERTS{alertname="LockdNoTargets", alertstate="firing"})'
+        eval_time: 30m
+        exp_samples: []
+      - expr: 'count by (job) (ALERTS{alertname="LockdNoTargets", alertstate="firing"})'
+        eval_time: 40m
+        exp_samples: [{labels: '{job="lockd-test"}', value: 1}]
+
+  - name: there has never been a target
+    interval: 30s
+    input_series:
+      - {series: 'up{job="other", instance="db1"}', values: '1x120'}
+    promql_expr_test:
+      - expr: 'count by (job) (ALERTS{alertname="LockdNoTargets", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{labels: '{}', value: 1}]
