@@ -143,6 +143,10 @@ pauses: $(STAMP) mysql57 mysql8  ## pause a job at each statement of a swap, a r
 trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N --seed N
 	@$(BIN)/python -m tests.soak.run $(ARGS)
 
+.PHONY: drill
+drill: $(STAMP)  ## upgrade, roll back, replace the peer secret, repair a node and restore while locks are held, about four minutes
+	@$(BIN)/python -m tests.drill.run
+
 .PHONY: simulate
 simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --seeds N --nodes 5 --mutant FAULT
 	@$(BIN)/python -m tests.simulation.run --seeds 500 $(ARGS)

@@ -1,0 +1,94 @@
+"""Runs `make drill`: an upgrade, a rollback, a new peer secret, a repair and a restore on one cluster, under load.
+
+No lock may be lost before the disks are, and none may ever be held twice.
+"""
+
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import click
+
+from tests.compatibility.released import NEWEST, unpack_code
+from tests.drill import procedures
+from tests.drill.holders import Contest
+from tests.drill.hosts import Hosts
+from tests.integration.checks import check_holds, held_through, milliseconds
+from tests.support.load import LoadProcesses
+from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
+
+LOCKS_PER_SECOND = 30
+
+STEPS = {
+    "upgrade with the version held": procedures.try_upgrade,
+    "roll back": procedures.roll_back,
+    "upgrade for good": procedures.upgrade_for_good,
+    "replace the peer secret": procedures.replace_peer_secret,
+    "start a node with the old secret": procedures.return_with_old_secret,
+    "repair a diverged node": procedures.repair_diverged_node,
+}
+
+
+def maintain(hosts: Hosts, contests: list[Contest]) -> None:
+    """Runs the steps during which no call may fail, no lock may be lost, and no sound node may diverge."""
+    held = held_through(hosts, 1)
+    environments = hosts.client_environments(STEADY_PROCESSES)
+    with LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_SECOND)) as load:
+        for name, step in STEPS.items():
+            click.echo(f"{name}: ", nl=False)
+            began, grants = time.monotonic(), load.ledger.grants
+            step(hosts)
+            hosts.lockd("backup", str(hosts.folder / "step.backup"))  # It makes the nodes compare their state.
+            assert [problem for status in hosts.statuses().values() for problem in status.problems] == []
+            tally, _ = load.check()
+            for contest in contests:
+                contest.check_held()
+            click.echo(
+                f"{time.monotonic() - began:.0f} s, {load.ledger.grants - grants} locks, "
+                f"the longest call took {milliseconds(tally.longest_s)}"
+            )
+        load.stop()
+        check_holds(hosts, held | load.held)
+
+
+def recover(hosts: Hosts, contests: list[Contest], processes: ExitStack) -> None:
+    """Loses all disks while locks are held, including one that the backup lacks, and restores the cluster."""
+    click.echo("lose all disks and restore: ", nl=False)
+    began, backup = time.monotonic(), str(hosts.folder / "last.backup")
+    hosts.lockd("backup", backup)
+    contests = [*contests, Contest(hosts, "after-the-backup", processes)]
+    last_token = max(held_through(hosts, 1).values())
+    procedures.lose_all_disks(hosts)
+    procedures.restore(hosts, backup)
+    for contest in contests:
+        contest.check_passed_on()
+    with hosts.client() as client, client.lock("after-the-restore") as lock:
+        assert lock.token > last_token
+    hosts.lockd("doctor")
+    click.echo(f"{time.monotonic() - began:.0f} s")
+
+
+@click.command()
+def main() -> None:
+    """Follow the manual through an upgrade, a rollback, a new peer secret, a repair and a restore."""
+    os.environ["GRPC_VERBOSITY"] = "NONE"  # gRPC would log every node that is killed.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind the stack, so that no node is left running.
+    folder = Path(tempfile.mkdtemp(prefix="lockd-drill-"))
+    click.echo(f"starting on {NEWEST}, logs in {folder}")
+    with Hosts(folder / "cluster", unpack_code(NEWEST, folder / NEWEST)) as hosts, ExitStack() as processes:
+        hosts.start()
+        hosts.wait(is_old=True)
+        contests = [Contest(hosts, "old-holder", processes, is_old=True), Contest(hosts, "new-holder", processes)]
+        maintain(hosts, contests)
+        recover(hosts, contests, processes)
+    click.echo("no lock was lost before the disks were, and none had two holders")
+    shutil.rmtree(folder)  # After a failure the folder is kept for inspection.
+
+
+if __name__ == "__main__":
+    main()
