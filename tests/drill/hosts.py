@@ -12,8 +12,8 @@ from tests.compatibility.released import as_released
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import TIMEOUT_S
 
-COMPACT_ENTRIES = 100
-"""The nodes compact their logs so often that one which restarts is likely to need a snapshot."""
+COMPACT_ENTRIES = 1_000_000
+"""The nodes never compact their logs, because a snapshot would overwrite a diverged state before it is noticed."""
 
 
 class Hosts(Cluster):

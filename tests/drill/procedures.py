@@ -26,6 +26,7 @@ def install(hosts: Hosts, *, is_old: bool) -> None:
         (hosts.on_old_release.add if is_old else hosts.on_old_release.discard)(id)
         hosts.restart(id)
         use_newest_commands(hosts)
+    assert [line for node in hosts.nodes.values() for line in node.log_lines() if line.get("level") == "error"] == []
 
 
 def use_newest_commands(hosts: Hosts) -> None:
@@ -33,7 +34,7 @@ def use_newest_commands(hosts: Hosts) -> None:
     index = max(status.commit_index for status in hosts.statuses().values())
     hosts.lockd("run", f"job/{index}", "--cron", "@yearly", "--", "true")
     token = json.loads(hosts.lockd("lock", "broken", "--ttl", "5m", "-o", "json"))["token"]
-    hosts.lockd("break", "broken", "--token", str(token), "--yes")
+    hosts.lockd("break", "broken", "--token", str(token), "--reason", "drill", "--yes")
 
 
 def try_upgrade(hosts: Hosts) -> None:
@@ -74,7 +75,7 @@ def upgrade_for_good(hosts: Hosts) -> None:
 
 
 def replace_peer_secret(hosts: Hosts) -> None:
-    """Follows docs/changing-security.md. No node may restart, and there may be no election."""
+    """Follows docs/changing-security.md. No node may refuse another meanwhile."""
     hosts.configure(next_peer_secret_file=NEW_SECRET)
     hosts.lockd("certs", "init")
     for id in hosts.nodes:
@@ -110,15 +111,9 @@ def repair_diverged_node(hosts: Hosts) -> None:
     hosts.stop(3)
     add_stray_record(hosts, 3)
     hosts.start(3)
-    outvoted, undecided = "The state of node 3 has diverged from that of the majority", "the nodes cannot decide"
-
-    def diagnosis() -> str:
-        output = hosts.lockd("doctor", exit_code=None)
-        return next((text for text in (outvoted, undecided) if text in output), "")
-
-    if eventually(diagnosis, every_s=1.0) == undecided:  # Node 1 or 2 is a recent copy of another node.
-        hosts.lockd("resolve", "--keep", "1")
-        eventually(lambda: diagnosis() == outvoted)
+    outvoted = "The state of node 3 has diverged from that of the majority"
+    eventually(lambda: outvoted in hosts.lockd("doctor", exit_code=None), every_s=1.0)
+    hosts.lockd("doctor", exit_code=1)
     hosts.stop(3)
     hosts.nodes[3].data.rename(hosts.folder / "diverged")
     hosts.start(3)
