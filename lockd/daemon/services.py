@@ -42,6 +42,7 @@ from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
 from lockd.server.services.quotas import QuotaService
 from lockd.server.services.reports import ReportService
+from lockd.server.services.resolve import ResolveService
 from lockd.server.services.runs import RunService
 from lockd.server.services.search import SearchService
 from lockd.server.services.sizes import SizeService
@@ -127,6 +128,7 @@ class Services:
                 BackupService(replica, policy, self._addresses, __version__),
                 GraceService(replica, policy),
                 MemberService(self.admission),
+                ResolveService(replica, policy),
             ),
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
