@@ -84,6 +84,8 @@ class BackupHeader:
     cluster_id: str = ""
     runs: int = 0
     """The number of run records in the backup."""
+    ttl_max_ms: int = 0
+    """The longest TTL that the cluster allowed, or 0 if the release did not record it."""
 
 
 @dataclass(frozen=True, slots=True)

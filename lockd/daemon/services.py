@@ -125,7 +125,7 @@ class Services:
                 cluster,
                 diagnosis,
                 TransferService(replica, policy),
-                BackupService(replica, policy, self._addresses, __version__),
+                BackupService(replica, policy, self._addresses, __version__, limits.ttl_max_ms),
                 GraceService(replica, policy),
                 MemberService(self.admission),
                 ResolveService(replica, policy),

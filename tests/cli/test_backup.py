@@ -13,6 +13,7 @@ from lockd.cli.output import terminal
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
+from tests.cli.backups import with_head
 from tests.cli.command import ROOT, run
 from tests.client.fake_node import FakeNode
 
@@ -55,6 +56,12 @@ def test_default_grace_period_is_the_longest_possible_ttl(data: Path, tmp_path: 
     code, said, why = restore(data, "--cluster", str(file), "-o", "json")
     assert (code, json.loads(said)["grace_ms"]) == (0, grace_h * 3_600_000)
     assert "lockd grace --end" in why
+
+
+def test_default_grace_period_covers_a_higher_limit_of_the_old_cluster(data: Path, tmp_path: Path):
+    file = tmp_path / "backup"
+    file.write_bytes(b"".join(with_head(ttl_max_ms=7 * 86_400_000)))
+    assert json.loads(restore(data, "-o", "json", file=file)[1])["grace_ms"] == 7 * 86_400_000
 
 
 def test_restore_says_how_long_the_cluster_waits_and_why_and_how_to_shorten_that(data: Path):

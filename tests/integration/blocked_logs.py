@@ -20,18 +20,19 @@ import httpx
 import psutil
 
 from lockd.log_queue import BYTES_MAX
-from lockd_client import AsyncLockdClient, LockdClient, LockdError
+from lockd_client import LockdClient, LockdError
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.load import Load
+from tests.support.load import Load, LoadProcesses
 from tests.support.ports import free_port
 from tests.support.tally import Tally
-from tests.support.workloads import mixed
+from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 
 LONG_NAME = "é" * 250
 """JSON escapes this name to 1,500 bytes, so that a modest rate of audited calls fills the queue."""
 
-LOCK_INTERVAL_S, AUDIT_INTERVAL_S = 0.25, 0.03
+LOCKS_PER_S, PROGRESS_GRANTS = 100, 20
+AUDIT_INTERVAL_S = 0.03
 WRITING_BYTES = 8192
 """An upper bound for the lines that a node has taken from its queue when it blocks."""
 
@@ -102,10 +103,12 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
                 answered[id] += 1
 
         actors = {f"admin{id}": partial(act, id, stack.enter_context(cluster.client(id))) for id in cluster.nodes}
-        patient = partial(cluster.client, timeout=TIMEOUT_S)
-        workload = mixed(patient, lambda: AsyncLockdClient(endpoints=cluster.endpoints(), timeout=TIMEOUT_S))
-        with Load(workload, interval_s=LOCK_INTERVAL_S) as load, Load(actors, interval_s=AUDIT_INTERVAL_S):
-            load.wait_for_progress()
+        environments = cluster.client_environments(STEADY_PROCESSES)
+        with (
+            LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_S)) as load,
+            Load(actors, interval_s=AUDIT_INTERVAL_S),
+        ):
+            load.wait_for_grants(PROGRESS_GRANTS)
             yield f"memory at the start: {cluster.memory_mib()} MiB"
             _pause_until(began + seconds / 5)
             killed = cluster.wait_for_leader()
@@ -113,7 +116,7 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
             cluster.kill(killed)
             cluster.wait_for_leader(*cluster.others(killed))
             yield f"leader {killed} killed; a new one was seen after {time.monotonic() - killed_at:.2f} s"
-            load.wait_for_progress()
+            load.wait_for_grants(PROGRESS_GRANTS)
             cluster.start(killed)
             cluster.wait_until_healthy()
             for fifth in (3, 4, 5) if seconds else ():
@@ -121,9 +124,9 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
                 dropped = [cluster.dropped(id)["audit"] for id in cluster.nodes]
                 yield f"after {seconds * fifth / 5:.0f} s: {cluster.memory_mib()} MiB, {dropped} audit lines dropped"
             eventually(lambda: all(cluster.dropped(id)["audit"] for id in cluster.nodes))
-            load.wait_for_progress()
-        yield f"{load.rounds.total()} rounds of locking and {sum(answered.values())} audited calls"
-        assert load.failures == []
+            load.wait_for_grants(PROGRESS_GRANTS)
+            load.stop()
+        yield f"{load.total.calls} lock calls, none failed, and {sum(answered.values())} audited calls"
 
         for id, collector in cluster.collectors.items():
             eventually(partial(lambda id: cluster.reported(id) == cluster.dropped(id), id))

@@ -1,5 +1,6 @@
 """Tests that a cluster that was restored without options grants nothing, says why, and starts when an admin says so."""
 
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -9,10 +10,17 @@ from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.cli.command import ROOT, run
 from tests.support.cluster import Cluster
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 BACKUP = ROOT / "tests" / "compatibility" / "backups" / "0.3.backup"
 ADVICE = "lockd grace --end"
+
+
+def _blocked_call_explains_the_wait(endpoint: str) -> bool:
+    """Returns False if the machine was too slow for the node to answer before the call's short timeout."""
+    result = run(endpoint, "lock", "x", "--timeout", "0.5")
+    assert result.exit_code != 0
+    return ADVICE in " ".join(result.stderr.split())
 
 
 def test_restored_cluster_explains_its_wait_on_every_node_until_an_admin_ends_it(tmp_path: Path):
@@ -24,6 +32,7 @@ def test_restored_cluster_explains_its_wait_on_every_node_until_an_admin_ends_it
         for node in (restored, other):
             assert ADVICE in " ".join(run(node.endpoint, "grace", "--timeout", str(TIMEOUT_S)).stdout.split())
             assert ADVICE in run(node.endpoint, "status").stderr
+            eventually(partial(_blocked_call_explains_the_wait, node.endpoint))
         assert ADVICE in cluster.wait_for_log(1, "The cluster was restored")["event"]
 
         with (

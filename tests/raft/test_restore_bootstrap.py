@@ -115,6 +115,41 @@ def test_restored_cluster_waits_for_old_leases_to_expire(backup: bytes):
     cluster.do(range(5, 6))
 
 
+def test_grace_period_does_not_run_while_a_member_may_still_be_serving_the_old_cluster(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup, quiet_ms=10_000)
+    cluster.members[1].boot()
+    cluster.members[2].boot()
+    cluster.run(15.0)
+    cluster.members[3].boot()
+    cluster.run(9.0)
+    assert not any(member.replica.journal.joined for member in cluster.members.values())
+    cluster.do(range(5, 6))
+
+
+def test_second_restored_node_without_a_grace_period_does_not_start_the_cluster(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup, quiet_ms=DAY_MS)
+    restore(cluster.members[2], backup)
+    boot(cluster)
+    cluster.run(10.0)
+    assert set(failures(cluster)) == {1, 2}
+    assert not cluster.members[3].replica.journal.joined
+
+
+def test_other_nodes_do_not_start_without_the_restored_node(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup, quiet_ms=5_000)
+    boot(cluster)
+    cluster.run(2.0)
+    for member in cluster.members.values():
+        member.kill()
+    cluster.members[2].boot()
+    cluster.members[3].boot()
+    cluster.run(10.0)
+    assert not any(cluster.members[id].replica.journal.joined for id in (2, 3))
+
+
 def test_all_nodes_know_the_grace_period_until_it_is_shortened(backup: bytes):
     cluster = fresh()
     restore(cluster.members[2], backup, quiet_ms=DAY_MS)

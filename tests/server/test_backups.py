@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from lockd.backup.format import Backup, BadBackup, read
 from lockd.backup.rebase import rebase_state, seed_records
-from lockd.config import Auth, DeclaredToken
+from lockd.config import Auth, DeclaredToken, Limits
 from lockd.machine.state import State
 from lockd.machine.transaction import holders
 from lockd.machine.versions import MODES, RUNS, SCHEDULES, STOPS
@@ -56,6 +56,7 @@ async def test_backup_contains_every_acknowledged_lock():
                 assert max(backup.state.holds) == backup.header.last_token == token
                 assert backup.header.locks == number + 1
                 assert backup.header.is_complete
+                assert backup.header.ttl_max_ms == Limits().ttl_max_ms
 
 
 async def test_restored_cluster_keeps_semaphores_tree_locks_release_requests_and_takeovers():

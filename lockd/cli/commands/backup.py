@@ -150,8 +150,9 @@ def restore_command(
     and session starts afresh. New fencing tokens are far higher than any that the old cluster can have issued.
 
     Locks acquired after the backup are not in it, so the new cluster grants nothing until their leases must have
-    expired. This grace period is the longest TTL that cluster.yml allows, which is one day by default. If you have
-    stopped all clients of the old cluster, skip it with --grace 0, or end it later with `lockd grace --end`.
+    expired. This grace period is the longest TTL that the old or the new cluster allows, which is one day by default.
+    If you have stopped all clients of the old cluster, skip it with --grace 0, or end it later with `lockd grace
+    --end`.
 
     \b
     Examples:
@@ -176,7 +177,7 @@ def restore_command(
         require_empty(config.data_dir)
         now_ms = int(time.time() * 1000)
         change = rebase_state(found.state, now_ms - found.header.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
-        safe_ms = max(config.limits.ttl_max_ms, change.longest_ttl_ms)
+        safe_ms = max(config.limits.ttl_max_ms, found.header.ttl_max_ms, change.longest_ttl_ms)
         grace_ms = _choose_grace_ms(safe_ms) if grace is None else round(grace * 1000)
         make_directory(config.data_dir, found, config.me.id, grace_ms)
     except ConfigError as error:
@@ -234,9 +235,9 @@ def _explain_grace(grace_ms: int, safe_ms: int) -> str:
         else f"That does not cover a lock with a longer TTL, which can be up to {duration(safe_ms / 1000)}."
     )
     return (
-        f"The new cluster grants nothing for {duration(grace_ms / 1000)} after this node starts, because locks that "
-        f"were acquired after the backup may still be in use. {limit} Once all their holders have been stopped, end "
-        "the wait with `lockd grace --end`."
+        f"The new cluster grants nothing for {duration(grace_ms / 1000)} after all its nodes have started, because "
+        f"locks that were acquired after the backup may still be in use. {limit} Once all their holders have been "
+        "stopped, end the wait with `lockd grace --end`."
     )
 
 

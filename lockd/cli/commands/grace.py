@@ -40,7 +40,7 @@ def grace_command(end: bool, end_in: float | None, yes: bool, cluster: Cluster, 
     when they have all been stopped, or when the old cluster has been down for longer than the longest TTL that your
     programs use. Otherwise a lock can have two holders. Shortening it requires the admin role.
 
-    The cluster starts once the grace period is over and all its nodes are running.
+    The grace period does not begin to run until all nodes of the new cluster have started.
 
     \b
     Examples:

@@ -6,7 +6,8 @@ the new cluster. This is the rule for a new cluster (peer_reports.py) with anoth
 that the others have already moved on joins like a node that lost its store.
 
 The restored node withholds the state until its grace period is over, so the cluster cannot start before then. The
-period begins again if that node restarts, because the old cluster may have been running in between.
+period begins once all other members have answered, because a silent one may still be serving the old cluster. For the
+same reason it begins again if the restored node restarts.
 
 A restored node never joins members that have a log of their own, because the backup would overwrite their locks.
 """
@@ -139,6 +140,7 @@ class RestoreBootstrap:
         if foreign and not any(not report.blank and _restore_point(report) for _, report in self._reports.values()):
             raise Fatal(self._conflict_message(sorted(foreign)))
         if missing := sorted(self._others - self._reports.keys()):
+            self._ready_at = now + restored.quiet_ms / 1000
             self._log_once(f"restored: waiting for all members; missing: {name_nodes(missing)}")
             return True
         ours = restored.index, restored.term

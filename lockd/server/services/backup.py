@@ -34,10 +34,12 @@ T = TypeVar("T")
 
 
 class BackupService:
-    def __init__(self, replica: Replica, policy: AccessPolicy, addresses: Mapping[int, str], version: str) -> None:
+    def __init__(
+        self, replica: Replica, policy: AccessPolicy, addresses: Mapping[int, str], version: str, ttl_max_ms: int
+    ) -> None:
         """Creates the service. `addresses` maps node IDs to client addresses, and `version` is this lockd's release."""
         self._replica, self._policy = replica, policy
-        self._addresses, self._version = addresses, version
+        self._addresses, self._version, self._ttl_max_ms = addresses, version, ttl_max_ms
         self._slots = FairSlots("backups", BACKUPS_MAX)
 
     async def Backup(self, _message: pb.BackupRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
@@ -69,6 +71,7 @@ class BackupService:
                 nodes={str(node): address for node, address in sorted(self._addresses.items())},
                 is_complete=is_complete,
                 index=snapshot.index,
+                ttl_max_ms=self._ttl_max_ms,
                 **await self._in_worker(partial(header_fields, snapshot.view)),
             )
             parts = encode_backup(head, snapshot.view)

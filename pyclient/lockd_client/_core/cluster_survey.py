@@ -5,6 +5,7 @@ from typing import Any
 
 from lockd_client._core.clusters import Clusters, Decision, Membership, Report
 from lockd_client._core.operation import CONNECT_S, Answer, Operation
+from lockd_client._core.quorum_hint import grace_message
 from lockd_client._core.renewals import Submit
 from lockd_client._core.retry import MISMATCH, NO_LEADER, Failure
 from lockd_client._rpc import calls, methods
@@ -56,7 +57,7 @@ class ClusterSurvey:
             if self.clusters.has_chosen:
                 self.start({endpoint: report}, time)
         else:
-            reason, details = NO_LEADER, "the node is not part of a working cluster yet"
+            reason, details = NO_LEADER, grace_message(status) or "the node is not part of a working cluster yet"
         return Failure(endpoint=endpoint, code="UNAVAILABLE", reason=reason, details=details)
 
     def start(self, known: dict[str, Report], time: float) -> None:
