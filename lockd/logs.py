@@ -147,7 +147,7 @@ def configure(
 
 def _handler(stream: TextIO, formatter: logging.Formatter) -> logging.Handler:
     """Returns the handler for a stream. One that a program has put in the place of stderr is written to directly."""
-    global _stderr  # noqa: PLW0603  # A process has only one stderr.
+    global _stderr
     if stream is sys.__stderr__ and _stderr is None:
         _stderr = _StderrHandler(formatter)
     handler = _stderr if _stderr and stream in (sys.stderr, sys.__stderr__) else logging.StreamHandler(stream)

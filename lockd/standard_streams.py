@@ -1,7 +1,7 @@
 """Diverts standard output and standard error, so that no library can block by writing to them directly.
 
-Both descriptors become a non-blocking pipe, from which a thread passes each line on. This catches `print()` as well as C
-code, such as gRPC's core. The pipe must not block, because C code may write while it holds the GIL, which the thread
+Both descriptors become a non-blocking pipe, from which a thread passes each line on. This catches `print()` as well as
+C code, such as gRPC's core. The pipe must not block, because C code may write while it holds the GIL, which the thread
 needs for reading.
 """
 
@@ -85,7 +85,7 @@ class Diversion:
 
 
 def open_closed_streams() -> None:
-    """Opens /dev/null for each standard stream that the process was started without, so that no file takes its place."""
+    """Opens /dev/null for each standard stream that is closed, so that no other file gets its descriptor."""
     while (fd := os.open(os.devnull, os.O_RDWR)) <= STDERR:
         os.set_inheritable(fd, True)
     os.close(fd)
@@ -94,7 +94,7 @@ def open_closed_streams() -> None:
 
 
 def _report_crashes(log_fd: int) -> None:
-    """Makes a crash, such as a segmentation fault, write its traceback straight to the log, since no thread outlives it.
+    """Makes a crash, such as a segmentation fault, write its traceback past the queue, whose thread dies with it.
 
     A crashed process must not wait for a reader, so a pipe or a terminal is opened again as non-blocking. That is not
     possible for a socket, which gets the traceback only if the operator has set PYTHONFAULTHANDLER.

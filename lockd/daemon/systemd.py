@@ -32,7 +32,7 @@ class SystemdNotifier:
         Call this regularly from the event loop, so that the watchdog fires if the loop hangs.
 
         `grace` describes a restored cluster's grace period. A node that waits for one counts as started, because
-        systemd would otherwise restart it after its start timeout, and the period would begin again.
+        `systemctl start` would otherwise block for up to a day, or time out and make the period begin again.
         """
         if not self._socket_path:
             return

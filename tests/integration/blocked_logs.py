@@ -4,8 +4,6 @@ Run it with `make blocked-logs`.
 """
 
 import argparse
-import json
-import os
 import re
 import sys
 import tempfile
@@ -14,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import httpx
 import psutil
@@ -24,9 +21,10 @@ from lockd_client import LockdClient, LockdError
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import Load, LoadProcesses
+from tests.support.log_collector import Collector
 from tests.support.ports import free_port
 from tests.support.tally import Tally
-from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
+from tests.support.workloads import STEADY_TASKS, steady
 
 LONG_NAME = "é" * 250
 """JSON escapes this name to 1,500 bytes, so that a modest rate of audited calls fills the queue."""
@@ -35,28 +33,6 @@ LOCKS_PER_S, PROGRESS_GRANTS = 100, 20
 AUDIT_INTERVAL_S = 0.03
 WRITING_BYTES = 8192
 """An upper bound for the lines that a node has taken from its queue when it blocks."""
-
-
-class Collector:
-    """A named pipe that is full until read() is called."""
-
-    def __init__(self, path: Path) -> None:
-        os.mkfifo(path)
-        self.fd = os.open(path, os.O_RDWR | os.O_NONBLOCK)
-        self.data = b""
-        self.block()
-
-    def block(self) -> None:
-        with suppress(BlockingIOError):
-            while True:
-                os.write(self.fd, b"\n" * 4096)
-
-    def read(self) -> list[dict[str, Any]]:
-        """Reads what is in the pipe, and returns all lines so far."""
-        with suppress(BlockingIOError):
-            while True:
-                self.data = (self.data + os.read(self.fd, 2**20)).lstrip(b"\n")
-        return [json.loads(line) for line in self.data.split(b"\n")[:-1]]
 
 
 class BlockedCluster(Cluster):
@@ -91,7 +67,7 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
     """Keeps the logs blocked for at least `seconds`, and until every node has dropped lines. Yields the figures."""
     with BlockedCluster(folder, queue_bytes) as cluster, ExitStack() as stack:
         for collector in cluster.collectors.values():
-            stack.callback(os.close, collector.fd)
+            stack.callback(collector.close)
         began = time.monotonic()
         cluster.start()
         cluster.wait_until_healthy()
@@ -103,9 +79,8 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
                 answered[id] += 1
 
         actors = {f"admin{id}": partial(act, id, stack.enter_context(cluster.client(id))) for id in cluster.nodes}
-        environments = cluster.client_environments(STEADY_PROCESSES)
         with (
-            LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_S)) as load,
+            LoadProcesses(steady, cluster.client_environments(1), interval_s=STEADY_TASKS / LOCKS_PER_S) as load,
             Load(actors, interval_s=AUDIT_INTERVAL_S),
         ):
             load.wait_for_grants(PROGRESS_GRANTS)
@@ -155,7 +130,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=300, help="how long the logs stay blocked")
     with tempfile.TemporaryDirectory(prefix="lockd-blocked-logs-") as folder:
         for line in check(Path(folder), parser.parse_args().seconds):
-            print(line, flush=True)
+            print(line, flush=True)  # noqa: T201  # This is the program's output.
 
 
 if __name__ == "__main__":

@@ -30,8 +30,8 @@ def test_go_lockd_python_example_runs_unchanged(tmp_path, size):
     session.write_text(SAMPLE)
     with running(tmp_path, size, form="go") as cluster:
         for id, node in cluster.nodes.items():
-            for line in node.log_events("serving"):
-                assert line["peers"] == (None if size == 1 else f"127.0.0.1:{node.port + GO_PEER_PORT_OFFSET}")
+            line = cluster.wait_for_log(id, "serving")
+            assert line["peers"] == (None if size == 1 else f"127.0.0.1:{node.port + GO_PEER_PORT_OFFSET}")
             run = subprocess.run(
                 [sys.executable, "-m", "doctest", "-v", str(session)],
                 env={**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[id].endpoint},

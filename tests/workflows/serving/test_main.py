@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import httpx
@@ -14,6 +15,7 @@ from click.testing import CliRunner
 from lockd.cli import main
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.log_collector import Collector
 from tests.support.ports import free_port
 from tests.workflows.handover import samples
 
@@ -31,7 +33,15 @@ def lockd(tmp_path: Path) -> Iterator[str]:
         yield cluster.nodes[1].endpoint
 
 
-def test_service_completes_a_handover_and_exits_cleanly_on_sigterm(lockd: str, tmp_path: Path) -> None:
+@pytest.fixture
+def collector(tmp_path: Path) -> Iterator[Collector]:
+    with closing(Collector(tmp_path / "log")) as collector:
+        yield collector
+
+
+def test_service_with_a_blocked_log_completes_and_audits_a_handover_and_exits_cleanly_on_sigterm(
+    lockd: str, tmp_path: Path, collector: Collector
+) -> None:
     port = free_port(beside=1)
     staging = tmp_path / "staging"
     staging.mkdir()
@@ -42,12 +52,14 @@ def test_service_completes_a_handover_and_exits_cleanly_on_sigterm(lockd: str, t
         "PYTHONPATH": f"{ROOT}:{ROOT}/pyclient",
     }
     arguments = ("handover", "serve", "--listen", f"127.0.0.1:{port}", "--data-dir", str(tmp_path / "state"))
-    with (tmp_path / "service.log").open("w") as log:
-        process = subprocess.Popen(command(*arguments), env={**os.environ, **environment}, stderr=log)
+    with collector.path.open("w") as log:
+        process = subprocess.Popen(
+            command(*arguments, "--log-level", "error"), env=os.environ | environment, stderr=log
+        )
     try:
 
         def is_ready() -> bool:
-            assert process.poll() is None, (tmp_path / "service.log").read_text()
+            assert process.poll() is None, "the service has ended"
             try:
                 return httpx.get(f"http://127.0.0.1:{port + 1}/readyz", timeout=TIMEOUT_S, trust_env=False).is_success
             except httpx.TransportError:
@@ -59,6 +71,7 @@ def test_service_completes_a_handover_and_exits_cleanly_on_sigterm(lockd: str, t
         assert result.exit_code == 0, result.output
         assert "Handover successful" in result.stdout
         assert (staging / f"{samples.CORE}.db").exists()
+        eventually(lambda: any(line["event"] == "handover submitted" for line in collector.read()))
         process.send_signal(signal.SIGTERM)
         assert process.wait(TIMEOUT_S) == 0
     finally:
