@@ -14,12 +14,11 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Sequence
-from types import FrameType
 
 import structlog
 from amqp.exceptions import AMQPError, MessageNacked
 from celery import Celery
-from celery.signals import setup_logging, worker_ready, worker_shutting_down
+from celery.signals import setup_logging, worker_shutting_down
 from kombu.entity import Exchange, Queue
 from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
@@ -68,14 +67,17 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
     workers = WorkerPool(jobs, [workflow], common, prepare_report=prepare_report, search_interval=SEARCH_INTERVAL_S)
     app = application(common.broker_uri, [workflow.kind])
 
+    is_stopping = False
+
     def stop(**_: object) -> None:
+        nonlocal is_stopping
+        is_stopping = True
         # Stopping takes locks that the interrupted thread may hold, so it must not run in the signal handler.
         threading.Thread(target=workers.stop, name="stop").start()
 
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))  # until Celery installs its own handler
     app.task(name=TASK)(workers.wake)
     setup_logging.connect(_leave_logs_alone)
-    worker_ready.connect(_release_streams_before_restart)
     worker_shutting_down.connect(stop, weak=False)
     workers.start()
     try:
@@ -85,19 +87,9 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
     finally:
         worker_shutting_down.disconnect(stop)
         has_ended = workers.stop()
-    return has_ended
-
-
-def _release_streams_before_restart(**_: object) -> None:
-    """Extends Celery's handler of SIGHUP, which executes the worker again at exit, so that the new one has a log."""
-    restart = signal.getsignal(signal.SIGHUP)
-    if callable(restart):
-
-        def on_hangup(number: int, frame: FrameType | None) -> None:
-            restart(number, frame)
+        if not is_stopping:  # After SIGHUP, Celery executes the worker again at exit, and the new one needs the log.
             atexit.register(logs.release_streams)  # The function that was registered last runs first.
-
-        signal.signal(signal.SIGHUP, on_hangup)
+    return has_ended
 
 
 def _leave_logs_alone(**_: object) -> None:

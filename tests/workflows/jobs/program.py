@@ -4,6 +4,7 @@ SETTINGS is a JSON object with the fields of CommonSettings, and `notes`, a file
 """
 
 import json
+import logging
 import os
 import signal
 import sys
@@ -43,6 +44,7 @@ def workflow(notes: Path) -> Workflow:
 
 def main(role: str, settings: str) -> None:
     logs.configure("info", "json")
+    logging.getLogger(__name__).info("program started")
     given = json.loads(settings)
     flow = workflow(Path(given.pop("notes")))
     broker.SEARCH_INTERVAL_S = given.pop("search_interval", broker.SEARCH_INTERVAL_S)

@@ -1,5 +1,6 @@
 """Tests that when a worker is killed, another one resumes after the last finished step."""
 
+import os
 import signal
 from collections.abc import Iterator
 from functools import partial
@@ -94,6 +95,21 @@ def test_worker_on_a_local_job_database_runs_jobs_without_a_message_broker(
         local_jobs.submit("handover", Submission({}, id="a"))
         eventually(lambda: has_succeeded(local_jobs))
         assert worker.end(signal.SIGTERM) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_celery_worker_still_logs_after_a_restart_by_sighup(
+    local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path
+) -> None:
+    def handles_sighup() -> bool:
+        caught = Path(f"/proc/{worker.pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+        return bool(int(caught, 16) >> (signal.SIGHUP - 1) & 1)
+
+    with Program(tmp_path, "worker", settings | {"broker_uri": "memory://"}) as worker:
+        eventually(handles_sighup)
+        os.kill(worker.pid, signal.SIGHUP)
+        eventually(lambda: worker.log.read_text().count("program started") == 2)
 
 
 @pytest.mark.external
