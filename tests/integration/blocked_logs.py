@@ -4,8 +4,6 @@ Run it with `make blocked-logs`.
 """
 
 import argparse
-import json
-import os
 import re
 import sys
 import tempfile
@@ -14,48 +12,27 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import httpx
 import psutil
 
 from lockd.log_queue import BYTES_MAX
-from lockd_client import AsyncLockdClient, LockdClient, LockdError
+from lockd_client import LockdClient, LockdError
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.load import Load
+from tests.support.load import Load, LoadProcesses
+from tests.support.log_collector import Collector
 from tests.support.ports import free_port
 from tests.support.tally import Tally
-from tests.support.workloads import mixed
+from tests.support.workloads import STEADY_TASKS, steady
 
 LONG_NAME = "é" * 250
 """JSON escapes this name to 1,500 bytes, so that a modest rate of audited calls fills the queue."""
 
-LOCK_INTERVAL_S, AUDIT_INTERVAL_S = 0.25, 0.03
+LOCKS_PER_S, PROGRESS_GRANTS = 100, 20
+AUDIT_INTERVAL_S = 0.03
 WRITING_BYTES = 8192
 """An upper bound for the lines that a node has taken from its queue when it blocks."""
-
-
-class Collector:
-    """A named pipe that is full until read() is called."""
-
-    def __init__(self, path: Path) -> None:
-        os.mkfifo(path)
-        self.fd = os.open(path, os.O_RDWR | os.O_NONBLOCK)
-        self.data = b""
-        self.block()
-
-    def block(self) -> None:
-        with suppress(BlockingIOError):
-            while True:
-                os.write(self.fd, b"\n" * 4096)
-
-    def read(self) -> list[dict[str, Any]]:
-        """Reads what is in the pipe, and returns all lines so far."""
-        with suppress(BlockingIOError):
-            while True:
-                self.data = (self.data + os.read(self.fd, 2**20)).lstrip(b"\n")
-        return [json.loads(line) for line in self.data.split(b"\n")[:-1]]
 
 
 class BlockedCluster(Cluster):
@@ -90,7 +67,7 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
     """Keeps the logs blocked for at least `seconds`, and until every node has dropped lines. Yields the figures."""
     with BlockedCluster(folder, queue_bytes) as cluster, ExitStack() as stack:
         for collector in cluster.collectors.values():
-            stack.callback(os.close, collector.fd)
+            stack.callback(collector.close)
         began = time.monotonic()
         cluster.start()
         cluster.wait_until_healthy()
@@ -102,10 +79,11 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
                 answered[id] += 1
 
         actors = {f"admin{id}": partial(act, id, stack.enter_context(cluster.client(id))) for id in cluster.nodes}
-        patient = partial(cluster.client, timeout=TIMEOUT_S)
-        workload = mixed(patient, lambda: AsyncLockdClient(endpoints=cluster.endpoints(), timeout=TIMEOUT_S))
-        with Load(workload, interval_s=LOCK_INTERVAL_S) as load, Load(actors, interval_s=AUDIT_INTERVAL_S):
-            load.wait_for_progress()
+        with (
+            LoadProcesses(steady, cluster.client_environments(1), interval_s=STEADY_TASKS / LOCKS_PER_S) as load,
+            Load(actors, interval_s=AUDIT_INTERVAL_S),
+        ):
+            load.wait_for_grants(PROGRESS_GRANTS)
             yield f"memory at the start: {cluster.memory_mib()} MiB"
             _pause_until(began + seconds / 5)
             killed = cluster.wait_for_leader()
@@ -113,7 +91,7 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
             cluster.kill(killed)
             cluster.wait_for_leader(*cluster.others(killed))
             yield f"leader {killed} killed; a new one was seen after {time.monotonic() - killed_at:.2f} s"
-            load.wait_for_progress()
+            load.wait_for_grants(PROGRESS_GRANTS)
             cluster.start(killed)
             cluster.wait_until_healthy()
             for fifth in (3, 4, 5) if seconds else ():
@@ -121,9 +99,9 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
                 dropped = [cluster.dropped(id)["audit"] for id in cluster.nodes]
                 yield f"after {seconds * fifth / 5:.0f} s: {cluster.memory_mib()} MiB, {dropped} audit lines dropped"
             eventually(lambda: all(cluster.dropped(id)["audit"] for id in cluster.nodes))
-            load.wait_for_progress()
-        yield f"{load.rounds.total()} rounds of locking and {sum(answered.values())} audited calls"
-        assert load.failures == []
+            load.wait_for_grants(PROGRESS_GRANTS)
+            load.stop()
+        yield f"{load.total.calls} lock calls, none failed, and {sum(answered.values())} audited calls"
 
         for id, collector in cluster.collectors.items():
             eventually(partial(lambda id: cluster.reported(id) == cluster.dropped(id), id))
@@ -152,7 +130,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=300, help="how long the logs stay blocked")
     with tempfile.TemporaryDirectory(prefix="lockd-blocked-logs-") as folder:
         for line in check(Path(folder), parser.parse_args().seconds):
-            print(line, flush=True)
+            print(line, flush=True)  # noqa: T201  # This is the program's output.
 
 
 if __name__ == "__main__":
