@@ -131,7 +131,7 @@ def restore(hosts: Hosts, backup: str) -> None:
     """Follows docs/backup.md without stopping the old holders, so the grace period has to outlast their TTL."""
     restored = hosts.run("restore", backup, *hosts.node_options(1))
     assert restored.returncode == 0, restored.stdout
+    assert "lockd grace --end" in restored.stdout
     hosts.start()
-    assert "lockd grace --end" in hosts.lockd("grace")
-    hosts.lockd("grace", "--end-in", f"{TTL_S}s", "--yes")
+    assert "the grace period ends in" in hosts.lockd("grace", "--end-in", f"{TTL_S}s", "--yes")
     hosts.wait()

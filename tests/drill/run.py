@@ -16,7 +16,7 @@ import click
 
 from tests.compatibility.released import NEWEST, unpack_code
 from tests.drill import procedures
-from tests.drill.holders import Contest
+from tests.drill.holders import TTL_S, Contest
 from tests.drill.hosts import Hosts
 from tests.integration.checks import check_holds, held_through, milliseconds
 from tests.support.load import LoadProcesses
@@ -57,18 +57,22 @@ def maintain(hosts: Hosts, contests: list[Contest]) -> None:
 
 
 def recover(hosts: Hosts, contests: list[Contest], processes: ExitStack) -> None:
-    """Loses all disks while locks are held, including one that the backup lacks, and restores the cluster."""
+    """Loses all disks while locks are held, including two that the backup lacks, and restores the cluster."""
     click.echo("lose all disks and restore: ", nl=False)
     began, backup = time.monotonic(), str(hosts.folder / "last.backup")
     hosts.lockd("backup", backup)
     contests = [*contests, Contest(hosts, "after-the-backup", processes)]
+    # A holder that renews its lock soon learns that it is missing. This one relies on its lease until the end.
+    lease_ends_at = time.monotonic() + TTL_S
+    hosts.lockd("lock", "never-renewed", "--ttl", f"{TTL_S}s")
     last_token = max(held_through(hosts, 1).values())
     procedures.lose_all_disks(hosts)
     procedures.restore(hosts, backup)
+    with hosts.client() as client, client.lock("never-renewed") as lock:
+        assert time.monotonic() >= lease_ends_at, "a lock was granted again before its lease had ended"
+        assert lock.token > last_token
     for contest in contests:
         contest.check_passed_on()
-    with hosts.client() as client, client.lock("after-the-restore") as lock:
-        assert lock.token > last_token
     hosts.lockd("doctor")
     click.echo(f"{time.monotonic() - began:.0f} s")
 
