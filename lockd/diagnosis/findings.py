@@ -21,7 +21,7 @@ from lockd.diagnosis.health import (
 )
 from lockd.escape import escaped
 from lockd.machine.versions import HOLDERS, LIMIT_VARIABLE
-from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, ProblemKind
+from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, ProblemKind, name_nodes
 from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
 
 if TYPE_CHECKING:
@@ -116,18 +116,18 @@ def identity(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
 
 def undecided(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -> Iterator[Finding]:
     """Reports diverged states between which the nodes cannot decide, with the command that chooses one."""
-    pairs = {
-        (min(answer.status.node_id, problem.node_id), max(answer.status.node_id, problem.node_id))
+    disputing = {
+        node
         for answer in answers
         if answer.status
         for problem in answer.status.problems
         if UNDECIDED in problem.message
+        for node in (answer.status.node_id, problem.node_id)
     }
-    if pairs:
-        between = ", ".join(f"nodes {one} and {other}" for one, other in sorted(pairs))
+    if disputing:
         yield Finding(
             "diverged",
-            f"the state is in dispute between {between}, and {UNDECIDED}",
+            f"the states of {name_nodes(disputing)} are in dispute, and {UNDECIDED}",
             "These nodes give no backups or snapshots, and may disagree about who holds a lock. Do not empty any of "
             "them yet. Start the nodes that are down, which may settle it. Otherwise compare their locks "
             "(lockd list --endpoint ADDRESS), and choose the node whose state is right: "

@@ -79,7 +79,7 @@ def test_copy_confirms_no_backup_and_the_operator_decides_its_dispute_with_the_s
     assert lockd(cluster, "backup", tmp_path / "lockd.backup").exit_code in (exits.TEMPFAIL, exits.UNAVAILABLE)
 
     cluster.start(2)
-    eventually(lambda: "between nodes 1 and 2, nodes 2 and 3," in "".join(divergences(cluster)))
+    eventually(lambda: "the states of nodes 1, 2, 3 are in dispute" in "".join(divergences(cluster)))
     (finding,) = divergences(cluster)
     assert "Do not empty any of them yet" in finding
     assert "lockd resolve --keep NODE" in finding

@@ -10,7 +10,7 @@ from tests.simulation.run import many
 
 pytestmark = pytest.mark.slow
 
-FIRST_SEEDS = {"copies-are-witnesses": 1, "outvoted-node-sends": 1}
+FIRST_SEEDS = {"copies-are-witnesses": 3, "outvoted-node-sends": 36}
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 

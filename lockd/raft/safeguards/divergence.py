@@ -315,10 +315,11 @@ class Divergence:
             what = f"Node {me} has copied the state of node {source}, which has diverged"
             yield Problem(ProblemKind.DIVERGED, source, f"{what}, and {UNDECIDED}. {decide}")
         for peer, mismatch in sorted(self.mismatches.items()):
-            what = f"The state of node {peer} has diverged from that of node {me}"
             if mismatch.is_settled:
+                what = f"The state of node {peer} has diverged from that of node {me}"
                 message = f"{what}, although both applied the same log. {REPAIR} {peer} (docs/divergence.md)."
             else:
+                what = f"The states of nodes {min(me, peer)} and {max(me, peer)} have diverged"
                 message = f"{what}, and {UNDECIDED}. {decide}"
             yield Problem(ProblemKind.DIVERGED, peer, message)
 
