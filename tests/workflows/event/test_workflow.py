@@ -124,10 +124,11 @@ def test_event_job_fails_with_the_error_of_a_nested_ehive_child_job(events, hive
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
     _, (part, _) = hive.fan_out(1, ["DONE", "RUN"])
-    _, (lost, other) = hive.fan_out(part, ["FAILED", "RUN"])
+    _, (lost, other) = hive.fan_out(part, ["RUN", "RUN"])
     hive.execute(
         "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, 'disk full', 'PIPELINE_ERROR')", id=lost
     )
+    hive.set(lost, "FAILED")
     hive.set(1, "DONE")
     assert is_now(events, job, State.FAILED).message == (
         f"job {lost} of part failed: disk full; 2 of its other jobs may still run"
