@@ -61,7 +61,7 @@ async def test_forget_runs_removes_all_pages_of_records_under_a_prefix(lockd_ser
 
 async def test_waiters_that_are_cancelled_after_a_failure_do_not_count_as_attempts(lockd_server):
     async with lockd_server.async_client() as client:
-        starts = []
+        starts: list[None] = []
 
         async def has_waiters(count):
             return (await client.get("index")).waiters_count == count

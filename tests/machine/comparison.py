@@ -627,8 +627,9 @@ class ComparisonWithSchedules(ComparisonWithRuns):
         if ask.once and self.pick([True, True, False]):
             schedule = c.Schedule(allowance_ms=self.pick([0, 7]))
             if not ask.once.period_ms:
-                due = self.pick([(5, 0), (1_000, 77), (JOB_KEEP_MS, 99)])
-                schedule = c.Schedule(self.pick(["@daily", "@daily", "0 4 * * 1-5"]), *due, schedule.allowance_ms)
+                due_in_ms, due_unix_ms = self.pick([(5, 0), (1_000, 77), (JOB_KEEP_MS, 99)])
+                text = self.pick(["@daily", "@daily", "0 4 * * 1-5"])
+                schedule = c.Schedule(text, due_in_ms, due_unix_ms, schedule.allowance_ms)
             is_given = schedule != c.Schedule()
             ask = self.locks[ask.request.key] = replace(ask, schedule=schedule if is_given else None)
         return ask
