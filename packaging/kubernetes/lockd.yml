@@ -85,8 +85,9 @@ spec:
             - {name: clients, containerPort: 2080}
             - {name: http, containerPort: 2081}
             - {name: nodes, containerPort: 2082}
+          # Probes that restart a node must not use /readyz, which fails throughout the grace period of a restore.
           startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 150}
-          livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 10}
+          livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 10, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 5}
           securityContext:
             allowPrivilegeEscalation: false

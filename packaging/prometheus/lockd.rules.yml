@@ -12,7 +12,7 @@ groups:
           description: >-
             The cluster elects a leader as soon as a quorum of nodes can reach each other. Start the nodes that are
             down, and check /readyz on the others. The cluster keeps all locks, but clients consider a lock lost when
-            its TTL passes.
+            its TTL passes. After a restore, lockd grace shows how long the cluster will wait, and how to end the wait.
 
       - alert: LockdNodeDown
         expr: up{job=~"lockd.*"} == 0
@@ -65,6 +65,15 @@ groups:
           description: >-
             A node is running on another cluster's data directory or on an old copy of its own, or two processes use the
             same node ID. The cluster may tolerate one failure fewer. Run lockd doctor for instructions.
+
+      - alert: LockdAuditLinesDropped
+        expr: increase(lockd_log_lines_dropped_total{kind="audit"}[15m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is losing lines of its audit log"
+          description: >-
+            Nothing is reading the process's standard error, or the log's disk is full. Repair the log collector. Do not
+            restart the process, which would also lose the lines that wait in its memory. See docs/logs.md.
 
       - alert: LockdCallsFail
         expr: >-

@@ -37,6 +37,7 @@ tests:
       - {series: 'lockd_run_records{job="lockd", instance="db1"}', values: '5x120'}
       - {series: 'lockd_run_records_max{job="lockd", instance="db1"}', values: '10x120'}
       - {series: 'lockd_run_records_size_bytes{job="lockd", instance="db1"}', values: '50x120'}
+      - {series: 'lockd_log_lines_dropped_total{job="lockd", instance="db1", kind="audit"}', values: '0x120'}
     promql_expr_test:
       - {expr: 'count(ALERTS)', eval_time: 1h, exp_samples: []}
 
@@ -194,3 +195,29 @@ tests:
       - expr: 'count by (job) (ALERTS{alertname="LockdNoTargets", alertstate="firing"})'
         eval_time: 10m
         exp_samples: [{labels: '{}', value: 1}]
+
+  - name: one dropped audit line is reported, but other lines and a restart are not
+    interval: 30s
+    input_series:
+      - {series: 'lockd_log_lines_dropped_total{job="lockd", instance="db1", kind="audit"}', values: '0x19 1x59 0x40'}
+      - {series: 'lockd_log_lines_dropped_total{job="lockd", instance="db2", kind="other"}', values: '0+100x120'}
+    promql_expr_test:
+      - {expr: &dropped 'count by (instance) (ALERTS{alertname="LockdAuditLinesDropped", alertstate="firing"})', eval_time: 9m30s, exp_samples: []}
+      - {expr: *dropped, eval_time: 10m, exp_samples: [{labels: '{instance="db1"}', value: 1}]}
+      - {expr: *dropped, eval_time: 30m, exp_samples: []}
+      - {expr: *dropped, eval_time: 45m, exp_samples: []}
+
+  - name: the advice for diverged nodes discards no state
+    interval: 30s
+    input_series:
+      - {series: 'lockd_problems{job="lockd", instance="db1", kind="diverged"}', values: '1x2'}
+    alert_rule_test:
+      - alertname: LockdReplicasDiverged
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: lockd, severity: page}
+            exp_annotations:
+              summary: The nodes of lockd have different state after the same log entry
+              description: >-
+                They may disagree about who holds a lock. Run lockd doctor, which names the node to repair or, if the
+                nodes cannot decide, gives the command with which you choose. Do not empty a data directory before that.

@@ -67,6 +67,16 @@ def test_each_pod_finds_itself_in_the_cluster_file() -> None:
     assert len({each["metadata"]["namespace"] for each in objects.values()}) == 1
 
 
+def test_unready_pods_keep_running_and_can_be_reached() -> None:
+    """A restored cluster is not ready until its grace period ends. A restart would begin that period again."""
+    objects = kubernetes()
+    (container,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    paths = {key: probe["httpGet"]["path"] for key, probe in container.items() if key.endswith("Probe")}
+    assert paths == {"startupProbe": "/livez", "livenessProbe": "/livez", "readinessProbe": "/readyz"}
+    assert objects["StatefulSet"]["spec"]["podManagementPolicy"] == "Parallel"
+    assert objects["Service"]["spec"]["publishNotReadyAddresses"]
+
+
 def test_a_container_is_healthy_while_its_node_can_serve(tmp_path: Path) -> None:
     port = free_port()
 
