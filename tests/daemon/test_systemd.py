@@ -66,6 +66,12 @@ def test_unready_node_reports_the_reason_and_pings_the_watchdog(manager: Manager
     assert manager.hear("READY=1", "STATUS=serving") == ["WATCHDOG=1", "READY=1", "STATUS=serving"]
 
 
+def test_node_in_a_grace_period_counts_as_started(manager: Manager) -> None:
+    """The unit's start timeout would otherwise restart a restored node, and its grace period would begin again."""
+    SystemdNotifier(manager.environment, dict, lambda: {"leader": "there is none"}).poll(0.0, grace="it waits")
+    assert manager.hear("STATUS") == ["WATCHDOG=1", "READY=1", "STATUS=it waits"]
+
+
 def test_hung_disk_stops_watchdog_pings(manager: Manager) -> None:
     wrong = {"disk": "a write has not ended for 61 s"}
     supervisor = SystemdNotifier(manager.environment, lambda: wrong, lambda: wrong)
