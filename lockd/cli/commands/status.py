@@ -107,9 +107,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     else:
         terminal.print_table(_HEADINGS, map(_row, answers), flexible=_FLEXIBLE, spare=_SPARE)
     statuses = [answer.status for answer in answers if answer.status is not None]
-    for line in filter(
-        None, [several_clusters(answers), *(escaped(each.message) for each in reported_problems(statuses))]
-    ):
+    messages = dict.fromkeys(escaped(each.message) for each in reported_problems(statuses))
+    for line in filter(None, [several_clusters(answers), *messages]):
         print_stderr(f"lockd: {line}")
     unreachable = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):

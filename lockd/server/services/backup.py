@@ -76,7 +76,7 @@ class BackupService:
                 **await self._in_worker(partial(header_fields, snapshot.view)),
             )
             parts = encode_backup(head, snapshot.view)
-            part = await self._in_worker(partial(next, parts))
+            part: tuple[bytes, int] = await self._in_worker(partial(next, parts))
             while following := await self._in_worker(partial(next, parts, None)):
                 await send(_response(*part, head))
                 part = following
