@@ -180,8 +180,8 @@ def _library_queue_enabled() -> Off:
         else:
             send(self, peer, message)
 
-    def wrapped(self: Replica, message: Message) -> Content:
-        return message["content"] if message["type"] == "forwarded" else wire(self, message)
+    def wrapped(self: Replica, peer: int, message: Message) -> Content:
+        return message["content"] if message["type"] == "forwarded" else wire(self, peer, message)
 
     def taking(self: Leader, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
         if commands[0][0][:1] == REGULAR:  # an entry; a proposed command begins otherwise
