@@ -29,9 +29,8 @@ class Repairer:
         nodes, now = self._sim.nodes, self._world.now
         is_up = self._may_act() and all(node.process.alive for node in nodes)
         verdicts = (node.replica.divergence for node in nodes)
-        if not is_up or not any(each.is_outvoted or each.is_disputed for each in verdicts):
-            self._waiting_since = now
-        elif any(self._empty(node) for node in nodes if node.replica.divergence.is_outvoted):
+        has_work = is_up and any(each.is_outvoted or each.is_disputed for each in verdicts)
+        if not has_work or any(self._empty(node) for node in nodes if node.replica.divergence.is_outvoted):
             self._waiting_since = now
         elif self._sim.calm and now - self._waiting_since > DECIDE_AFTER_S:
             self._waiting_since = now
